@@ -28,6 +28,8 @@ use crate::wire::LeaderRefusal;
 const IN_FLIGHT_MAX: usize = 2;
 const BATCH_TXNS: usize = 512;
 const BATCH_BYTES: usize = 1 << 20;
+/// A transaction of up to this size goes before the larger ones that wait with it.
+const SMALL_TXN_BYTES: usize = 64 << 10;
 pub(crate) const QUEUE_CAPACITY: usize = 4096;
 
 /// What proposing an entry needs.
@@ -47,6 +49,8 @@ pub(crate) async fn run(proposer: Proposer, mut queue: mpsc::Receiver<QueuedTxn>
         if queued.is_empty() && queue.recv_many(&mut queued, BATCH_TXNS).await == 0 {
             return;
         }
+        // The queue is read again only when these have been proposed, so none of them starves.
+        queued.sort_by_key(|proposed| proposed.txn.len() > SMALL_TXN_BYTES);
         let batch: Vec<QueuedTxn> = queued.drain(..batch_len(&queued)).collect();
         let span = tracing::debug_span!("propose", txns = batch.len());
         tokio::spawn(commit(proposer.clone(), batch, slot).instrument(span));

@@ -235,6 +235,7 @@ async fn transaction(
     let bytes = context.body_reader.read(request.into_body(), limit).await?;
     let annotations = record.as_ref().map(AuditRecord::annotations);
     let body = RawBody { bytes, media };
+    let is_cluster = info.user.is_system() || info.user.is_in(objects::user::AGENTS);
     let is_large = body.bytes.len() >= LARGE_TRANSACTION_BYTES;
     let call = TransactionCall {
         user: info.user,
@@ -258,7 +259,7 @@ async fn transaction(
             })
     );
     let run = if is_large {
-        Either::Left(poll_blocking(run))
+        Either::Left(poll_blocking(run, is_cluster))
     } else {
         Either::Right(run)
     };
