@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::recorder::EventReport;
+use client::transaction::WrittenObject;
 use client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
 use manifests::bundle::{Transaction, TransactionGuard};
-use serde_json::Value;
 
 use crate::cache::{CachedObject, ObjectChange, WATCHED_KINDS, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
@@ -153,7 +153,7 @@ impl WorkloadCore {
     pub fn on_response(
         &mut self,
         id: u64,
-        outcome: Result<Vec<Value>, FailureStatus>,
+        outcome: Result<Vec<WrittenObject>, FailureStatus>,
         now: Timestamp,
     ) {
         // Events are written on a best-effort basis, and are not tracked.

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use client::FailureStatus;
+use client::transaction::WrittenObject;
 use jiff::{SignedDuration, Timestamp};
 use manifests::bundle::{TransactionOperation, TransactionVerb};
-use serde_json::Value;
 
 use crate::cache::WorkloadCache;
 use crate::controller::{BATCH_MAX, WriteFailure};
@@ -174,11 +174,11 @@ impl SyncQueue {
         &mut self,
         key: &SyncKey,
         mut writes: Vec<SentWrite>,
-        results: &[Value],
+        results: &[WrittenObject],
         now: Timestamp,
     ) {
         for (write, result) in writes.iter_mut().zip(results) {
-            write.revision = parse_revision(result["metadata"]["resourceVersion"].as_str());
+            write.revision = parse_revision(Some(&result.metadata.resource_version));
         }
         self.waiting
             .insert(key.clone(), (Some(writes), now + CACHE_TIMEOUT));

@@ -138,6 +138,8 @@ impl LeaderControllers {
         network: &SimulatedNetwork,
     ) {
         if client == ApiClient::Workloads(self.epoch) {
+            let written = |result: &_| manifests::codec::from_value(result).unwrap_or_default();
+            let response = response.map(|results| results.iter().map(written).collect());
             self.workloads.on_response(id, response, network.now());
             self.wake_ms[1] = Some(network.now_ms);
         } else if client == ApiClient::Controllers(self.epoch) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use client::transaction::PATH;
+use client::transaction::{PATH, WrittenObject, WrittenObjects};
 use client::{
     Backoff, FailureStatus, ListWatchUpdate, ListWatcher, ObjectSource, TransactionOutcome,
 };
@@ -10,7 +10,6 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use kube::Client;
 use manifests::bundle::Transaction;
-use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -34,7 +33,7 @@ pub enum WorkloadsError {
 
 enum LoopInput {
     Watch(&'static str, ListWatchUpdate<CachedObject>),
-    Response(u64, Result<Vec<Value>, FailureStatus>),
+    Response(u64, Result<Vec<WrittenObject>, FailureStatus>),
 }
 
 /// Runs the workload controllers until `shutdown` is cancelled. `epoch` fences every write.
@@ -116,13 +115,16 @@ fn decode(kind: &WatchedKind, json: &[u8]) -> serde_json::Result<CachedObject> {
 
 async fn submit(client: Client, id: u64, transaction: Transaction, inbox: mpsc::Sender<LoopInput>) {
     let backoff = Backoff::exponential(20, 1_000);
-    let outcome = match client::submit(&client, PATH, transaction, backoff, |_| true).await {
-        TransactionOutcome::Applied(result) => Ok(result.results),
-        TransactionOutcome::Rejected(status) => Err(status),
-        TransactionOutcome::Unknown(_) => {
-            unreachable!("the transaction is retried without a limit")
-        }
-    };
+    let outcome =
+        match client::submit_as::<WrittenObjects>(&client, PATH, transaction, backoff, |_| true)
+            .await
+        {
+            TransactionOutcome::Applied(result) => Ok(result.into_vec()),
+            TransactionOutcome::Rejected(status) => Err(status),
+            TransactionOutcome::Unknown(_) => {
+                unreachable!("the transaction is retried without a limit")
+            }
+        };
     // If the channel is closed, the loop has ended.
     inbox.send(LoopInput::Response(id, outcome)).await.ok();
 }

@@ -40,6 +40,7 @@ fn a_key_waits_until_the_cache_shows_its_writes() {
     queue.mark(key.clone());
     assert_eq!(next(&mut queue, 9, now), None);
     let result = json!({ "metadata": { "resourceVersion": "7" } });
+    let result = serde_json::from_value(result).unwrap();
     queue.on_applied(&key, creations(1), &[result], now);
     assert_eq!(next(&mut queue, 6, now), None);
     assert_eq!(next(&mut queue, 7, now), Some(key));
