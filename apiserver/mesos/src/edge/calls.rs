@@ -239,14 +239,8 @@ impl SchedulerCallContext<'_> {
     }
 
     fn acknowledge(&self, body: &AcknowledgeCall) {
-        let id = &*body.task_id;
-        let uuid = &body.uuid;
-        if let Some(name) = self
-            .stream
-            .with_session(|session| session.task_with_update(id, uuid).map(str::to_owned))
-        {
-            self.stream.acknowledge(name, uuid.to_owned());
-        }
+        self.stream
+            .update_session(|session| session.on_acknowledge(&body.task_id, &body.uuid, now_ms()));
     }
 
     async fn reconcile(&self, requested: &[TaskCall]) -> kube::Result<()> {

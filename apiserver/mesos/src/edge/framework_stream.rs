@@ -1,9 +1,10 @@
 //! `FrameworkStream`: the event stream of a subscribed framework. It watches the framework's
 //! objects and executes the session's effects.
 
+mod offers;
 mod writes;
 
-use std::collections::HashMap;
+use std::iter;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -12,17 +13,17 @@ use bytes::Bytes;
 use client::Api;
 use client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector};
 use kube::Client;
-use kube::api::GetParams;
-use manifests::kinds::{Agent, Framework, Offer, Task};
+use manifests::kinds::{Framework, Offer, Task};
 use mesos::message::FrameworkInfo;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use mesos_listener::RecordSender;
 use serde_json::{Value, json};
 use tokio::sync::{broadcast, mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::offers::{AgentAddressCache, on_offer_changes};
 pub(super) use self::writes::kill;
 use self::writes::{SessionWrite, run_writes};
 use super::agent_watch::AgentWatch;
@@ -51,6 +52,9 @@ const FIRST_OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a new stream waits until the acknowledgements of the previous one are stored.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum number of offers in one event.
+const OFFER_BATCH_MAX: usize = 128;
 
 /// Maximum backoff between watch attempts.
 const BACKOFF_MAX_MS: u64 = 1_000;
@@ -162,7 +166,7 @@ impl FrameworkStream {
     }
 
     /// Records that the framework has acknowledged this status update.
-    pub(crate) fn acknowledge(&self, task: String, uuid: String) {
+    fn acknowledge(&self, task: String, uuid: String) {
         self.queue_write(SessionWrite::Dequeue(Dequeue {
             task,
             list: "updates",
@@ -371,60 +375,10 @@ async fn watch_objects(
             }
             change = tasks.next_retrying() => stream.on_task_change(change),
             change = offers.next_retrying() => {
-                known_offers.apply(&change, |_| Some(()));
-                match change {
-                    ListWatchUpdate::Reset => {}
-                    ListWatchUpdate::Item(offer) => {
-                        let address = addresses.get(&offer.spec.agent).await;
-                        stream.update_session(|session| session.on_offer(&offer, &address));
-                        stream.update_session(|session| session.release_updates(now_ms()));
-                    }
-                    ListWatchUpdate::Deleted(offer) => {
-                        let name = offer.metadata.name.unwrap_or_default();
-                        stream.update_session(|session| session.on_offer_removed(&name));
-                    }
-                    ListWatchUpdate::Synced(_) => {
-                        let names = known_offers.records().keys().map(|(_, name)| name.clone());
-                        stream.update_session(|session| session.on_offers_listed(&names.collect()));
-                    }
-                }
+                let more = iter::from_fn(|| offers.try_next());
+                let changes = Vec::from_iter(iter::once(change).chain(more).take(OFFER_BATCH_MAX));
+                on_offer_changes(stream, changes, &mut known_offers, &mut addresses).await;
             }
         }
-    }
-}
-
-/// A cache of agent addresses.
-struct AgentAddressCache {
-    api: Api<Agent>,
-    known: HashMap<String, (Instant, String)>,
-}
-
-impl AgentAddressCache {
-    /// How long an address is cached. An agent's address can change.
-    const TTL: Duration = Duration::from_secs(30);
-
-    fn new(client: Client) -> Self {
-        Self {
-            api: Api::all(client),
-            known: HashMap::new(),
-        }
-    }
-
-    async fn get(&mut self, agent: &str) -> String {
-        if let Some((at, address)) = self.known.get(agent)
-            && at.elapsed() < Self::TTL
-        {
-            return address.clone();
-        }
-        // Read from this server's copy of the store. Otherwise each agent would cost a round trip
-        // to the leader and delay status updates.
-        let found = self.api.get_with(agent, &GetParams::any()).await.ok();
-        let address = found
-            .and_then(|agent| agent.status)
-            .and_then(|status| status.address);
-        let address = address.unwrap_or_default();
-        self.known
-            .insert(agent.to_owned(), (Instant::now(), address.clone()));
-        address
     }
 }

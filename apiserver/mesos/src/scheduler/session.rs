@@ -36,8 +36,8 @@ const RESEND_MAX_MS: u64 = 600_000;
 pub(crate) enum SessionEffect {
     /// Send this event on the stream.
     Send(Value),
-    /// Acknowledge a status update on the framework's behalf, because the framework does not
-    /// support the task state in that update.
+    /// Remove a status update that the framework has acknowledged, or whose task state it does not
+    /// support.
     Acknowledge {
         /// Name of the Task.
         task: String,
@@ -61,6 +61,26 @@ pub(crate) enum SessionEffect {
     End(Value),
     /// End the stream without an event.
     Close,
+}
+
+impl SessionEffect {
+    /// Joins adjacent `OFFERS` events.
+    pub(crate) fn merge_offers(effects: &mut Vec<Self>) {
+        effects.dedup_by(
+            |later, earlier| match (earlier.offers_mut(), later.offers_mut()) {
+                (Some(all), Some(more)) => {
+                    all.append(more);
+                    true
+                }
+                _ => false,
+            },
+        );
+    }
+
+    fn offers_mut(&mut self) -> Option<&mut Vec<Value>> {
+        let Self::Send(event) = self else { return None };
+        event.pointer_mut("/offers/offers")?.as_array_mut()
+    }
 }
 
 /// The state of one framework's event stream.
@@ -94,6 +114,8 @@ pub(crate) struct SchedulerSession {
     /// True while status updates are delayed so that an offer can be sent first. See
     /// [`SchedulerSession::release_updates`].
     holds_updates: bool,
+    /// When the update that was acknowledged last was sent, and when it was acknowledged.
+    last_acknowledged: Option<(u64, u64)>,
     /// True once the framework has sent TEARDOWN.
     expects_removal: bool,
 }
@@ -129,6 +151,12 @@ struct SentUpdate {
     backoff_ms: u64,
 }
 
+impl SentUpdate {
+    const fn sent_ms(&self) -> u64 {
+        self.resend_at_ms.saturating_sub(self.backoff_ms)
+    }
+}
+
 impl SchedulerSession {
     /// Creates the session for a stream id and a `FrameworkInfo`.
     #[must_use]
@@ -149,6 +177,7 @@ impl SchedulerSession {
             operations: Vec::new(),
             disconnected_version: None,
             holds_updates: true,
+            last_acknowledged: None,
             expects_removal: false,
         }
     }
@@ -287,8 +316,15 @@ impl SchedulerSession {
     pub(crate) fn tick(&mut self, now_ms: u64) -> Vec<SessionEffect> {
         self.planned_executors
             .retain(|_, planned| now_ms < planned.until_ms);
+        // A framework that is still working through earlier updates has not lost the later ones.
+        // Resending them would only lengthen its backlog.
+        let progress = self
+            .last_acknowledged
+            .filter(|(_, at_ms)| now_ms < at_ms + RESEND_INITIAL_MS);
+        let is_passed =
+            |sent: &&SentUpdate| progress.is_none_or(|(read_ms, _)| sent.sent_ms() < read_ms);
         let due = self.tasks.iter().filter(|(_, task)| {
-            let sent = task.last_sent.as_ref();
+            let sent = task.last_sent.as_ref().filter(is_passed);
             !task.updates.is_empty() && sent.is_some_and(|sent| sent.resend_at_ms <= now_ms)
         });
         let due: Vec<String> = due.map(|(name, _)| name.clone()).collect();
@@ -321,14 +357,26 @@ impl SchedulerSession {
         self.names_by_id.get(id).map(String::as_str)
     }
 
-    /// Like `task_name`, but only while this update is unacknowledged. An outdated acknowledgement
-    /// would fail the transaction of its whole batch.
-    #[must_use]
-    pub(crate) fn task_with_update(&self, id: &str, uuid: &str) -> Option<&str> {
-        let name = self.task_name(id)?;
-        let mut updates = self.tasks.get(name)?.updates.iter();
-        let is_pending = updates.any(|update| update.uuid.as_deref() == Some(uuid));
-        is_pending.then_some(name)
+    /// Handles the acknowledgement of an update. An outdated one is dropped, because it would fail
+    /// the transaction of its whole batch.
+    pub(crate) fn on_acknowledge(
+        &mut self,
+        id: &str,
+        uuid: &str,
+        now_ms: u64,
+    ) -> Option<SessionEffect> {
+        let name = self.names_by_id.get(id)?;
+        let task = self.tasks.get(name)?;
+        task.updates
+            .iter()
+            .find(|update| update.uuid.as_deref() == Some(uuid))?;
+        if let Some(sent) = &task.last_sent {
+            self.last_acknowledged = Some((sent.sent_ms(), now_ms));
+        }
+        Some(SessionEffect::Acknowledge {
+            task: name.clone(),
+            uuid: uuid.to_owned(),
+        })
     }
 
     /// Returns true if the Task with this name is terminal.

@@ -83,6 +83,48 @@ fn updates_are_sent_one_at_a_time_and_resent_until_acknowledged() {
 }
 
 #[test]
+fn an_update_is_not_resent_while_the_framework_reads_earlier_ones() {
+    let named = |id: &str| {
+        let mut task = task("Running", &[("TASK_RUNNING", A)]);
+        task.metadata.name = Some(id.to_owned());
+        task.spec.mesos =
+            serde_json::from_value(json!({"task": {"task_id": {"value": id}}})).unwrap();
+        task
+    };
+    let acknowledge = |session: &mut SchedulerSession, id, now_ms| {
+        assert!(
+            session.on_acknowledge(id, B, now_ms).is_none(),
+            "another update"
+        );
+        assert!(session.on_acknowledge(id, A, now_ms).is_some());
+        session.on_task_deleted(id);
+    };
+    let mut session = session();
+    for (sent_ms, id) in (0..).zip(["first", "skipped", "third", "last"]) {
+        session.on_task(&named(id), sent_ms);
+    }
+    acknowledge(&mut session, "first", 9_000);
+    assert!(session.tick(11_000).is_empty());
+    acknowledge(&mut session, "third", 12_000);
+    assert_eq!(session.tick(13_000).len(), 1, "it has skipped one");
+    assert!(session.tick(21_999).is_empty());
+    assert_eq!(session.tick(22_000).len(), 1, "it has stopped");
+}
+
+#[test]
+fn adjacent_offers_share_an_event() {
+    let offered = |id| SessionEffect::Send(events::offer(&json!(id)));
+    let rescinded = SessionEffect::Send(events::rescind("a"));
+    let mut effects = vec![offered("a"), offered("b"), rescinded.clone(), offered("c")];
+    SessionEffect::merge_offers(&mut effects);
+    let both = json!({"type": "OFFERS", "offers": {"offers": ["a", "b"]}});
+    assert_eq!(
+        effects,
+        [SessionEffect::Send(both), rescinded, offered("c")]
+    );
+}
+
+#[test]
 fn a_framework_that_tears_itself_down_gets_no_error() {
     let mut session = session();
     assert!(matches!(session.on_removed(), SessionEffect::End(_)));
