@@ -230,9 +230,17 @@ impl RunPreparer {
 
     /// Releases the host resources of a finished run. Idempotent.
     pub(crate) async fn release(&self, id: &RunId) {
-        if !self.has_container_resources(id) {
-            return;
-        }
+        // A plain command has no resources besides its files.
+        let containers = match self.data_dir.run(id).spec() {
+            Ok(
+                None
+                | Some(RunSpec {
+                    container_spec: None,
+                    ..
+                }),
+            ) => return,
+            read => read.ok().flatten().and_then(|spec| spec.container_spec),
+        };
         let _guard = self.locks.lock(&id.to_string()).await;
         if let Err(error) = self.networks.release(id).await {
             warn!(run = %id, %error, "cannot tear down the run's network; will retry when the agent restarts");
@@ -244,7 +252,7 @@ impl RunPreparer {
             gpus.release(&run);
             device_plugins.release(&run);
             images.release(&run);
-            let scrubbed = scrub::scrub_secrets(&dir);
+            let scrubbed = scrub::scrub_secrets(&dir, containers.as_ref());
             let released = volumes.release(&run);
             // Delete the run's writable layers now, because they are no longer accessible and may
             // be large.
@@ -305,15 +313,6 @@ impl RunPreparer {
                 warn!(%error, "image garbage collection failed");
             }
         }
-    }
-
-    /// Returns true if the run may have container resources to release. A plain command has no
-    /// resources besides its files.
-    fn has_container_resources(&self, id: &RunId) -> bool {
-        let spec = self.data_dir.run(id).spec();
-        spec.map_or(true, |spec| {
-            spec.is_some_and(|spec| spec.container_spec.is_some())
-        })
     }
 }
 

@@ -16,12 +16,13 @@ use crate::link::{LOOPBACK, set_up};
 const THREAD_NETNS: &str = "/proc/thread-self/ns/net";
 
 /// Sysctls that let unprivileged users bind any port and use ping in a run's network namespace, as
-/// in Docker. The last range of groups that the agent's user namespace has applies.
-const UNPRIVILEGED_SYSCTLS: [(&str, &str); 4] = [
-    ("/proc/sys/net/ipv4/ping_group_range", "0 0"),
-    ("/proc/sys/net/ipv4/ping_group_range", "0 65535"),
-    ("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"),
-    ("/proc/sys/net/ipv4/ping_group_range", "0 2147483647"),
+/// in Docker. The first range of groups that the agent's user namespace has applies.
+const UNPRIVILEGED_SYSCTLS: [(&str, &[&str]); 2] = [
+    ("/proc/sys/net/ipv4/ip_unprivileged_port_start", &["0"]),
+    (
+        "/proc/sys/net/ipv4/ping_group_range",
+        &["0 2147483647", "0 65535", "0 0"],
+    ),
 ];
 
 /// Handles for configuring a new network namespace, from the host and from inside the namespace.
@@ -44,10 +45,10 @@ pub(super) fn create(
     on_own_thread(|| {
         let outer = NetlinkSocket::route()?;
         unshare(CloneFlags::CLONE_NEWNET)?;
-        for (path, value) in UNPRIVILEGED_SYSCTLS {
+        for (path, values) in UNPRIVILEGED_SYSCTLS {
             // Ignore a read-only sysctl. Programs in the namespace then need capabilities to bind
             // low ports or use ping.
-            let _read_only = fs::write(path, value);
+            let _is_set = values.iter().any(|value| fs::write(path, value).is_ok());
         }
         let handles = NamespaceHandles {
             outer,

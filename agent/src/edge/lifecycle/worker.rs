@@ -79,8 +79,11 @@ pub(super) async fn run(
         let delay = Duration::from_millis(RETRY_DELAY_MS);
         stop.run_until_cancelled(sleep(delay)).await?;
     };
+    let mut is_updated = true;
     loop {
-        if let Some(wanted) = updates.borrow_and_update().as_deref() {
+        if (std::mem::take(&mut is_updated) || updates.has_changed().unwrap_or(false))
+            && let Some(wanted) = updates.borrow_and_update().as_deref()
+        {
             worker.state.update_spec(wanted);
         }
         let since = now();
@@ -99,7 +102,7 @@ pub(super) async fn run(
             report = worker.jobs.next() => if let Some(cause) = worker.on_report(report) {
                 return Some(cause);
             },
-            Ok(()) = updates.changed() => {}
+            Ok(()) = updates.changed() => is_updated = true,
             () = worker.changes.wait(), if retry_ms.is_none() => {}
             () = clock::sleep_until(wake_ms) => {}
         }

@@ -2,16 +2,15 @@
 
 use std::io;
 
+use runtime::container_spec::RunContainers;
 use runtime::edge::files::run::RunDir;
-use runtime::edge::process::follow::spec_or_default;
 
 use crate::volume::references;
 
 /// Scrubs Secret values from the records of a finished run, because those records are kept for
-/// days.
-pub(super) fn scrub_secrets(dir: &RunDir) -> io::Result<()> {
-    let pod = spec_or_default(dir)?.container_spec;
-    if pod.is_none_or(|pod| references(&pod).secrets.is_empty()) {
+/// days. `run` is `None` if its spec cannot be read.
+pub(super) fn scrub_secrets(dir: &RunDir, run: Option<&RunContainers>) -> io::Result<()> {
+    if run.is_some_and(|run| references(run).secrets.is_empty()) {
         return Ok(());
     }
     if let Some(mut prepared) = dir.prepared()? {

@@ -1,5 +1,5 @@
-//! Removes directory trees of any depth. The removal does not use recursion, because a task could
-//! nest directories deeply enough to overflow the agent's stack.
+//! Removes directory trees of any depth. Recursion is limited, because a task could nest directories
+//! deeply enough to exhaust the agent's stack and descriptors. Deeper ones are moved up.
 
 use std::fs;
 use std::io;
@@ -13,6 +13,8 @@ const DIR_FLAGS: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
     .union(OFlags::NOFOLLOW)
     .union(OFlags::CLOEXEC);
+
+const DEPTH_MAX: u32 = 8;
 
 /// Removes a directory tree, including read-only directories. Does not follow symlinks.
 ///
@@ -38,14 +40,14 @@ pub fn remove(path: &Path) -> io::Result<()> {
         for name in dirs {
             let dir = openat(&top, &name, DIR_FLAGS, Mode::empty())?;
             fchmod(&dir, Mode::RWXU)?;
-            flatten_into(&dir, &top, &mut lifted)?;
+            empty(&dir, &top, &mut lifted, 1)?;
             unlinkat(&top, &name, AtFlags::REMOVEDIR)?;
         }
     }
 }
 
-/// Unlinks the files in `dir` and moves its subdirectories into `top`.
-fn flatten_into(dir: &OwnedFd, top: &OwnedFd, lifted: &mut u64) -> io::Result<()> {
+/// Removes what is in `dir`, and moves the subdirectories that are too deep into `top`.
+fn empty(dir: &OwnedFd, top: &OwnedFd, lifted: &mut u64, depth: u32) -> io::Result<()> {
     for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -55,6 +57,11 @@ fn flatten_into(dir: &OwnedFd, top: &OwnedFd, lifted: &mut u64) -> io::Result<()
         // Renaming a directory requires write permission on it.
         let inner = openat(dir, name, DIR_FLAGS, Mode::empty())?;
         fchmod(&inner, Mode::RWXU)?;
+        if depth < DEPTH_MAX {
+            empty(&inner, top, lifted, depth + 1)?;
+            unlinkat(dir, name, AtFlags::REMOVEDIR)?;
+            continue;
+        }
         loop {
             *lifted += 1;
             match renameat(dir, name, top, format!(".removed-{lifted}")) {

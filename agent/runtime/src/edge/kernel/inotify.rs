@@ -153,6 +153,11 @@ impl InotifyInstance {
         let mut events = Reader::new(&self.descriptor, &mut buffer);
         loop {
             match events.next() {
+                // A record is written under this name, and the event of its renaming follows.
+                Ok(event)
+                    if event
+                        .file_name()
+                        .is_some_and(|it| it.to_bytes().ends_with(b".draft")) => {}
                 Ok(event) => self.wake(event.wd(), event.events()),
                 Err(Errno::INTR) => {}
                 Err(error) => {

@@ -417,8 +417,11 @@ const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// is left until the agent restarts.
 pub(crate) fn destroy(cgroups: &[PathBuf]) {
     for cgroup in cgroups {
-        // Most are empty by now.
-        if fs::remove_dir(cgroup).is_ok() {
+        // Most are empty by now, or gone.
+        if fs::remove_dir(cgroup)
+            .err()
+            .is_none_or(|e| e.kind() == ErrorKind::NotFound)
+        {
             continue;
         }
         for attempt in 0..REMOVE_TRIES {

@@ -27,16 +27,16 @@ pub(in crate::edge::process) fn create(plan: &ProcessPlan) -> io::Result<()> {
     let Some(limits) = &plan.limits else {
         return Ok(());
     };
-    let cgroups = plan.cgroups();
-    for cgroup in &cgroups {
+    for cgroup in &plan.cgroups() {
         ensure_dir(cgroup)?;
         for (controller, version) in controllers(cgroup) {
-            if controller == CgroupController::Devices {
-                write_settings(cgroup, &settings(controller, version, limits))?;
+            match controller == CgroupController::Devices {
+                true => write_settings(cgroup, &settings(controller, version, limits))?,
+                false => set_limits(cgroup, (controller, version), limits)?,
             }
         }
     }
-    resize(&cgroups, limits)
+    Ok(())
 }
 
 /// Sets the CPU weight, CPU quota and memory limit of existing cgroups: those of a running container
@@ -48,28 +48,35 @@ pub(in crate::edge::process) fn create(plan: &ProcessPlan) -> io::Result<()> {
 pub(crate) fn resize(cgroups: &[PathBuf], limits: &CgroupLimits) -> io::Result<()> {
     for cgroup in cgroups {
         for (controller, version) in controllers(cgroup) {
-            if controller == CgroupController::Devices {
-                continue;
+            if controller != CgroupController::Devices {
+                set_limits(cgroup, (controller, version), limits)?;
             }
-            if controller == CgroupController::Memory {
-                check_memory_fits(cgroup, limits)?;
-            }
-            update_settings(cgroup, settings(controller, version, limits))?;
         }
     }
     Ok(())
 }
 
+fn set_limits(
+    cgroup: &Path,
+    (controller, version): (CgroupController, CgroupVersion),
+    limits: &CgroupLimits,
+) -> io::Result<()> {
+    if let (CgroupController::Memory, Some(limit)) = (controller, limits.memory_bytes) {
+        check_memory_fits(cgroup, limit)?;
+    }
+    update_settings(cgroup, settings(controller, version, limits))
+}
+
 /// Fails if the cgroup uses more memory than its new limit, because cgroup v2 would OOM-kill its
 /// processes.
-fn check_memory_fits(cgroup: &Path, limits: &CgroupLimits) -> io::Result<()> {
+fn check_memory_fits(cgroup: &Path, limit: u64) -> io::Result<()> {
     let used =
         super::working_set(&|file| fs::read_to_string(cgroup.join(file)).unwrap_or_default());
-    match limits.memory_bytes {
-        Some(limit) if used > limit => Err(io::Error::other(format!(
+    match used > limit {
+        true => Err(io::Error::other(format!(
             "cannot lower the memory limit to {limit} bytes while {used} bytes are in use"
         ))),
-        Some(_) | None => Ok(()),
+        false => Ok(()),
     }
 }
 
