@@ -297,6 +297,7 @@ impl Service {
             detected: setup::detects_disk(&self.options).then(|| self.resources.get(DISK)),
             data_dir: self.data_dir.clone(),
             min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
+            retention: std::time::Duration::from_millis(self.options.retention_ms),
             events: events.clone(),
         }
     }

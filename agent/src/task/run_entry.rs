@@ -1,6 +1,6 @@
 //! `RunEntry`: one run, its task's stored status, and the timing of its status reports.
 
-use manifests::kinds::TaskStatus;
+use manifests::kinds::{RestartPolicy, TaskStatus};
 use manifests::lifecycle::TaskState;
 use runtime::{DEFAULT_GRACE_MS, RunId, RunSpec, StopReason};
 use serde_json::Value;
@@ -81,6 +81,8 @@ pub(super) struct RunEntry {
     pub(super) notes: RunNotes,
     /// Whether the servers no longer need this run.
     pub(super) is_abandoned: bool,
+    /// Whether the run is that of a Pod which no longer exists.
+    pub(super) is_deleted_pod: bool,
     /// The time from which the run's files may be deleted by garbage collection, in milliseconds.
     pub(super) gc_at_ms: Option<u64>,
     /// After the run has ended, its files are kept until this time even under disk pressure. In
@@ -116,8 +118,8 @@ struct ReportBackoff {
 }
 
 /// Debounce interval for changes to status fields other than the state. It limits a task whose
-/// progress changes constantly to one write per second. A Pod has none, because its phase and
-/// readiness are such fields.
+/// progress changes constantly to one write per second. A Pod has none until it ends, because
+/// its phase and readiness are such fields.
 const DETAIL_DEBOUNCE_MS: u64 = 1_000;
 
 /// Backoff after the first failed report. It doubles with each further failure.
@@ -135,6 +137,7 @@ impl RunEntry {
             grace_ms: spec.grace_ms.unwrap_or(DEFAULT_GRACE_MS),
             spec,
             is_abandoned: false,
+            is_deleted_pod: false,
             gc_at_ms: None,
             keep_until_ms: 0,
             is_dirty: false,
@@ -246,14 +249,21 @@ impl RunEntry {
                 self.detail_due_ms = None;
                 return ReportDue::Nothing;
             }
-            let is_urgent =
-                self.spec.pod().is_some() || observed.has_new_checks(self.reported.as_ref());
-            let at_ms = *self
-                .detail_due_ms
-                .get_or_insert(now_ms + DETAIL_DEBOUNCE_MS);
-            if now_ms < at_ms && !is_urgent {
-                return ReportDue::Later(at_ms);
+        }
+        let is_urgent = match self.spec.pod() {
+            // The final state follows as soon as the Pod's resources are released.
+            Some(pod) => {
+                state.is_terminal()
+                    || pod.restart_policy != RestartPolicy::Never
+                    || !observed.have_containers_exited()
             }
+            None => state != stored.status.state || observed.has_new_checks(self.reported.as_ref()),
+        };
+        let at_ms = *self
+            .detail_due_ms
+            .get_or_insert(now_ms + DETAIL_DEBOUNCE_MS);
+        if now_ms < at_ms && !is_urgent {
+            return ReportDue::Later(at_ms);
         }
         if let Some(backoff) = self.backoff
             && stored.version <= backoff.version

@@ -253,6 +253,16 @@ impl ObservedStatus {
         self.checks != reported.map(|last| last.checks).unwrap_or_default()
     }
 
+    /// Whether the run has containers, and all of them have exited.
+    pub(super) fn have_containers_exited(&self) -> bool {
+        let all = self
+            .containers
+            .as_ref()
+            .map_or(&[][..], |report| &report.containers);
+        let mut states = all.iter().map(|one| one.state.as_ref());
+        !all.is_empty() && states.all(|state| state.is_some_and(|state| state.terminated.is_some()))
+    }
+
     /// Whether the patch would leave this status unchanged.
     pub(super) fn is_reflected_in(&self, status: &TaskStatus, agent: &str) -> bool {
         let patch = self.patch(agent, &status.conditions);

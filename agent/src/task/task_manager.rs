@@ -110,6 +110,8 @@ pub enum Effect {
     MarkReported(RunId),
     /// Remove the run's files.
     Remove(RunId),
+    /// Remove the files of the deleted Pod with this namespace and name, except its output.
+    KeepOutput(RunId, String, String),
 }
 
 /// All runs of this agent.
@@ -118,6 +120,8 @@ pub struct TaskManager {
     settings: TaskManagerSettings,
     runs: BTreeMap<RunId, RunEntry>,
     timers: BTreeSet<(u64, RunId)>,
+    /// The latest runs whose removal was scheduled, with its time.
+    retained: VecDeque<(u64, RunId)>,
     launch_queue: LaunchQueue,
     executors: DefaultExecutors,
     /// Runs that may have something to report.
@@ -137,6 +141,7 @@ impl TaskManager {
             settings,
             runs: BTreeMap::new(),
             timers: BTreeSet::new(),
+            retained: VecDeque::new(),
             launch_queue: LaunchQueue::default(),
             executors: DefaultExecutors::default(),
             dirty: VecDeque::new(),
@@ -343,8 +348,7 @@ impl TaskManager {
                 continue;
             };
             if entry.gc_at_ms.is_some_and(|at_ms| at_ms <= now_ms) {
-                self.runs.remove(&id);
-                effects.push(Effect::Remove(id));
+                effects.extend(self.collect(id));
             } else {
                 self.apply(&id, RunEvent::Tick, now_ms, effects);
             }

@@ -5,6 +5,7 @@
 )]
 
 mod faults;
+mod finished;
 mod groups;
 mod restored;
 
@@ -571,6 +572,7 @@ impl ManagerFixture {
             Effect::Destroy(id) => format!("destroy {}", id.attempt()),
             Effect::MarkReported(id) => format!("mark {}", id.attempt()),
             Effect::Remove(id) => format!("remove {}", id.attempt()),
+            Effect::KeepOutput(_, namespace, name) => format!("keep {namespace}/{name}"),
         };
         effects.iter().map(word).collect::<Vec<_>>().join(", ")
     }

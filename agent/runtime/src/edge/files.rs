@@ -1,6 +1,7 @@
 //! The agent's on-disk state, and helpers for atomic and durable writes.
 
 pub mod data_dir;
+pub mod deleted_pods;
 pub mod run;
 
 pub mod segments;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{io, mem};
 
 use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::deleted_pods::keep_output;
 use runtime::edge::files::is_disk_full;
 use runtime::edge::kernel::{clock, host, procs};
 use runtime::edge::process::cgroup::Cgroups;
@@ -115,6 +116,12 @@ impl EffectRunner {
                         |data_dir, id| data_dir.run(id).mark_reported(),
                     )
                     .await;
+                }
+                Effect::KeepOutput(id, namespace, name) => {
+                    let keep =
+                        move |data_dir: &_, id: &_| keep_output(data_dir, id, &namespace, &name);
+                    this.run_best_effort(BlockingJobKind::Delete, "keep the output", id, keep)
+                        .await;
                 }
                 Effect::Remove(id) => {
                     this.run_best_effort(

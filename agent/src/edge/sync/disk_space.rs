@@ -11,6 +11,7 @@ use runtime::disk_space::{
     DiskShortage, DiskThreshold, FilesystemStats, condition as pressure_condition, shortage,
 };
 use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::deleted_pods;
 use runtime::edge::files::disk_space::{measure, reclaim};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
@@ -24,6 +25,9 @@ use crate::task::Event;
 /// and a fast task can write a gigabyte in one interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Interval between collections of the output of deleted Pods.
+const COLLECT_INTERVAL: Duration = Duration::from_secs(10);
+
 /// The loop that monitors the agent's free disk space.
 #[derive(Debug)]
 pub(crate) struct DiskMonitor {
@@ -31,6 +35,8 @@ pub(crate) struct DiskMonitor {
     pub(crate) min_free: DiskThreshold,
     /// The disk space with which the agent registers, unless the operator has set it.
     pub(crate) detected: Option<Milli>,
+    /// How long the output of deleted Pods is kept.
+    pub(crate) retention: Duration,
     pub(crate) events: mpsc::Sender<Event>,
 }
 
@@ -41,6 +47,7 @@ impl DiskMonitor {
         tokio::select! {
             () = disk_offer::run(&self, &client, &agent) => {}
             () = self.watch(&sender) => {}
+            () = self.collect_periodically() => {}
             () = report_conditions(&client, &agent, receiver) => {}
         }
     }
@@ -60,6 +67,9 @@ impl DiskMonitor {
             // deleted if that was not enough.
             if low_checks > 0 && self.events.send(Event::DiskPressure).await.is_err() {
                 return;
+            }
+            if low_checks > 0 {
+                self.collect_output(Duration::ZERO).await;
             }
             if low_checks > 1 {
                 self.reclaim_space().await;
@@ -90,6 +100,22 @@ impl DiskMonitor {
             *present = Some(now);
             true
         });
+    }
+
+    async fn collect_periodically(&self) {
+        loop {
+            self.collect_output(self.retention).await;
+            tokio::time::sleep(COLLECT_INTERVAL).await;
+        }
+    }
+
+    async fn collect_output(&self, retention: Duration) {
+        let data_dir = Arc::clone(&self.data_dir);
+        if let Err(error) =
+            spawn_blocking(move || deleted_pods::collect(&data_dir, retention)).await
+        {
+            warn!(%error, "removing the output of deleted Pods failed");
+        }
     }
 
     async fn reclaim_space(&self) {

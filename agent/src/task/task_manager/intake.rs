@@ -79,7 +79,7 @@ impl TaskManager {
             }
             return;
         }
-        (entry.is_abandoned, entry.gc_at_ms) = (false, None);
+        (entry.is_abandoned, entry.is_deleted_pod, entry.gc_at_ms) = (false, false, None);
         if matches!(entry.run, RunState::Reported { .. }) {
             // The servers had stored the run's terminal status, but lost it in a restore from a
             // snapshot.
@@ -181,6 +181,12 @@ impl TaskManager {
     pub(super) fn on_deleted(&mut self, uid: &str, now_ms: u64, effects: &mut Vec<Effect>) {
         self.executors.on_deleted(uid);
         for id in self.runs_of(uid) {
+            if let Some(entry) = self.runs.get_mut(&id) {
+                entry.is_deleted_pod = entry.spec.pod().is_some();
+                if entry.gc_at_ms.is_some() {
+                    self.schedule_gc(&id, now_ms);
+                }
+            }
             self.abandon(&id, now_ms, effects);
         }
     }

@@ -86,6 +86,11 @@ impl AgentDataDir {
         self.root.join("sandboxes")
     }
 
+    /// Directory of the output of deleted Pods.
+    pub fn deleted_pods(&self) -> PathBuf {
+        self.root.join("deleted-pods")
+    }
+
     /// Directory of the fetch cache.
     pub fn fetch_cache(&self) -> PathBuf {
         self.root.join("copies")

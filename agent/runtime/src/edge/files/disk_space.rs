@@ -145,7 +145,7 @@ fn segment_candidates(data_dir: &AgentDataDir, id: &RunId) -> Vec<ReclaimCandida
 }
 
 /// Returns the names of a run's logs, derived from the names of the time index files in `records`.
-fn log_names(records: &Path) -> BTreeSet<String> {
+pub(super) fn log_names(records: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(records).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| {
         let name = entry.file_name().into_string().ok()?;

@@ -1,0 +1,133 @@
+//! The output of deleted Pods, which is all that the agent keeps of them.
+
+use std::cmp::Reverse;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::time::Duration;
+
+use tracing::warn;
+
+use super::data_dir::{AgentDataDir, remove_tree};
+use super::disk_space::log_names;
+use super::segments::LogSegments;
+use crate::RunId;
+
+/// The number of Pods whose output is kept.
+const PODS_MAX: usize = 1_000;
+
+/// Leaves enough of a file name's 255 bytes for the namespace and the run.
+const NAME_CHARS_MAX: usize = 128;
+
+/// Removes a run's records and sandbox, after moving its output to `deleted-pods/NAMESPACE_NAME_RUN`.
+/// A Pod without output leaves nothing.
+pub fn keep_output(
+    data_dir: &AgentDataDir,
+    id: &RunId,
+    namespace: &str,
+    name: &str,
+) -> io::Result<()> {
+    let dir = format!("{namespace}_{name:.NAME_CHARS_MAX$}_{id}").replace('/', "_");
+    let moved = move_output(data_dir, id, &data_dir.deleted_pods().join(dir));
+    data_dir.remove(id).and(moved)
+}
+
+fn move_output(data_dir: &AgentDataDir, id: &RunId, to: &Path) -> io::Result<()> {
+    let (sandbox, records) = (data_dir.sandbox(id), data_dir.run(id));
+    for log in log_names(records.path()) {
+        let segments = LogSegments::new(&sandbox, records.path(), &log);
+        let rotated = segments.numbers()?.into_iter();
+        let rotated = rotated.map(|number| segments.rotated(number));
+        for path in rotated.chain([segments.active()]) {
+            let has_output =
+                fs::symlink_metadata(&path).is_ok_and(|it| it.is_file() && it.len() > 0);
+            if let Some(name) = path.file_name().filter(|_| has_output) {
+                DirBuilder::new().recursive(true).mode(0o700).create(to)?;
+                fs::rename(&path, to.join(name))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Removes the output that has been kept for `retention`, and that of all but the latest Pods.
+pub fn collect(data_dir: &AgentDataDir, retention: Duration) {
+    let entries = fs::read_dir(data_dir.deleted_pods())
+        .into_iter()
+        .flatten()
+        .flatten();
+    let dated =
+        entries.filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path())));
+    let mut all = Vec::from_iter(dated);
+    all.sort_by_key(|(since, _)| Reverse(*since));
+    for (newer, (since, path)) in all.into_iter().enumerate() {
+        let is_due = newer >= PODS_MAX || since.elapsed().unwrap_or_default() >= retention;
+        if is_due && let Err(error) = remove_tree(&path) {
+            warn!(%error, "cannot remove {}", path.display());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+    use std::time::SystemTime;
+
+    use super::*;
+    use crate::RunSpec;
+
+    fn names(dir: &Path) -> Vec<String> {
+        let entries = fs::read_dir(dir).into_iter().flatten();
+        let mut all =
+            Vec::from_iter(entries.map(|it| it.unwrap().file_name().into_string().unwrap()));
+        all.sort();
+        all
+    }
+
+    #[test]
+    fn only_output_is_kept() {
+        let root = tempfile::tempdir().unwrap();
+        let data_dir = AgentDataDir::open(root.path()).unwrap();
+        for (uid, output) in [("loud", "text"), ("quiet", "")] {
+            let id = RunId::new(uid, 0).unwrap();
+            let (records, sandbox) = (data_dir.run(&id), data_dir.sandbox(&id));
+            records.create(&RunSpec::default()).unwrap();
+            fs::create_dir(&sandbox).unwrap();
+            for index in ["web.stdout.1", "web.stdout.2", "web.stderr.1"] {
+                fs::write(records.path().join(format!("{index}.times")), "").unwrap();
+            }
+            for file in ["web.stdout", "web.stdout.1", "result"] {
+                fs::write(sandbox.join(file), output).unwrap();
+            }
+            symlink("/etc/passwd", sandbox.join("web.stderr")).unwrap();
+            keep_output(&data_dir, &id, "team", &"p".repeat(253)).unwrap();
+            assert!(!records.path().exists() && !sandbox.exists());
+        }
+        let kept = format!("team_{}_loud.0", "p".repeat(NAME_CHARS_MAX));
+        assert_eq!(
+            names(&data_dir.deleted_pods().join(&kept)),
+            ["web.stdout", "web.stdout.1"]
+        );
+        assert_eq!(names(&data_dir.deleted_pods()), [kept]);
+    }
+
+    #[test]
+    fn output_is_bounded_in_number_and_in_time() {
+        let root = tempfile::tempdir().unwrap();
+        let data_dir = AgentDataDir::open(root.path()).unwrap();
+        let kept = data_dir.deleted_pods();
+        for age_min in 0..PODS_MAX as u64 + 2 {
+            let dir = kept.join(format!("{age_min:04}"));
+            fs::create_dir_all(&dir).unwrap();
+            let since = SystemTime::now() - Duration::from_mins(age_min);
+            fs::File::open(dir).unwrap().set_modified(since).unwrap();
+        }
+        collect(&data_dir, Duration::MAX);
+        assert_eq!(names(&kept).last().unwrap(), "0999");
+        collect(&data_dir, Duration::from_mins(60));
+        assert_eq!(names(&kept).last().unwrap(), "0059");
+        collect(&data_dir, Duration::ZERO);
+        assert_eq!(names(&kept), [""; 0]);
+    }
+}
