@@ -16,7 +16,7 @@ use crate::systemd::JournalWriter;
 const EXIT_SIGINT: i32 = 130;
 
 /// Libraries whose info logs are of no use to operators. Only their warnings are logged.
-const LIBRARY_LOG_FILTER: &str = "openraft=warn,hyper=warn,kube=warn";
+const LIBRARY_LOG_FILTER: &str = "openraft=warn,hyper=warn,kube=warn,rustls=error";
 
 /// Logging flags. Logs go to standard error.
 #[derive(Args, Clone, Debug)]
