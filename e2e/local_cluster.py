@@ -18,6 +18,7 @@ class Cluster:
 
     def __init__(self, stoa: str, directory: Path) -> None:
         self.binary, self.directory = stoa, directory
+        self.up_output = ""
 
     def stoa(self, *args: str, manifest: object = None) -> str:
         command = [self.binary, *args]
@@ -33,7 +34,7 @@ class Cluster:
 def local_cluster(stoa: str, *flags: str) -> Iterator[Cluster]:
     with tempfile.TemporaryDirectory() as directory:
         cluster = Cluster(os.path.abspath(stoa), Path(directory))
-        cluster.stoa("up", "-d", *flags)
+        cluster.up_output = cluster.stoa("up", "-d", *flags)
         try:
             yield cluster
         finally:

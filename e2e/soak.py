@@ -4,11 +4,13 @@
     e2e/soak.py STOA [MINUTES]
 
 The time, 60 minutes by default, is divided into six periods, and each has another leader. Memory, descriptors, files
-and rates in the last period must be within 10 % of those in the third.
+and rates in the last period must be within 10 % of those in the third. The exit code is 3 if they are not, and 1 if a
+workload has failed.
 """
 import http.client
 import itertools
 import json
+import math
 import os
 import re
 import statistics
@@ -18,12 +20,14 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from concurrent.futures import FIRST_EXCEPTION, Future, ThreadPoolExecutor, wait
 from pathlib import Path
 
 from local_cluster import Cluster, Json, container, job, local_cluster
 
 PERIODS, SAMPLES, TOLERANCE = 6, 30, 0.1
 JOB_PODS, REPLICAS, MESOS_TASKS = 20, 4, 4
+MESOS_TASK_SIZE = {"cpus": 0.01, "mem": 32}
 WAIT = "--timeout=5m"
 
 # Yields the number of operations that it has completed since it last yielded.
@@ -68,7 +72,7 @@ def claims(cluster: Cluster, image: str) -> Iterator[int]:
 
 def mesos_tasks(cluster: Cluster, _image: str) -> Iterator[int]:
     """A framework that keeps a few short tasks running. Its stream must outlast the changes of leader."""
-    master = re.findall(r"mesos +([\d.]+:\d+)", cluster.stoa("status"))[0]
+    master = re.findall(r"mesos +([\d.]+:\d+)", cluster.up_output)[0]
     headers, identity = {"Content-Type": "application/json"}, Json()
 
     def call(kind: str, body: Json) -> http.client.HTTPResponse:
@@ -78,14 +82,16 @@ def mesos_tasks(cluster: Cluster, _image: str) -> Iterator[int]:
 
     stream = call("SUBSCRIBE", {"framework_info": {"user": "root", "name": "soak"}})
     headers["Mesos-Stream-Id"] = stream.headers["Mesos-Stream-Id"]
-    resources = [{"name": name, "type": "SCALAR", "scalar": {"value": n}} for name, n in (("cpus", 0.01), ("mem", 32))]
+    resources = [{"name": name, "type": "SCALAR", "scalar": {"value": n}} for name, n in MESOS_TASK_SIZE.items()]
     numbers, running = itertools.count(), set[str]()
     while True:
         event = json.loads(stream.read(int(stream.readline())))
         if event["type"] == "SUBSCRIBED":
             identity["framework_id"] = event["subscribed"]["framework_id"]
         for offer in event.get("offers", {}).get("offers", []):
-            names = [f"task-{next(numbers)}" for _ in range(MESOS_TASKS - len(running))]
+            offered = {one["name"]: one["scalar"]["value"] for one in offer["resources"] if "scalar" in one}
+            fitting = min(int(offered.get(name, 0) / size) for name, size in MESOS_TASK_SIZE.items())
+            names = [f"task-{next(numbers)}" for _ in range(min(fitting, MESOS_TASKS - len(running)))]
             running.update(names)
             task = {"agent_id": offer["agent_id"], "resources": resources, "command": {"value": "echo done"}}
             tasks = [{"name": name, "task_id": {"value": name}, **task} for name in names]
@@ -96,7 +102,13 @@ def mesos_tasks(cluster: Cluster, _image: str) -> Iterator[int]:
             call("ACKNOWLEDGE", {field: status[field] for field in ("agent_id", "task_id", "uuid")})
         if status["state"] not in ("TASK_STARTING", "TASK_RUNNING"):
             running.discard(status["task_id"]["value"])
+            if status["state"] not in ("TASK_FINISHED", "TASK_LOST"):
+                raise RuntimeError(status)
+            # A task is lost if its offer is from before a change of leader.
             yield int(status["state"] == "TASK_FINISHED")
+
+
+WORKLOADS: list[Workload] = [jobs, rollouts, claims, mesos_tasks]
 
 
 def sample(cluster: Cluster) -> Counter[str]:
@@ -111,30 +123,40 @@ def sample(cluster: Cluster) -> Counter[str]:
     return usage
 
 
+def measure_period(cluster: Cluster, period_s: float, done: Counter[str], workloads: list[Future[None]]) -> dict[str, float]:
+    """Returns the mean usage, and the operations a minute."""
+    began, before, samples = time.monotonic(), done.copy(), []
+    for number in range(1, SAMPLES + 1):
+        left_s = began + period_s * number / SAMPLES - time.monotonic()
+        for failed in wait(workloads, max(0, left_s), FIRST_EXCEPTION).done:
+            failed.result()
+        samples.append(sample(cluster))
+    rates = {name: (count - before[name]) * 60 / (time.monotonic() - began) for name, count in done.copy().items()}
+    return {name: statistics.fmean(one[name] for one in samples) for name in samples[0]} | rates
+
+
 def soak(cluster: Cluster, period_s: float) -> list[dict[str, float]]:
-    """Returns each period's mean usage, and its operations a minute."""
-    image, done, periods = cluster.build_image(), Counter[str](), []
+    image, stop, periods = cluster.build_image(), threading.Event(), []
+    done = Counter({f"{workload.__name__} a minute": 0 for workload in WORKLOADS})
 
     def run(workload: Workload) -> None:
         for count in workload(cluster, image):
             done[f"{workload.__name__} a minute"] += count
+            if stop.is_set():
+                return
 
-    threads = [threading.Thread(target=run, args=[one], daemon=True) for one in (jobs, rollouts, claims, mesos_tasks)]
-    for thread in threads:
-        thread.start()
-    for period in range(PERIODS):
-        cluster.stoa("member", "transfer", f"s{period % 3 + 1}")
-        began, before, samples = time.monotonic(), done.copy(), []
-        for number in range(1, SAMPLES + 1):
-            time.sleep(max(0, began + period_s * number / SAMPLES - time.monotonic()))
-            samples.append(sample(cluster))
-            if not all(thread.is_alive() for thread in threads):
-                sys.exit("a workload has failed")
-        rates = {name: (count - before[name]) * 60 / (time.monotonic() - began) for name, count in done.items()}
-        periods.append({name: statistics.fmean(one[name] for one in samples) for name in samples[0]} | rates)
-        print(f"period {period + 1}:", ", ".join(f"{name} {value:.0f}" for name, value in periods[-1].items()), flush=True)
-    # Deleting the cluster fails the workloads.
-    threading.excepthook = lambda _: None
+    with ThreadPoolExecutor(len(WORKLOADS)) as threads:
+        workloads = [threads.submit(run, workload) for workload in WORKLOADS]
+        try:
+            for period in range(PERIODS):
+                cluster.stoa("member", "transfer", f"s{period % 3 + 1}")
+                periods.append(measure_period(cluster, period_s, done, workloads))
+                results = ", ".join(f"{name} {value:.0f}" for name, value in periods[-1].items())
+                print(f"period {period + 1}: {results}", flush=True)
+        finally:
+            stop.set()
+    for workload in workloads:
+        workload.result()
     return periods
 
 
@@ -144,10 +166,10 @@ def main() -> None:
     minutes = float(sys.argv[2]) if sys.argv[2:] else 60
     with local_cluster(sys.argv[1], "--replicas=3", "--agents=2") as cluster:
         periods = soak(cluster, minutes * 60 / PERIODS)
-    changes = {name: last / periods[2][name] - 1 for name, last in periods[-1].items()}
+    changes = {name: last / periods[2][name] - 1 if periods[2][name] else math.inf for name, last in periods[-1].items()}
     for name, change in changes.items():
         print(f"{name}: {periods[2][name]:.0f} to {periods[-1][name]:.0f}, {change:+.1%}")
-    sys.exit(any(abs(change) > TOLERANCE for change in changes.values()))
+    sys.exit(3 if any(abs(change) > TOLERANCE for change in changes.values()) else 0)
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ mod devices;
 mod fault_tests;
 mod multi_host;
 mod services;
+mod soak;
 mod store_cluster;
 
 use std::process::ExitCode;
@@ -84,7 +85,12 @@ fn trials() -> Vec<Trial> {
     let trials = all.into_iter();
     let trials = trials.map(|(need, name, proof)| need.trial(name, move |_| proof()));
     trials
-        .chain([containers::trial(), multi_host::trial(), services::trial()])
+        .chain([
+            containers::trial(),
+            multi_host::trial(),
+            services::trial(),
+            soak::trial(),
+        ])
         .chain(devices::trials())
         .collect()
 }
