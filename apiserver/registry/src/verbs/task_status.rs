@@ -16,6 +16,7 @@ use super::{PlannedResult, fields, patch, validation};
 use crate::draft::DraftObject;
 use crate::kinds::ObjectChange;
 use crate::staged_txn::StagedTxn;
+use crate::task_fields::decode_status;
 use crate::verbs::admit;
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -80,6 +81,7 @@ pub(super) fn try_patch(
 
     fields::on_update(write, &old, new.json_mut(), None, context);
     validation::check(resource, &new, Some(&old)).ok()?;
+    decode_status(&new)?;
     staged.put_encoded(&key, text.encode(&new, parsed));
     Some(PlannedResult::stored(write, 200, key, Vec::new()))
 }

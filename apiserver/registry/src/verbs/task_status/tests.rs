@@ -161,6 +161,7 @@ fn patches() -> impl Strategy<Value = Value> {
         json!({"status": {"process": {"claims": {"c": {"persistentVolume": "v"}}}}}),
         json!({"status": {"unknown": 1}}),
         json!({"status": {"exitCode": "text"}}),
+        json!({"status": {"exitCode": 2.0}}),
         json!({"status": null}),
         json!({"metadata": {"uid": "u", "resourceVersion": "1"}}),
         json!({"metadata": {"resourceVersion": "7"}}),
