@@ -62,9 +62,13 @@ impl FileWatcher {
         self.add(path, WatchFlags::MODIFY | WatchFlags::ATTRIB)
     }
 
-    /// Watches for new entries in a directory and for its deletion.
+    /// Watches for new entries in a directory, and for its deletion. Also notices a file that is
+    /// overwritten, as a record is on a full disk.
     pub fn add_dir(&self, path: &Path) -> io::Result<()> {
-        let flags = WatchFlags::CREATE | WatchFlags::MOVED_TO | WatchFlags::DELETE_SELF;
+        let flags = WatchFlags::CREATE
+            | WatchFlags::MOVED_TO
+            | WatchFlags::CLOSE_WRITE
+            | WatchFlags::DELETE_SELF;
         self.add(path, flags)
     }
 
@@ -228,6 +232,16 @@ mod tests {
             !lock(&instance.waiters).contains_key(&watch),
             "it ends with its last"
         );
+    }
+
+    #[tokio::test]
+    async fn a_record_that_is_overwritten_in_place_is_noticed() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("record"), "old").unwrap();
+        let changes = FileWatcher::new();
+        changes.add_dir(root.path()).unwrap();
+        fs::write(root.path().join("record"), "new").unwrap();
+        timeout(TEST_TIMEOUT, changes.wait()).await.unwrap();
     }
 
     #[tokio::test]
