@@ -64,7 +64,7 @@ def measure_creates(target: str) -> tuple[float, float]:
         with subprocess.Popen([target, "server", f"--data-dir={kubeconfig.parent}", *flags]) as process:
             try:
                 account = [target, f"--kubeconfig={kubeconfig}", "get", "serviceaccount/default"]
-                wait(lambda: subprocess.run(account, capture_output=True).returncode == 0)
+                wait(lambda: subprocess.run(account, check=False, capture_output=True).returncode == 0)
                 return timed(lambda: create_pods(kubeconfig_field(kubeconfig, "server"), token))
             finally:
                 process.kill()

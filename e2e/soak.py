@@ -25,7 +25,7 @@ from pathlib import Path
 
 from local_cluster import Cluster, Json, container, job, local_cluster
 
-PERIODS, SAMPLES, TOLERANCE = 6, 30, 0.1
+PERIODS, SAMPLE_S, TOLERANCE = 6, 20, 0.1
 JOB_PODS, REPLICAS, MESOS_TASKS = 20, 4, 4
 MESOS_TASK_SIZE = {"cpus": 0.01, "mem": 32}
 WAIT = "--timeout=5m"
@@ -64,7 +64,8 @@ def claims(cluster: Cluster, image: str) -> Iterator[int]:
         volume = {"name": "data", "persistentVolumeClaim": {"claimName": name}}
         pod = {"restartPolicy": "Never", "containers": [main], "volumes": [volume]}
         for kind, spec in (("PersistentVolumeClaim", claim), ("Pod", pod)):
-            cluster.stoa("apply", "-f", "-", manifest={"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "spec": spec})
+            manifest = {"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "spec": spec}
+            cluster.stoa("apply", "-f", "-", manifest=manifest)
         cluster.stoa("wait", f"pod/{name}", "--for=jsonpath={.status.phase}=Succeeded", WAIT)
         cluster.stoa("delete", f"pod/{name}", f"pvc/{name}")
         yield 1
@@ -88,6 +89,9 @@ def mesos_tasks(cluster: Cluster, _image: str) -> Iterator[int]:
         event = json.loads(stream.read(int(stream.readline())))
         if event["type"] == "SUBSCRIBED":
             identity["framework_id"] = event["subscribed"]["framework_id"]
+        # A launch may be lost in a change of leader.
+        if event["type"] == "HEARTBEAT" and running:
+            call("RECONCILE", {"tasks": [{"task_id": {"value": name}} for name in running]})
         for offer in event.get("offers", {}).get("offers", []):
             offered = {one["name"]: one["scalar"]["value"] for one in offer["resources"] if "scalar" in one}
             fitting = min(int(offered.get(name, 0) / size) for name, size in MESOS_TASK_SIZE.items())
@@ -100,12 +104,11 @@ def mesos_tasks(cluster: Cluster, _image: str) -> Iterator[int]:
         status = event.get("update", {}).get("status", {"state": "TASK_RUNNING"})
         if "uuid" in status:
             call("ACKNOWLEDGE", {field: status[field] for field in ("agent_id", "task_id", "uuid")})
-        if status["state"] not in ("TASK_STARTING", "TASK_RUNNING"):
+        if status["state"] not in ("TASK_STAGING", "TASK_STARTING", "TASK_RUNNING", "TASK_FINISHED", "TASK_LOST"):
+            raise RuntimeError(status)
+        if status["state"] in ("TASK_FINISHED", "TASK_LOST"):
             running.discard(status["task_id"]["value"])
-            if status["state"] not in ("TASK_FINISHED", "TASK_LOST"):
-                raise RuntimeError(status)
-            # A task is lost if its offer is from before a change of leader.
-            yield int(status["state"] == "TASK_FINISHED")
+        yield int(status["state"] == "TASK_FINISHED" and "uuid" in status)
 
 
 WORKLOADS: list[Workload] = [jobs, rollouts, claims, mesos_tasks]
@@ -126,12 +129,13 @@ def sample(cluster: Cluster) -> Counter[str]:
 def measure_period(cluster: Cluster, period_s: float, done: Counter[str], workloads: list[Future[None]]) -> dict[str, float]:
     """Returns the mean usage, and the operations a minute."""
     began, before, samples = time.monotonic(), done.copy(), []
-    for number in range(1, SAMPLES + 1):
-        left_s = began + period_s * number / SAMPLES - time.monotonic()
+    count = math.ceil(period_s / SAMPLE_S)
+    for number in range(1, count + 1):
+        left_s = began + period_s * number / count - time.monotonic()
         for failed in wait(workloads, max(0, left_s), FIRST_EXCEPTION).done:
             failed.result()
         samples.append(sample(cluster))
-    rates = {name: (count - before[name]) * 60 / (time.monotonic() - began) for name, count in done.copy().items()}
+    rates = {name: (total - before[name]) * 60 / (time.monotonic() - began) for name, total in done.copy().items()}
     return {name: statistics.fmean(one[name] for one in samples) for name in samples[0]} | rates
 
 
@@ -140,9 +144,10 @@ def soak(cluster: Cluster, period_s: float) -> list[dict[str, float]]:
     done = Counter({f"{workload.__name__} a minute": 0 for workload in WORKLOADS})
 
     def run(workload: Workload) -> None:
+        name = f"{workload.__name__} a minute"
         for count in workload(cluster, image):
-            done[f"{workload.__name__} a minute"] += count
-            if stop.is_set():
+            done[name] += count
+            if stop.is_set() and done[name]:
                 return
 
     with ThreadPoolExecutor(len(WORKLOADS)) as threads:
