@@ -1,74 +1,86 @@
 //! Runs a handler that computes for milliseconds, without stopping other requests and watches.
 
 use std::sync::{Arc, LazyLock};
-use std::task::ready;
+use std::task::Poll;
 use std::thread::available_parallelism;
+use std::time::Duration;
 
 use futures::future::{FutureExt, poll_fn};
+use objects::user::{AGENTS, User};
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::Semaphore;
 use tokio::task::block_in_place;
-use tokio_util::sync::PollSemaphore;
 
-/// The additional threads of the cluster's own components, and those of all other users. Each may
-/// use half of the cores. More would take the CPUs from the store and from small requests.
-static THREADS: LazyLock<[Arc<Semaphore>; 2]> = LazyLock::new(|| {
-    let cores = available_parallelism().map_or(1, usize::from);
-    [(); 2].map(|()| Semaphore::new(cores.div_ceil(2)).into())
+use crate::edge::flow_control::RequestLimiter;
+use crate::fair::FairQueueLimits;
+
+/// The additional threads of users, and those of the cluster's own components. Each may use half of
+/// the cores. More would take the CPUs from the store and from small requests.
+static THREADS: LazyLock<[Arc<RequestLimiter>; 2]> = LazyLock::new(|| {
+    let permits = available_parallelism().map_or(1, usize::from).div_ceil(2);
+    // The limits and the timeout of the requests themselves bound these queues.
+    let limits = FairQueueLimits {
+        permits,
+        flow_permits: permits,
+        waiting: usize::MAX,
+        flow_waiting: usize::MAX,
+    };
+    [(); 2].map(|()| RequestLimiter::new(limits, None, Duration::MAX))
 });
 
 /// Polls `future` while another thread takes over this worker's other tasks. Each poll waits for one
-/// of the additional threads, so that no worker is ever occupied and small requests go first.
-pub(super) async fn poll_blocking<F: Future + Unpin>(mut future: F, is_cluster: bool) -> F::Output {
+/// of the additional threads, so that no worker is ever occupied and small requests go first. Users
+/// take turns.
+pub(super) async fn poll_blocking<F: Future + Unpin>(mut future: F, user: &User) -> F::Output {
     if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
         return future.await;
     }
-    let mut threads = PollSemaphore::new(Arc::clone(&THREADS[usize::from(is_cluster)]));
-    poll_fn(|cx| {
-        let _permit = ready!(threads.poll_acquire(cx));
-        block_in_place(|| future.poll_unpin(cx))
-    })
-    .await
+    let threads = &THREADS[usize::from(user.is_system() || user.is_in(AGENTS))];
+    loop {
+        let permit = threads.acquire(&user.name).await;
+        let poll = poll_fn(|cx| Poll::Ready(block_in_place(|| future.poll_unpin(cx))));
+        if let Poll::Ready(output) = poll.await {
+            return output;
+        }
+        drop(permit);
+        // The future has registered this task's waker.
+        futures::pending!();
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
-    use std::time::Duration;
+    use std::sync::{Mutex, mpsc};
+
+    use tokio::task::yield_now;
+    use tokio::time::timeout;
 
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn other_tasks_run_while_the_only_worker_computes() {
-        let compute = async {
-            let (sender, receiver) = mpsc::channel();
-            tokio::spawn(async move { sender.send(()) });
-            receiver.recv_timeout(Duration::from_secs(30))
-        };
-        let received = tokio::spawn(poll_blocking(compute.boxed(), true)).await;
-        assert_eq!(received.unwrap(), Ok(()));
-    }
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn a_flood_from_users_delays_neither_the_workers_nor_the_cluster() {
-        let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
-        let (mut flood, mut releases) = (tokio::task::JoinSet::new(), Vec::new());
-        for _ in 0..=available_parallelism().unwrap().get() {
-            let ((release, released), started) = (mpsc::channel(), started.clone());
-            let compute = async move {
-                started.send(()).unwrap();
-                released.recv_timeout(Duration::from_secs(30))
-            };
-            flood.spawn(poll_blocking(compute.boxed(), false));
-            releases.push(release);
+    async fn a_flood_delays_neither_the_worker_nor_the_cluster_and_users_take_turns() {
+        // Each message ends one computation of the flood, and dropping the sender ends all.
+        let (release, released) = mpsc::channel::<()>();
+        let released = Arc::new(Mutex::new(released));
+        for _ in 0..available_parallelism().unwrap().get() + 8 {
+            let released = Arc::clone(&released);
+            let work = async move { released.lock().unwrap().recv() }.boxed();
+            tokio::spawn(async { poll_blocking(work, &User::new("flood", "users")).await });
         }
-        starts.recv().await;
-        tokio::spawn(poll_blocking(async {}.boxed(), true))
+        let has_queue = async {
+            while THREADS[0].load().1 < 8 {
+                yield_now().await;
+            }
+        };
+        timeout(TIMEOUT, has_queue).await.unwrap();
+        let run = |user| tokio::spawn(async move { poll_blocking(async {}.boxed(), &user).await });
+        let other_user = run(User::new("ann", "users"));
+        timeout(TIMEOUT, run(User::controllers()))
             .await
+            .unwrap()
             .unwrap();
-        releases
-            .iter()
-            .for_each(|release| release.send(()).unwrap());
-        assert!(flood.join_all().await.iter().all(Result::is_ok));
+        (0..2).for_each(|_| release.send(()).unwrap());
+        timeout(TIMEOUT, other_user).await.unwrap().unwrap();
     }
 }

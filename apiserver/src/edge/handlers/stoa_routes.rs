@@ -235,10 +235,9 @@ async fn transaction(
     let bytes = context.body_reader.read(request.into_body(), limit).await?;
     let annotations = record.as_ref().map(AuditRecord::annotations);
     let body = RawBody { bytes, media };
-    let is_cluster = info.user.is_system() || info.user.is_in(objects::user::AGENTS);
     let is_large = body.bytes.len() >= LARGE_TRANSACTION_BYTES;
     let call = TransactionCall {
-        user: info.user,
+        user: info.user.clone(),
         body,
         params,
         now: ambient::now(),
@@ -259,7 +258,7 @@ async fn transaction(
             })
     );
     let run = if is_large {
-        Either::Left(poll_blocking(run, is_cluster))
+        Either::Left(poll_blocking(run, &info.user))
     } else {
         Either::Right(run)
     };
