@@ -1,8 +1,12 @@
 //! What may change in a Pod after its creation, through the object and through each subresource.
 
+use std::net::IpAddr;
+
 use k8s_openapi::api::core::v1::{
-    Affinity, NodeSelectorRequirement, Pod, PodSpec, ResourceRequirements, Toleration,
+    Affinity, NodeSelectorRequirement, Pod, PodSpec, PodStatus, ResourceRequirements, Toleration,
 };
+use manifests::names;
+use manifests::validate::causes::{NameRule, indexed};
 
 use super::task::PodAnnotations;
 use super::{containers, containers_mut, default_tolerations, resources};
@@ -23,7 +27,14 @@ pub(super) fn prepare(pod: &mut Pod, old: &Pod, subresource: &str, causes: &mut 
                 .status
                 .as_ref()
                 .and_then(|status| status.qos_class.clone());
-            pod.status.get_or_insert_default().qos_class = qos_class;
+            let status = pod.status.get_or_insert_default();
+            status.qos_class = qos_class;
+            let known = old.status.as_ref().map(status_problems).unwrap_or_default();
+            for (path, value, problem) in status_problems(status) {
+                if !known.iter().any(|(_, kept, _)| *kept == value) {
+                    causes.invalid(path, value, &problem);
+                }
+            }
         }
         "resize" => resize(spec, before, causes),
         "ephemeralcontainers" => add_ephemeral_containers(spec, before, causes),
@@ -48,6 +59,41 @@ pub(super) fn prepare(pod: &mut Pod, old: &Pod, subresource: &str, causes: &mut 
             );
         }
     }
+}
+
+/// Returns the path, value and problem of each invalid address and name in a status.
+fn status_problems(status: &PodStatus) -> Vec<(String, &str, String)> {
+    let address: NameRule = |text| {
+        let problem = text.parse::<IpAddr>().err();
+        problem.map(|_| "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)".to_owned())
+    };
+    let single = [
+        ("podIP", &status.pod_ip, address),
+        ("hostIP", &status.host_ip, address),
+        (
+            "nominatedNodeName",
+            &status.nominated_node_name,
+            names::dns_subdomain,
+        ),
+    ];
+    let single = single.into_iter().filter_map(|(field, value, rule)| {
+        Some((format!("status.{field}"), value.as_deref()?, rule))
+    });
+    let pod_ips = indexed("status.podIPs", status.pod_ips.as_ref())
+        .map(|(path, one)| (path, &*one.ip, address));
+    let host_ips = indexed("status.hostIPs", status.host_ips.as_ref())
+        .map(|(path, one)| (path, &*one.ip, address));
+    let types = indexed("status.conditions", status.conditions.as_ref());
+    let types = types.map(|(path, one)| {
+        (
+            format!("{path}.type"),
+            &*one.type_,
+            names::label_key as NameRule,
+        )
+    });
+    let all = single.chain(pod_ips).chain(host_ips).chain(types);
+    all.filter_map(|(path, value, rule)| Some((path, value, rule(value)?)))
+        .collect()
 }
 
 fn check_spec(spec: &PodSpec, before: &PodSpec, causes: &mut FieldCauses) {

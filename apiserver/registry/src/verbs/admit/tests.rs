@@ -1,4 +1,4 @@
-//! Checks the chain's resources, and counts how often a Pod is decoded on its way through it.
+//! Checks the chain's resources and a Pod's status, and counts how often a Pod is decoded on its way through it.
 
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use objects::user::{MASTERS, User};
 use serde_json::{Value, json};
 use store::MemoryStore;
 
+use super::fixture::{AdmissionFixture, object};
 use super::{CHAIN, REINVOKED};
 use crate::authorize::Authorizer;
 use crate::kinds;
@@ -76,4 +77,40 @@ fn plugins_and_strategies_name_served_resources() {
             "{plural}.{group}"
         );
     }
+}
+
+#[test]
+fn a_status_has_valid_addresses_and_names() {
+    let mut fixture = AdmissionFixture::new();
+    fixture
+        .create(&object(
+            "Pod",
+            json!({"containers": [{"name": "c", "image": "i"}]}),
+        ))
+        .unwrap();
+    let mut write = |status| {
+        fixture.patch(
+            "status",
+            &json!({"kind": "Pod", "metadata": {"name": "x"}, "status": status}),
+        )
+    };
+    for (status, path) in [
+        (json!({"podIP": "bad"}), "status.podIP"),
+        (json!({"hostIPs": [{"ip": "10.0.0"}]}), "status.hostIPs[0]"),
+        (
+            json!({"nominatedNodeName": "B_ad"}),
+            "status.nominatedNodeName",
+        ),
+        (
+            json!({"conditions": [{"type": "bad type!", "status": "True"}]}),
+            "status.conditions[0].type",
+        ),
+    ] {
+        let message = write(status).unwrap_err();
+        assert!(
+            message.contains(&format!("{path}: Invalid value")),
+            "{message}"
+        );
+    }
+    write(json!({"podIP": "10.0.0.2", "conditions": [{"type": "example.com/gate", "status": "True"}]})).unwrap();
 }
