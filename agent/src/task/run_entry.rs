@@ -71,6 +71,7 @@ struct StoredStatus {
     status: TaskStatus,
     /// The stop reason, if the run must be stopped.
     stop: Option<StopReason>,
+    is_pod: bool,
 }
 
 /// One run, and its task's stored status.
@@ -175,6 +176,7 @@ impl RunEntry {
             version: observed.version,
             status: observed.task.status.clone().unwrap_or_default(),
             stop: observed.stop,
+            is_pod: observed.task.spec.pod.is_some(),
         });
         true
     }
@@ -215,6 +217,11 @@ impl RunEntry {
     /// Returns why the run must be stopped, according to the stored task.
     pub(super) fn stored_stop(&self) -> Option<StopReason> {
         self.stored.as_ref()?.stop
+    }
+
+    /// Whether the task is a Pod's. The spec of a run that was refused does not show that.
+    pub(super) fn is_pod(&self) -> bool {
+        self.spec.pod().is_some() || self.stored.as_ref().is_some_and(|stored| stored.is_pod)
     }
 
     /// Returns the stored state.

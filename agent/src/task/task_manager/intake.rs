@@ -182,7 +182,7 @@ impl TaskManager {
         self.executors.on_deleted(uid);
         for id in self.runs_of(uid) {
             if let Some(entry) = self.runs.get_mut(&id) {
-                entry.is_deleted_pod = entry.spec.pod().is_some();
+                entry.is_deleted_pod = entry.is_pod();
                 if entry.gc_at_ms.is_some() {
                     self.schedule_gc(&id, now_ms);
                 }

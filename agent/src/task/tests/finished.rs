@@ -99,3 +99,17 @@ fn only_the_latest_thousand_runs_of_deleted_tasks_are_kept() {
     );
     assert_eq!(fixture.manager.known_runs().len(), 1_000);
 }
+
+#[test]
+fn a_pod_that_a_restore_brought_back_is_forgotten_again() {
+    let mut fixture = ManagerFixture::new();
+    let restored = observed_task(0, 10, "Running", &json!({"spec": {"pod": {"uid": "p"}}}));
+    assert_eq!(
+        fixture.handle(Event::Observed(Box::new(restored))),
+        "settle 0 Forgotten"
+    );
+    fixture.run(0, RunEvent::Ended(end(ExitCause::Forgotten)));
+    fixture.handle(Event::Deleted("u".to_owned()));
+    fixture.now_ms += 10_000;
+    assert_eq!(fixture.handle(Event::Tick), "keep n/t");
+}
