@@ -169,10 +169,8 @@ pub(crate) fn task_spec(pod: &Pod) -> TaskSpec {
     #[cfg(test)]
     crate::testing::count("TaskSpec");
     let no_spec = PodSpec::default();
-    let (spec, annotations) = (
-        pod.spec.as_ref().unwrap_or(&no_spec),
-        PodAnnotations::of(pod),
-    );
+    let spec = pod.spec.as_ref().unwrap_or(&no_spec);
+    let annotations = PodAnnotations::of(pod);
     let container = |container: &Container| task_container(container.clone(), spec, &annotations);
     let grace_s = pod
         .metadata
