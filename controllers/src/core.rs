@@ -243,6 +243,7 @@ impl ControllerCore {
                 cache: &self.cache,
                 ledger: &mut self.allocator.ledger,
                 shares: &self.allocator.shares,
+                offers: &self.allocator.offers,
                 filters: &self.allocator.filters,
                 demands: &self.allocator.demands,
                 pending_bindings: &self.allocator.pending_bindings,
@@ -256,6 +257,9 @@ impl ControllerCore {
                 let token = WriteTag::Reconciler(index, write.object);
                 self.outbox
                     .push(QueuedWrite::background(token, write.operations));
+            }
+            for write in self.allocator.rescind_all(result.rescinded) {
+                self.outbox.push(write);
             }
             for record in result.records {
                 self.recorder.record(record, now_ms);

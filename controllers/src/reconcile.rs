@@ -64,6 +64,7 @@ use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 use crate::offers::{DeclineFilters, PendingBindings};
 use crate::ops;
 use crate::queue::SchedulingQueue;
+use crate::tracked_offers::OfferIndex;
 
 /// Returns all reconcilers, in the order in which they run.
 #[must_use]
@@ -120,6 +121,8 @@ pub(crate) struct ReconcileContext<'a> {
     pub ledger: &'a mut Ledger,
     /// The allocation of each framework and pool.
     pub shares: &'a Shares,
+    /// The outstanding offers.
+    pub offers: &'a OfferIndex,
     /// Active decline filters.
     pub filters: &'a DeclineFilters,
     /// What external frameworks and reservations wait for.
@@ -135,6 +138,8 @@ pub(crate) struct ReconcileContext<'a> {
 pub(crate) struct ReconcileResult {
     /// Writes to submit.
     pub writes: Vec<ReconcileWrite>,
+    /// Offers to rescind.
+    pub rescinded: Vec<ObjectKey>,
     /// Events to record.
     pub records: Vec<EventRecord>,
     /// Other effects for the I/O layer.

@@ -1,24 +1,30 @@
 //! Admits the new requests of a running Pod once its agent and its pool have capacity. The agent
 //! applies a resize only after the run's charged resources equal the requests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use manifests::resources::Resources;
 use serde_json::{Value, json};
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
 use crate::effect::WriteOutcome;
-use crate::ledger::{ChargeOwner, ResourceSource};
+use crate::ledger::{ChargeOwner, ResourceSource, split_by_source};
 use crate::model::{CachedTask, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
+use crate::tracked_offers::TrackedOffer;
 
 /// The delay before a write that failed is tried again.
 const RETRY_MS: u64 = 200;
 
+/// The delay before offers are rescinded for the same task again. What they held may turn out to be
+/// guaranteed to their pool.
+const RESCIND_BACKOFF_MS: u64 = 10_000;
+
 /// Reconciles the tasks of Pods whose requests differ from what they are charged.
 #[derive(Debug, Default)]
 pub(super) struct ResizeReconciler {
-    resizing: BTreeSet<ObjectKey>,
+    /// The tasks, each with the time from which offers may be rescinded for it.
+    resizing: BTreeMap<ObjectKey, u64>,
     in_flight: BTreeMap<ObjectKey, AssumedResize>,
 }
 
@@ -31,6 +37,9 @@ struct AssumedResize {
     growth: Resources,
     /// The version of the task that the write is conditional on.
     version: u64,
+    /// The offers that are being rescinded for it. If there are any, the write has not been sent,
+    /// and the resize is decided again once none of them can be accepted.
+    offers: Vec<ObjectKey>,
     retry_ms: Option<u64>,
 }
 
@@ -54,7 +63,7 @@ impl Reconciler for ResizeReconciler {
         if let CacheChange::Task(delta) = change
             && let Some(task) = delta.new.as_ref().filter(|task| is_resizing(task))
         {
-            self.resizing.insert(task.key.clone());
+            self.resizing.entry(task.key.clone()).or_default();
         }
     }
 
@@ -62,10 +71,13 @@ impl Reconciler for ResizeReconciler {
         let (cache, mut result) = (cluster.cache, ReconcileResult::default());
         // Any newer version of the task either has the write, or makes it fail.
         self.in_flight.retain(|key, assumed| {
-            let is_open = cache
-                .tasks
-                .get(key)
-                .is_some_and(|task| task.meta.version == assumed.version);
+            let task = cache.tasks.get(key);
+            let mut offers = assumed
+                .offers
+                .iter()
+                .filter_map(|key| cluster.offers.get(key));
+            let is_open = task.is_some_and(|task| task.meta.version == assumed.version)
+                && (assumed.offers.is_empty() || offers.any(TrackedOffer::may_be_accepted));
             if !is_open {
                 cluster.ledger.release(
                     &assumed.agent,
@@ -77,12 +89,21 @@ impl Reconciler for ResizeReconciler {
             is_open
         });
         self.resizing
-            .retain(|key| cache.tasks.get(key).is_some_and(|task| is_resizing(task)));
-        for task in self.resizing.iter().filter_map(|key| cache.tasks.get(key)) {
+            .retain(|key, _| cache.tasks.get(key).is_some_and(|task| is_resizing(task)));
+        for (key, rescind_ms) in &mut self.resizing {
+            let Some(task) = cache.tasks.get(key) else {
+                continue;
+            };
             let is_due = match self.in_flight.get_mut(&task.key) {
                 Some(assumed) => assumed.retry_ms.take_if(|at_ms| *at_ms <= now_ms).is_some(),
-                None => assume(&mut cluster, task).is_some_and(|assumed| {
-                    self.in_flight.insert(task.key.clone(), assumed).is_none()
+                None => assume(&mut cluster, task, *rescind_ms <= now_ms).is_some_and(|assumed| {
+                    let is_due = assumed.offers.is_empty();
+                    if !is_due {
+                        result.rescinded.extend_from_slice(&assumed.offers);
+                        *rescind_ms = now_ms + RESCIND_BACKOFF_MS;
+                    }
+                    self.in_flight.insert(task.key.clone(), assumed);
+                    is_due
                 }),
             };
             result.writes.extend(is_due.then(|| charge_write(task)));
@@ -107,15 +128,20 @@ impl Reconciler for ResizeReconciler {
 }
 
 /// Charges the task's growth to its agent, if the agent and the pool have capacity for it.
-fn assume(cluster: &mut ReconcileContext<'_>, task: &CachedTask) -> Option<AssumedResize> {
+fn assume(
+    cluster: &mut ReconcileContext<'_>,
+    task: &CachedTask,
+    may_rescind: bool,
+) -> Option<AssumedResize> {
     let (agent, source) = (task.agent.clone()?, task.reservation.clone());
     let growth = wanted_charge(task).saturating_sub(task.charged_resources());
     let pool = cluster.cache.charged_pool(task)?;
-    let fits = cluster.ledger.get(&agent)?.free(&source).contains(&growth)
-        && cluster.shares.within_limits(pool, &growth).is_ok()
+    let (offers, offered) = blocking_offers(cluster, &agent, &source, &growth, may_rescind)?;
+    let free = cluster.ledger.free().saturating_add(&offered);
+    let fits = cluster.shares.within_limits(pool, &growth).is_ok()
         && cluster
             .shares
-            .withheld_excess(pool, cluster.ledger.free(), &growth)
+            .withheld_excess(pool, &free, &growth)
             .is_zero();
     if !fits && !growth.is_zero() {
         return None;
@@ -128,8 +154,35 @@ fn assume(cluster: &mut ReconcileContext<'_>, task: &CachedTask) -> Option<Assum
         source,
         growth,
         version: task.meta.version,
+        offers,
         retry_ms: None,
     })
+}
+
+/// Returns the offers to rescind so that `growth` fits on the agent, and what they hold of the
+/// source. An offer is left alone if tasks were preempted or capacity was held for it.
+fn blocking_offers(
+    cluster: &ReconcileContext<'_>,
+    agent: &ObjectName,
+    source: &ResourceSource,
+    growth: &Resources,
+    may_rescind: bool,
+) -> Option<(Vec<ObjectKey>, Resources)> {
+    let mut lacking = growth.saturating_sub(&cluster.ledger.get(agent)?.free(source));
+    let (mut keys, mut offered) = (Vec::new(), Resources::default());
+    let offers = cluster.offers.on_agent(agent);
+    let offers = offers.filter(|offer| offer.must_rescind || may_rescind && !offer.was_freed);
+    for offer in offers.filter(|offer| offer.may_be_accepted()) {
+        let sources = (&offer.charged_reserved, &offer.target.source);
+        split_by_source(&offer.charged, sources, |from, part| {
+            if from == source && !Resources::min(part, &lacking).is_zero() {
+                lacking = lacking.saturating_sub(part);
+                offered = offered.saturating_add(part);
+                keys.push(offer.key.clone());
+            }
+        });
+    }
+    lacking.is_zero().then_some((keys, offered))
 }
 
 /// Sets the run's charged resources to the requests. The patch leaves its ports alone.

@@ -46,6 +46,7 @@ impl<R: Reconciler> ReconcilerFixture<R> {
         let cluster = ReconcileContext {
             pending_bindings: &Default::default(),
             demands: &Default::default(),
+            offers: &Default::default(),
             cache: &self.cache,
             ledger: &mut Ledger::default(),
             shares: &Shares::default(),

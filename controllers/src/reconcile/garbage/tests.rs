@@ -83,6 +83,7 @@ impl GarbageFixture {
         let cluster = ReconcileContext {
             pending_bindings: &Default::default(),
             demands: &Default::default(),
+            offers: &Default::default(),
             cache: &ObjectCache::default(),
             ledger: &mut Ledger::default(),
             shares: &Shares::default(),

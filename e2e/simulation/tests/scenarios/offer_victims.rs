@@ -1,5 +1,9 @@
 //! An unused offer is rescinded before a task waits for it or is preempted.
 
+use controllers::model::ObjectKey;
+use serde_json::json;
+use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
+
 use crate::check;
 
 #[test]
@@ -177,5 +181,48 @@ fn the_advice_before_a_maintenance_window_is_about_the_window() {
             ),
             &format!("\"{advice}\""),
         );
+    }
+}
+
+#[test]
+fn an_offer_is_rescinded_for_a_resize_that_then_fits() {
+    let play = |sim: &mut ControllerSimulation, script: &str| -> Vec<String> {
+        let scenario: SimScenario = script.parse().unwrap();
+        let commands = scenario.commands.iter();
+        commands
+            .flat_map(|(_, command)| sim.execute(command).unwrap())
+            .collect()
+    };
+    for (quota, wanted, charged, offered) in [
+        ("", "3", "3", &[1][..]),
+        ("", "5", "1", &[3]),
+        ("guarantees=cpus:3", "3", "1", &[1, 2]),
+    ] {
+        let mut sim = ControllerSimulation::new(ScenarioBackend::Model);
+        let before = format!(
+            "agent n1 cpus=4
+             pool p
+             pool q {quota}
+             framework f pool=p
+             task web framework=f cpus=1
+             pass 1
+             run web
+             framework e pool=q external
+             pass 1
+             show offers"
+        );
+        assert_eq!(play(&mut sim, &before), ["e on n1: cpus 3 Open"]);
+        let web = ObjectKey::new("default", "web");
+        let resize = json!({"spec": {"pod": {"uid": "u"}, "resources": {"cpus": wanted}}});
+        sim.server.patch("tasks", &web, &resize).unwrap();
+        let offers = offered
+            .iter()
+            .map(|cpus| format!("e on n1: cpus {cpus} Open"));
+        assert_eq!(
+            play(&mut sim, "pass 1000\nshow offers"),
+            offers.collect::<Vec<_>>()
+        );
+        let run = &sim.server.get("tasks", &web).unwrap()["status"]["process"];
+        assert_eq!(run["resources"]["cpus"], charged);
     }
 }
