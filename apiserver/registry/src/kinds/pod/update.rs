@@ -28,7 +28,12 @@ pub(super) fn prepare(pod: &mut Pod, old: &Pod, subresource: &str, causes: &mut 
                 .as_ref()
                 .and_then(|status| status.qos_class.clone());
             let status = pod.status.get_or_insert_default();
-            status.qos_class = qos_class;
+            let written = std::mem::replace(&mut status.qos_class, qos_class);
+            if written.as_ref().is_some_and(|class| !class.is_empty())
+                && written != status.qos_class
+            {
+                causes.invalid("status.qosClass", written, "field is immutable");
+            }
             let known = old.status.as_ref().map(status_problems).unwrap_or_default();
             for (path, value, problem) in status_problems(status) {
                 if !known.iter().any(|(_, kept, _)| *kept == value) {

@@ -96,6 +96,7 @@ fn a_status_has_valid_addresses_and_names() {
     };
     for (status, path) in [
         (json!({"podIP": "bad"}), "status.podIP"),
+        (json!({"qosClass": "Guaranteed"}), "status.qosClass"),
         (json!({"hostIPs": [{"ip": "10.0.0"}]}), "status.hostIPs[0]"),
         (
             json!({"nominatedNodeName": "B_ad"}),
