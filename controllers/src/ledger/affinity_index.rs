@@ -18,6 +18,10 @@ use crate::select::{NamespaceLabels, TaskLabels, domain};
 /// counts are rebuilt on their next use.
 const CHANGES_MAX: usize = 8_192;
 
+/// Number of queued changes that all shapes share equally (about 10 MB). Most shapes are those of
+/// earlier rollouts, which are never used again.
+const ALL_CHANGES_MAX: usize = 262_144;
+
 /// Maximum number of domain entries in the cached topology counts of all shapes (about 50 MB). The
 /// least recently used shape is evicted first.
 const DOMAINS_MAX: usize = 500_000;
@@ -65,8 +69,8 @@ struct ProfileEntry {
 #[derive(Debug)]
 struct CachedCounts {
     counts: TopologyCounts,
-    /// Tasks added (1) or removed (-1) since the last lookup.
-    changes: Vec<(Arc<AffinityProfile>, ObjectName, i32)>,
+    /// Tasks added (1) or removed (-1) since the last lookup. `None` if there were too many.
+    changes: Option<Vec<(Arc<AffinityProfile>, ObjectName, i32)>>,
     /// The topology version at which the counts were built.
     topology_version: u64,
     last_used: u64,
@@ -170,12 +174,14 @@ impl AffinityIndexState {
             entry.affected_shapes = affected_shapes.map(|(shape, _)| *shape).collect();
             entry.generation = self.generation;
         }
+        let limit = CHANGES_MAX.min(ALL_CHANGES_MAX / self.counts_by_shape.len().max(1));
         for shape in &entry.affected_shapes {
-            if let Some(cached) = self.counts_by_shape.get_mut(shape)
-                && cached.changes.len() <= CHANGES_MAX
-            {
-                let change = (Arc::clone(&entry.profile), agent.clone(), by);
-                cached.changes.push(change);
+            let Some(cached) = self.counts_by_shape.get_mut(shape) else {
+                continue;
+            };
+            cached.changes.take_if(|changes| changes.len() >= limit);
+            if let Some(changes) = &mut cached.changes {
+                changes.push((Arc::clone(&entry.profile), agent.clone(), by));
             }
         }
         !entry.affected_shapes.is_empty()
@@ -186,12 +192,12 @@ impl AffinityIndexState {
         let topology_version = cache.topology_version();
         let known = self.counts_by_shape.get(&shape.id);
         let usable = |cached: &CachedCounts| {
-            cached.topology_version == topology_version && cached.changes.len() <= CHANGES_MAX
+            cached.topology_version == topology_version && cached.changes.is_some()
         };
         if !known.is_some_and(usable) {
             let cached = CachedCounts {
                 counts: self.build_counts(cache, shape)?,
-                changes: Vec::new(),
+                changes: Some(Vec::new()),
                 topology_version,
                 last_used: self.lookups,
             };
@@ -203,7 +209,7 @@ impl AffinityIndexState {
         }
         let cached = self.counts_by_shape.get_mut(&shape.id)?;
         cached.last_used = self.lookups;
-        for (profile, agent, by) in cached.changes.drain(..) {
+        for (profile, agent, by) in cached.changes.iter_mut().flat_map(std::mem::take) {
             if let Some(agent) = cache.agents.get(&agent) {
                 cached.counts.adjust(shape, &profile, agent, by);
             }
@@ -286,4 +292,47 @@ fn eligible_domains(
     let agents = agents.filter(|agent| agent.is_schedulable() && is_eligible(agent));
     let domain_names: BTreeSet<&str> = agents.filter_map(|agent| domain(agent, key)).collect();
     domain_names.into_iter().map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::model::Cacheable;
+
+    #[test]
+    fn shapes_that_are_no_longer_used_keep_no_changes() {
+        let spread = json!({
+            "topologyKey": "rack", "maxSkew": 1, "whenUnsatisfiable": "ScheduleAnyway",
+            "labelSelector": {"matchLabels": {"app": "web"}},
+        });
+        let task = json!({
+            "metadata": {"name": "t", "namespace": "n", "uid": "u", "labels": {"app": "web"}},
+            "spec": {"framework": "f", "topologySpreadConstraints": [spread]},
+        });
+        let task = CachedTask::parse(serde_json::from_value(task).unwrap(), 0);
+        let (index, cache) = (AffinityIndex::default(), ObjectCache::default());
+        let (mut shape, agent) = (TaskShape::clone(&task.shape), ObjectName::from("a"));
+        shape.rules.as_mut().unwrap().namespace = "n".into();
+        let queued = || -> usize {
+            let state = index.state();
+            let all = state.counts_by_shape.values();
+            all.filter_map(|cached| cached.changes.as_ref())
+                .map(Vec::capacity)
+                .sum()
+        };
+        for id in 0..CACHED_SHAPES_MAX as u64 {
+            shape.id = id;
+            index.with_topology_counts(&cache, &shape, |_| ()).unwrap();
+        }
+        for _ in 0..ALL_CHANGES_MAX / CACHED_SHAPES_MAX {
+            assert!(index.add(&agent, &task) && index.remove(&agent, "u"));
+            assert!(queued() <= ALL_CHANGES_MAX);
+        }
+        assert_eq!(queued(), 0);
+        index.with_topology_counts(&cache, &shape, |_| ()).unwrap();
+        index.add(&agent, &task);
+        assert!(queued() > 0, "a shape that is used again is updated again");
+    }
 }
