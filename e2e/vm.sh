@@ -2,7 +2,7 @@
 # Runs a command in a VM that has only cgroup v2, and exits with the command's exit code. The VM has Debian's kernel,
 # no network, and this host's files, which it cannot change.
 #
-#   vm.sh target/dist/stoa-e2e containers smoke
+#   vm.sh target/release/stoa-e2e containers smoke
 #
 # Needs root, and Debian's qemu-system-x86, busybox-static, kmod and cpio. The VM is emulated, and therefore slow.
 set -eu
