@@ -25,7 +25,7 @@ fn only_one_concurrent_accept_of_an_offer_succeeds() {
             &objects::external_framework("racers", "racers"),
         )
         .await?;
-        let offer = open_offer(&clients[0]).await?;
+        let offer = open_offer(&clients[0]).await?.name_any();
 
         // Accept concurrently through different replicas, each with a task that uses the whole
         // offer.
@@ -57,7 +57,7 @@ fn accepting_more_than_offered_is_rejected() {
         let client = cluster.client("s1").await?;
         objects::create_pool(&client, "racers", 1.0).await?;
         objects::create(&client, &objects::external_framework("racers", "racers")).await?;
-        let offer = open_offer(&client).await?;
+        let offer = open_offer(&client).await?.name_any();
         let (code, response) = accept(&client, &offer, "greedy", "3").await?;
         assert!((400..500).contains(&code), "{code} {response}");
         assert!(
@@ -93,7 +93,11 @@ fn only_one_framework_can_accept_a_shared_offer() {
             objects::create(&client, &framework).await?;
         }
         cluster.stoa(&["uncordon", "a1"]).await?.ok()?;
-        let offer = open_offer(&client).await?;
+        // The shares are equal, so the offer can be made to either framework.
+        let open = open_offer(&client).await?;
+        let (offer, owner) = (open.name_any(), open.spec.framework.as_str());
+        let sharer = if owner == "first" { "second" } else { "first" };
+        assert_eq!(open.spec.shared_with, [sharer]);
 
         let (code, response) = accept_as(&client, &offer, Some("stranger"), "forged", "2").await?;
         assert_eq!(code, 422, "{response}");
@@ -101,21 +105,21 @@ fn only_one_framework_can_accept_a_shared_offer() {
             response.to_string().contains("not shared with"),
             "{response}"
         );
-        let (code, response) = accept_as(&client, &offer, Some("second"), "won", "2").await?;
+        let (code, response) = accept_as(&client, &offer, Some(sharer), "won", "2").await?;
         assert_eq!(code, 200, "{response}");
-        assert_eq!(response["status"]["acceptedBy"], "second");
-        let (code, response) = accept_as(&client, &offer, Some("first"), "late", "2").await?;
+        assert_eq!(response["status"]["acceptedBy"], sharer);
+        let (code, response) = accept_as(&client, &offer, Some(owner), "late", "2").await?;
         assert!(matches!(code, 404 | 409), "{code} {response}");
 
         let task = objects::wait_for_state(&client, "won", Running, TIMEOUT).await?;
-        assert_eq!(task.spec.framework, "second");
+        assert_eq!(task.spec.framework, sharer);
         assert_eq!(objects::list_tasks(&client).await?.len(), 1);
         cluster.finish();
         Ok(())
     });
 }
 
-async fn open_offer(client: &Client) -> TestResult<String> {
+async fn open_offer(client: &Client) -> TestResult<Offer> {
     let offers: Api<Offer> = Api::namespaced(client.clone(), objects::NAMESPACE);
     wait::until("an open offer", TIMEOUT, async || {
         let list = offers.list(&ListParams::default()).await?.items;
@@ -125,7 +129,7 @@ async fn open_offer(client: &Client) -> TestResult<String> {
         error::ensure(!offer.spec.resources.is_empty(), || {
             "an empty offer".to_owned()
         })?;
-        Ok(offer.name_any())
+        Ok(offer.clone())
     })
     .await
 }
