@@ -6,9 +6,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::process::ExitCode;
 
-use rustix::process::{
-    Pid, PidfdFlags, Signal, ioctl_tiocsctty, kill_process, kill_process_group, pidfd_open,
-};
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process, kill_process_group, pidfd_open};
 use rustix::stdio;
 use rustix::termios::isatty;
 use rustix::thread::{ThreadNameSpaceType, move_into_thread_name_spaces};
@@ -183,10 +181,7 @@ impl ContainerExec {
         } else {
             launch::apply_process_steps(&self.plan, users)?;
         }
-        if isatty(stdio::stdin()) {
-            // A controlling terminal enables job control in a shell.
-            ioctl_tiocsctty(stdio::stdin())?;
-        }
+        launch::claim_terminal();
         Ok(())
     }
 }

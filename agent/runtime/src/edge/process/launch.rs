@@ -51,8 +51,7 @@ impl LaunchStage {
     pub(super) fn run(mut self) -> ExitCode {
         let (code, message) = match self.prepare() {
             Ok(None) => {
-                // A controlling terminal enables Ctrl-C and job control.
-                let _no_terminal = ioctl_tiocsctty(stdio::stdin());
+                claim_terminal();
                 program::exec_plan(&self.plan, self.plan.argv0.as_ref())
             }
             Ok(Some(command)) => {
@@ -210,6 +209,12 @@ pub(super) fn reset_oom_score(plan: &ProcessPlan) -> io::Result<()> {
 fn is_confined(plan: &ProcessPlan) -> bool {
     let mut steps = plan.steps.iter();
     steps.any(|step| matches!(step, IsolationStep::Identity(who) if who.capabilities.is_some()))
+}
+
+/// Makes stdin the controlling terminal, which enables Ctrl-C and job control. The command runs
+/// without one if stdin is no terminal, or is the terminal of another session.
+pub(super) fn claim_terminal() {
+    let _not_available = ioctl_tiocsctty(stdio::stdin());
 }
 
 /// Makes this process non-dumpable, so that only a fully privileged root can inspect it.
