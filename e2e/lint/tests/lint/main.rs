@@ -13,8 +13,9 @@ use std::path::{Path, PathBuf};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("e2e has a parent")
+        .ancestors()
+        .nth(2)
+        .expect("this crate is in e2e/lint")
         .to_path_buf()
 }
 

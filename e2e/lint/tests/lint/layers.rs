@@ -271,7 +271,7 @@ fn imports_run_downward() {
         problems.extend(violations(&modules(krate), &below, layers));
     }
     report(
-        "imports from a higher layer, or import cycles (e2e/tests/lint/layers.rs)",
+        "imports from a higher layer, or import cycles (e2e/lint/tests/lint/layers.rs)",
         &problems,
     );
 }

@@ -9,6 +9,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     ("stoa-manifests", &[]),
     ("stoa-proto-codec", &[]),
     ("stoa-cron", &[]),
+    ("stoa-lint", &[]),
     ("stoa-health", &["stoa-manifests"]),
     ("stoa-csi", &[]),
     ("stoa-mesos", &["stoa-manifests", "stoa-proto-codec"]),
