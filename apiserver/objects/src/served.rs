@@ -61,7 +61,8 @@ fn describe(definition: &Value, defined_at: Option<u64>) -> ServedVersions {
     found.map(Arc::new).collect()
 }
 
-fn stoa_kinds() -> &'static [Arc<ResourceDescriptor>] {
+/// Returns the descriptors of Stoa's own kinds, whose schemas are generated only once.
+pub fn stoa_kinds() -> &'static [Arc<ResourceDescriptor>] {
     static STOA_KINDS: OnceLock<ServedVersions> = OnceLock::new();
     STOA_KINDS.get_or_init(|| {
         let parse = |text| codec::from_str::<Value>(text).expect("a definition is JSON");

@@ -2,7 +2,7 @@
 
 mod extensions;
 
-use manifests::kinds::{KINDS, StoaKindInfo};
+use manifests::kinds::StoaKindInfo;
 use objects::registry::builtin::pod::METRICS_GROUP;
 use objects::task_subresources::SESSION_SUBRESOURCES;
 use objects::user::{AUTHENTICATED, MASTERS, SERVICE_ACCOUNTS, UNAUTHENTICATED};
@@ -287,11 +287,11 @@ fn editable_resources() -> Vec<String> {
 
 /// The table rows of Stoa's namespaced kinds, each with its plural.
 fn namespaced_kinds() -> impl Iterator<Item = (&'static StoaKindInfo, String)> {
-    KINDS.iter().filter_map(|row| {
-        let spec = (row.definition)().spec;
+    let descriptors = objects::served::stoa_kinds().iter();
+    descriptors
         // A PeerSet shows which Pods of other namespaces have some labels.
-        (spec.scope == "Namespaced" && row.kind != "PeerSet").then_some((row, spec.names.plural))
-    })
+        .filter(|it| it.namespaced && it.kind != "PeerSet")
+        .filter_map(|it| Some((StoaKindInfo::lookup(&it.kind)?, it.plural.clone())))
 }
 
 fn view_rules() -> Vec<Value> {

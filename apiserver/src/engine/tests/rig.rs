@@ -14,8 +14,9 @@ use objects::user::{MASTERS, User};
 use registry::authorize::AuthorizationMode;
 use registry::read::ListPage;
 use serde_json::{Value, json};
-use store::{Options, PeerTls, ReplicatedStore, StoreBootstrap, StoreLimits};
+use store::{KvItem, Options, PeerTls, ReplicatedStore, StoreBootstrap, StoreLimits, Txn, TxnOp};
 use tokio::net::TcpListener;
+use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap::ensure_system_objects;
@@ -56,7 +57,7 @@ impl TestPage {
 
 impl From<ListPage> for TestPage {
     fn from(list: ListPage) -> Self {
-        let name = |item: &store::KvItem| objects::keys::parse(&item.key).unwrap().name.to_owned();
+        let name = |item: &KvItem| objects::keys::parse(&item.key).unwrap().name.to_owned();
         let names = list.items.iter().map(name).collect();
         Self {
             remaining: list.remaining,
@@ -133,13 +134,48 @@ impl EngineFixture {
         Self::start_with(StoreLimits::default()).await
     }
 
+    /// Starts an engine with the system objects. Planning them takes longer than most tests, so
+    /// all fixtures get a copy of one result.
     pub(crate) async fn start_with(limits: StoreLimits) -> Self {
+        static SYSTEM_OBJECTS: OnceCell<Txn> = OnceCell::const_new();
+        let objects = SYSTEM_OBJECTS
+            .get_or_init(|| Box::pin(Self::bootstrap()))
+            .await;
+        let fixture = Self::start_empty(limits).await;
+        fixture.engine.store().txn(objects.clone()).await.unwrap();
+        fixture
+    }
+
+    /// Returns a transaction that writes what the first leader of a cluster does.
+    async fn bootstrap() -> Txn {
+        let fixture = Self::start_empty(StoreLimits::default()).await;
+        ensure_system_objects(&fixture.engine, now(), 1)
+            .await
+            .unwrap();
+        fixture.reconcile().await;
+        let mut items: Vec<_> = fixture.engine.store().view().prefix(b"").collect();
+        items.sort_by_key(|item| item.create_revision);
+        let put = |KvItem { key, value, .. }| TxnOp::Put { key, value };
+        Txn {
+            request_id: 0,
+            stamp_ms: now().as_millisecond().cast_unsigned(),
+            guards: Vec::new(),
+            ops: items.into_iter().map(put).collect(),
+        }
+    }
+
+    async fn start_empty(limits: StoreLimits) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let stop = CancellationToken::new();
+        let limits = StoreLimits {
+            // Each start writes and scans a whole segment.
+            segment_bytes: 4 << 20,
+            txn_bytes_max: 3 << 20,
+            reserve_bytes: 0,
+            ..limits
+        };
         let store = store(directory.path(), &stop, limits).await;
         let engine = ApiEngine::new(store, AuthorizationMode::open());
-        ensure_system_objects(&engine, now(), 1).await.unwrap();
-        reconcile_until_idle(&engine).await;
         let user = User::new("admin", MASTERS);
         Self {
             engine,
@@ -150,7 +186,7 @@ impl EngineFixture {
         }
     }
 
-    fn seed(&self) -> u128 {
+    pub(super) fn seed(&self) -> u128 {
         u128::from(self.seeds.fetch_add(1, Ordering::Relaxed))
     }
 

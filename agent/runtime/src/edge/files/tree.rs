@@ -99,13 +99,18 @@ mod tests {
         fs::write(&outside, "text").unwrap();
         std::os::unix::fs::symlink(root.path(), tree.join("link")).unwrap();
         let mut dir = openat(CWD, &tree, DIR_FLAGS, Mode::empty()).unwrap();
-        // Deep enough to exceed PATH_MAX and to overflow the stack if removal were recursive.
-        for _ in 0..20_000 {
-            mkdirat(&dir, "d", Mode::RWXU).unwrap();
-            dir = openat(&dir, "d", DIR_FLAGS, Mode::empty()).unwrap();
+        // Deep enough to exceed PATH_MAX and to overflow a small stack if removal were recursive.
+        for _ in 0..500 {
+            mkdirat(&dir, "directory", Mode::RWXU).unwrap();
+            dir = openat(&dir, "directory", DIR_FLAGS, Mode::empty()).unwrap();
         }
         mkdirat(&dir, ".removed-3", Mode::empty()).unwrap();
-        remove(&tree).unwrap();
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().stack_size(64 << 10);
+            thread
+                .spawn_scoped(scope, || remove(&tree).unwrap())
+                .unwrap();
+        });
         assert!(!tree.exists() && outside.exists());
         assert_eq!(remove(&tree).unwrap_err().kind(), io::ErrorKind::NotFound);
     }
