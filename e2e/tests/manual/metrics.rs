@@ -94,7 +94,7 @@ type MetricRows = BTreeMap<String, String>;
 
 pub(crate) async fn render() -> TestResult<String> {
     let mut rows = unscraped()?;
-    let cluster = TestCluster::start(ClusterConfig::new(2, 1)).await?;
+    let cluster = TestCluster::start(ClusterConfig::new(2, 1).with_stable_leader()).await?;
     // Ended tasks are counted from the first scrape on.
     wait_for_metrics(&cluster, &["stoa_tasks"], &mut rows).await?;
     let pending = ["run", "-d", "--cpus", "100000", "--", "true"];

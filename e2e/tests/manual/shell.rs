@@ -72,17 +72,18 @@ impl ReaderShell {
 
     async fn run(&mut self, command: &TutorialCommand, shown: &str) -> TestResult<String> {
         let text = command.text.as_str();
-        if text.starts_with("stoa up") && !text.contains("--exit-when-done") {
+        if text.starts_with("stoa up") && text.contains("--detach") {
+            // The guide has its reader skip the first step while the README's cluster runs.
+            if text != "stoa up --detach" || !self.dir().join("stoa-data").exists() {
+                return self.run_once(command, shown).await;
+            }
+        } else if text.starts_with("stoa up") && !text.contains("--exit-when-done") {
             self.start_cluster(text).await?;
         } else if text.ends_with(" -w") {
             self.spawn(text, "watch.log", shown).await?.stop().await?;
         } else if QUERIES.iter().any(|query| text.starts_with(query)) {
             return wait::until(text, TIMEOUT, async || self.run_once(command, shown).await).await;
         } else {
-            // The guide has its reader press Ctrl-C before removing the data.
-            if text.starts_with("rm ") {
-                self.stop_cluster().await?;
-            }
             return self.run_once(command, shown).await;
         }
         Ok(String::new())

@@ -49,8 +49,8 @@ const TUTORIALS: [Tutorial; 4] = [
 
 /// Commands that build, test or install Stoa.
 const NOT_RUN: [&str; 5] = [
-    "cargo install ",
-    "cargo test ",
+    "cargo build ",
+    "cargo test",
     "apt install ",
     "pip install ",
     "systemctl ",
