@@ -281,6 +281,20 @@ fn a_token_admits_only_its_agent_and_only_while_that_is_wanted() {
     });
 }
 
+/// Lets the tenant `partner` run processes as the user of the agent.
+const AGENT_USERS: &str = "
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: agent-users, namespace: partner}
+rules: [{apiGroups: [stoa.dev], resources: [agentusers], verbs: [use]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: agent-users, namespace: partner}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: agent-users}
+subjects: [{kind: ServiceAccount, name: default, namespace: partner}]
+";
+
 #[test]
 fn work_that_opts_in_overflows_to_a_lender() {
     host::run_test(async || {
@@ -288,6 +302,10 @@ fn work_that_opts_in_overflows_to_a_lender() {
         let mut lender =
             TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=4;mem=4Gi")).await?;
         stoa(&lender, "create tenant partner --user=system:serviceaccount:partner:default --limits=cpus=1 --security-level=privileged").await?;
+        // Only an agent that runs as root can run a tenant's process as another user.
+        if !rustix::process::geteuid().is_root() {
+            apply(&lender, AGENT_USERS).await?;
+        }
         let kubeconfig = home.root().join("lender.kubeconfig");
         let token = prints(&lender, "auth token default -n partner", ".").await?;
         std::fs::write(
