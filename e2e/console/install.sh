@@ -9,7 +9,6 @@ exec 9< package.json
 flock 9
 cmp --silent package-lock.json "$marker" && exit 0
 if ! npm ci --engine-strict --ignore-scripts --no-audit --no-fund --fetch-retries 1 --loglevel error; then
-  # The last line becomes the reason in the names of the skipped tests.
   echo "npm cannot install the packages of e2e/console" >&2
   exit 1
 fi

@@ -15,6 +15,7 @@ pub(crate) mod campaign;
 pub(crate) mod compare;
 pub(crate) mod containers;
 pub(crate) mod csi;
+pub(crate) mod install;
 pub(crate) mod mesos;
 pub(crate) mod multi_host;
 pub(crate) mod new_kind;

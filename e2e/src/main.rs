@@ -83,6 +83,8 @@ enum E2eCommand {
     /// Run workloads on the real verbs, controllers and agent state machine in virtual time, with
     /// faults, and check rollouts, StatefulSets, Jobs and convergence.
     SimulateWorkloads(cli::simulate_workloads::Args),
+    /// Install the Python clients, the npm packages and the Mesos jar that the system tier uses.
+    Install,
     /// Apply the page "Adding a kind" to a copy of the sources, and compile and test the copy.
     NewKind,
     /// Inject faults into the bare store and check its guarantees.
@@ -146,6 +148,7 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         // Needs no lock: it starts no cluster and measures nothing.
         E2eCommand::Allocation(args) => cli::allocation::run(&args),
         E2eCommand::SimulateWorkloads(args) => cli::simulate_workloads::run(&args),
+        E2eCommand::Install => run_with(host::HostLock::shared()?, cli::install::run()),
         E2eCommand::NewKind => cli::new_kind::run(),
         E2eCommand::Store(command) => run_exclusive(cli::store::run(&command)),
         // Needs no lock: it starts no cluster, and has no target for a time.

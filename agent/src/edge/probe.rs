@@ -252,6 +252,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "system tier: real deadlines"]
     async fn hanging_probes_do_not_block_others() {
         // The listener accepts connections but never responds.
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();

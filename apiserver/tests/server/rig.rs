@@ -49,6 +49,9 @@ impl TestApiServer {
             },
             ..Options::default()
         };
+        // A busy host must not cause an election.
+        options.store_limits.election_ms = (3_000, 4_500);
+        options.store_limits.reserve_bytes = 1 << 20;
         change(&mut options);
         let (service, handle) = Service::start(options).await.unwrap();
         let shutdown = CancellationToken::new();
@@ -107,13 +110,14 @@ impl TestApiServer {
         kube::Client::try_from(Self::client_config(kubeconfig).await).unwrap()
     }
 
-    async fn client_config(kubeconfig: Kubeconfig) -> kube::Config {
+    pub(crate) async fn client_config(kubeconfig: Kubeconfig) -> kube::Config {
         let options = KubeConfigOptions::default();
         let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &options)
             .await
             .unwrap();
         // Tests must see rejections, so do not retry.
         config.default_retry = false;
+        config.proxy_url = None;
         config
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use apiserver::pki::CertSubject;
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::Kubeconfig;
 use serde_json::{Value, json};
 
 use crate::rig::{TIMEOUT, TestApiServer, raw};
@@ -51,10 +51,7 @@ async fn wait_for_endpoints(client: &kube::Client, servers: &[&TestApiServer]) {
 
 async fn wait_for_certificate_name(server: &TestApiServer, name: &str) {
     let kubeconfig = Kubeconfig::read_from(server.handle.kubeconfig_path()).unwrap();
-    let options = KubeConfigOptions::default();
-    let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &options)
-        .await
-        .unwrap();
+    let mut config = TestApiServer::client_config(kubeconfig).await;
     config.tls_server_name = Some(name.to_owned());
     let client = kube::Client::try_from(config).unwrap();
     until(name, async || client.apiserver_version().await.is_ok()).await;

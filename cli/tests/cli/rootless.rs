@@ -32,28 +32,9 @@ struct UserHost {
     namespaces: Option<Child>,
 }
 
-fn succeeds(script: &str) -> bool {
-    let done = Command::new("sh").args(["-c", script]).output();
-    done.is_ok_and(|output| output.status.success())
-}
-
 impl UserHost {
-    /// Returns `None`, after printing the reason, if this host cannot run the test.
-    fn new(test: &str, subordinate_ids: &str) -> Option<Self> {
+    fn new(subordinate_ids: &str) -> Self {
         let is_root = geteuid().is_root();
-        let mut needs = vec![
-            "unshare -Urnm mount -t tmpfs tmpfs /tmp",
-            "busybox true && ! ldd $(command -v busybox)",
-        ];
-        needs.extend(is_root.then_some("unshare -nm ip link set lo up"));
-        if !subordinate_ids.is_empty() {
-            needs.push("test $(id -u) = 0 -a -e /etc/subuid && type newuidmap pasta");
-        }
-        if let Some(check) = needs.iter().find(|check| !succeeds(check)) {
-            let line = format!("test rootless::{test} ... SKIPPED: `{check}` fails\n");
-            std::io::stdout().write_all(line.as_bytes()).unwrap();
-            return None;
-        }
         let (dir, binary) = (
             tempfile::tempdir_in("/tmp").unwrap(),
             env!("CARGO_BIN_EXE_stoa"),
@@ -81,7 +62,7 @@ impl UserHost {
             assert_eq!(ready.unwrap().unwrap(), "ready");
             host
         });
-        Some(Self { dir, namespaces })
+        Self { dir, namespaces }
     }
 
     /// Runs a script as the user.
@@ -184,10 +165,9 @@ fn from_pod(host: &str) -> String {
 }
 
 #[test]
+#[ignore = "system tier: needs user namespaces, busybox"]
 fn images_run_with_nothing_installed() {
-    let Some(host) = UserHost::new("images_run_with_nothing_installed", "") else {
-        return;
-    };
+    let host = UserHost::new("");
     let banner = host.start_and_check();
     if host.namespaces.is_some() {
         assert!(
@@ -200,13 +180,9 @@ fn images_run_with_nothing_installed() {
 }
 
 #[test]
+#[ignore = "system tier: needs root, user namespaces, busybox, newuidmap, pasta"]
 fn subordinate_ids_policies_and_restarts_work() {
-    let Some(host) = UserHost::new(
-        "subordinate_ids_policies_and_restarts_work",
-        "65534:200000:65536",
-    ) else {
-        return;
-    };
+    let host = UserHost::new("65534:200000:65536");
     host.start_and_check();
     assert_eq!(
         host.run("stoa exec client -c client -- su web -c 'id -u'"),

@@ -234,12 +234,8 @@ fn maintenance_keeps_the_owner_and_a_denied_file_is_not_damage() {
 }
 
 #[test]
+#[ignore = "system tier: needs user namespaces"]
 fn a_server_starts_on_a_full_disk_and_renews_its_files_later() {
-    let can_mount = Command::new("unshare").args(["-rm", "true"]).status();
-    if !can_mount.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: this user cannot create a mount namespace");
-        return;
-    }
     let server = InstalledServer::new();
     let running = server.start();
     let object = "{apiVersion: v1, kind: ConfigMap, metadata: {name: old}}";

@@ -111,6 +111,7 @@ fn manifest(kind: &str, spec: &Value) -> Value {
 }
 
 #[test]
+#[ignore = "system tier: large input"]
 fn many_pending_tasks_cost_nothing_while_idle() {
     let (mut fixture, explanation) = (
         ExplainerFixture::new(),

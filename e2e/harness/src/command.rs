@@ -71,6 +71,8 @@ pub async fn run(
     let command_line = format!("{} {}", program.display(), args.join(" "));
     let mut child = Command::new(program)
         .args(args)
+        // It would take precedence over the KUBECONFIG of a test.
+        .env_remove("STOA_KUBECONFIG")
         .envs(env.iter().map(|(k, v)| (k, v)))
         .current_dir(dir)
         .stdin(Stdio::piped())

@@ -64,6 +64,8 @@ async fn from_parsed(kubeconfig: Kubeconfig) -> TestResult<Client> {
     let mut config = Config::from_custom_kubeconfig(kubeconfig, &options).await?;
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     config.default_retry = false;
+    // kube reads HTTPS_PROXY even for a server on loopback.
+    config.proxy_url = None;
     Ok(Client::try_from(config)?)
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use libtest_mimic::Trial;
 
-use crate::{TestResult, command, host, nemesis};
+use crate::{command, host, nemesis};
 
 /// Maximum length of the reason in a test's name.
 const REASON_MAX: usize = 120;
@@ -36,27 +36,31 @@ impl Prerequisite {
         }
     }
 
-    /// Requires the clients from `PyPI`. Creates their virtual environment once, if possible.
+    /// Requires the virtual environment with the clients from `PyPI`.
     #[must_use]
     pub fn pypi() -> Self {
-        match ensure_venv() {
-            Ok(dir) => Self::Met(dir),
-            Err(error) => Self::missing(&error.to_string()),
+        let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
+        let venv = host::repository_root().join(target).join("e2e-venv");
+        if venv.join("wanted").is_file() {
+            Self::Met(venv.join("bin"))
+        } else {
+            Self::missing("`stoa-e2e install` installs the Python clients")
         }
     }
 
-    /// Requires Chromium, Node and the npm packages of `e2e/console`. Installs those packages once,
-    /// if possible.
+    /// Requires Chromium, Node and the npm packages of `e2e/console`.
     #[must_use]
     pub fn browser() -> Self {
-        for name in ["chromium", "node", "npm"] {
+        for name in ["chromium", "node"] {
             if let missing @ Self::Missing(_) = Self::program(name) {
                 return missing;
             }
         }
-        match run_installer("e2e/console/install.sh") {
-            Ok(()) => Self::none(),
-            Err(error) => Self::missing(&error.to_string()),
+        let marker = "e2e/console/node_modules/installed-lock.json";
+        if host::repository_root().join(marker).is_file() {
+            Self::none()
+        } else {
+            Self::missing("`stoa-e2e install` installs the npm packages")
         }
     }
 
@@ -98,24 +102,6 @@ impl Prerequisite {
             }
         }
     }
-}
-
-fn run_installer(script: &str) -> TestResult<()> {
-    let root = host::repository_root();
-    let script = root.join(script).display().to_string();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let made =
-        runtime.block_on(async { command::run("bash".as_ref(), &[&script], &[], &root, "").await });
-    made?.ok().map(drop)
-}
-
-fn ensure_venv() -> TestResult<PathBuf> {
-    run_installer("e2e/clients/venv.sh")?;
-    let root = host::repository_root();
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
-    Ok(root.join(target).join("e2e-venv/bin"))
 }
 
 #[cfg(test)]

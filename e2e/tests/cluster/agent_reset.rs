@@ -70,6 +70,7 @@ fn a_reset_leaves_only_the_volumes_and_the_agent_uses_them_again() {
 }
 
 #[test]
+#[ignore = "system tier: needs root"]
 fn a_reset_neither_deletes_nor_unmounts_through_a_mount() {
     host::run_isolated(async || {
         let root = tempfile::tempdir()?;
@@ -77,10 +78,7 @@ fn a_reset_neither_deletes_nor_unmounts_through_a_mount() {
         let (disk, inner) = (dir.join("persistent"), outside.join("inner"));
         for point in [&disk, &outside, &inner] {
             fs::create_dir_all(point)?;
-            if let Err(error) = mount("test", point, "tmpfs", MountFlags::empty(), c"") {
-                println!("skipped: cannot mount: {error}");
-                return Ok(());
-            }
+            mount("test", point, "tmpfs", MountFlags::empty(), c"").unwrap();
         }
         mount_change(&outside, MountPropagationFlags::SHARED).unwrap();
         fs::write(inner.join("file"), "kept")?;

@@ -29,6 +29,10 @@ fn a_task_follows_the_volume_of_its_claim() {
         create_claim(&client).await?;
         let writer = objects::wait_for_state(&client, "writer", Finished, TIMEOUT).await?;
         let agent = writer.spec.agent.unwrap_or_default();
+        if !rustix::process::geteuid().is_root() {
+            let claim = format!("{CLAIMS}/rows");
+            wait_for(&client, &claim, |it| has_condition(it, "SpaceNotReserved")).await?;
+        }
 
         set_cordon(&client, &agent, true).await?;
         let reason = format!("claim rows is on agent {agent}, which is cordoned");
@@ -50,6 +54,7 @@ fn a_task_follows_the_volume_of_its_claim() {
 }
 
 #[test]
+#[ignore = "system tier: needs root"]
 fn a_pod_restarts_on_the_repaired_file_system_of_its_claim() {
     host::run_test(async || {
         let plan = ClusterConfig::new(1, 1).resources("cpus=4;mem=4Gi;disk=1Gi");
@@ -70,11 +75,6 @@ fn a_pod_restarts_on_the_repaired_file_system_of_its_claim() {
         wait_for(&client, &pod, |pod| has_condition(pod, "Ready")).await?;
         let mut volumes = std::fs::read_dir(cluster.data_dir("a1").join("persistent"))?;
         let dir = volumes.next().unwrap()?.path();
-        if !dir.join("image").exists() {
-            wait_for(&client, &claim, |it| has_condition(it, "SpaceNotReserved")).await?;
-            cluster.finish();
-            return Ok(());
-        }
         let rows = dir.join("root/data/rows");
         wait_for_lines(&rows, 1).await?;
 

@@ -70,7 +70,10 @@ async fn check_pages(cluster: &TestCluster, address: &str) -> TestResult<()> {
 #[test]
 fn a_link_and_its_session_work_on_every_replica() {
     host::run_test(async || {
-        let config = ClusterConfig::new(3, 0).with_mesos().server_flags(&FLAGS);
+        let config = ClusterConfig::new(3, 0)
+            .with_stable_leader()
+            .with_mesos()
+            .server_flags(&FLAGS);
         let mut cluster = TestCluster::start(config).await?;
         let first = console_address(&cluster, "s1").await?;
         check_pages(&cluster, &first).await?;

@@ -16,8 +16,12 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[test]
 fn only_one_concurrent_accept_of_an_offer_succeeds() {
     host::run_test(async || {
-        let cluster =
-            TestCluster::start(ClusterConfig::new(3, 1).resources("cpus=2;mem=4Gi")).await?;
+        let cluster = TestCluster::start(
+            ClusterConfig::new(3, 1)
+                .with_stable_leader()
+                .resources("cpus=2;mem=4Gi"),
+        )
+        .await?;
         let clients = cluster.clients().await?;
         objects::create_pool(&clients[0], "racers", 1.0).await?;
         objects::create(

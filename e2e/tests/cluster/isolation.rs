@@ -35,6 +35,7 @@ const MARKER_OF_B: &str = "marker-of-b";
 fn tenant_cannot_read_or_change_another_tenant() {
     host::run_test(async || {
         let plan = ClusterConfig::new(3, 1)
+            .with_stable_leader()
             .with_mesos()
             .server_flags(&console_sign_in::FLAGS)
             .resources("cpus=4;mem=4Gi");

@@ -10,8 +10,12 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[test]
 fn logs_are_followed_through_any_replica() {
     host::run_test(async || {
-        let cluster =
-            TestCluster::start(ClusterConfig::new(3, 1).resources("cpus=4;mem=4Gi")).await?;
+        let cluster = TestCluster::start(
+            ClusterConfig::new(3, 1)
+                .with_stable_leader()
+                .resources("cpus=4;mem=4Gi"),
+        )
+        .await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "writers", 1.0).await?;
         let gate = cluster.root().join("gate");

@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 #[test]
 fn overview_shows_use_shares_and_the_reason_to_wait() {
     host::run_test(async || {
-        let plan = ClusterConfig::new(3, 1).resources("cpus=4;mem=4Gi");
+        let plan = ClusterConfig::new(3, 1)
+            .with_stable_leader()
+            .resources("cpus=4;mem=4Gi");
         let cluster = TestCluster::start(plan).await?;
         let leader = cluster.leader().await?;
         let mut servers = cluster.server_names().into_iter();

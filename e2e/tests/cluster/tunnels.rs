@@ -83,7 +83,7 @@ impl LogFollowClient {
 #[test]
 fn logs_of_an_unreachable_agent_are_served_by_every_server() {
     host::run_test(async || {
-        let mut cluster = TestCluster::start(ClusterConfig::new(3, 0)).await?;
+        let mut cluster = TestCluster::start(ClusterConfig::new(3, 0).with_stable_leader()).await?;
         cluster.add_agent("a1", UNREACHABLE_FLAGS)?;
         cluster.wait_agents_ready().await?;
         let client = cluster.client("s1").await?;

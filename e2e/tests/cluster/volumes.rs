@@ -17,19 +17,23 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[test]
 fn volumes_outlive_tasks_and_agents() {
     host::run_test(async || {
-        let plan = ClusterConfig::new(1, 1).resources("cpus=4;mem=4Gi;disk=1Gi");
-        let mut cluster = TestCluster::start(plan).await?;
-        let client = cluster.client("s1").await?;
-        objects::create_tenant(&client, "db", 1.0).await?;
-        create_volume(&client, "rows").await?;
+        let (mut cluster, client) = start_with_volume().await?;
         one_run_at_a_time(&mut cluster, &client).await?;
-        users_and_read_only_mounts(&cluster, &client).await?;
         agents_only_report(&client).await?;
         deletion_waits_for_the_run(&client).await?;
         kills_neither_lose_nor_leak(&mut cluster, &client).await?;
         cluster.finish();
         Ok(())
     });
+}
+
+async fn start_with_volume() -> TestResult<(TestCluster, Client)> {
+    let plan = ClusterConfig::new(1, 1).resources("cpus=4;mem=4Gi;disk=1Gi");
+    let cluster = TestCluster::start(plan).await?;
+    let client = cluster.client("s1").await?;
+    objects::create_tenant(&client, "db", 1.0).await?;
+    create_volume(&client, "rows").await?;
+    Ok((cluster, client))
 }
 
 fn volumes(client: &Client) -> Api<VolumeObject> {
@@ -105,19 +109,20 @@ async fn one_run_at_a_time(cluster: &mut TestCluster, client: &Client) -> TestRe
     finished.await.map(drop)
 }
 
-async fn users_and_read_only_mounts(cluster: &TestCluster, client: &Client) -> TestResult<()> {
-    let agent = Api::<Agent>::all(client.clone()).get("a1").await?;
-    let abilities = agent.status.and_then(|status| status.abilities);
-    let has = |name: &str| abilities.iter().flatten().any(|own| own == name);
-    if !has("Mounts") || !has("Users") {
-        println!("skipped users and read-only mounts: the agent is not root");
-        return Ok(());
-    }
-    let all = cluster.data_dir("a1").join("persistent");
-    let script = format!("echo 3 > data/more && ! ls {}", all.display());
-    run(client, "nobody", &script, &json!({"user": "nobody"})).await?;
-    let script = "test -s data/more && ! touch data/new";
-    run(client, "viewer", script, &json!({"readOnly": true})).await
+#[test]
+#[ignore = "system tier: needs root"]
+fn any_user_writes_to_a_volume_unless_it_is_read_only() {
+    host::run_test(async || {
+        let (cluster, client) = start_with_volume().await?;
+        run(&client, "root", "echo 1 > data/rows", &json!({})).await?;
+        let all = cluster.data_dir("a1").join("persistent");
+        let script = format!("echo 3 > data/more && ! ls {}", all.display());
+        run(&client, "nobody", &script, &json!({"user": "nobody"})).await?;
+        let script = "test -s data/more && ! touch data/new";
+        run(&client, "viewer", script, &json!({"readOnly": true})).await?;
+        cluster.finish();
+        Ok(())
+    });
 }
 
 async fn agents_only_report(client: &Client) -> TestResult<()> {

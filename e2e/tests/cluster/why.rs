@@ -33,7 +33,9 @@ const MANIFESTS: &str = "
 #[test]
 fn a_follower_explains_objects_and_previews_weights() {
     host::run_test(async || {
-        let config = ClusterConfig::new(3, 1).resources("cpus=4;mem=8Gi");
+        let config = ClusterConfig::new(3, 1)
+            .with_stable_leader()
+            .resources("cpus=4;mem=8Gi");
         let cluster = TestCluster::start(config).await?;
         let leader = cluster.leader().await?;
         let mut servers = cluster.server_names().into_iter();

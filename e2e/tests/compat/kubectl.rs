@@ -4,7 +4,7 @@ pub(crate) mod apply;
 pub(crate) mod definition;
 pub(crate) mod everyday;
 pub(crate) mod limits;
-mod runner;
+pub(crate) mod runner;
 pub(crate) mod tenant;
 
 use std::path::{Path, PathBuf};
@@ -27,7 +27,12 @@ async fn run_sessions(program: Option<&Path>) -> TestResult<()> {
     let sessions = session::load("kubectl")?;
     // A Pod listens on the agent's port, and other clusters run on this host.
     let resources = format!("cpus=4;mem=4Gi;ports=[{0}-{0}]", host::free_port()?);
-    let cluster = TestCluster::start(ClusterConfig::new(3, 1).resources(&resources)).await?;
+    let cluster = TestCluster::start(
+        ClusterConfig::new(3, 1)
+            .with_stable_leader()
+            .resources(&resources),
+    )
+    .await?;
     let dir = cluster.root().join("tools");
     let dirs: Vec<PathBuf> = program
         .map(|program| path_dir(&dir, program))

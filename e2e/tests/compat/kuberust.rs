@@ -40,7 +40,7 @@ pub(crate) struct ShipStatus {
 
 pub(crate) fn a_controller_works_unmodified(_: &Path) {
     host::run_test(async || {
-        let cluster = TestCluster::start(ClusterConfig::new(3, 0)).await?;
+        let cluster = TestCluster::start(ClusterConfig::new(3, 0).with_stable_leader()).await?;
         let client = cluster.client("s1").await?;
         install(&client).await?;
         check_discovery(&client).await?;

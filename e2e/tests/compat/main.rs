@@ -28,7 +28,9 @@ fn main() -> ExitCode {
         parity::stoa_prints_what_kubectl_prints,
     );
     let trials = trials.chain(console::trials()).chain([parity]).collect();
-    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+    let conclusion = libtest_mimic::run(&Arguments::from_args(), trials);
+    kubectl::runner::stop_shared_servers();
+    conclusion.exit_code()
 }
 
 /// Returns the tests of API clients. The list depends on what is installed, so it is built at run time.

@@ -6,16 +6,20 @@ use harness::{ClusterConfig, TestCluster, TestResult, host};
 
 pub(crate) fn the_client_works_unmodified(dir: &Path) {
     host::run_test(async || {
-        run_script(dir, "python.py", ClusterConfig::new(3, 0))
-            .await?
-            .finish();
+        run_script(
+            dir,
+            "python.py",
+            ClusterConfig::new(3, 0).with_stable_leader(),
+        )
+        .await?
+        .finish();
         Ok(())
     });
 }
 
 pub(crate) fn kopf_operator_works_unmodified(dir: &Path) {
     host::run_test(async || {
-        let plan = ClusterConfig::new(3, 0);
+        let plan = ClusterConfig::new(3, 0).with_stable_leader();
         run_script(dir, "kopf_drive.py", plan).await?.finish();
         Ok(())
     });

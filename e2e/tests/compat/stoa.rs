@@ -13,7 +13,12 @@ pub(crate) fn output_and_exit_codes_match(_: &Path) {
         let ports = (0..6).map(|_| Ok(host::free_port()?.to_string()));
         let ports = ports.collect::<TestResult<Vec<_>>>()?.join(",");
         let resources = format!("cpus=4;mem=4Gi;ports=[{ports}]");
-        let cluster = TestCluster::start(ClusterConfig::new(3, 1).resources(&resources)).await?;
+        let cluster = TestCluster::start(
+            ClusterConfig::new(3, 1)
+                .with_stable_leader()
+                .resources(&resources),
+        )
+        .await?;
         let program = host::stoa_binary()?;
         let dir = program.parent().unwrap_or(&program).to_path_buf();
         let tools = SessionTools {

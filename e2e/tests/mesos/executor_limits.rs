@@ -7,7 +7,10 @@ use ::mesos::wire::MesosWireFormat;
 use harness::cluster::{READY_TIMEOUT, TestCluster};
 use harness::mesos::executor::base64;
 use harness::mesos::scheduler::{self, TestScheduler};
+use harness::multi_host::namespaces;
+use harness::prerequisite::Prerequisite;
 use harness::{TestError, TestResult, host, wait};
+use libtest_mimic::Trial;
 use serde_json::{Value, json};
 
 use crate::executor::large_offer;
@@ -18,13 +21,24 @@ const PRINT_LIMIT: &str = "cat \
     /sys/fs/cgroup/memory$(sed -n 's/.*:memory://p' /proc/self/cgroup)/memory.limit_in_bytes \
     /sys/fs/cgroup$(sed -n 's/^0:://p' /proc/self/cgroup)/memory.max > limit 2> /dev/null";
 
-pub(crate) fn follow_the_tasks() {
+pub(crate) fn trials() -> [Trial; 2] {
+    let root = namespaces::unavailable_reason().map_or(Prerequisite::none(), Prerequisite::Missing);
+    [
+        root.trial("executor_limits::follow_the_tasks", |_| {
+            with_framework(check_limits)
+        }),
+        Prerequisite::none().trial("executor_limits::failed_starts_name_their_cause", |_| {
+            with_framework(async |_, framework| check_failed_starts(framework).await);
+        }),
+    ]
+}
+
+fn with_framework(test: impl AsyncFnOnce(&mut TestCluster, &mut TestScheduler) -> TestResult<()>) {
     host::run_test(async || {
         let (mut cluster, address) = start_small_cluster().await?;
         let info = scheduler::framework_info("limits", 600.0);
         let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
-        check_limits(&mut cluster, &mut framework).await?;
-        check_failed_starts(&mut framework).await?;
+        test(&mut cluster, &mut framework).await?;
         framework.call("TEARDOWN", Value::Null).await?;
         cluster.finish();
         Ok(())
@@ -57,10 +71,7 @@ async fn check_limits(cluster: &mut TestCluster, framework: &mut TestScheduler) 
     let container = status["container_status"]["container_id"]["value"].as_str();
     let (uid, attempt) = container.unwrap().rsplit_once('-').unwrap();
     let (agent, run) = (cluster.data_dir("a1"), format!("{uid}.{attempt}"));
-    let Some(limit) = memory_limit_file(&agent.join("tasks").join(&run))? else {
-        // The agent cannot create cgroups on this host.
-        return Ok(());
-    };
+    let limit = memory_limit_file(&agent.join("tasks").join(&run))?.unwrap();
     let at_start = agent.join("sandboxes").join(run).join("limit");
     assert_eq!(mebibytes(&at_start)?, 576);
     launch(framework, "two", "own", &command).await?;

@@ -39,7 +39,7 @@ fn mesos_jar() -> TestResult<PathBuf> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    runtime.block_on(InstallCache::open()?.mesos_jar())
+    runtime.block_on(InstallCache::open_offline()?.mesos_jar())
 }
 
 /// The compiled program, and the addresses that it uses.

@@ -1,5 +1,5 @@
-//! Tests of the Mesos API. The strict built-in client always runs, and real clients run if they can
-//! be installed. A test whose client is missing is ignored, with the reason in its name.
+//! Tests of the Mesos API. The strict built-in client always runs, and real clients run if they are
+//! installed. A test whose client is missing is ignored, with the reason in its name.
 #![allow(
     clippy::unwrap_used,
     clippy::large_futures,
@@ -34,7 +34,7 @@ fn main() -> ExitCode {
 
 /// All tests.
 fn trials() -> Vec<Trial> {
-    let own: [(&str, fn()); 14] = [
+    let own: [(&str, fn()); 13] = [
         ("lifecycle::in_json", lifecycle::in_json),
         ("lifecycle::in_protobuf", lifecycle::in_protobuf),
         (
@@ -56,10 +56,6 @@ fn trials() -> Vec<Trial> {
         (
             "executor::gets_the_same_responses_as_from_mesos",
             executor::gets_the_same_responses_as_from_mesos,
-        ),
-        (
-            "executor_limits::follow_the_tasks",
-            executor_limits::follow_the_tasks,
         ),
         (
             "pods::have_a_default_executor",
@@ -99,6 +95,7 @@ fn trials() -> Vec<Trial> {
     });
     own.chain([protocol, frameworks::trial()])
         .chain(agent)
+        .chain(executor_limits::trials())
         .chain(volumes::trials())
         .chain(tasks::trials())
         .chain(others::trials())

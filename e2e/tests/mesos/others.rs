@@ -1,4 +1,4 @@
-//! Runs third-party clients, if they can be installed.
+//! Runs third-party clients, if they are installed.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ fn pymesos_trial(version: &'static str) -> Trial {
         "others::pymesos_works_on_python_{}",
         version.replace('.', "_")
     );
-    let (need, python) = match install_python(version) {
+    let (need, python) = match find_python(version) {
         Ok(python) => (Prerequisite::none(), Some(python)),
         Err(fault) => (Prerequisite::missing(&fault.to_string()), None),
     };
@@ -60,18 +60,19 @@ fn pymesos_trial(version: &'static str) -> Trial {
     })
 }
 
-fn install_python(version: &'static str) -> TestResult<Python> {
+fn find_python(version: &'static str) -> TestResult<Python> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    runtime.block_on(Python::install(version))
+    runtime.block_on(Python::from_cache(&InstallCache::open_offline()?, version))
 }
 
 /// Spark and Flink are 500 MB and take minutes to run, so tests never download them.
 fn installed(is_in: fn(&InstallCache) -> bool, hint: &str) -> Prerequisite {
     match spark::libmesos_path().and_then(|_| InstallCache::open()) {
         Ok(cache) if is_in(&cache) => Prerequisite::none(),
-        Ok(_) => Prerequisite::missing(hint),
-        Err(fault) => Prerequisite::missing(&fault.to_string()),
+        Ok(_) | Err(_) => {
+            Prerequisite::missing(&format!("`cargo build` builds libmesos.so, and {hint}"))
+        }
     }
 }

@@ -235,7 +235,7 @@ mod tests {
         )
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn commit_notices_merge_with_later_entries() {
         let ((feed, requests), fast_path) = (outbox_with_sender(), QuorumFastPath::default());
         let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));
@@ -252,7 +252,7 @@ mod tests {
         assert!(sent.next().now_or_never().is_none());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_commit_notice_is_eventually_sent_alone() {
         let ((feed, requests), fast_path) = (outbox_with_sender(), QuorumFastPath::default());
         let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));
@@ -267,7 +267,7 @@ mod tests {
         assert!(sent.next().await.is_none());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn urgent_requests_are_sent_immediately() {
         let ((feed, requests), fast_path) = (outbox_with_sender(), not_needed());
         let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));
@@ -282,7 +282,7 @@ mod tests {
         assert_eq!(summary(sent.next().now_or_never().unwrap()), (1, 5));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn lone_entries_are_merged_for_followers_outside_the_quorum() {
         let ((feed, requests), fast_path) = (outbox_with_sender(), not_needed());
         let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));
@@ -313,7 +313,7 @@ mod tests {
         assert_eq!(full.0, DELAYED_ENTRIES_MAX);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn entries_that_stay_uncommitted_are_sent() {
         let ((feed, requests), fast_path) = (outbox_with_sender(), not_needed());
         let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));

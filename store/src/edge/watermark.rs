@@ -89,7 +89,7 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(30);
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn waiters_are_woken_at_their_level_and_leave_nothing_behind() {
         let gate = Watermark::default();
         gate.raise(2);

@@ -228,7 +228,7 @@ fn a_pull_without_root_is_refused_with_the_reason() {
     clippy::too_many_lines,
     reason = "one scenario that covers an image's whole lifecycle"
 )]
-#[ignore = "needs root"]
+#[ignore = "system tier: needs root"]
 async fn as_root_concurrent_pulls_download_once_and_check_credentials() {
     let pushed = Arc::new(TestImage::new("one"));
     let stored = Arc::clone(&pushed);
@@ -315,7 +315,7 @@ async fn as_root_concurrent_pulls_download_once_and_check_credentials() {
 }
 
 #[tokio::test]
-#[ignore = "needs root"]
+#[ignore = "system tier: needs root"]
 async fn as_root_a_failed_pull_reports_its_cause() {
     let pushed = TestImage::new("one");
     let (host, received) = server(move |path, _| match path {
@@ -372,7 +372,7 @@ async fn as_root_a_failed_pull_reports_its_cause() {
 }
 
 #[tokio::test]
-#[ignore = "needs root"]
+#[ignore = "system tier: needs root"]
 async fn as_root_pulls_from_local_directories_and_archives() {
     let (fixture, pushed) = (ImageFixture::new(), TestImage::new("one"));
     let dir = fixture.root.path().join("layout");
@@ -442,7 +442,7 @@ async fn as_root_pulls_from_local_directories_and_archives() {
 }
 
 #[tokio::test]
-#[ignore = "needs root"]
+#[ignore = "system tier: needs root"]
 async fn as_root_a_restarted_agent_keeps_used_images_and_removes_partial_ones() {
     let pushed = TestImage::new("one");
     let (host, _received) = server(move |path, _| pushed.response(path)).await;
@@ -482,7 +482,7 @@ async fn as_root_a_restarted_agent_keeps_used_images_and_removes_partial_ones() 
 }
 
 #[tokio::test]
-#[ignore = "needs root"]
+#[ignore = "system tier: needs root"]
 async fn as_root_a_cancelled_pull_returns_at_once() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let fixture = ImageFixture::new();

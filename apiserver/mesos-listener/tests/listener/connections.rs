@@ -76,46 +76,47 @@ async fn connections_may_be_encrypted() {
 
 #[tokio::test]
 async fn the_owner_of_a_loopback_connection_is_known() {
+    check_owner("127.0.0.1:0", "127.0.0.1").await;
+}
+
+#[tokio::test]
+#[ignore = "system tier: needs IPv6"]
+async fn the_owner_of_an_ipv6_connection_is_known() {
+    check_owner("[::1]:0", "::1").await;
+    // The same server is reached over an IPv4 and an IPv6 socket.
+    check_owner("[::ffff:127.0.0.1]:0", "127.0.0.1").await;
+    check_owner("[::ffff:127.0.0.1]:0", "::ffff:127.0.0.1").await;
+}
+
+async fn check_owner(at: &str, to: &str) {
     let pid = i32::try_from(std::process::id()).unwrap();
     let uid = std::fs::metadata("/proc/self").unwrap().uid();
-    // The last two are the same server, reached over an IPv4 and an IPv6 socket.
-    let mapped = "[::ffff:127.0.0.1]:0";
-    for (at, to) in [
-        ("127.0.0.1:0", "127.0.0.1"),
-        ("[::1]:0", "::1"),
-        (mapped, "127.0.0.1"),
-        (mapped, "::ffff:127.0.0.1"),
-    ] {
-        let Ok(listener) = TcpListener::bind(at).await else {
-            eprintln!("skipped: this host has no {at}");
-            continue;
-        };
-        let mut server = open_at(listener, Options::default(), RecordStreamLimits::default());
-        server.address = SocketAddr::new(to.parse().unwrap(), server.address.port());
-        let tcp = server.send("GET / HTTP/1.1\r\n\r\n").await;
-        let request = with_timeout(server.request.recv()).await.unwrap();
-        let owner = request
-            .owner
-            .unwrap_or_else(|| panic!("{to} at {at} has no owner"));
-        assert_eq!(owner.uid, uid, "{to} at {at}");
-        assert!(owner::holds_socket(pid, owner.inode).unwrap());
-        assert!(!owner::holds_socket(pid, u64::MAX).unwrap());
-        assert_eq!(owner.origin, owner::ConnectionOrigin::Host);
-        let again = owner::of_peer(request.peer, request.local)
+    let listener = TcpListener::bind(at).await.unwrap();
+    let mut server = open_at(listener, Options::default(), RecordStreamLimits::default());
+    server.address = SocketAddr::new(to.parse().unwrap(), server.address.port());
+    let tcp = server.send("GET / HTTP/1.1\r\n\r\n").await;
+    let request = with_timeout(server.request.recv()).await.unwrap();
+    let owner = request
+        .owner
+        .unwrap_or_else(|| panic!("{to} at {at} has no owner"));
+    assert_eq!(owner.uid, uid, "{to} at {at}");
+    assert!(owner::holds_socket(pid, owner.inode).unwrap());
+    assert!(!owner::holds_socket(pid, u64::MAX).unwrap());
+    assert_eq!(owner.origin, owner::ConnectionOrigin::Host);
+    let again = owner::of_peer(request.peer, request.local)
+        .unwrap()
+        .unwrap();
+    assert_eq!((again.uid, again.inode), (owner.uid, owner.inode));
+    drop(tcp);
+    let gone = async {
+        while owner::of_peer(request.peer, request.local)
             .unwrap()
-            .unwrap();
-        assert_eq!((again.uid, again.inode), (owner.uid, owner.inode));
-        drop(tcp);
-        let gone = async {
-            while owner::of_peer(request.peer, request.local)
-                .unwrap()
-                .is_some()
-            {
-                tokio::task::yield_now().await;
-            }
-        };
-        with_timeout(gone).await;
-    }
+            .is_some()
+        {
+            tokio::task::yield_now().await;
+        }
+    };
+    with_timeout(gone).await;
     assert!(
         !owner::holds_socket(i32::MAX, 1).unwrap(),
         "no process has this number"

@@ -66,7 +66,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_unread_body_drops_its_source_at_the_deadline() {
         let held = Arc::new(());
         let witness = Arc::clone(&held);
@@ -75,13 +75,10 @@ mod tests {
             Bytes::from_static(b"x")
         });
         let mut body = DeadlineStream::new(chunks, Duration::from_millis(5));
-        let is_free = async {
-            while Arc::strong_count(&held) > 1 {
-                tokio::task::yield_now().await;
-            }
-        };
-        let freed = tokio::time::timeout(Duration::from_secs(30), is_free).await;
-        assert!(freed.is_ok(), "nobody polls, and yet it is let go");
+        tokio::time::sleep(Duration::from_millis(4)).await;
+        assert_eq!(Arc::strong_count(&held), 2);
+        tokio::time::sleep(Duration::from_millis(4)).await;
+        assert_eq!(Arc::strong_count(&held), 1, "dropped without a poll");
         assert!(body.next().await.unwrap().is_err());
     }
 

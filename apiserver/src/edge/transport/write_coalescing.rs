@@ -262,7 +262,7 @@ mod tests {
         );
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_peer_that_stops_reading_is_detected() {
         const TIMEOUT: Duration = Duration::from_millis(5);
         let (near, mut far) = duplex(1);

@@ -51,7 +51,7 @@ async fn copy(fixture: &EngineFixture, races: u32) -> (u32, Result<(), StatusErr
         );
         Ok(Vec::new())
     };
-    let request = WriteRequest::internal(now(), rand::random());
+    let request = WriteRequest::internal(now(), fixture.seed());
     let outcome = fixture.engine.write(&request, &plan).await;
     (plans.into_inner(), outcome.map(|_committed| ()))
 }

@@ -46,7 +46,7 @@ impl EngineFixture {
             }
             Ok(())
         };
-        write_if_changed(&self.engine, (now(), rand::random()), &plan)
+        write_if_changed(&self.engine, (now(), self.seed()), &plan)
             .await
             .unwrap();
     }
@@ -225,7 +225,7 @@ async fn the_api_service_stays_headless_until_all_servers_are_upgraded() {
             objects.record_upgrade(upgraded);
             objects.ensure(rig.engine.service_flags, &others)
         };
-        write_if_changed(&rig.engine, (now(), rand::random()), &plan)
+        write_if_changed(&rig.engine, (now(), rig.seed()), &plan)
             .await
             .unwrap();
         let stored = rig.get("services", "kubernetes").await.unwrap();

@@ -161,7 +161,7 @@ impl TestWebhookServer {
                 media: BodyMediaType::MergePatch,
             },
             now: now(),
-            seed: rand::random(),
+            seed: fixture.seed(),
             annotations: Annotations::default(),
         };
         let engine = fixture.engine.clone();

@@ -37,6 +37,13 @@ impl ClusterConfig {
         self
     }
 
+    /// Lengthens the election timeout, so that a busy host causes no election. A leader whose
+    /// process ends is still replaced at once.
+    #[must_use]
+    pub fn with_stable_leader(self) -> Self {
+        self.server_flags(&["--election", "3s", "--heartbeat", "300ms"])
+    }
+
     /// Sets the `stoa` binary.
     #[must_use]
     pub fn with_binary(mut self, program: &Path) -> Self {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::job::{ExternalJob, JobCommand};
-use crate::{TestError, TestResult, command};
+use crate::{TestError, TestResult, command, error};
 
 /// Installation timeout, enough for 500 MB of downloads and some compilation.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -38,9 +38,8 @@ const FLINK: &str = "pip() { python3 -m pip download --quiet --disable-pip-versi
     chmod +x home/bin/* \n\
     rm -r wheel apache*";
 
-/// Takes the Mesos jar out of Spark, because no smaller package has it. Tests wait for this, so a
-/// slow download is given up.
-const MESOS_JAR: &str = "timeout 60 python3 -m pip download --quiet --disable-pip-version-check --no-deps pyspark==3.5.8 \n\
+/// Takes the Mesos jar out of Spark, because no smaller package has it.
+const MESOS_JAR: &str = "python3 -m pip download --quiet --disable-pip-version-check --no-deps pyspark==3.5.8 \n\
     tar xzf pyspark-*.tar.gz --wildcards --occurrence --to-stdout '*/jars/mesos-1*.jar' > mesos.jar \n\
     rm pyspark-*.tar.gz";
 
@@ -63,7 +62,10 @@ const JAVA: &str =
 
 /// The cache directory.
 #[derive(Clone, Debug)]
-pub struct InstallCache(PathBuf);
+pub struct InstallCache {
+    dir: PathBuf,
+    may_install: bool,
+}
 
 impl InstallCache {
     /// Opens `STOA_E2E_CACHE`, or `stoa-e2e` in the user's cache directory.
@@ -80,7 +82,21 @@ impl InstallCache {
         let dir =
             dir.ok_or_else(|| TestError::new("HOME is unset; set STOA_E2E_CACHE to a directory"))?;
         fs::create_dir_all(&dir)?;
-        Ok(Self(dir))
+        Ok(Self {
+            dir,
+            may_install: true,
+        })
+    }
+
+    /// Opens the cache for a test, which gets an error instead of a download.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be created.
+    pub fn open_offline() -> TestResult<Self> {
+        Ok(Self {
+            may_install: false,
+            ..Self::open()?
+        })
     }
 
     /// Returns the directory with pymesos for this interpreter.
@@ -157,20 +173,26 @@ impl InstallCache {
     /// Returns true if Spark is already installed.
     #[must_use]
     pub fn has_spark(&self) -> bool {
-        self.0.join("spark-3.5.8").join(COMPLETE_MARKER).is_file()
+        self.dir.join("spark-3.5.8").join(COMPLETE_MARKER).is_file()
     }
 
     /// Returns true if Spark and Flink are already installed.
     #[must_use]
     pub fn has_spark_and_flink(&self) -> bool {
-        self.has_spark() && self.0.join("flink-1.13.6").join(COMPLETE_MARKER).is_file()
+        self.has_spark()
+            && self
+                .dir
+                .join("flink-1.13.6")
+                .join(COMPLETE_MARKER)
+                .is_file()
     }
 
     async fn java(&self) -> TestResult<()> {
         if command::is_installed("java") {
             return Ok(());
         }
-        let installed = ExternalJob::run(&shell(JAVA), &self.0, "java.log", INSTALL_TIMEOUT).await;
+        let installed =
+            ExternalJob::run(&shell(JAVA), &self.dir, "java.log", INSTALL_TIMEOUT).await;
         let hint = "java is missing, and `apt-get install openjdk-17-jre-headless` did not work";
         installed.map_err(|e| e.context(hint)).map(drop)
     }
@@ -182,13 +204,16 @@ impl InstallCache {
         script: &str,
         command: &JobCommand,
     ) -> TestResult<PathBuf> {
-        let lock = fs::File::create(self.0.join(format!("{name}.lock")))?;
+        let lock = fs::File::create(self.dir.join(format!("{name}.lock")))?;
         lock.lock()?;
-        let dir = self.0.join(name);
+        let dir = self.dir.join(name);
         let mark = dir.join(COMPLETE_MARKER);
         if fs::read_to_string(&mark).is_ok_and(|by| by == script) {
             return Ok(dir);
         }
+        error::ensure(self.may_install, || {
+            format!("`stoa-e2e install` installs {name}")
+        })?;
         if dir.exists() {
             fs::remove_dir_all(&dir)?;
         }

@@ -38,10 +38,18 @@ impl Python {
     /// # Errors
     /// Fails if that Python is missing or pymesos cannot be installed.
     pub async fn install(version: &'static str) -> TestResult<Self> {
+        Self::from_cache(&InstallCache::open()?, version).await
+    }
+
+    /// Like [`Self::install`], with a cache that may be offline.
+    ///
+    /// # Errors
+    /// Fails if that Python or pymesos is not available.
+    pub async fn from_cache(cache: &InstallCache, version: &'static str) -> TestResult<Self> {
         let program = installer::find_python(version);
         let missing = || TestError::new(format!("Python {version} is not installed"));
         let program = program.ok_or_else(missing)?;
-        let library = InstallCache::open()?.pymesos(&program, version).await?;
+        let library = cache.pymesos(&program, version).await?;
         Ok(Self {
             version,
             program,

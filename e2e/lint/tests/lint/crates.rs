@@ -10,6 +10,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     ("stoa-proto-codec", &[]),
     ("stoa-cron", &[]),
     ("stoa-lint", &[]),
+    ("stoa-test-dependencies", &[]),
     ("stoa-health", &["stoa-manifests"]),
     ("stoa-csi", &[]),
     ("stoa-mesos", &["stoa-manifests", "stoa-proto-codec"]),
@@ -291,4 +292,12 @@ fn crates_link_only_what_the_design_allows() {
         "the crate graph of docs/ARCHITECTURE.md is broken",
         &problems,
     );
+}
+
+#[test]
+fn every_crate_is_in_a_tier() {
+    let tested: BTreeSet<_> = members().iter().map(|it| package(it).name).collect();
+    let crates = our_crates().into_values();
+    let untested: Vec<_> = crates.filter(|name| !tested.contains(name)).collect();
+    report("crates that `default-members` lacks", &untested);
 }

@@ -23,20 +23,16 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
+/// The packages that only the system tier tests.
+const SYSTEM_MEMBERS: [&str; 3] = ["e2e", "e2e/bench", "e2e/harness"];
+
 /// Returns the workspace members.
 fn members() -> Vec<String> {
     let manifest = read(&root().join("Cargo.toml"));
-    let list = manifest
-        .split("members = [")
-        .nth(1)
-        .expect("members")
-        .split(']')
-        .next()
-        .expect("]");
-    list.split(',')
-        .map(|m| m.trim().trim_matches('"').to_owned())
-        .filter(|m| !m.is_empty())
-        .collect()
+    let (_, rest) = manifest.split_once("default-members = [").expect("members");
+    let (list, _) = rest.split_once(']').expect("the end of the list");
+    let names = list.split('"').skip(1).step_by(2);
+    names.chain(SYSTEM_MEMBERS).map(str::to_owned).collect()
 }
 
 /// Returns every `.rs` file of the workspace, relative to the root.

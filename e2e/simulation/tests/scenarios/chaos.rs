@@ -311,17 +311,33 @@ fn state(task: &Value) -> &str {
     task["status"]["state"].as_str().unwrap_or("Pending")
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 192, max_shrink_time: 60_000, failure_persistence: None, ..ProptestConfig::default() })]
-
-    #[test]
-    fn any_order_is_safe_and_heals(acts in proptest::collection::vec(act(), 50..400)) {
-        let mut chaos = ChaosFixture::new();
-        for (act, choice) in acts {
-            chaos.act(act, choice);
-        }
-        chaos.heal();
+fn check_order(acts: impl IntoIterator<Item = (ChaosAction, usize)>) {
+    let mut chaos = ChaosFixture::new();
+    for (act, choice) in acts {
+        chaos.act(act, choice);
     }
+    chaos.heal();
+}
+
+fn check_random_orders(cases: u32) {
+    let config = ProptestConfig {
+        cases,
+        max_shrink_time: 60_000,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    };
+    proptest!(config, |(acts in proptest::collection::vec(act(), 50..400))| check_order(acts));
+}
+
+#[test]
+fn any_order_is_safe_and_heals() {
+    check_random_orders(12);
+}
+
+#[test]
+#[ignore = "system tier: large input"]
+fn more_orders_are_safe_and_heal() {
+    check_random_orders(192);
 }
 
 /// An offer that is made while a reservation takes an agent brings the pool above its limit. The offer
@@ -354,9 +370,5 @@ fn an_offer_and_a_reservation_race_for_a_pools_limit() {
     (Serve, 399), (Limit, 576), (Decline, 288), (Step, 566), (Step, 419), (Unreserve, 64), (Deliver, 205), (Serve, 667),
     (Silence, 884), (Serve, 783),
     ];
-    let mut chaos = ChaosFixture::new();
-    for (act, choice) in acts {
-        chaos.act(act, choice);
-    }
-    chaos.heal();
+    check_order(acts);
 }

@@ -1,16 +1,13 @@
-//! The promises of fair sharing, on a thousand random clusters. `stoa-e2e allocation --promises`
+//! The promises of fair sharing, on random clusters. `stoa-e2e allocation --promises`
 //! runs the full campaign.
 
 use simulation::allocator::promises::{PromiseCase, PromiseReport};
 
+/// The seeds of the quick tier end here, and those of the system tier start.
+const QUICK_SEEDS: u64 = 20;
+
 /// The number of seeds, unless `STOA_PROMISE_SEEDS` is set.
 const SEEDS: u64 = 1_000;
-
-/// Checks every second seed, so that two tests share the work.
-fn check_seeds(first: u64) {
-    let seeds = std::env::var("STOA_PROMISE_SEEDS").map_or(SEEDS, |count| count.parse().unwrap());
-    check_all((first..seeds).step_by(2));
-}
 
 fn check_all(seeds: impl Iterator<Item = u64>) {
     let failures = seeds.filter_map(|seed| {
@@ -23,12 +20,19 @@ fn check_all(seeds: impl Iterator<Item = u64>) {
 
 #[test]
 fn promises_hold_on_even_seeds() {
-    check_seeds(0);
+    check_all((0..QUICK_SEEDS).step_by(2));
 }
 
 #[test]
 fn promises_hold_on_odd_seeds() {
-    check_seeds(1);
+    check_all((1..QUICK_SEEDS).step_by(2));
+}
+
+#[test]
+#[ignore = "system tier: large input"]
+fn promises_hold_on_more_seeds() {
+    let seeds = std::env::var("STOA_PROMISE_SEEDS").map_or(SEEDS, |count| count.parse().unwrap());
+    check_all(QUICK_SEEDS..seeds);
 }
 
 /// In these scenarios several obstacles are in a task's way at once.
@@ -43,6 +47,7 @@ fn why_names_every_obstacle() {
 
 /// A sample of a campaign that has every promise and every pair, though not every combination.
 #[test]
+#[ignore = "system tier: large input"]
 fn promises_hold_between_all_kinds_of_workload() {
     let mut report = PromiseReport::default();
     // Each of these seeds has found a fault that the sample does not.

@@ -3,13 +3,26 @@
 use simulation::allocator::elastic;
 use simulation::allocator::random::{run_script, script, shrink};
 
+/// The seeds of the quick tier end here, and those of the system tier start.
+const QUICK_SEEDS: u64 = 6;
+
 /// The number of scenarios, unless `STOA_SEEDS` is set.
 const SEEDS: u64 = 100;
 
 #[test]
 fn random_scenarios_pass_every_audit() {
+    check_seeds(0..QUICK_SEEDS);
+}
+
+#[test]
+#[ignore = "system tier: large input"]
+fn more_random_scenarios_pass_every_audit() {
     let seeds = std::env::var("STOA_SEEDS").map_or(SEEDS, |count| count.parse().unwrap());
-    for seed in 0..seeds {
+    check_seeds(QUICK_SEEDS..seeds);
+}
+
+fn check_seeds(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         let script = script(seed);
         if let Err(error) = run_script(&script) {
             panic!("seed {seed}: {error}\n{}", shrink(&script));

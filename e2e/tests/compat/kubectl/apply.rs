@@ -4,7 +4,7 @@
 //! applies the same file and then a changed one. `STOA_APPLY_CASES` sets the number of seeds.
 
 use harness::prerequisite::Prerequisite;
-use harness::{ClusterConfig, TestCluster, TestResult};
+use harness::{TestCluster, TestResult};
 use libtest_mimic::Trial;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -27,7 +27,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 fn stoa_merges_alike() {
     let count = std::env::var("STOA_APPLY_CASES").map_or(SEEDS_PER_FILE, |it| it.parse().unwrap());
     let seeds: Vec<u64> = (0..).take(count).collect();
-    KubectlRunner::with_cluster(ClusterConfig::new(1, 0), async |kubectl| {
+    KubectlRunner::with_shared_server(async |kubectl| {
         for tool in TOOLS {
             kubectl
                 .expect(&format!("create namespace {tool}"), &[])

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use harness::{ClusterConfig, TestResult};
+use harness::TestResult;
 
 use super::runner::KubectlRunner;
 
@@ -114,7 +114,7 @@ const INVALID_OBJECTS: [(&str, &str); 5] = [
 ];
 
 pub(crate) fn behaves_as_in_kubernetes(_: &Path) {
-    KubectlRunner::with_cluster(ClusterConfig::new(1, 0), lifecycle);
+    KubectlRunner::with_shared_server(lifecycle);
 }
 
 async fn lifecycle(kubectl: &KubectlRunner) -> TestResult<()> {

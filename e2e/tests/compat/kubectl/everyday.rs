@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use harness::{ClusterConfig, TestResult};
+use harness::TestResult;
 
 use super::runner::KubectlRunner;
 
@@ -120,7 +120,7 @@ delete -f - --ignore-not-found                          => analytics; settings
 ";
 
 pub(crate) fn common_commands_work(_: &Path) {
-    KubectlRunner::with_cluster(ClusterConfig::new(1, 0), async |kubectl| {
+    KubectlRunner::with_shared_server(async |kubectl| {
         kubectl.run_script(BASICS, MANIFEST).await?;
         check_updates(kubectl).await?;
         check_rejections(kubectl).await?;
@@ -182,10 +182,11 @@ const SHARED: &str =
     "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: shared}\ndata: {a: '1', b: '1'}\n";
 
 pub(crate) fn server_side_apply_works(_: &Path) {
-    KubectlRunner::with_cluster(ClusterConfig::new(1, 0), async |kubectl| {
+    KubectlRunner::with_shared_server(async |kubectl| {
         check_shared_ownership(kubectl).await?;
         check_migration(kubectl).await?;
-        check_custom_resource(kubectl).await
+        check_custom_resource(kubectl).await?;
+        kubectl.run_script(CLEANUP, MANIFEST).await
     });
 }
 

@@ -1,7 +1,19 @@
 //! Runs kubectl commands and checks their output for expected text.
 
+use std::sync::Mutex;
+
 use harness::command::CommandOutput;
 use harness::{ClusterConfig, TestCluster, TestResult, host};
+
+/// The shared servers that no test is using.
+static IDLE_SERVERS: Mutex<Vec<TestCluster>> = Mutex::new(Vec::new());
+
+/// Stops the shared servers. Call it after the last test.
+pub(crate) fn stop_shared_servers() {
+    for cluster in IDLE_SERVERS.lock().unwrap().drain(..) {
+        cluster.finish();
+    }
+}
 
 /// Runs kubectl as a cluster's administrator.
 #[derive(Debug)]
@@ -20,6 +32,22 @@ impl KubectlRunner {
             let kubectl = Self { cluster };
             test(&kubectl).await?;
             kubectl.cluster.finish();
+            Ok(())
+        });
+    }
+
+    /// Runs a test that only uses the API, on a server that other such tests use before and after
+    /// it. The test must delete the objects that would affect them.
+    pub(crate) fn with_shared_server(test: impl AsyncFnOnce(&Self) -> TestResult<()>) {
+        host::run_test(async || {
+            let idle = IDLE_SERVERS.lock().unwrap().pop();
+            let cluster = match idle {
+                Some(cluster) => cluster,
+                None => TestCluster::start(ClusterConfig::new(1, 0)).await?,
+            };
+            let kubectl = Self { cluster };
+            test(&kubectl).await?;
+            IDLE_SERVERS.lock().unwrap().push(kubectl.cluster);
             Ok(())
         });
     }

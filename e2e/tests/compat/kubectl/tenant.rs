@@ -74,7 +74,9 @@ delete namespace passing --timeout=60s => deleted
 "#;
 
 pub(crate) fn works_with_three_replicas(_: &Path) {
-    let plan = ClusterConfig::new(3, 1).resources("cpus=4;mem=4Gi");
+    let plan = ClusterConfig::new(3, 1)
+        .with_stable_leader()
+        .resources("cpus=4;mem=4Gi");
     KubectlRunner::with_cluster(plan, async |kubectl| {
         kubectl.run_script(DISCOVERY, "").await?;
         check_apply(kubectl).await?;

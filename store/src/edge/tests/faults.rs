@@ -70,6 +70,7 @@ async fn a_failed_disk_stops_the_replica_with_the_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "system tier: real deadlines"]
 async fn a_leader_with_a_failed_disk_is_replaced() {
     let cluster = StoreTestCluster::new(&["a", "b", "c"]);
     let disks = [Faults::default(), Faults::default(), Faults::default()];
@@ -168,6 +169,7 @@ async fn a_replica_with_a_full_disk_waits_for_space() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "system tier: real deadlines"]
 async fn a_slow_disk_delays_only_writes() {
     let cluster = StoreTestCluster::new(&["a"]);
     let faults = Faults::default();

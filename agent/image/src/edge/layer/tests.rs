@@ -322,6 +322,7 @@ fn implied_directories_inherit_from_lower_layers() {
 }
 
 #[test]
+#[ignore = "system tier: needs ACLs"]
 fn acls_are_kept_and_apply_only_to_their_own_files() {
     // user::rwx user:UID:r-x group::r-x mask::r-x other::---, as the kernel encodes it.
     let entries = [
@@ -340,17 +341,6 @@ fn acls_are_kept_and_apply_only_to_their_own_files() {
     .concat();
     let [access, default] = ["system.posix_acl_access", "system.posix_acl_default"];
     let (lower, upper) = (LayerFixture::new(), LayerFixture::new());
-    if rustix::fs::setxattr(
-        lower.root.path(),
-        access,
-        &acl,
-        rustix::fs::XattrFlags::empty(),
-    )
-    .is_err()
-    {
-        // The temporary directory's file system has no ACLs.
-        return;
-    }
     let mut archive = Builder::new(Vec::new());
     for (name, entry) in [
         (default, (b'5', "data/", "", 0o750, "")),

@@ -61,7 +61,7 @@ impl ImageFixture {
 }
 
 #[tokio::test]
-#[ignore = "needs root"]
+#[ignore = "system tier: needs root"]
 async fn as_root_a_loaded_name_needs_no_registry_until_it_is_removed() {
     let (mut fixture, one, two) = (
         ImageFixture::new(),
@@ -111,7 +111,7 @@ async fn as_root_a_loaded_name_needs_no_registry_until_it_is_removed() {
 }
 
 #[tokio::test]
-#[ignore = "needs root"]
+#[ignore = "system tier: needs root"]
 async fn as_root_a_damaged_archive_leaves_nothing() {
     let (fixture, one, mut two) = (
         ImageFixture::new(),

@@ -21,7 +21,7 @@ fn missing(name: &str) -> PullSecret {
 }
 
 #[tokio::test]
-#[ignore = "needs root"]
+#[ignore = "system tier: needs root"]
 async fn as_root_every_matching_secret_is_tried_and_a_missing_one_is_skipped() {
     let (pushed, user) = (TestImage::new("one"), STANDARD.encode("u:right"));
     let (host, _) = server(move |path, head| {
@@ -59,7 +59,7 @@ async fn as_root_every_matching_secret_is_tried_and_a_missing_one_is_skipped() {
 }
 
 #[tokio::test]
-#[ignore = "needs root"]
+#[ignore = "system tier: needs root"]
 async fn as_root_a_challenge_after_a_redirect_gets_an_anonymous_token() {
     let pushed = TestImage::new("one");
     let (tokens, issued) =
@@ -98,7 +98,7 @@ async fn as_root_a_challenge_after_a_redirect_gets_an_anonymous_token() {
 }
 
 #[tokio::test]
-#[ignore = "needs root"]
+#[ignore = "system tier: needs root"]
 async fn as_root_a_long_retry_after_is_left_to_the_backoff() {
     let (host, received) = server(|_, _| {
         (
@@ -123,7 +123,7 @@ async fn as_root_a_long_retry_after_is_left_to_the_backoff() {
 }
 
 #[tokio::test]
-#[ignore = "needs root"]
+#[ignore = "system tier: needs root"]
 async fn as_root_a_mirror_is_tried_before_the_registry() {
     let (own, copy) = (TestImage::new("own"), TestImage::new("copy"));
     let digest = Digest::compute(&copy.manifest);
@@ -161,7 +161,7 @@ fn private_ca() -> (String, TlsAcceptor) {
 }
 
 #[tokio::test]
-#[ignore = "needs root"]
+#[ignore = "system tier: needs root"]
 async fn as_root_a_registry_is_verified_with_its_private_ca() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let host = listener.local_addr().unwrap().to_string();
@@ -197,7 +197,7 @@ async fn as_root_a_registry_is_verified_with_its_private_ca() {
 }
 
 #[tokio::test]
-#[ignore = "needs root"]
+#[ignore = "system tier: needs root"]
 async fn as_root_a_stored_layer_is_reused_only_by_those_who_could_pull_it() {
     let (pushed, user) = (TestImage::new("private"), STANDARD.encode("u:right"));
     let config = pushed.id.to_string();

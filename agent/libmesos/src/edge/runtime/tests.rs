@@ -168,6 +168,7 @@ fn a_driver_that_cannot_start_reports_the_error() {
 }
 
 #[test]
+#[ignore = "system tier: real deadlines"]
 fn stop_has_a_timeout() {
     let master = Master::accepting_all(Vec::new());
     let runtime = scheduler(&master.address);

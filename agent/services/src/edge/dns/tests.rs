@@ -159,6 +159,7 @@ async fn resolve(server: &DnsServer, question: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "system tier: real deadlines"]
 async fn a_silent_resolver_is_tried_last_and_responses_are_cached() {
     let (_silent, _, silent) = sockets().await;
     let resolvers = vec![silent, resolver(Rcode::NOERROR).await];

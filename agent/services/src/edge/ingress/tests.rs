@@ -277,6 +277,7 @@ async fn an_upgrade_becomes_a_tunnel() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: real deadlines"]
 async fn https_follows_the_secret_and_speaks_http2() {
     let rig = IngressRig::start(&[echo("a").await]).await;
     rig.cluster
@@ -349,7 +350,7 @@ async fn a_backend_that_hangs_uses_up_only_the_share_of_its_namespace() {
     rig.cluster.has_event("Ingress backend connections").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_silent_connection_times_out() {
     let (_silent, port) = listener().await;
     let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();

@@ -32,14 +32,15 @@ impl VolumeFixture {
     }
 
     /// Puts the agent's directory on a file system of 64 MiB in `disk`, which is created if it is
-    /// missing. Returns `None` on a host that cannot mount it.
-    fn on_disk(disk: &Path) -> Option<Self> {
+    /// missing.
+    fn on_disk(disk: &Path) -> Self {
         let root = tempfile::tempdir().unwrap();
         let script = format!(
             "{{ test -e {0} || mkfs.ext4 -q -m 0 -b 4096 {0} 64M; }} && mount -o loop {0} $PWD",
             disk.display()
         );
-        shell(root.path(), &script).then(|| Self::at(root))
+        assert!(shell(root.path(), &script), "{script}");
+        Self::at(root)
     }
 
     fn fill_disk(&self) {
@@ -139,14 +140,11 @@ fn shell(dir: &Path, script: &str) -> bool {
     done.unwrap().status.success()
 }
 
-/// Runs a test with the path of a disk of its own, if this host can mount one.
+/// Runs a test with the path of a disk of its own.
 fn with_disk(test: impl FnOnce(VolumeFixture, &Path)) {
     let dir = tempfile::tempdir().unwrap();
     let disk = dir.path().join("disk");
-    match VolumeFixture::on_disk(&disk) {
-        Some(fixture) => test(fixture, &disk),
-        None => eprintln!("skipped: this host cannot mount an image"),
-    }
+    test(VolumeFixture::on_disk(&disk), &disk);
 }
 
 #[test]
@@ -255,6 +253,7 @@ fn the_size_is_enforced_and_changes_without_losing_data() {
 }
 
 #[test]
+#[ignore = "system tier: needs root"]
 fn a_grown_and_trimmed_volume_is_writable_on_a_full_disk() {
     with_disk(|mut fixture, _| {
         fixture.reconcile();
@@ -272,6 +271,7 @@ fn a_grown_and_trimmed_volume_is_writable_on_a_full_disk() {
 }
 
 #[test]
+#[ignore = "system tier: needs root"]
 fn new_and_sparse_volumes_are_allocated_once_the_disk_has_space() {
     with_disk(|mut fixture, _| {
         fixture.fill_disk();
@@ -293,6 +293,7 @@ fn new_and_sparse_volumes_are_allocated_once_the_disk_has_space() {
 }
 
 #[test]
+#[ignore = "system tier: needs root"]
 fn a_failed_file_system_is_reported_and_then_repaired() {
     with_disk(|mut fixture, _| {
         fixture.reconcile();
@@ -315,12 +316,13 @@ fn a_failed_file_system_is_reported_and_then_repaired() {
 }
 
 #[test]
+#[ignore = "system tier: needs root"]
 fn a_power_cut_during_or_after_creation_loses_no_synced_record() {
     with_disk(|mut fixture, disk| {
         // A copy of the disk lacks what is only in the page cache of its file system.
         let after_power_cut = |name: &str, object: &VolumeObject| {
             assert!(shell(disk.parent().unwrap(), &format!("cp disk {name}")));
-            let mut after = VolumeFixture::on_disk(&disk.with_file_name(name)).unwrap();
+            let mut after = VolumeFixture::on_disk(&disk.with_file_name(name));
             after.object = object.clone();
             assert_eq!(after.conditions(), ["Ready"], "{name}");
             fs::read_to_string(after.take("t").unwrap().join("rows")).ok()
@@ -340,6 +342,7 @@ fn a_power_cut_during_or_after_creation_loses_no_synced_record() {
 }
 
 #[test]
+#[ignore = "system tier: needs root"]
 fn other_files_reduce_the_offered_disk_space_and_volumes_do_not() {
     with_disk(|mut fixture, _| {
         let data_dir = Arc::clone(&fixture.volumes.data_dir);

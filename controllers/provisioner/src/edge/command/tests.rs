@@ -32,6 +32,7 @@ async fn a_failure_has_the_last_lines_without_the_token() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: real deadlines"]
 async fn what_a_command_has_left_running_outlives_the_provisioner() {
     let mut child = spawn("(sleep 3; echo alive) & sleep 1", Vec::new()).unwrap();
     let mut watchdog = child.stdin.take();
@@ -49,6 +50,7 @@ async fn what_a_command_has_left_running_outlives_the_provisioner() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: real deadlines"]
 async fn a_command_is_killed_at_its_deadline_unless_it_is_detached() {
     let deadline = watch::Sender::new(Instant::now() + Duration::from_secs(3));
     let [attached, detached] = [(); 2].map(|()| CommandControl {

@@ -102,7 +102,7 @@ async fn collect_updates(script: &Script) -> Vec<Result<ListWatchUpdate<u8>, u16
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn paginated_list_is_followed_by_resuming_watches() {
     let script = Script::new([
         ScriptedResponse::Page(&[1], Some("p2")),
@@ -130,7 +130,7 @@ async fn paginated_list_is_followed_by_resuming_watches() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn expired_version_relists_without_an_error() {
     let script = Script::new([
         ScriptedResponse::Page(&[1], None),
@@ -153,7 +153,7 @@ async fn expired_version_relists_without_an_error() {
     assert_eq!(collect_updates(&script).await, expected);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn received_updates_are_returned_without_waiting() {
     let script = Script::new([
         ScriptedResponse::Page(&[], None),
@@ -173,7 +173,7 @@ async fn received_updates_are_returned_without_waiting() {
     assert_eq!(follow.try_next(), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn backs_off_when_watches_close_immediately() {
     let watches = (0..5).map(|_| ScriptedResponse::Watch(Vec::new()));
     let script = Script::new(std::iter::once(ScriptedResponse::Page(&[], None)).chain(watches));
@@ -187,7 +187,7 @@ async fn backs_off_when_watches_close_immediately() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_that_delivered_changes_resumes_without_a_backoff() {
     let script = Script::new([
         ScriptedResponse::Page(&[], None),
@@ -202,7 +202,7 @@ async fn a_watch_that_delivered_changes_resumes_without_a_backoff() {
     assert_eq!(next.unwrap().unwrap(), ListWatchUpdate::Item(2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idle_watch_is_reopened() {
     let script = Script::new([
         ScriptedResponse::Page(&[], None),

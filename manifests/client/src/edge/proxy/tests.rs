@@ -203,6 +203,7 @@ async fn connect_errors_name_the_proxy() {
 }
 
 #[tokio::test]
+#[ignore = "system tier: real deadlines"]
 async fn unresponsive_proxy_times_out() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = silent.local_addr().unwrap();
