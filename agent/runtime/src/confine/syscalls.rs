@@ -35,7 +35,7 @@ const COMMON: &[(&str, libc::c_long)] = numbers![
     SYS_gettid SYS_gettimeofday SYS_getuid SYS_getxattr SYS_init_module SYS_inotify_add_watch
     SYS_inotify_init1 SYS_inotify_rm_watch SYS_io_cancel SYS_io_destroy SYS_io_getevents
     SYS_io_setup SYS_io_submit SYS_io_uring_enter SYS_io_uring_register SYS_io_uring_setup
-    SYS_ioctl SYS_ioprio_get SYS_ioprio_set SYS_kcmp SYS_kexec_file_load SYS_kexec_load
+    SYS_ioctl SYS_ioprio_get SYS_ioprio_set SYS_kcmp SYS_kexec_load
     SYS_keyctl SYS_kill SYS_landlock_add_rule SYS_landlock_create_ruleset
     SYS_landlock_restrict_self SYS_lgetxattr SYS_linkat SYS_listen SYS_listxattr SYS_llistxattr
     SYS_lookup_dcookie SYS_lremovexattr SYS_lseek SYS_lsetxattr SYS_madvise SYS_mbind
@@ -72,22 +72,41 @@ const COMMON: &[(&str, libc::c_long)] = numbers![
     SYS_writev
 ];
 
+/// Syscalls that exist on both x86-64 and arm64, but that the `libc` crate omits for one of them.
+const MISSING_FROM_LIBC: &[(&str, libc::c_long)] = &[
+    ("SYS_fchmodat2", 452),
+    ("SYS_getrlimit", x86_or_arm(97, 163)),
+    ("SYS_io_pgetevents", x86_or_arm(333, 292)),
+    ("SYS_kexec_file_load", x86_or_arm(320, 294)),
+    ("SYS_renameat", x86_or_arm(264, 38)),
+    ("SYS_setrlimit", x86_or_arm(160, 164)),
+    ("SYS_sync_file_range", x86_or_arm(277, 84)),
+];
+
+const fn x86_or_arm(x86: libc::c_long, arm: libc::c_long) -> libc::c_long {
+    if cfg!(target_arch = "x86_64") {
+        x86
+    } else {
+        arm
+    }
+}
+
 /// Legacy syscalls that newer architectures lack.
 #[cfg(target_arch = "x86_64")]
 #[rustfmt::skip]
 const LEGACY: &[(&str, libc::c_long)] = numbers![
     SYS__sysctl SYS_access SYS_afs_syscall SYS_alarm SYS_arch_prctl SYS_chmod SYS_chown SYS_creat
     SYS_dup2 SYS_epoll_create SYS_epoll_ctl_old SYS_epoll_wait SYS_epoll_wait_old SYS_eventfd
-    SYS_fchmodat2 SYS_fork SYS_futimesat SYS_get_thread_area SYS_getdents SYS_getpgrp SYS_getpmsg
-    SYS_getrlimit SYS_inotify_init SYS_ioperm SYS_iopl SYS_lchown SYS_link SYS_lstat SYS_mkdir
-    SYS_mknod SYS_modify_ldt SYS_open SYS_pause SYS_pipe SYS_poll SYS_putpmsg SYS_readlink
-    SYS_rename SYS_renameat SYS_rmdir SYS_security SYS_select SYS_set_thread_area SYS_setrlimit
-    SYS_signalfd SYS_stat SYS_symlink SYS_sync_file_range SYS_sysfs SYS_time SYS_tuxcall
-    SYS_unlink SYS_uselib SYS_ustat SYS_utime SYS_utimes SYS_vfork SYS_vserver
+    SYS_fork SYS_futimesat SYS_get_thread_area SYS_getdents SYS_getpgrp SYS_getpmsg
+    SYS_inotify_init SYS_ioperm SYS_iopl SYS_lchown SYS_link SYS_lstat SYS_mkdir SYS_mknod
+    SYS_modify_ldt SYS_open SYS_pause SYS_pipe SYS_poll SYS_putpmsg SYS_readlink SYS_rename
+    SYS_rmdir SYS_security SYS_select SYS_set_thread_area SYS_signalfd SYS_stat SYS_symlink
+    SYS_sysfs SYS_time SYS_tuxcall SYS_unlink SYS_uselib SYS_ustat SYS_utime SYS_utimes SYS_vfork
+    SYS_vserver
 ];
 
 #[cfg(not(target_arch = "x86_64"))]
-const OLDER: &[(&str, libc::c_long)] = &[];
+const LEGACY: &[(&str, libc::c_long)] = &[];
 
 /// Syscalls that modify or inspect the host. Each entry pairs a list of capabilities with a group
 /// of syscalls. Holding any one of the capabilities allows the whole group.
@@ -188,7 +207,7 @@ pub(super) fn number(name: &str) -> Option<u32> {
 }
 
 fn all() -> impl Iterator<Item = (&'static str, u32)> {
-    let known = COMMON.iter().chain(LEGACY);
+    let known = COMMON.iter().chain(MISSING_FROM_LIBC).chain(LEGACY);
     known.filter_map(|(name, number)| {
         Some((name.strip_prefix("SYS_")?, u32::try_from(*number).ok()?))
     })
@@ -266,14 +285,43 @@ mod tests {
     fn every_name_in_the_tables_is_a_syscall() {
         let guarded = CAPABILITY_GATED.iter().flat_map(|(_, calls)| calls.iter());
         for name in guarded.chain(DENIED) {
-            let is_older = cfg!(not(target_arch = "x86_64"));
-            assert!(number(name).is_some() || is_older, "{name}");
+            let may_be_legacy = cfg!(not(target_arch = "x86_64"));
+            assert!(number(name).is_some() || may_be_legacy, "{name}");
         }
         for guard in CAPABILITY_GATED
             .iter()
             .flat_map(|(guards, _)| guards.iter())
         {
             assert!(bit(guard).is_some(), "{guard}");
+        }
+    }
+
+    /// Returns the numbers in the kernel's `asm-generic/unistd.h` of Linux 6.1, and those of
+    /// `fchmodat2` and `mseal`.
+    fn arm64_numbers() -> Vec<u32> {
+        let ranges = [0..=243, 260..=294, 424..=450];
+        ranges.into_iter().flatten().chain([452, 462]).collect()
+    }
+
+    #[test]
+    fn every_syscall_of_arm64_is_known() {
+        let mut numbers: Vec<_> = all().map(|(_, number)| number).collect();
+        numbers.sort_unstable();
+        numbers.dedup();
+        // On x86-64, the count shows whether a syscall of arm64 is listed as legacy.
+        assert_eq!(numbers.len() - LEGACY.len(), arm64_numbers().len());
+        if cfg!(target_arch = "aarch64") {
+            assert_eq!(numbers, arm64_numbers());
+        }
+    }
+
+    #[test]
+    fn syscalls_that_glibc_needs_on_arm64_are_allowed() {
+        let allowed = [SyscallCase::always(SeccompAction::Allow)];
+        for name in ["renameat", "sync_file_range", "getrlimit", "setrlimit"] {
+            assert!(number(name).is_some(), "{name}");
+            assert!(LEGACY.iter().all(|(legacy, _)| !legacy.ends_with(name)));
+            assert_eq!(cases(name, 0), allowed, "{name}");
         }
     }
 
