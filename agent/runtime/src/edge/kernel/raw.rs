@@ -216,6 +216,12 @@ pub(crate) fn clock_error_max_us() -> io::Result<libc::c_long> {
     Ok(state.maxerror)
 }
 
+/// Returns the page size. An arm64 kernel has pages of 4, 16 or 64 KiB.
+pub(crate) fn page_bytes() -> u64 {
+    // SAFETY: the call takes no pointer, and cannot fail for this name.
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.unsigned_abs()
+}
+
 fn check_result(result: libc::c_long) -> io::Result<()> {
     if result < 0 {
         return Err(io::Error::last_os_error());

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
+use crate::edge::kernel::raw;
 use crate::host_problem::HostProblem;
 use crate::{
     CgroupController, CgroupLimits, CgroupSetting, CgroupVersion, OomScope, oom_scope, settings,
@@ -388,7 +389,8 @@ pub(crate) fn oom_cause(cgroup: &Path) -> Option<OomScope> {
     // then increment neither of the two `failcnt` counters, but the peak usage still shows that the
     // limit was reached.
     let limit = number("memory.limit_in_bytes");
-    let is_reached = limit > 0 && number("memory.max_usage_in_bytes") + CHARGE_BATCH_BYTES >= limit;
+    let batch_bytes = CHARGE_BATCH_PAGES * raw::page_bytes();
+    let is_reached = limit > 0 && number("memory.max_usage_in_bytes") + batch_bytes >= limit;
     let hits = number("memory.failcnt") + number("memory.memsw.failcnt") + u64::from(is_reached);
     oom_scope(&text("memory.events"), 0).or_else(|| oom_scope(&text("memory.oom_control"), hits))
 }
@@ -404,9 +406,9 @@ pub(crate) fn oom_kills(cgroup: &Path) -> u64 {
     count.unwrap_or(0)
 }
 
-/// The size of the batches in which the kernel charges memory (64 pages). The peak usage of a
-/// cgroup that hit its limit can be this far below the limit.
-const CHARGE_BATCH_BYTES: u64 = 64 * 4_096;
+/// The size of the batches in which the kernel charges memory. The peak usage of a cgroup that
+/// hit its limit can be this far below the limit.
+const CHARGE_BATCH_PAGES: u64 = 64;
 
 /// Number of attempts to remove a busy cgroup, and the interval between attempts. A killed process
 /// leaves its cgroup shortly after it is reaped.
