@@ -51,8 +51,11 @@ pub(super) fn resolve(
     };
     match tag.core_suffix() {
         Some("str" | "binary") => text_as_is(),
-        Some("bool") if let Some(value) = boolean_word(text) => Ok(Value::Bool(value)),
-        Some("int" | "float" | "bool" | "null") => resolve_plain(text),
+        Some("bool") => match boolean_word(text) {
+            Some(value) => Ok(Value::Bool(value)),
+            None => resolve_plain(text),
+        },
+        Some("int" | "float" | "null") => resolve_plain(text),
         None if tag.original() == "!" => text_as_is(),
         Some(_) | None => Err(InvalidYamlScalar {
             text: tag.original().to_string(),
