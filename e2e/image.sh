@@ -4,6 +4,8 @@
 #
 #   image.sh LAYOUT [ROOT]       tasks refer to it as oci:/full/path/of/LAYOUT; ROOT keeps the unpacked files
 #   LAYER=FILE image.sh LAYOUT   builds the image from a tar archive instead
+#
+# IMAGE_CONFIG replaces the default command with other JSON fields of the configuration. IMAGE_NAME replaces `latest`.
 set -eu
 [ $# -ge 1 ] || { echo "usage: $0 LAYOUT [ROOT]" >&2; exit 2; }
 layout=$1
@@ -62,9 +64,10 @@ else
     # A given archive may be large, and a development build of the agent takes minutes to decompress it.
     layer=$(blob layer.v1.tar "$drafts/layer")
 fi
+fields=${IMAGE_CONFIG:-'"Cmd": ["/bin/sh"]'}
 cat > "$drafts/config" <<END
 {"architecture": "$arch", "os": "linux",
- "config": {"Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"], "Cmd": ["/bin/sh"]},
+ "config": {"Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"], $fields},
  "rootfs": {"type": "layers", "diff_ids": ["sha256:$content"]}}
 END
 config=$(blob config.v1+json "$drafts/config")
@@ -76,5 +79,5 @@ manifest=$(blob manifest.v1+json "$drafts/manifest")
 echo '{"imageLayoutVersion": "1.0.0"}' > "$layout/oci-layout"
 cat > "$layout/index.json" <<END
 {"schemaVersion": 2, "manifests": [{$manifest,
- "annotations": {"org.opencontainers.image.ref.name": "latest"}}]}
+ "annotations": {"org.opencontainers.image.ref.name": "${IMAGE_NAME:-latest}"}}]}
 END
