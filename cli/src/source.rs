@@ -183,7 +183,7 @@ impl LoadedManifests {
             let text = describe(name, problem);
             match (is_fatal(problem, validation), validation) {
                 (true, _) => self.problems.push(text),
-                (false, FieldValidationArg::Ignore) if is_unknown_field(problem) => {}
+                (false, FieldValidationArg::Ignore) if problem.is_unknown_field => {}
                 (false, _) => self.warnings.push(text),
             }
         }
@@ -214,11 +214,7 @@ impl LoadedManifests {
 
 /// Returns true if this problem prevents the document from being applied.
 fn is_fatal(problem: &ManifestProblem, validation: FieldValidationArg) -> bool {
-    !problem.warning && (validation == FieldValidationArg::Strict || !is_unknown_field(problem))
-}
-
-fn is_unknown_field(problem: &ManifestProblem) -> bool {
-    problem.message.contains("unknown field")
+    !problem.warning && (validation == FieldValidationArg::Strict || !problem.is_unknown_field)
 }
 
 fn identity(object: &Value) -> [String; 4] {
@@ -295,6 +291,14 @@ mod tests {
             .iter()
             .map(|g| g.object["metadata"]["name"].as_str().unwrap())
             .collect()
+    }
+
+    #[test]
+    fn a_quoted_value_does_not_make_an_error_an_unknown_field() {
+        let text = task("a").replace("framework: f", "framework: f, restartPolicy: unknown field");
+        let loaded = load(&[("a.yaml", text)], false, FieldValidationArg::Ignore);
+        assert!(loaded.objects.is_empty());
+        assert!(loaded.problems[0].contains("spec.restartPolicy"));
     }
 
     fn task(name: &str) -> String {

@@ -75,6 +75,8 @@ pub struct ManifestProblem {
     pub message: String,
     /// True for a warning, which leaves the object valid.
     pub warning: bool,
+    /// True for a field that the schema lacks, which the user may choose to drop.
+    pub is_unknown_field: bool,
 }
 
 impl ManifestDocument {
@@ -115,6 +117,7 @@ impl ManifestDocument {
             path: path.to_owned(),
             message,
             warning: false,
+            is_unknown_field: false,
         }
     }
 }
@@ -234,6 +237,7 @@ impl split::RawYamlDocument<'_> {
             path: diagnostic.path,
             message: diagnostic.message,
             warning: diagnostic.warning,
+            is_unknown_field: false,
         }
     }
 }

@@ -20,6 +20,7 @@ pub(super) fn decode(text: &[u8], is_fatal: impl Fn(&ManifestProblem) -> bool) -
             path: one.path,
             message: one.message,
             warning: one.warning,
+            is_unknown_field: one.is_unknown_field,
         });
         let problems: Vec<_> = problems.collect();
         if !problems.iter().any(&is_fatal) {

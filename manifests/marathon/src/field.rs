@@ -14,10 +14,12 @@ use serde_json::Value;
 pub struct ConversionProblem {
     /// The path of the field, e.g. `healthChecks[0].path`.
     pub path: String,
-    /// What is wrong and what to do. That of an unknown field starts with `unknown field`.
+    /// What is wrong and what to do.
     pub message: String,
     /// True if the field was converted, but behaves differently.
     pub warning: bool,
+    /// True for a field that the converter does not know.
+    pub is_unknown_field: bool,
 }
 
 /// The problems of one document, and the fields that were read.
@@ -51,6 +53,7 @@ impl ProblemLog {
                     path: join(&path, key),
                     message: format!("unknown field {key:?}; {advice}"),
                     warning: false,
+                    is_unknown_field: true,
                 });
             }
         }
@@ -251,6 +254,7 @@ impl<'a> SourceField<'a> {
             path,
             message,
             warning,
+            is_unknown_field: false,
         };
         self.log.problems.borrow_mut().insert(problem);
     }

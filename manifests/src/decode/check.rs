@@ -37,11 +37,10 @@ pub fn check(document: &ManifestDocument) -> Vec<ManifestProblem> {
         return problems;
     };
     let unknown_fields = schema::unknown_fields(schema, &document.object);
-    problems.extend(
-        unknown_fields
-            .iter()
-            .map(|path| document.problem(path, unknown_field_message(schema, path))),
-    );
+    problems.extend(unknown_fields.iter().map(|path| ManifestProblem {
+        is_unknown_field: true,
+        ..document.problem(path, unknown_field_message(schema, path))
+    }));
     let mut object = document.object.clone();
     schema::apply_defaults(schema, &mut object);
     let errors = validate::validate_with_schema(schema, kind, &object);

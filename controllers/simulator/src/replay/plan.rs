@@ -267,6 +267,6 @@ fn problem(document: &ManifestDocument, path: &str, message: String) -> Manifest
         line: document.line_of(path),
         path: path.to_owned(),
         message,
-        warning: false,
+        ..ManifestProblem::default()
     }
 }
