@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use manifests::names;
+use manifests::schema::FieldErrorReason;
 use serde_json::{Map, Value, json};
 
 use crate::status::{StatusCause, StatusError};
@@ -240,7 +241,7 @@ fn check_annotations(object: &Value, causes: &mut Vec<StatusCause>) {
         _ => format!("{key} takes {max} of them"),
     };
     let text = format!("Too long: may not be more than {ANNOTATION_BYTES_MAX} bytes: {reason}");
-    causes.push(StatusCause::new(FIELD, text));
+    causes.push(StatusCause::new(FIELD, FieldErrorReason::TooLong, text));
 }
 
 fn check_finalizers(finalizers: &[String], causes: &mut Vec<StatusCause>) {
@@ -305,7 +306,7 @@ fn check_owner_references(object: &Value, causes: &mut Vec<StatusCause>) {
                 let text = format!(
                     "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
                 );
-                causes.push(StatusCause::new(FIELD, format!("Invalid value: {text}")));
+                causes.push(StatusCause::invalid_because(FIELD, text));
             }
             controller.get_or_insert(name);
         }

@@ -3,7 +3,9 @@
 
 use std::borrow::Cow;
 
-use crate::status::StatusError;
+use manifests::schema::FieldErrorReason;
+
+use crate::status::{StatusCause, StatusError};
 
 /// How unknown and duplicate fields are treated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -165,11 +167,8 @@ impl Params {
     fn check(&self) -> Result<(), StatusError> {
         if self.field_manager.len() > 128 {
             const TEXT: &str = "Too long: may not be more than 128 bytes";
-            return Err(StatusError::invalid_options(
-                "PatchOptions",
-                "fieldManager",
-                TEXT,
-            ));
+            let cause = StatusCause::new("fieldManager", FieldErrorReason::TooLong, TEXT);
+            return Err(StatusError::invalid_options("PatchOptions", cause));
         }
         check_printable(&self.field_manager)?;
         let known = matches!(
@@ -202,13 +201,9 @@ fn check_printable(manager: &str) -> Result<(), StatusError> {
         return Ok(());
     };
     let code = u32::from(c);
-    let text =
-        format!("Invalid value: {manager:?}: invalid character U+{code:04X} (at position {at})");
-    Err(StatusError::invalid_options(
-        "PatchOptions",
-        "fieldManager",
-        &text,
-    ))
+    let text = format!("{manager:?}: invalid character U+{code:04X} (at position {at})");
+    let cause = StatusCause::invalid_because("fieldManager", text);
+    Err(StatusError::invalid_options("PatchOptions", cause))
 }
 
 /// The failure for an unknown propagation policy.
@@ -217,7 +212,8 @@ pub fn unknown_propagation(found: &str) -> StatusError {
     let text = format!(
         "Unsupported value: \"{found}\": supported values: \"Background\", \"Foreground\", \"Orphan\""
     );
-    StatusError::invalid_options("DeleteOptions", "propagationPolicy", &text)
+    let cause = StatusCause::new("propagationPolicy", FieldErrorReason::NotSupported, text);
+    StatusError::invalid_options("DeleteOptions", cause)
 }
 
 /// Anything except `0` and `false` is true, including the empty value: `?watch` starts a watch.
@@ -245,11 +241,8 @@ fn dry_run(value: &str) -> Result<bool, StatusError> {
         "All" => Ok(true),
         other => {
             let text = format!("Unsupported value: [\"{other}\"]: supported values: \"All\"");
-            Err(StatusError::invalid_options(
-                "CreateOptions",
-                "dryRun",
-                &text,
-            ))
+            let cause = StatusCause::new("dryRun", FieldErrorReason::NotSupported, text);
+            Err(StatusError::invalid_options("CreateOptions", cause))
         }
     }
 }
@@ -263,11 +256,8 @@ fn field_validation(value: &str) -> Result<FieldValidation, StatusError> {
             let text = format!(
                 "Unsupported value: \"{other}\": supported values: \"Ignore\", \"Strict\", \"Warn\""
             );
-            Err(StatusError::invalid_options(
-                "CreateOptions",
-                "fieldValidation",
-                &text,
-            ))
+            let cause = StatusCause::new("fieldValidation", FieldErrorReason::NotSupported, text);
+            Err(StatusError::invalid_options("CreateOptions", cause))
         }
     }
 }
@@ -281,11 +271,9 @@ fn version_match(value: &str) -> Result<Option<ResourceVersionMatch>, StatusErro
             let text = format!(
                 "Unsupported value: \"{other}\": supported values: \"Exact\", \"NotOlderThan\""
             );
-            Err(StatusError::invalid_options(
-                "ListOptions",
-                "resourceVersionMatch",
-                &text,
-            ))
+            let cause =
+                StatusCause::new("resourceVersionMatch", FieldErrorReason::NotSupported, text);
+            Err(StatusError::invalid_options("ListOptions", cause))
         }
     }
 }

@@ -258,6 +258,8 @@ pub fn deleted(gr: &GroupResource, name: &str, uid: &str) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use manifests::schema::FieldErrorReason;
+
     use super::*;
 
     #[test]
@@ -312,7 +314,11 @@ mod tests {
 
     #[test]
     fn status_object() {
-        let causes = vec![StatusCause::new("spec.a", "Unsupported value: \"x\"")];
+        let causes = vec![StatusCause::new(
+            "spec.a",
+            FieldErrorReason::NotSupported,
+            "Unsupported value: \"x\"",
+        )];
         let failure =
             StatusError::invalid("stoa.dev", "Task", "x", causes).with_path_prefix("operations[3]");
         let status = failure.to_status();

@@ -138,7 +138,10 @@ pub fn check_client_config(config: &Value, path: &str, causes: &mut Vec<StatusCa
         }
     }
     if let Some(problem) = bundle_problem(&config.ca_bundle) {
-        causes.push(StatusCause::new(format!("{path}.caBundle"), problem));
+        causes.push(StatusCause::invalid_because(
+            format!("{path}.caBundle"),
+            problem,
+        ));
     }
 }
 
@@ -177,11 +180,7 @@ fn path_problem(path: &str) -> Option<String> {
 }
 
 fn bundle_problem(bundle: &Value) -> Option<String> {
-    let wrong = |reason: &str| {
-        Some(format!(
-            "Invalid value: unable to load root certificates: {reason}"
-        ))
-    };
+    let wrong = |reason: &str| Some(format!("unable to load root certificates: {reason}"));
     let Ok(pem) = byte_fields::decode(bundle) else {
         return wrong("must be base64 encoded");
     };

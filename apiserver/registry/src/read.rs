@@ -9,7 +9,7 @@ use manifests::codec;
 use objects::params::{Params, ResourceVersionMatch};
 use objects::registry::ResourceDescriptor;
 use objects::selector::Selector;
-use objects::status::StatusError;
+use objects::status::{StatusCause, StatusError};
 use objects::{keys, object};
 use serde::{Deserialize, Serialize};
 use store::{KvItem, StoreView};
@@ -111,15 +111,16 @@ pub fn list_request(params: &Params) -> Result<ListRequest, StatusError> {
     let forbid = |text: &str| {
         Err(StatusError::invalid_options(
             "ListOptions",
-            "resourceVersionMatch",
-            &format!("Forbidden: {text}"),
+            StatusCause::forbidden("resourceVersionMatch", text),
         ))
     };
     if params.send_initial_events.is_some() {
         return Err(StatusError::invalid_options(
             "ListOptions",
-            "sendInitialEvents",
-            "Forbidden: sendInitialEvents is forbidden for list",
+            StatusCause::forbidden(
+                "sendInitialEvents",
+                "sendInitialEvents is forbidden for list",
+            ),
         ));
     }
     let version = params.resource_version.as_str();

@@ -1,6 +1,7 @@
 //! TokenRequest of authentication.k8s.io/v1: its fields and their checks. Limits and texts are
 //! those of pkg/apis/authentication/validation and of the storage of `serviceaccounts/token`.
 
+use manifests::schema::FieldErrorReason;
 use objects::body::deserialize;
 use objects::status::{GroupResource, StatusCause, StatusError};
 use serde::Deserialize;
@@ -182,7 +183,11 @@ fn validate(spec: &TokenRequestSpec, lifetime_s: i64) -> Vec<StatusCause> {
             "Too many: {}: must have at most {AUDIENCES_MAX} items",
             spec.audiences.len()
         );
-        causes.push(StatusCause::new("spec.audiences", text));
+        causes.push(StatusCause::new(
+            "spec.audiences",
+            FieldErrorReason::TooMany,
+            text,
+        ));
     }
     causes
 }

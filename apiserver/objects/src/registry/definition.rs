@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use manifests::jsonpath::JsonPathExpr;
 use manifests::kinds::GROUP;
+use manifests::schema::FieldErrorReason;
 use serde_json::Value;
 
 use self::fields::{Crd, CrdColumn, CrdSpec, CrdVersionSpec};
@@ -217,6 +218,7 @@ fn unsupported_value(field: String, value: &str, supported: &[&str]) -> StatusCa
     let supported = supported.join(", ");
     StatusCause::new(
         field,
+        FieldErrorReason::NotSupported,
         format!("Unsupported value: {value:?}: supported values: {supported}"),
     )
 }

@@ -42,12 +42,12 @@ fn check_node(
     causes: &mut Vec<StatusCause>,
 ) {
     if depth > DEPTH_MAX {
-        let text = format!("Invalid value: nested more than {DEPTH_MAX} levels deep");
-        causes.push(StatusCause::new(field, text));
+        let text = format!("nested more than {DEPTH_MAX} levels deep");
+        causes.push(StatusCause::invalid_because(field, text));
         return;
     }
     if !schema.is_object() {
-        causes.push(StatusCause::new(field, "Invalid value: must be an object"));
+        causes.push(StatusCause::invalid_because(field, "must be an object"));
         return;
     }
     if string_keyword(schema, "type") == "array" && schema.get("items").is_none() {

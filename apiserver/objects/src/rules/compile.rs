@@ -161,8 +161,11 @@ fn compile_rule(
     };
     let variables = [("self", of_self), ("oldSelf", old)];
     let mut refuse = |part: &str, text: String| {
-        let text = format!("Invalid value: {}: {text}", format_rule(entry));
-        causes.push(StatusCause::new(format!("{field_path}.{part}"), text));
+        let text = format!("{}: {text}", format_rule(entry));
+        causes.push(StatusCause::invalid_because(
+            format!("{field_path}.{part}"),
+            text,
+        ));
     };
     let program = match CelProgram::compile_typed(&rule, &variables) {
         Ok((program, result_type)) if result_type.name == "bool" => program,

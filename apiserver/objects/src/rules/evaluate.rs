@@ -150,9 +150,9 @@ fn evaluate_rule(
         }
         Err(error) => {
             let (text, goes_on) = error_message(rule, &error);
-            causes.push(StatusCause::new(
+            causes.push(StatusCause::invalid_because(
                 format_path(path),
-                format!("Invalid value: {}: {text}", quoted_type(subject.schema)),
+                format!("{}: {text}", quoted_type(subject.schema)),
             ));
             goes_on
         }

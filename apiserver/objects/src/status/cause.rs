@@ -1,6 +1,6 @@
 //! The details of an API error: the group and resource, and the errors of individual fields.
 
-use manifests::schema::FieldError;
+use manifests::schema::{FieldError, FieldErrorReason};
 use manifests::validate::causes::FieldCauses;
 use serde_json::Value;
 
@@ -70,34 +70,46 @@ impl StatusCause {
         Vec::from(causes).into_iter().map(Self::from).collect()
     }
 
-    /// Creates a cause, and derives its reason from the standard Kubernetes prefix of the message.
+    /// Creates a cause. The message starts with Kubernetes' phrase for the reason.
     #[must_use]
-    pub fn new(field: impl Into<String>, message: impl Into<String>) -> Self {
-        let message = message.into();
+    pub fn new(
+        field: impl Into<String>,
+        reason: FieldErrorReason,
+        message: impl Into<String>,
+    ) -> Self {
         Self {
-            reason: reason_for_message(&message),
-            message,
+            reason: reason.as_str(),
+            message: message.into(),
             field: field.into(),
         }
+    }
+
+    /// Creates the cause `field: Invalid value: detail`, which does not quote the value.
+    #[must_use]
+    pub fn invalid_because(field: impl Into<String>, detail: impl std::fmt::Display) -> Self {
+        Self::new(
+            field,
+            FieldErrorReason::Invalid,
+            format!("Invalid value: {detail}"),
+        )
     }
 
     /// Creates the cause `field: Invalid value: "value": detail`.
     #[must_use]
     pub fn invalid(field: impl Into<String>, value: &Value, detail: &str) -> Self {
-        Self::new(field, format!("Invalid value: {value}: {detail}"))
+        Self::invalid_because(field, format!("{value}: {detail}"))
     }
 
     /// Creates the cause `field: Required value: detail`.
     #[must_use]
     pub fn required(field: impl Into<String>, detail: &str) -> Self {
-        let colon = if detail.is_empty() { "" } else { ": " };
-        Self::new(field, format!("Required value{colon}{detail}"))
+        FieldError::required(field, detail).into()
     }
 
     /// Creates the cause `field: Forbidden: detail`.
     #[must_use]
     pub fn forbidden(field: impl Into<String>, detail: &str) -> Self {
-        Self::new(field, format!("Forbidden: {detail}"))
+        FieldError::forbidden(field, detail).into()
     }
 
     pub(crate) fn to_line(&self) -> String {
@@ -107,21 +119,4 @@ impl StatusCause {
             format!("{}: {}", self.field, self.message)
         }
     }
-}
-
-fn reason_for_message(message: &str) -> &'static str {
-    const PHRASES: [(&str, &str); 8] = [
-        ("Required value", "FieldValueRequired"),
-        ("Unsupported value", "FieldValueNotSupported"),
-        ("Duplicate value", "FieldValueDuplicate"),
-        ("Forbidden", "FieldValueForbidden"),
-        ("Too long", "FieldValueTooLong"),
-        ("Too many", "FieldValueTooMany"),
-        ("Not found", "FieldValueNotFound"),
-        ("Internal error", "InternalError"),
-    ];
-    PHRASES
-        .iter()
-        .find(|(phrase, _)| message.starts_with(phrase))
-        .map_or("FieldValueInvalid", |(_, reason)| reason)
 }

@@ -82,13 +82,8 @@ impl StatusError {
 
     /// A query parameter fails validation.
     #[must_use]
-    pub fn invalid_options(kind: &str, field: &str, message: &str) -> Self {
-        Self::invalid(
-            "meta.k8s.io",
-            kind,
-            "",
-            vec![StatusCause::new(field, message)],
-        )
+    pub fn invalid_options(kind: &str, cause: StatusCause) -> Self {
+        Self::invalid("meta.k8s.io", kind, "", vec![cause])
     }
 
     /// The request does not parse.

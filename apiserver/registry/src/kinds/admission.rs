@@ -13,6 +13,7 @@ pub(crate) mod ranges;
 
 pub(crate) mod webhooks;
 
+use manifests::schema::FieldErrorReason;
 use objects::registry::builtin::admission::{
     BINDINGS, GROUP, LIMIT_RANGES, MUTATING, MUTATING_BINDINGS, MUTATING_POLICIES, POLICIES,
     QUOTAS, VALIDATING,
@@ -147,11 +148,15 @@ fn not_supported(path: &str, found: &str, words: &[&str]) -> StatusCause {
         "Unsupported value: {found:?}: supported values: {}",
         words.join(", ")
     );
-    StatusCause::new(path, text)
+    StatusCause::new(path, FieldErrorReason::NotSupported, text)
 }
 
 fn duplicate(path: impl Into<String>, found: &str) -> StatusCause {
-    StatusCause::new(path, format!("Duplicate value: {found:?}"))
+    StatusCause::new(
+        path,
+        FieldErrorReason::Duplicate,
+        format!("Duplicate value: {found:?}"),
+    )
 }
 
 /// Converts numbers to strings, the form in which quantities are stored.

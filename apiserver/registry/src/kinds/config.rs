@@ -4,6 +4,7 @@ use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STAN
 use base64::{Engine as _, alphabet};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use manifests::names;
+use manifests::schema::FieldErrorReason;
 use manifests::validate::base64 as rules;
 use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
@@ -137,17 +138,14 @@ fn check(
                 text.len()
             };
             if encoded && STANDARD.decode(text).is_err() {
-                causes.push(StatusCause::new(
-                    path,
-                    "Invalid value: must be base64 encoded",
-                ));
+                causes.push(StatusCause::invalid_because(path, "must be base64 encoded"));
             }
         }
     }
     if bytes > DATA_BYTES_MAX {
         let field = if secret { "data" } else { "" };
         let text = format!("Too long: may not be more than {DATA_BYTES_MAX} bytes");
-        causes.push(StatusCause::new(field, text));
+        causes.push(StatusCause::new(field, FieldErrorReason::TooLong, text));
     }
     if secret {
         causes.extend(super::secret::check(object));

@@ -126,9 +126,8 @@ fn check_report(object: &Value, old: &Value) -> Vec<StatusCause> {
     if is_reachable(before, after) {
         return Vec::new();
     }
-    let message =
-        format!("Invalid value: \"{after}\": a task that is {before} cannot become {after}");
-    vec![StatusCause::new("status.state", message)]
+    let message = format!("\"{after}\": a task that is {before} cannot become {after}");
+    vec![StatusCause::invalid_because("status.state", message)]
 }
 
 /// Events that an agent may report.

@@ -34,5 +34,5 @@ fn problem<T: DeserializeOwned>(
         return None;
     }
     let error = codec::from_value_with_path::<T>(part).err()?;
-    Some(StatusCause::new(field, format!("Invalid value: {error}")))
+    Some(StatusCause::invalid_because(field, error))
 }

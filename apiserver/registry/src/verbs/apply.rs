@@ -10,7 +10,7 @@ use objects::managed::{conflict, validate};
 use objects::metadata;
 use objects::params::Params;
 use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
+use objects::status::{StatusCause, StatusError};
 use serde_json::Value;
 
 use super::{PlannedResult, create, fields, update, validation, versions};
@@ -26,12 +26,12 @@ pub fn check_options(params: &Params, media: BodyMediaType) -> Result<(), Status
     const KIND: &str = "PatchOptions";
     let is_apply = media == BodyMediaType::Apply;
     if is_apply && params.field_manager.is_empty() {
-        let text = "Required value: is required for apply patch";
-        return Err(StatusError::invalid_options(KIND, "fieldManager", text));
+        let cause = StatusCause::required("fieldManager", "is required for apply patch");
+        return Err(StatusError::invalid_options(KIND, cause));
     }
     if !is_apply && params.force.is_some() {
-        let text = "Forbidden: may not be specified for non-apply patch";
-        return Err(StatusError::invalid_options(KIND, "force", text));
+        let cause = StatusCause::forbidden("force", "may not be specified for non-apply patch");
+        return Err(StatusError::invalid_options(KIND, cause));
     }
     Ok(())
 }

@@ -154,7 +154,7 @@ fn json_patch(write: &ObjectWrite, patch: &Value, object: &mut Value) -> Result<
         }
         json_patch::patch(object, std::slice::from_ref(operation)).map_err(|mut error| {
             error.operation = n;
-            let cause = StatusCause::new("patch", format!("Invalid value: {error}"));
+            let cause = StatusCause::invalid_because("patch", error);
             let (group, kind) = (&write.resource.group, &write.resource.kind);
             StatusError::invalid(group, kind, &write.name, vec![cause])
         })?;
@@ -208,12 +208,11 @@ fn strict_decoding_error(write: &ObjectWrite, failure: StatusError) -> StatusErr
     let Some(problems) = failure.strict_decoding_problems() else {
         return failure;
     };
-    let text = format!("Invalid value: {problems}");
     let (group, kind) = (&write.resource.group, &write.resource.kind);
     StatusError::invalid(
         group,
         kind,
         &write.name,
-        vec![StatusCause::new("patch", text)],
+        vec![StatusCause::invalid_because("patch", problems)],
     )
 }

@@ -38,8 +38,8 @@ pub(crate) fn run(
     let unversioned = metadata::text(&new, "resourceVersion").is_empty();
     let versioned = !metadata::text(&old, "resourceVersion").is_empty();
     if unversioned && versioned && !resource.unconditional_update {
-        const TEXT: &str = "Invalid value: 0: must be specified for an update";
-        let cause = StatusCause::new("metadata.resourceVersion", TEXT);
+        const TEXT: &str = "0: must be specified for an update";
+        let cause = StatusCause::invalid_because("metadata.resourceVersion", TEXT);
         // In Kubernetes the storage layer refuses this, and it knows only the resource, not the
         // kind.
         return Err(StatusError::invalid(

@@ -227,9 +227,9 @@ fn new_errors(
 
 /// The message that rules were not evaluated. It has no field, and Go prints `<nil>`.
 fn rules_not_checked() -> StatusCause {
-    const TEXT: &str = "Invalid value: \"null\": some validation rules were not checked because the object \
+    const TEXT: &str = "\"null\": some validation rules were not checked because the object \
                         was invalid; correct the existing errors to complete validation";
-    StatusCause::new("<nil>", TEXT)
+    StatusCause::invalid_because("<nil>", TEXT)
 }
 
 /// Checks only the status if nothing else has changed. This is the most frequent write.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use manifests::schema::FieldErrorReason;
 use serde_json::Value;
 
 use super::{path, string_at};
@@ -169,6 +170,7 @@ pub(super) fn check_selectable(
         if !seen.insert(path.clone()) {
             causes.push(StatusCause::new(
                 field_path,
+                FieldErrorReason::Duplicate,
                 format!("Duplicate value: {path:?}"),
             ));
         }
@@ -178,6 +180,10 @@ pub(super) fn check_selectable(
             "Too many: {}: must have at most {SELECTABLE_MAX} items",
             seen.len()
         );
-        causes.push(StatusCause::new(field_path, text));
+        causes.push(StatusCause::new(
+            field_path,
+            FieldErrorReason::TooMany,
+            text,
+        ));
     }
 }

@@ -53,7 +53,7 @@ pub(super) fn check_selector(value: Option<&Value>, path: &str, causes: &mut Vec
     let selector: LabelSelector = match codec::from_value(value) {
         Ok(selector) => selector,
         Err(problem) => {
-            return causes.push(StatusCause::new(path, format!("Invalid value: {problem}")));
+            return causes.push(StatusCause::invalid_because(path, problem));
         }
     };
     let mut found = FieldCauses::default();

@@ -1,6 +1,7 @@
 //! Admission policies and their bindings. `mutations.rs` has the fields that only mutating ones have.
 
 use manifests::names;
+use manifests::schema::FieldErrorReason;
 use objects::partial;
 use objects::status::StatusCause;
 use serde_json::{Value, json};
@@ -154,7 +155,11 @@ pub(super) fn check_conditions(
             "Too many: {}: must have at most {CONDITIONS_MAX} items",
             all.len()
         );
-        causes.push(StatusCause::new(path.clone(), text));
+        causes.push(StatusCause::new(
+            path.clone(),
+            FieldErrorReason::TooMany,
+            text,
+        ));
     }
     let mut names = Vec::new();
     for (n, condition) in all.iter().enumerate() {

@@ -113,8 +113,11 @@ impl OfferedAgent {
                     }
                 }
             };
-            let text = format!("Invalid value: agent {} {phrase}", self.name);
-            causes.push(StatusCause::new(format!("tasks[{n}].{field}"), text));
+            let text = format!("agent {} {phrase}", self.name);
+            causes.push(StatusCause::invalid_because(
+                format!("tasks[{n}].{field}"),
+                text,
+            ));
         }
         Ok(causes)
     }

@@ -10,6 +10,7 @@ use manifests::kinds::{
 };
 use manifests::lifecycle::{self, TaskState};
 use manifests::resources::Resources;
+use manifests::schema::FieldErrorReason;
 use objects::metadata;
 use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
@@ -109,8 +110,8 @@ pub(super) struct TaskToBind {
 impl TaskToBind {
     fn decode((n, task): (usize, Value)) -> Result<Self, BindError> {
         let invalid = |field: &str, error| {
-            let text = format!("Invalid value: {error}");
-            BindError::Invalid(vec![StatusCause::new(format!("tasks[{n}].{field}"), text)])
+            let cause = StatusCause::invalid_because(format!("tasks[{n}].{field}"), error);
+            BindError::Invalid(vec![cause])
         };
         let spec = codec::from_value(&task["spec"]).map_err(|error| invalid("spec", error))?;
         let before = status_before(&task).map_err(|error| invalid("status", error))?;
@@ -302,8 +303,8 @@ fn check_acceptor(accepted: &AcceptedOffers<'_>, causes: &mut Vec<StatusCause>) 
     let additional = accepted.additional.iter().enumerate();
     for (n, offer) in additional.filter(|(_, offer)| !is_for(offer)) {
         let name = offer.name();
-        let text = format!("Invalid value: {name:?}: it belongs to another framework");
-        causes.push(StatusCause::new(format!("offers[{n}]"), text));
+        let text = format!("{name:?}: it belongs to another framework");
+        causes.push(StatusCause::invalid_because(format!("offers[{n}]"), text));
     }
 }
 
@@ -324,7 +325,11 @@ fn check_tasks(accepted: &AcceptedOffers<'_>, tasks: &[TaskToBind], causes: &mut
         }
         if !uids.insert(metadata::text(task, "uid")) {
             let text = format!("Duplicate value: {:?}", metadata::text(task, "name"));
-            causes.push(StatusCause::new(format!("tasks[{n}].name"), text));
+            causes.push(StatusCause::new(
+                format!("tasks[{n}].name"),
+                FieldErrorReason::Duplicate,
+                text,
+            ));
         }
     }
 }

@@ -5,6 +5,7 @@
 use manifests::kinds::TaskSpec;
 use manifests::ports;
 use manifests::resources::Ranges;
+use manifests::schema::FieldErrorReason;
 use objects::body::deserialize;
 use objects::object::{FieldNames, ObjectText};
 use objects::status::{StatusCause, StatusError};
@@ -88,7 +89,7 @@ pub(crate) fn bind(
         ));
     }
     let invalid = |field: &str, text: String| {
-        let causes = vec![StatusCause::new(field, text)];
+        let causes = vec![StatusCause::new(field, FieldErrorReason::Invalid, text)];
         StatusError::invalid(&resource.group, &resource.kind, &write.name, causes)
     };
     let spec = text

@@ -87,8 +87,8 @@ pub(super) fn apply(
             .checked_add(converted.freed.get(DISK))
             .unwrap_or(Milli::MAX)
     {
-        let text = "Invalid value: the volumes need more disk than was offered";
-        return Err(StatusCause::new("conversions", text));
+        let text = "the volumes need more disk than was offered";
+        return Err(StatusCause::invalid_because("conversions", text));
     }
     match claims.find(|source| !offered.sources.contains(*source)) {
         Some(source) => Err(StatusCause::invalid(

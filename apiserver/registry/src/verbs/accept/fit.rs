@@ -9,6 +9,7 @@ use manifests::kinds::{OfferSpec, Task, TaskSpec, TaskStatus};
 use manifests::lifecycle::TaskState;
 use manifests::ports::{self, TaskAllocation};
 use manifests::resources::{Ranges, ResourceShortfall, Resources};
+use manifests::schema::FieldErrorReason;
 use objects::status::StatusCause;
 
 use super::bind::{AcceptedOffers, StoredOffer, TaskToBind};
@@ -31,16 +32,18 @@ pub(super) fn offered_total(
             ("reservation", offer.spec.reservation != first.reservation),
         ];
         if !names.insert(name) {
-            causes.push(StatusCause::new(path, format!("Duplicate value: {name:?}")));
+            causes.push(StatusCause::new(
+                path,
+                FieldErrorReason::Duplicate,
+                format!("Duplicate value: {name:?}"),
+            ));
         } else if let Some((field, _)) = differences.iter().find(|(_, differs)| *differs) {
-            let text = format!("Invalid value: {name:?}: it has a different {field}");
-            causes.push(StatusCause::new(path, text));
+            let text = format!("{name:?}: it has a different {field}");
+            causes.push(StatusCause::invalid_because(path, text));
         } else {
             match available.checked_add(&offered(offer)) {
                 Ok(sum) => available = sum,
-                Err(error) => {
-                    causes.push(StatusCause::new(path, format!("Invalid value: {error}")))
-                }
+                Err(error) => causes.push(StatusCause::invalid_because(path, error)),
             }
         }
     }
@@ -96,24 +99,25 @@ fn fit(
         let text = format!(
             "Not found: executor {executor:?} does not run on the agent, and is not launched with the task; a revocable offer needs one on revocable CPUs"
         );
-        return Err(StatusCause::new("spec.executor", text));
+        return Err(StatusCause::new(
+            "spec.executor",
+            FieldErrorReason::NotFound,
+            text,
+        ));
     }
     let requested = task.resources.exact().map_err(|problems| {
         let (keys, texts): (Vec<_>, Vec<_>) =
             problems.into_iter().map(|p| (p.key, p.message)).unzip();
         let path = format!("spec.resources.{}", keys.join(","));
-        StatusCause::new(path, format!("Invalid value: {}", texts.join("; ")))
+        StatusCause::invalid_because(path, texts.join("; "))
     })?;
     take(task, requested, left, kept).map_err(|shortfalls| {
         let shortfalls: Vec<String> = shortfalls
             .iter()
             .map(ResourceShortfall::to_string)
             .collect();
-        let text = format!(
-            "Invalid value: {} of what was offered",
-            shortfalls.join("; ")
-        );
-        StatusCause::new("spec.resources", text)
+        let text = format!("{} of what was offered", shortfalls.join("; "));
+        StatusCause::invalid_because("spec.resources", text)
     })
 }
 

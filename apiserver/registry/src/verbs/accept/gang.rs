@@ -46,7 +46,7 @@ impl LaunchedGang {
             None => self.group_problem(staged),
         };
         problem.map_or(Ok(()), |text| {
-            let cause = StatusCause::new("tasks", format!("Invalid value: {text}"));
+            let cause = StatusCause::invalid_because("tasks", text);
             Err(StatusError::invalid(GROUP, "Offer", offer, vec![cause]))
         })
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use objects::params::{Params, ResourceVersionMatch};
 use objects::registry::ResourceDescriptor;
-use objects::status::StatusError;
+use objects::status::{StatusCause, StatusError};
 use registry::vault::Vault;
 use store::{ReplicatedStore, Revision, StoreView};
 
@@ -48,16 +48,19 @@ pub(super) enum InitialEvents {
 /// Parses the parameters that determine the start.
 pub(super) fn parse(params: &Params) -> Result<WatchFrom, StatusError> {
     const FIELD: &str = "resourceVersionMatch";
-    let forbidden = |text: &str| Err(StatusError::invalid_options("ListOptions", FIELD, text));
+    let forbidden = |text: &str| {
+        let cause = StatusCause::forbidden(FIELD, text);
+        Err(StatusError::invalid_options("ListOptions", cause))
+    };
     match (params.send_initial_events, params.resource_version_match) {
         (None, Some(_)) => {
             return forbidden(
-                "Forbidden: resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
+                "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
             );
         }
         (Some(_), None | Some(ResourceVersionMatch::Exact)) => {
             return forbidden(
-                "Forbidden: sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
+                "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
             );
         }
         (None, None) | (Some(_), Some(ResourceVersionMatch::NotOlderThan)) => {}
