@@ -27,6 +27,10 @@ pub use shared_names::{
     ingress_conflicts, ingress_hosts,
 };
 
+/// The reason of the `Status` cause that marks a rejection by an admission webhook or policy. They
+/// choose the code and the reason of the `Status` themselves.
+pub const DYNAMIC_ADMISSION_CAUSE: &str = "DynamicAdmission";
+
 /// The kubelet's page that lists the Pods of its node.
 pub const PODS_PAGE: &str = "/pods";
 

@@ -186,10 +186,8 @@ impl CheckedObject {
         };
         // Another client created or deleted the object after it was read. The write retries that.
         let is_race = status.reason == "AlreadyExists" || (self.exists && status.code == 404);
-        // Webhooks and policies may read any object. They choose their code and reason, so only the
-        // message identifies them.
-        let is_external = ["webhook \"", "AdmissionPolicy '"];
-        let is_external = is_external.iter().any(|it| status.message.contains(it));
+        // Webhooks and policies may read any object.
+        let is_external = status.is_dynamic_admission;
         let mut earlier_writes = all.iter().filter(|other| {
             !std::ptr::eq(*other, self)
                 && other.stage <= self.stage

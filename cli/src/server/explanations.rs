@@ -175,6 +175,6 @@ fn failure(code: u16, reason: &str, message: String) -> FailureStatus {
         code,
         reason: reason.to_owned(),
         message,
-        fields: Vec::new(),
+        ..FailureStatus::default()
     }
 }

@@ -3,6 +3,7 @@
 use std::error::Error;
 
 use manifests::codec;
+use manifests::wire::DYNAMIC_ADMISSION_CAUSE;
 use serde_json::Value;
 
 use crate::clock::{causes, explain_validity_error};
@@ -30,6 +31,8 @@ pub struct FailureStatus {
     pub message: String,
     /// The `field` of each of its causes, such as `operations[3].spec.command`.
     pub fields: Vec<String>,
+    /// True if an admission webhook or policy may have rejected the request.
+    pub is_dynamic_admission: bool,
 }
 
 impl FailureStatus {
@@ -46,12 +49,15 @@ impl FailureStatus {
             reason: text(&status["reason"]).unwrap_or_else(|| format!("HTTP {code}")),
             message: text(&status["message"]).unwrap_or_else(plain),
             fields: causes.filter_map(|cause| text(&cause["field"])).collect(),
+            is_dynamic_admission: codec::from_value(&status)
+                .is_ok_and(|it| is_dynamic_admission(&it)),
         }
     }
 }
 
 impl From<kube::core::Status> for FailureStatus {
     fn from(status: kube::core::Status) -> Self {
+        let is_dynamic_admission = is_dynamic_admission(&status);
         let causes = status
             .details
             .into_iter()
@@ -60,9 +66,26 @@ impl From<kube::core::Status> for FailureStatus {
             code: status.code,
             reason: status.reason,
             message: status.message,
-            fields: causes.map(|cause| cause.field).collect(),
+            fields: causes
+                .map(|cause| cause.field)
+                .filter(|field| !field.is_empty())
+                .collect(),
+            is_dynamic_admission,
         }
     }
+}
+
+/// Servers up to 0.2.0 do not send the typed cause, so the form of their `Status` counts too.
+fn is_dynamic_admission(status: &kube::core::Status) -> bool {
+    let Some(details) = &status.details else {
+        // Their webhooks' rejections have no details. The server's own name the object, unless it
+        // could not read the request.
+        return !matches!(&*status.reason, "BadRequest" | "RequestEntityTooLarge");
+    };
+    details.causes.iter().any(|cause| {
+        let is_of_old_policy = cause.reason.is_empty() && cause.field.is_empty();
+        cause.reason == DYNAMIC_ADMISSION_CAUSE || is_of_old_policy
+    })
 }
 
 impl From<FailureStatus> for ApiRequestError {
@@ -166,6 +189,32 @@ mod tests {
     use super::*;
 
     #[test]
+    fn webhooks_and_policies_are_recognised_whatever_the_message() {
+        for (reason, details, expected) in [
+            (
+                "BadRequest",
+                r#"{"causes":[{"reason":"DynamicAdmission"}]}"#,
+                true,
+            ),
+            ("Invalid", r#"{"causes":[{"message":"no"}]}"#, true),
+            ("Forbidden", "null", true),
+            ("BadRequest", "null", false),
+            ("Forbidden", r#"{"kind":"pods"}"#, false),
+            (
+                "Invalid",
+                r#"{"causes":[{"reason":"FieldValueInvalid"}]}"#,
+                false,
+            ),
+        ] {
+            let body = format!(
+                r#"{{"message":"AdmissionPolicy 'a'","reason":"{reason}","details":{details}}}"#
+            );
+            let failure = FailureStatus::from_response(400, body.as_bytes());
+            assert_eq!(failure.is_dynamic_admission, expected, "{body}");
+        }
+    }
+
+    #[test]
     fn a_failure_is_read_from_a_status_or_from_plain_text() {
         let status = br#"{"kind":"Status","code":409,"reason":"Conflict","message":"no",
             "details":{"causes":[{"field":"guards[1]"},{"reason":"x"},{"field":"operations[0].spec"}]}}"#;
@@ -175,6 +224,7 @@ mod tests {
             reason: "Conflict".into(),
             message: "no".into(),
             fields: vec!["guards[1]".into(), "operations[0].spec".into()],
+            is_dynamic_admission: false,
         };
         assert_eq!(failure, expected);
         let plain = FailureStatus::from_response(404, b"404 page not found\n");

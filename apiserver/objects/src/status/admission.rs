@@ -1,6 +1,7 @@
 //! Errors of admission: denials by webhooks and policies, and the internal errors that make the
 //! engine recompute a write.
 
+use manifests::wire::DYNAMIC_ADMISSION_CAUSE;
 use serde_json::Value;
 
 use super::{GroupResource, InternalReason, StatusCause, StatusError};
@@ -38,7 +39,22 @@ impl StatusError {
             ("", reason) => format!("{intro}: {reason}"),
             (message, _) => format!("{intro}: {message}"),
         };
-        Self::new(code, known_reason(word("reason")), text)
+        Self::new(code, known_reason(word("reason")), text).with_webhook_cause()
+    }
+
+    /// A webhook could not be called, or its response cannot be used.
+    #[must_use]
+    pub fn webhook_failed(problem: String) -> Self {
+        Self::internal(problem).with_webhook_cause()
+    }
+
+    fn with_webhook_cause(self) -> Self {
+        let cause = StatusCause {
+            reason: DYNAMIC_ADMISSION_CAUSE,
+            message: self.message().to_owned(),
+            field: String::new(),
+        };
+        self.with_causes(vec![cause])
     }
 
     /// A policy denied the request. `reason` defaults to `Invalid` unless it is one that policies
@@ -53,7 +69,7 @@ impl StatusError {
         };
         let text = format!("{gr} \"{name}\" is forbidden: {message}");
         let cause = StatusCause {
-            reason: "",
+            reason: DYNAMIC_ADMISSION_CAUSE,
             message,
             field: String::new(),
         };
@@ -137,6 +153,7 @@ mod tests {
                 (failure.code(), failure.reason(), failure.message()),
                 (code, reason, message)
             );
+            assert_eq!(failure.0.causes[0].reason, DYNAMIC_ADMISSION_CAUSE);
         }
         assert!(
             StatusError::webhook_pending()

@@ -123,7 +123,7 @@ fn outcome_of<'a>(
             Err(StatusError::webhook_denied(&hook.name, &response.status))
         }
         WebhookResult::Failed(_) if hook.fails_open => Ok(WebhookOutcome::Ignored),
-        WebhookResult::Failed(reason) => Err(StatusError::internal(format!(
+        WebhookResult::Failed(reason) => Err(StatusError::webhook_failed(format!(
             "failed calling webhook {:?}: {reason}",
             hook.name
         ))),
@@ -230,7 +230,7 @@ pub(crate) fn mutate(
 }
 
 fn not_modifiable(hook: &AdmissionWebhook) -> StatusError {
-    StatusError::internal(format!(
+    StatusError::webhook_failed(format!(
         "admission webhook {:?} attempted to modify the object, which is not supported for this operation",
         hook.name
     ))

@@ -139,7 +139,7 @@ fn check_resource(resource: Option<&str>) -> ReadResult<()> {
             "the problems of {unknown:?} are not listed; name one object, or choose one of {}",
             RESOURCES.join(", ")
         ),
-        fields: Vec::new(),
+        ..FailureStatus::default()
     }))
 }
 

@@ -114,7 +114,7 @@ pub(super) fn undecodable(error: &serde_json::Error) -> ApiRequestError {
         code: 500,
         reason: "InternalError".to_owned(),
         message: format!("cannot decode the object that the server returned: {error}"),
-        fields: Vec::new(),
+        ..FailureStatus::default()
     })
 }
 
