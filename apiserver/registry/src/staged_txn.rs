@@ -138,17 +138,7 @@ impl StagedTxn {
 
     /// Like `read`, but returns the stored form. An object that this plan creates has revision 0.
     pub(crate) fn read_encoded(&mut self, key: &Bytes) -> Option<KvItem> {
-        let touched = self.touch(key);
-        match &touched.after {
-            StagedValue::Unread | StagedValue::Parsed(_) => touched.before.clone(),
-            StagedValue::Encoded(item) => Some(item.clone()),
-            StagedValue::Put(object) => Some(staged_item(
-                key,
-                object::encode(object),
-                revision_of(object),
-            )),
-            StagedValue::Removed => None,
-        }
+        self.touch(key).item(key)
     }
 
     /// Like `put`, for an object in its stored form.
@@ -267,6 +257,33 @@ impl StagedTxn {
         keys.into_iter().collect()
     }
 
+    /// Returns the objects with this prefix in key order, including staged changes. Adds no guard.
+    pub(crate) fn list(&self, prefix: &[u8]) -> Vec<KvItem> {
+        let keys = self.keys(prefix);
+        keys.iter().filter_map(|key| self.peek_item(key)).collect()
+    }
+
+    /// Like `keys`, but lazy, and without staged changes.
+    pub(crate) fn stored_keys(&self, prefix: &[u8]) -> impl Iterator<Item = Bytes> {
+        self.view.keys(prefix).map(|(key, _)| key)
+    }
+
+    fn peek_item(&self, key: &Bytes) -> Option<KvItem> {
+        let Some(touched) = self.touched.get(key) else {
+            return self.view.get(key).map(|item| self.vault.open(item));
+        };
+        let mut item = touched.item(key)?;
+        item.create_revision = match &touched.before {
+            Some(before) => before.create_revision,
+            // The newest default class wins, so new objects follow the stored ones in their order.
+            None => {
+                let position = self.written.iter().position(|written| written == key)?;
+                self.view.revision() + 1 + position as u64
+            }
+        };
+        Some(item)
+    }
+
     fn touch(&mut self, key: &Bytes) -> &mut TouchedKey {
         let (view, vault) = (&self.view, &self.vault);
         self.touched
@@ -304,6 +321,21 @@ impl StagedTxn {
             }
             Some((StagedValue::Unread | StagedValue::Parsed(_) | StagedValue::Removed, _))
             | None => ResponseObject::Value(Value::Null),
+        }
+    }
+}
+
+impl TouchedKey {
+    fn item(&self, key: &Bytes) -> Option<KvItem> {
+        match &self.after {
+            StagedValue::Unread | StagedValue::Parsed(_) => self.before.clone(),
+            StagedValue::Encoded(item) => Some(item.clone()),
+            StagedValue::Put(object) => Some(staged_item(
+                key,
+                object::encode(object),
+                revision_of(object),
+            )),
+            StagedValue::Removed => None,
         }
     }
 }

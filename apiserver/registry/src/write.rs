@@ -17,6 +17,7 @@ use objects::{keys, metadata, partial};
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::admission::snapshot::AdmissionSnapshot;
 use crate::admission::webhook_calls::AdmissionContext;
 use crate::authorize::{self, Authorizer};
 use crate::event_fields::EventFields;
@@ -171,6 +172,8 @@ pub struct WriteContext<'a> {
     pub field_manager: FieldManager<'a>,
     /// Webhooks and policies.
     pub admission: AdmissionContext<'a>,
+    /// Replaces the snapshot of `admission` once the request has itself written a policy or binding.
+    pub staged_admission: Option<AdmissionSnapshot>,
 }
 
 impl<'a> WriteContext<'a> {
@@ -201,6 +204,7 @@ impl<'a> WriteContext<'a> {
                 webhook_calls: None,
                 dry_run: false,
             },
+            staged_admission: None,
         }
     }
 

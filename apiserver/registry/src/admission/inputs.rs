@@ -345,9 +345,9 @@ fn find(
     let selector = selector.unwrap_or_default();
     let prefix = keys::list_prefix(resource, namespace);
     let all = staged
-        .view()
-        .prefix(&prefix)
-        .map(|item| object::decode(&staged.vault().open(item)));
+        .list(&prefix)
+        .into_iter()
+        .map(|item| object::decode(&item));
     let selected = all.filter(|one| labels_match(&selector, one));
     Ok(selected
         .map(|one| with_type_meta(Some(&one), resource))

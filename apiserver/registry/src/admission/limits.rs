@@ -13,7 +13,8 @@ use manifests::storage::STORAGE;
 use objects::registry::builtin::admission::LIMIT_RANGES;
 use objects::{keys, object, partial, partial_structs};
 use serde_json::{Map, Value, json};
-use store::StoreView;
+
+use crate::staged_txn::StagedTxn;
 
 /// The LimitRange item type that applies to tasks.
 pub(crate) const TASK: &str = "Task";
@@ -52,9 +53,12 @@ partial_structs! {
 
 /// Returns the items of one type in a namespace's LimitRanges, ordered by object name.
 #[must_use]
-pub(crate) fn items_of(view: &StoreView, namespace: &str, type_: &str) -> Vec<LimitItem> {
+pub(crate) fn items_of(staged: &StagedTxn, namespace: &str, type_: &str) -> Vec<LimitItem> {
     let prefix = keys::object("", LIMIT_RANGES, Some(namespace), "");
-    let ranges = view.prefix(&prefix).map(|item| object::decode(&item));
+    let ranges = staged
+        .list(&prefix)
+        .into_iter()
+        .map(|item| object::decode(&item));
     let items = ranges.flat_map(|range| partial::read::<LimitRangeFields>(&range).spec.limits);
     items.filter(|item| item.r#type == type_).collect()
 }

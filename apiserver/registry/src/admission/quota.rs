@@ -118,8 +118,8 @@ pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result
     }
     let prefix = keys::object("", QUOTAS, Some(change.namespace), "");
     let quotas: Vec<(Bytes, Value)> = staged
-        .view()
-        .prefix(&prefix)
+        .list(&prefix)
+        .into_iter()
         .map(|item| (item.key.clone(), object::decode(&item)))
         .collect();
     if quotas.is_empty() {
@@ -378,6 +378,12 @@ pub fn recount(staged: &mut StagedTxn, namespace: &str, cache: &mut QuotaUsageCa
             staged.put(&key, counted);
         }
     }
+}
+
+/// True if the namespace has a quota, including staged changes.
+pub(crate) fn applies_to(staged: &StagedTxn, namespace: &str) -> bool {
+    let prefix = keys::object("", QUOTAS, Some(namespace), "");
+    !staged.keys(&prefix).is_empty()
 }
 
 /// True if the namespace has a quota.

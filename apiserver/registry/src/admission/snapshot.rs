@@ -16,6 +16,7 @@ use store::KvItem;
 use super::matching::AdmissionMatcher;
 use super::policy::AdmissionPolicy;
 use super::webhooks::AdmissionWebhook;
+use crate::staged_txn::StagedTxn;
 
 /// All webhooks and policies in one view of the store.
 #[derive(Debug, Default)]
@@ -85,6 +86,23 @@ impl Derive for AdmissionSnapshot {
 }
 
 impl AdmissionSnapshot {
+    /// Compiles the policies as a transaction has left them so far. The webhooks are the stored ones:
+    /// the server of a new webhook may be part of the transaction, and then cannot respond.
+    pub(crate) fn with_staged_policies(staged: &StagedTxn) -> Self {
+        let mut items = Vec::new();
+        for plural in [MUTATING, VALIDATING] {
+            items.extend(staged.view().prefix(&keys::resource_prefix(GROUP, plural)));
+        }
+        for plural in [POLICIES, BINDINGS, MUTATING_POLICIES, MUTATING_BINDINGS] {
+            items.extend(staged.list(&keys::resource_prefix(GROUP, plural)));
+        }
+        let parts = items.iter().map(|item| {
+            let version = (item.key.clone(), item.mod_revision);
+            (version, Arc::new(Self::part(item)))
+        });
+        Self::whole(&Vec::from_iter(parts))
+    }
+
     /// Returns false if no webhook or policy matches this resource, which is the common case.
     #[must_use]
     pub fn applies_to(&self, resource: &ResourceDescriptor) -> bool {

@@ -86,7 +86,7 @@ fn unknown_resources(staged: &StagedTxn, mut entries: Vec<(String, String)>) -> 
     entries.retain(|(_, resource)| resource != PIDS);
     let prefix = keys::resource_prefix(GROUP, "agents");
     let mut has_reports = false;
-    for (n, (key, _)) in staged.view().keys(&prefix).enumerate() {
+    for (n, key) in staged.stored_keys(&prefix).enumerate() {
         if entries.is_empty() || n == AGENTS_MAX {
             return Vec::new();
         }
@@ -139,10 +139,10 @@ fn missing_pool(staged: &StagedTxn, reservation: &Value) -> Option<String> {
 
 fn no_agent_has(staged: &StagedTxn, context: &WriteContext<'_>, attribute: &str) -> bool {
     let prefix = keys::resource_prefix(GROUP, "agents");
-    let agents = || staged.view().keys(&prefix);
+    let agents = || staged.stored_keys(&prefix);
     let names = |count: usize| -> BTreeSet<String> {
         let agents = agents().take(count);
-        let agents = agents.filter_map(|(key, _)| staged.peek::<AgentAttributesJson>(&key));
+        let agents = agents.filter_map(|key| staged.peek::<AgentAttributesJson>(&key));
         agents
             .flat_map(|agent| agent.spec.attributes.into_keys())
             .collect()

@@ -12,7 +12,8 @@ use objects::status::StatusCause;
 use objects::{keys, object};
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use store::StoreView;
+
+use crate::staged_txn::StagedTxn;
 
 /// The alternative that an error offers to a user who requests too much.
 const RECREATE_HINT: &str = "or delete and recreate the object to let it wait as Pending";
@@ -52,14 +53,18 @@ impl UpdatedRequest {
 }
 
 /// Returns true if the agent exists and meets the constraints.
-pub(super) fn is_met_by(view: &StoreView, agent: Option<&str>, constraints: &[Constraint]) -> bool {
-    let agent = agent.and_then(|name| read::<Agent>(view, "agents", None, name));
+pub(super) fn is_met_by(
+    staged: &StagedTxn,
+    agent: Option<&str>,
+    constraints: &[Constraint],
+) -> bool {
+    let agent = agent.and_then(|name| read::<Agent>(staged, "agents", None, name));
     agent.is_some_and(|agent| meets(&agent, constraints))
 }
 
 /// Returns the reasons why no agent could ever run them; empty if one could.
 pub(super) fn infeasibility_causes(
-    view: &StoreView,
+    staged: &StagedTxn,
     namespace: &str,
     requests: &[UpdatedRequest],
 ) -> Vec<StatusCause> {
@@ -68,14 +73,14 @@ pub(super) fn infeasibility_causes(
     }
     // A group may have as many members as there are agents, so these are read once.
     let prefix = keys::resource_prefix(GROUP, "agents");
-    let items = view.prefix(&prefix);
+    let items = staged.list(&prefix).into_iter();
     let agents = items.filter_map(|item| codec::from_value(&object::decode(&item)).ok());
     let agents: Vec<Agent> = agents.collect();
     let mut causes = Vec::new();
     for request in requests {
         let found = too_large(&agents, request);
         if found.is_empty() {
-            causes.extend(over_limits(view, namespace, request));
+            causes.extend(over_limits(staged, namespace, request));
         }
         causes.extend(found);
     }
@@ -122,9 +127,9 @@ fn too_large(agents: &[Agent], request: &UpdatedRequest) -> Vec<StatusCause> {
 
 /// Returns an error for each resource whose request alone exceeds the limit of its pool or of an
 /// ancestor.
-fn over_limits(view: &StoreView, namespace: &str, request: &UpdatedRequest) -> Vec<StatusCause> {
+fn over_limits(staged: &StagedTxn, namespace: &str, request: &UpdatedRequest) -> Vec<StatusCause> {
     let framework = &request.spec.framework;
-    let framework = read::<Framework>(view, "frameworks", Some(namespace), framework);
+    let framework = read::<Framework>(staged, "frameworks", Some(namespace), framework);
     let first = || framework.map(|framework| framework.spec.pool);
     let home = request.spec.pool.clone().or_else(first).unwrap_or_default();
     let lineage = std::iter::successors(Some(&*home), |pool| {
@@ -132,7 +137,7 @@ fn over_limits(view: &StoreView, namespace: &str, request: &UpdatedRequest) -> V
     });
     let mut causes = Vec::new();
     for name in lineage {
-        let pool = read::<ResourcePool>(view, "resourcepools", None, name);
+        let pool = read::<ResourcePool>(staged, "resourcepools", None, name);
         let limits = pool.and_then(|pool| pool.spec.quota);
         let limits = limits.map_or_else(ResourceList::default, |quota| quota.limits);
         let Ok(max) = limits.exact() else { continue };
@@ -151,13 +156,12 @@ fn over_limits(view: &StoreView, namespace: &str, request: &UpdatedRequest) -> V
 }
 
 fn read<T: DeserializeOwned>(
-    view: &StoreView,
+    staged: &StagedTxn,
     plural: &str,
     namespace: Option<&str>,
     name: &str,
 ) -> Option<T> {
-    let item = view.get(&keys::object(GROUP, plural, namespace, name))?;
-    codec::from_value(&object::decode(&item)).ok()
+    staged.peek(&keys::object(GROUP, plural, namespace, name))
 }
 
 fn meets(agent: &Agent, constraints: &[Constraint]) -> bool {

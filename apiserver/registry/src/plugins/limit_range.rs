@@ -78,7 +78,7 @@ pub(super) fn container_violations(items: &[LimitItem], spec: &TaskSpec) -> Vec<
 }
 
 fn items(request: &AdmissionAttributes<'_>, type_: &str) -> Vec<LimitItem> {
-    limits::items_of(request.staged.view(), request.namespace(), type_)
+    limits::items_of(request.staged, request.namespace(), type_)
 }
 
 /// Returns the requests and limits of a task and of its containers.

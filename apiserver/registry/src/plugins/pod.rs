@@ -137,18 +137,18 @@ fn find<T: Resource + DeserializeOwned>(
 }
 
 fn limit_defaults(staged: &StagedTxn, namespace: &str, spec: &mut PodSpec) {
-    let items = limits::items_of(staged.view(), namespace, limits::CONTAINER);
+    let items = limits::items_of(staged, namespace, limits::CONTAINER);
     for own in pod::containers_mut(spec).filter_map(|container| container.resources.as_mut()) {
         limit_range::default_container(&items, own);
     }
 }
 
 fn limit_violations(staged: &StagedTxn, namespace: &str, spec: &TaskSpec) -> Vec<String> {
-    let items = limits::items_of(staged.view(), namespace, limits::CONTAINER);
+    let items = limits::items_of(staged, namespace, limits::CONTAINER);
     let mut problems = limit_range::container_violations(&items, spec);
     let mut total = limits::amounts_of(&sizes::limits(spec));
     total.extend(limits::amounts_of(&spec.limits));
-    let items = limits::items_of(staged.view(), namespace, Pod::KIND);
+    let items = limits::items_of(staged, namespace, Pod::KIND);
     problems.extend(limits::violations_of(
         &items,
         &limits::amounts_of(&spec.resources),

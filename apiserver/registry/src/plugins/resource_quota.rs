@@ -50,7 +50,7 @@ pub(crate) fn charge_pod_task(request: &mut AdmissionAttributes<'_>) -> Result<(
         request.object.decoded.task_spec.as_ref(),
         request.namespace(),
     );
-    let Some(spec) = spec.filter(|_| quota::has_quota(request.staged.view(), namespace)) else {
+    let Some(spec) = spec.filter(|_| quota::applies_to(request.staged, namespace)) else {
         return Ok(());
     };
     let before = request.old.and_then(|old| read_task(request.staged, old));

@@ -123,9 +123,6 @@ fn set_default_class(staged: &StagedTxn, ingress: &mut Ingress) {
 /// Returns every IngressClass with the revision that created it.
 fn classes(staged: &StagedTxn) -> impl Iterator<Item = (impl Ord, IngressClass)> {
     let prefix = keys::resource_prefix(IngressClass::GROUP, IngressClass::URL_PATH_SEGMENT);
-    let items = staged.view().prefix(&prefix);
-    Vec::from_iter(
-        items.filter_map(|item| Some((item.create_revision, object::decode_as(&item.value)?))),
-    )
-    .into_iter()
+    let items = staged.list(&prefix).into_iter();
+    items.filter_map(|item| Some((item.create_revision, object::decode_as(&item.value)?)))
 }

@@ -35,8 +35,7 @@ pub(crate) fn apply(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
     if request.context.user.is_system() {
         return Ok(());
     }
-    let causes =
-        feasibility::infeasibility_causes(request.staged.view(), request.namespace(), &needs);
+    let causes = feasibility::infeasibility_causes(request.staged, request.namespace(), &needs);
     resource.reject_invalid(old, causes)
 }
 
@@ -64,7 +63,7 @@ fn on_task_change(staged: &StagedTxn, object: &mut Value, old: &Value) -> Option
     let revived = before.killed && !now.killed && (runs || was_killed(&status));
     let moves = runs
         && before.constraints != now.constraints
-        && !feasibility::is_met_by(staged.view(), now.agent.as_deref(), &now.constraints);
+        && !feasibility::is_met_by(staged, now.agent.as_deref(), &now.constraints);
     let process = if revived || moves || is_changed_after_eviction {
         Some(lifecycle::outdated_process(&before, &status))
     } else if status.process.is_none() {

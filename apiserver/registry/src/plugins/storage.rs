@@ -38,7 +38,7 @@ pub(crate) fn default_class(request: &mut AdmissionAttributes<'_>) -> Result<(),
 
 fn newest_default(staged: &StagedTxn) -> Option<String> {
     let prefix = keys::resource_prefix(StorageClass::GROUP, StorageClass::URL_PATH_SEGMENT);
-    let classes = staged.view().prefix(&prefix);
+    let classes = staged.list(&prefix).into_iter();
     let defaults = classes.filter(|item| class::is_default(&object::decode(item)));
     let newest = defaults.max_by_key(|item| item.create_revision)?;
     Some(keys::parse(&newest.key)?.name.to_owned())
@@ -80,8 +80,11 @@ pub(crate) fn check_volume_size(request: &mut AdmissionAttributes<'_>) -> Result
 }
 
 fn check_size(request: &AdmissionAttributes<'_>, size: Milli) -> Result<(), StatusError> {
-    let (view, namespace) = (request.staged.view(), request.namespace());
-    let items = limits::items_of(view, namespace, PersistentVolumeClaim::KIND);
+    let items = limits::items_of(
+        request.staged,
+        request.namespace(),
+        PersistentVolumeClaim::KIND,
+    );
     match limits::claim_violations(&items, size) {
         problems if problems.is_empty() => Ok(()),
         problems => Err(request.forbidden(&limits::aggregate(&problems))),

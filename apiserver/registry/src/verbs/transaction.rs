@@ -9,6 +9,7 @@ use manifests::kinds::GROUP;
 use manifests::kinds::group::MEMBER_SUBRESOURCE;
 use objects::body::{BodyMediaType, ParsedBody};
 use objects::params::{FieldValidation, Params};
+use objects::registry::builtin::admission;
 use objects::registry::{ResourceDescriptor, ResourceRegistry};
 use objects::status::StatusError;
 use objects::user::{RequestAttributes, User};
@@ -16,6 +17,7 @@ use objects::{keys, metadata};
 use serde_json::Value;
 
 use super::{PlannedResult, run as run_write};
+use crate::admission::snapshot::AdmissionSnapshot;
 use crate::authorize::Authorizer;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, Options, WriteAction, WriteContext};
@@ -300,7 +302,14 @@ pub fn run(
     }
     let mut undecided = None;
     let mut results = Vec::with_capacity(plan.writes.len());
+    let mut follows_configuration = false;
     for (n, write) in plan.writes.iter().enumerate() {
+        // Policies do not apply to each other, so consecutive ones are compiled once.
+        let is_configuration = write.resource.group == admission::GROUP;
+        if follows_configuration && !is_configuration {
+            context.staged_admission = Some(AdmissionSnapshot::with_staged_policies(staged));
+        }
+        follows_configuration = is_configuration;
         match run_write(staged, write, context) {
             Ok(result) => results.push(result),
             // Continue, so that the webhooks for all operations are called concurrently.

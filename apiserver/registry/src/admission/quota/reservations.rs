@@ -24,7 +24,7 @@ pub(crate) fn check(
     new: &Value,
 ) -> Result<(), String> {
     let prefix = keys::object("", QUOTAS, Some(namespace), "");
-    let quotas = staged.view().prefix(&prefix);
+    let quotas = staged.list(&prefix).into_iter();
     for quota in quotas.map(|item| object::decode(&item)) {
         let QuotaFields { spec, .. } = partial::read(&quota);
         if !QuotaScopes::of(&spec).0.is_empty() {

@@ -94,9 +94,10 @@ type AdmissionSources<'a> = (&'a AdmissionSnapshot, &'a WebhookCalls);
 /// The webhooks and policies for this write.
 pub(super) fn sources_for<'a>(
     write: &ObjectWrite,
-    context: &WriteContext<'a>,
+    context: &'a WriteContext<'_>,
 ) -> Option<AdmissionSources<'a>> {
-    let snapshot = context.admission.snapshot?;
+    let stored = context.admission.snapshot?;
+    let snapshot = context.staged_admission.as_ref().unwrap_or(stored);
     let applies = snapshot.applies_to(&write.resource) && !is_exempt(write, context.user);
     applies.then_some((snapshot, context.admission.webhook_calls?))
 }
