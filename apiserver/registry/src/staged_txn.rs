@@ -113,6 +113,9 @@ impl StagedTxn {
     /// The underlying view.
     #[must_use]
     pub fn view(&self) -> &StoreView {
+        // The caller may read any resource.
+        #[cfg(test)]
+        crate::testing::record_read(b"/*/*/");
         &self.view
     }
 
@@ -162,6 +165,8 @@ impl StagedTxn {
     /// guard. For checks over many objects that change all the time.
     #[must_use]
     pub fn peek<T: DeserializeOwned>(&self, key: &Bytes) -> Option<T> {
+        #[cfg(test)]
+        crate::testing::record_read(key);
         match self.touched.get(key).map(|touched| &touched.after) {
             Some(StagedValue::Put(object)) => codec::from_value::<T>(object).ok(),
             Some(StagedValue::Encoded(item)) => object::decode_as(&item.value),
@@ -176,6 +181,8 @@ impl StagedTxn {
     /// True if the key exists, including staged changes. Adds no guard.
     #[must_use]
     pub fn exists(&self, key: &Bytes) -> bool {
+        #[cfg(test)]
+        crate::testing::record_read(key);
         match self.touched.get(key).map(|touched| &touched.after) {
             Some(StagedValue::Put(_) | StagedValue::Encoded(_)) => true,
             Some(StagedValue::Removed) => false,
@@ -245,6 +252,8 @@ impl StagedTxn {
     /// Keys with this prefix, including planned changes.
     #[must_use]
     pub fn keys(&self, prefix: &[u8]) -> Vec<Bytes> {
+        #[cfg(test)]
+        crate::testing::record_read(prefix);
         let mut keys: BTreeSet<Bytes> = self.view.keys(prefix).map(|(key, _)| key).collect();
         let touched = self.touched.range(Bytes::copy_from_slice(prefix)..);
         for (key, touched) in touched.take_while(|(key, _)| key.starts_with(prefix)) {
@@ -265,6 +274,8 @@ impl StagedTxn {
 
     /// Like `keys`, but lazy, and without staged changes.
     pub(crate) fn stored_keys(&self, prefix: &[u8]) -> impl Iterator<Item = Bytes> {
+        #[cfg(test)]
+        crate::testing::record_read(prefix);
         self.view.keys(prefix).map(|(key, _)| key)
     }
 
@@ -285,6 +296,8 @@ impl StagedTxn {
     }
 
     fn touch(&mut self, key: &Bytes) -> &mut TouchedKey {
+        #[cfg(test)]
+        crate::testing::record_read(key);
         let (view, vault) = (&self.view, &self.vault);
         self.touched
             .entry(key.clone())

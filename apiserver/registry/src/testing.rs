@@ -17,6 +17,17 @@ pub(crate) static REGISTRY: LazyLock<ResourceRegistry> = LazyLock::new(served::i
 
 thread_local! {
     static BUILT: RefCell<Vec<&'static str>> = RefCell::default();
+    /// The keys and prefixes that each running admission plugin has read, the innermost last.
+    pub(crate) static READS: RefCell<Vec<Vec<String>>> = RefCell::default();
+}
+
+/// Records a read of a key or prefix, if an admission plugin is running.
+pub(crate) fn record_read(key: &[u8]) {
+    READS.with_borrow_mut(|plugins| {
+        if let Some(reads) = plugins.last_mut() {
+            reads.push(String::from_utf8_lossy(key).into_owned());
+        }
+    });
 }
 
 /// Records that this thread has decoded or built a value of the named type.

@@ -119,7 +119,7 @@ pub(crate) fn act_for_owner(
     context.on_behalf_of = None;
     context.withheld.clear();
     let mut owners = object.owner_references.iter().flatten();
-    let owner = owners.find(|one| one.controller == Some(true) && is_workload(one));
+    let owner = owners.find(|one| one.controller == Some(true) && is_workload_owner(one));
     let Some(owner) = owner.filter(|_| context.user.is_system()) else {
         return Ok(());
     };
@@ -292,6 +292,11 @@ fn without_restart(template: &Value) -> Option<PodTemplateSpec> {
     Some(template)
 }
 
+/// Returns true for the group and plural of a kind whose controller creates Pods.
+pub(crate) fn is_workload((group, plural): (&str, &str)) -> bool {
+    template_path(group, plural).is_some()
+}
+
 fn template_path(group: &str, plural: &str) -> Option<&'static str> {
     let found = WORKLOADS
         .iter()
@@ -299,7 +304,7 @@ fn template_path(group: &str, plural: &str) -> Option<&'static str> {
     found.map(|row| row.3)
 }
 
-fn is_workload(owner: &OwnerReference) -> bool {
+fn is_workload_owner(owner: &OwnerReference) -> bool {
     let group = owner
         .api_version
         .split_once('/')

@@ -1,15 +1,25 @@
 //! The admission chain of creations and updates, in Kubernetes' order: the mutating plugins, the
 //! validation of the object, the validating plugins, and quotas last.
+//!
+//! Each step declares the resources that it reads, and `stoa apply` orders a file by them. In this
+//! crate's tests, a plugin that reads any other resource panics.
 
 mod dynamic;
+mod step;
+
+use std::collections::BTreeSet;
 
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use k8s_openapi::api::core::v1::{
-    Endpoints, Namespace, PersistentVolumeClaim, Pod, ResourceQuota, Secret, Service,
+    Endpoints, Event, LimitRange, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod,
+    ResourceQuota, Secret, Service, ServiceAccount,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::api::networking::v1::{IPAddress, Ingress, IngressClass};
+use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
+use k8s_openapi::api::scheduling::v1::PriorityClass;
+use k8s_openapi::api::storage::v1::StorageClass;
 use manifests::kinds::agent_group::{AgentGroupSpec, AgentGroupStatus};
 use manifests::kinds::{
     AgentSpec, AgentStatus, FrameworkSpec, FrameworkStatus, GROUP, ReservationSpec,
@@ -19,8 +29,9 @@ use manifests::kinds::{
 use objects::registry::builtin::{CRD_GROUP, CRD_PLURAL, admission};
 use objects::status::StatusError;
 
-use self::AdmittedWrites::{All, Create, Object};
 pub use self::dynamic::{connect, delete};
+use self::step::AdmittedWrites::{All, Create, Object};
+use self::step::{AdmissionStep, CONFIGURED, step};
 use super::{update, validation};
 use crate::draft::DraftObject;
 use crate::kinds::{ResourceId, id_of};
@@ -31,117 +42,120 @@ use crate::plugins::{
 };
 use crate::write::{ObjectWrite, WriteContext};
 
-/// Which writes of its resources a plugin gets.
-#[derive(Clone, Copy, Debug)]
-enum AdmittedWrites {
-    Create,
-    /// Creations and updates of the object itself.
-    Object,
-    /// Writes of subresources too.
-    All,
-}
-
-type AdmissionPlugin = fn(&mut AdmissionAttributes<'_>) -> Result<(), StatusError>;
-
-type AdmissionStep = (&'static [ResourceId], AdmittedWrites, AdmissionPlugin);
-
 const CHAIN: &[AdmissionStep] = &[
-    (ANY, All, agent::check_owner),
+    step(ANY, All, agent::check_owner)
+        .reads(&[TASKS, SERVICES, INGRESSES])
+        .when(is_event),
     // Mutation.
-    (&[TASKS], Object, limit_range::set_defaults),
-    (
-        &[id_of::<Ingress>()],
-        Create,
-        service::default_ingress_class,
-    ),
-    (&[CLAIMS], Create, storage::default_class),
-    (ANY, All, |request| run_steps(REINVOKED, request)),
-    (ANY, All, mutate_dynamically),
-    (
-        &[id_of::<Ingress>()],
-        Object,
-        service::resolve_ingress_class,
-    ),
-    (&[TASKS, GROUPS], Object, security::confine),
-    (&[GROUPS], All, author::record),
-    (ANY, Object, update::settle_generation),
-    (&[TASKS, GROUPS], Object, spec_change::apply),
+    step(&[TASKS], Object, limit_range::set_defaults).reads(&[LIMIT_RANGES]),
+    step(&[INGRESSES], Create, service::default_ingress_class).reads(&[INGRESS_CLASSES]),
+    step(&[CLAIMS], Create, storage::default_class).reads(&[STORAGE_CLASSES]),
+    step(ANY, All, |request| run_steps(REINVOKED, request)),
+    step(ANY, All, mutate_dynamically)
+        .reads(DYNAMIC)
+        .when(is_subject_to_policies),
+    step(&[INGRESSES], Object, service::resolve_ingress_class).reads(&[INGRESS_CLASSES]),
+    step(&[TASKS, GROUPS], Object, security::confine),
+    step(&[GROUPS], All, author::record),
+    step(ANY, Object, update::settle_generation),
+    step(&[TASKS, GROUPS], Object, spec_change::apply).reads(&[AGENTS, FRAMEWORKS, POOLS]),
     // The schema and the strategy. The plugins after this step get a valid object.
-    (ANY, All, validate),
-    (&[TASKS], All, decodable::check::<TaskSpec, TaskStatus>),
-    (
+    step(ANY, All, validate),
+    step(&[TASKS], All, decodable::check::<TaskSpec, TaskStatus>),
+    step(
         &[GROUPS],
         All,
         decodable::check::<TaskGroupSpec, TaskGroupStatus>,
     ),
-    (
+    step(
         &[FRAMEWORKS],
         All,
         decodable::check::<FrameworkSpec, FrameworkStatus>,
     ),
-    (
+    step(
         &[RESERVATIONS],
         All,
         decodable::check::<ReservationSpec, ReservationStatus>,
     ),
-    (
+    step(
         &[VOLUMES],
         All,
         decodable::check::<VolumeSpec, VolumeStatus>,
     ),
-    (
+    step(
         &[POOLS],
         All,
         decodable::check::<ResourcePoolSpec, ResourcePoolStatus>,
     ),
-    (&[AGENTS], All, decodable::check::<AgentSpec, AgentStatus>),
-    (
+    step(&[AGENTS], All, decodable::check::<AgentSpec, AgentStatus>),
+    step(
         &[(GROUP, "agentgroups")],
         All,
         decodable::check::<AgentGroupSpec, AgentGroupStatus>,
     ),
-    (&[SECRETS], Object, login::admit),
-    (&[id_of::<Service>()], Object, service::admit),
+    step(&[SECRETS], Object, login::admit).reads(&[ACCOUNTS]),
+    step(&[SERVICES], Object, service::admit).reads(&[id_of::<IPAddress>(), SERVICES]),
     // Validation. The object no longer changes.
-    (ENDPOINTS, Object, service::check_endpoints),
-    (&[POOLS], Object, pool::check),
-    (&[POOLS], Object, pool_access::check_pool_namespaces),
-    (&[id_of::<Namespace>()], All, pool_access::check_namespace),
-    (&[id_of::<Namespace>()], All, security::check_namespace),
-    (POOL_USERS, All, pool_access::check_use),
-    (&[RESERVATIONS], All, pool_access::check_reservation_sources),
-    (&[FRAMEWORKS], Object, framework::check_tolerations),
-    (&[TASKS], Object, pod::protect_task),
-    (&[AGENTS], Object, agent::check_agent),
-    (&[AGENTS], Object, agent::check_group),
-    (&[AGENTS], All, agent::check_labels),
-    (&[VOLUMES], All, agent::check_volume),
-    (ANY, Object, dangling::warn),
-    (WITH_BYTE_AMOUNTS, Object, byte_amounts::warn),
-    (&[id_of::<Ingress>()], Object, service::warn_of_annotations),
-    (&[QUOTAS], Object, dangling::warn_of_quota),
-    (&[QUOTAS], Object, coverage::warn_of_scopes),
-    (WITH_RULES, Object, coverage::warn_of_rules),
-    (&[TASKS, GROUPS], Object, security::check),
-    (ANY, All, workload::admit),
-    (&[PODS], All, pod::validate),
-    (&[TASKS], Object, limit_range::check),
-    (&[CLAIMS], Object, storage::check_request),
-    (&[VOLUMES], Object, storage::check_volume_size),
-    (ANY, All, dynamic::validate),
-    (RBAC, All, escalation::check),
-    (&[SECRETS], Create, login::warn_of_deletion),
-    (&[RESERVATIONS], Object, resource_quota::check_reservation),
-    (ANY, Object, resource_quota::charge),
-    (&[PODS], All, resource_quota::charge_pod_task),
+    step(ENDPOINTS, Object, service::check_endpoints).reads(&[PODS]),
+    step(&[POOLS], Object, pool::check).reads(&[POOLS, AGENTS]),
+    step(&[POOLS], Object, pool_access::check_pool_namespaces),
+    step(&[NAMESPACES], All, pool_access::check_namespace),
+    step(&[NAMESPACES], All, security::check_namespace),
+    step(POOL_USERS, All, pool_access::check_use).reads(&[POOLS]),
+    step(&[RESERVATIONS], All, pool_access::check_reservation_sources)
+        .reads(&[RESERVATIONS, POOLS]),
+    step(&[FRAMEWORKS], Object, framework::check_tolerations),
+    step(&[TASKS], Object, pod::protect_task),
+    step(&[AGENTS], Object, agent::check_agent),
+    step(&[AGENTS], Object, agent::check_group),
+    step(&[AGENTS], All, agent::check_labels),
+    step(&[VOLUMES], All, agent::check_volume),
+    step(ANY, Object, dangling::warn)
+        .reads(&[AGENTS, POOLS])
+        .when(|(group, _)| group == GROUP),
+    step(WITH_BYTE_AMOUNTS, Object, byte_amounts::warn),
+    step(&[INGRESSES], Object, service::warn_of_annotations),
+    step(&[QUOTAS], Object, dangling::warn_of_quota).reads(&[AGENTS]),
+    step(&[QUOTAS], Object, coverage::warn_of_scopes),
+    step(WITH_RULES, Object, coverage::warn_of_rules),
+    step(&[TASKS, GROUPS], Object, security::check).reads(&[TASKS]),
+    step(ANY, All, workload::admit)
+        .reads(&[RUNTIME_CLASSES])
+        .when(workload::is_workload),
+    step(&[PODS], All, pod::validate).reads(&[TASKS, RUNTIME_CLASSES, LIMIT_RANGES]),
+    step(&[TASKS], Object, limit_range::check).reads(&[LIMIT_RANGES]),
+    step(&[CLAIMS], Object, storage::check_request).reads(&[STORAGE_CLASSES, LIMIT_RANGES]),
+    step(&[VOLUMES], Object, storage::check_volume_size).reads(&[LIMIT_RANGES]),
+    step(ANY, All, dynamic::validate)
+        .reads(DYNAMIC)
+        .when(is_subject_to_policies),
+    step(RBAC, All, escalation::check),
+    step(&[SECRETS], Create, login::warn_of_deletion).reads(&[ACCOUNTS]),
+    step(&[RESERVATIONS], Object, resource_quota::check_reservation).reads(&[QUOTAS, RESERVATIONS]),
+    step(ANY, Object, resource_quota::charge).reads(&[QUOTAS]),
+    step(&[PODS], All, resource_quota::charge_pod_task).reads(&[QUOTAS, TASKS]),
 ];
 
 /// The part of [`CHAIN`] that runs again if a policy or webhook changes the object.
 const REINVOKED: &[AdmissionStep] = &[
-    (&[(CRD_GROUP, CRD_PLURAL)], Object, naming::resolve_names),
-    (&[QUOTAS], Object, resource_quota::fill_status),
-    (&[POLICIES], Object, policy_status::fill),
-    (&[PODS], Create, pod::mutate),
+    step(&[DEFINITIONS], Object, naming::resolve_names),
+    step(&[QUOTAS], Object, resource_quota::fill_status).reads(&[CONFIGURED]),
+    step(&[POLICIES], Object, policy_status::fill).reads(&[DEFINITIONS]),
+    step(&[PODS], Create, pod::mutate).reads(&[
+        LIMIT_RANGES,
+        ACCOUNTS,
+        id_of::<PriorityClass>(),
+        RUNTIME_CLASSES,
+    ]),
+];
+
+/// What `paired.rs` reads after the chain, and may reject or bind an object for.
+const PAIRED_READS: &[(ResourceId, &[ResourceId])] = &[
+    (PODS, &[FRAMEWORKS, POOLS, AGENTS]),
+    (CLAIMS, &[id_of::<PersistentVolume>()]),
+    (AGENTS, &[id_of::<Node>()]),
+    (id_of::<Node>(), &[AGENTS]),
+    ((GROUP, "podblocks"), &[(GROUP, "podnetworks"), AGENTS]),
 ];
 
 const ANY: &[ResourceId] = &[];
@@ -157,8 +171,20 @@ const SECRETS: ResourceId = id_of::<Secret>();
 const CLAIMS: ResourceId = id_of::<PersistentVolumeClaim>();
 const QUOTAS: ResourceId = id_of::<ResourceQuota>();
 const POLICIES: ResourceId = id_of::<ValidatingAdmissionPolicy>();
+const NAMESPACES: ResourceId = id_of::<Namespace>();
+const ACCOUNTS: ResourceId = id_of::<ServiceAccount>();
+const LIMIT_RANGES: ResourceId = id_of::<LimitRange>();
+const SERVICES: ResourceId = id_of::<Service>();
+const INGRESSES: ResourceId = id_of::<Ingress>();
+const INGRESS_CLASSES: ResourceId = id_of::<IngressClass>();
+const RUNTIME_CLASSES: ResourceId = id_of::<RuntimeClass>();
+const STORAGE_CLASSES: ResourceId = id_of::<StorageClass>();
+const DEFINITIONS: ResourceId = (CRD_GROUP, CRD_PLURAL);
 const POOL_USERS: &[ResourceId] = &[FRAMEWORKS, RESERVATIONS, VOLUMES];
-const WITH_RULES: &[ResourceId] = &[
+const WITH_RULES: &[ResourceId] = DYNAMIC.split_at(1).1;
+/// The parameters of policies, and then the admission configuration.
+const DYNAMIC: &[ResourceId] = &[
+    CONFIGURED,
     POLICIES,
     (admission::GROUP, admission::BINDINGS),
     (admission::GROUP, admission::MUTATING_POLICIES),
@@ -172,7 +198,7 @@ const WITH_BYTE_AMOUNTS: &[ResourceId] = &[
     PODS,
     CLAIMS,
     ("", "persistentvolumes"),
-    ("", "limitranges"),
+    LIMIT_RANGES,
     ("", "podtemplates"),
     ("", "replicationcontrollers"),
     ("apps", "daemonsets"),
@@ -201,6 +227,34 @@ pub(super) fn run(
     Ok((request.object, request.warnings))
 }
 
+/// Returns the group and plural of each resource that the server reads to admit an object of this
+/// one. The parameters of policies and the objects that a quota counts are not among them.
+#[must_use]
+pub fn admission_inputs(resource: (&str, &str)) -> BTreeSet<ResourceId> {
+    let steps = CHAIN.iter().chain(REINVOKED);
+    let of_steps = steps.flat_map(|step| step.inputs(resource));
+    let paired = PAIRED_READS.iter().filter(|(id, _)| *id == resource);
+    let all = of_steps
+        .chain(paired.flat_map(|(_, reads)| *reads))
+        .copied();
+    all.chain(common_inputs())
+        .filter(|id| *id != CONFIGURED)
+        .collect()
+}
+
+/// Every write needs a permission and its namespace, so no step declares these.
+fn common_inputs() -> impl Iterator<Item = ResourceId> {
+    RBAC.iter().copied().chain([NAMESPACES])
+}
+
+fn is_event(resource: (&str, &str)) -> bool {
+    resource == id_of::<Event>()
+}
+
+fn is_subject_to_policies((group, _): (&str, &str)) -> bool {
+    group != admission::GROUP
+}
+
 /// Returns true if a webhook or a policy may apply to the write.
 pub(super) fn has_dynamic(write: &ObjectWrite, context: &WriteContext<'_>) -> bool {
     dynamic::sources_for(write, context).is_some()
@@ -211,14 +265,11 @@ fn run_steps(
     request: &mut AdmissionAttributes<'_>,
 ) -> Result<(), StatusError> {
     let resource = request.write.resource.id();
-    for (resources, writes, plugin) in steps {
-        let applies = match writes {
-            Create => request.old.is_none(),
-            Object => request.write.subresource.is_empty(),
-            All => true,
-        };
-        if applies && (resources.is_empty() || resources.contains(&resource)) {
-            plugin(request)?;
+    for step in steps {
+        if step.admits(resource) && step.gets(request) {
+            #[cfg(test)]
+            let _check = input_tests::DeclaredReads::enter(step, request);
+            (step.plugin)(request)?;
         }
     }
     Ok(())
@@ -242,5 +293,7 @@ mod fixture;
 mod guard_table;
 #[cfg(test)]
 mod guard_tests;
+#[cfg(test)]
+mod input_tests;
 #[cfg(test)]
 mod tests;

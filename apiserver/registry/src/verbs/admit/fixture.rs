@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use objects::body::{BodyMediaType, ParsedBody};
 use objects::derived::Derived;
+use objects::status::StatusError;
 use objects::user::{MASTERS, User};
 use objects::{keys, metadata};
 use serde_json::{Value, json};
@@ -13,6 +14,7 @@ use crate::admission::webhook_calls::WebhookCalls;
 use crate::authorize::Authorizer;
 use crate::staged_txn::StagedTxn;
 use crate::testing::{self, REGISTRY};
+use crate::verbs::transaction::{self, ResolvedTransaction};
 use crate::verbs::{self, paired};
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
@@ -23,6 +25,19 @@ pub(super) fn object(kind: &str, spec: Value) -> Value {
     let mut object = json!({"kind": kind, "metadata": {"name": "x"}});
     object["spec"] = spec;
     object
+}
+
+pub(super) fn object_write(action: WriteAction, subresource: &str, body: &Value) -> ObjectWrite {
+    let resource = testing::resource(body["kind"].as_str().unwrap());
+    let namespace = resource.namespaced.then_some(NAMESPACE);
+    let mut body = body.clone();
+    body["apiVersion"] = resource.api_version().into();
+    ObjectWrite {
+        action,
+        subresource: subresource.to_owned(),
+        input: ParsedBody::from_value(body.clone()),
+        ..ObjectWrite::deletion(resource, namespace, metadata::text(&body, "name"))
+    }
 }
 
 /// A cluster with one namespace. A write returns its warnings, or the message of its rejection.
@@ -103,16 +118,27 @@ impl AdmissionFixture {
         subresource: &str,
         body: &Value,
     ) -> Result<Vec<String>, String> {
-        let resource = testing::resource(body["kind"].as_str().unwrap());
-        let namespace = resource.namespaced.then_some(NAMESPACE);
-        let mut body = body.clone();
-        body["apiVersion"] = resource.api_version().into();
-        let write = ObjectWrite {
-            action,
-            subresource: subresource.to_owned(),
-            input: ParsedBody::from_value(body.clone()),
-            ..ObjectWrite::deletion(resource, namespace, metadata::text(&body, "name"))
+        let write = object_write(action, subresource, body);
+        self.plan(|staged, context| Ok(verbs::run(staged, &write, context)?.warnings))
+    }
+
+    /// Creates the objects in one transaction.
+    pub(super) fn create_all(&mut self, objects: &[Value]) -> Result<Vec<String>, String> {
+        let writes = objects
+            .iter()
+            .map(|one| object_write(WriteAction::Create, "", one));
+        let all = ResolvedTransaction {
+            guards: Vec::new(),
+            writes: writes.collect(),
         };
+        self.plan(|staged, context| transaction::run(staged, &all, context).map(|_| Vec::new()))
+    }
+
+    /// Plans with a function that returns warnings, and commits.
+    pub(super) fn plan(
+        &mut self,
+        run: impl FnOnce(&mut StagedTxn, &mut WriteContext<'_>) -> Result<Vec<String>, StatusError>,
+    ) -> Result<Vec<String>, String> {
         let view = self.store.view().clone();
         let snapshot = Derived::<AdmissionSnapshot>::default().at(&view);
         let (calls, now) = (WebhookCalls::default(), Timestamp::UNIX_EPOCH);
@@ -121,13 +147,11 @@ impl AdmissionFixture {
         context.admission.snapshot = Some(&snapshot);
         context.admission.webhook_calls = Some(&calls);
         let mut staged = StagedTxn::new(view);
-        let planned = verbs::run(&mut staged, &write, &mut context);
+        let planned = run(&mut staged, &mut context);
         if !calls.take_pending().is_empty() {
             return Err(Self::WEBHOOK_CALLED.to_owned());
         }
-        let warnings = planned
-            .map_err(|error| error.message().to_owned())?
-            .warnings;
+        let warnings = planned.map_err(|error| error.message().to_owned())?;
         paired::complete(&mut staged, &mut context, Vec::new()).unwrap();
         let _outcome = self.store.apply(0, &staged.commit(0, 0).unwrap().txn);
         Ok(warnings)

@@ -258,11 +258,10 @@ fn each_step_that_sees_pods_has_a_column() {
         .unwrap();
     let (chain, _) = chain.split_once("\n];").unwrap();
     // Functions have no name at run time. Each step starts a line of the source.
-    let sources: Vec<&str> = chain.split("\n    (").skip(1).collect();
+    let sources: Vec<&str> = chain.split("\n    step(").skip(1).collect();
     assert_eq!(sources.len(), CHAIN.len());
-    for ((resources, ..), source) in CHAIN.iter().zip(sources) {
-        let applies =
-            resources.is_empty() || [PODS, CLAIMS].iter().any(|id| resources.contains(id));
+    for (step, source) in CHAIN.iter().zip(sources) {
+        let applies = step.admits(PODS) || step.admits(CLAIMS);
         let is_named = |name: &&str| {
             let ends = [')', ','].map(|end| format!(" {name}{end}"));
             ends.iter().any(|text| source.contains(text))

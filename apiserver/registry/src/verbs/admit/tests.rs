@@ -70,7 +70,10 @@ fn the_task_follows_a_later_write_in_the_same_transaction() {
 
 #[test]
 fn plugins_and_strategies_name_served_resources() {
-    let admitted = CHAIN.iter().chain(REINVOKED).flat_map(|step| step.0);
+    let admitted = CHAIN
+        .iter()
+        .chain(REINVOKED)
+        .flat_map(|step| step.resources);
     for (group, plural) in admitted.chain(kinds::STRATEGIES.iter().map(|one| &one.resource)) {
         assert!(
             REGISTRY.by_plural(group, plural).is_some(),

@@ -1,0 +1,79 @@
+//! One row of the admission chain: a plugin, the writes that it gets, and the resources that it reads.
+
+use objects::status::StatusError;
+
+use crate::kinds::ResourceId;
+use crate::plugins::AdmissionAttributes;
+
+/// Stands for the resources that an object selects: a policy's parameters, and what a quota counts.
+pub(super) const CONFIGURED: ResourceId = ("*", "*");
+
+/// Which writes of its resources a plugin gets.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum AdmittedWrites {
+    Create,
+    /// Creations and updates of the object itself.
+    Object,
+    /// Writes of subresources too.
+    All,
+}
+
+type AdmissionPlugin = fn(&mut AdmissionAttributes<'_>) -> Result<(), StatusError>;
+
+/// Selects resources by group and plural.
+type ResourceFilter = fn((&str, &str)) -> bool;
+
+pub(super) struct AdmissionStep {
+    /// Empty for all resources.
+    pub(super) resources: &'static [ResourceId],
+    writes: AdmittedWrites,
+    pub(super) plugin: AdmissionPlugin,
+    reads: &'static [ResourceId],
+    reads_for: ResourceFilter,
+}
+
+pub(super) const fn step(
+    resources: &'static [ResourceId],
+    writes: AdmittedWrites,
+    plugin: AdmissionPlugin,
+) -> AdmissionStep {
+    AdmissionStep {
+        resources,
+        writes,
+        plugin,
+        reads: &[],
+        reads_for: |_| true,
+    }
+}
+
+impl AdmissionStep {
+    /// Declares the resources that the plugin reads, besides namespaces and RBAC.
+    pub(super) const fn reads(self, reads: &'static [ResourceId]) -> Self {
+        Self { reads, ..self }
+    }
+
+    /// Declares that the plugin reads them only when it admits some of its resources.
+    pub(super) const fn when(self, reads_for: ResourceFilter) -> Self {
+        Self { reads_for, ..self }
+    }
+
+    pub(super) fn admits(&self, resource: (&str, &str)) -> bool {
+        self.resources.is_empty() || self.resources.contains(&resource)
+    }
+
+    pub(super) fn gets(&self, request: &AdmissionAttributes<'_>) -> bool {
+        match self.writes {
+            AdmittedWrites::Create => request.old.is_none(),
+            AdmittedWrites::Object => request.write.subresource.is_empty(),
+            AdmittedWrites::All => true,
+        }
+    }
+
+    /// Returns what the plugin reads to admit an object of this resource.
+    pub(super) fn inputs(&self, resource: (&str, &str)) -> &'static [ResourceId] {
+        match self.admits(resource) && (self.reads_for)(resource) {
+            true => self.reads,
+            false => &[],
+        }
+    }
+}
