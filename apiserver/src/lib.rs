@@ -74,6 +74,7 @@ pub use edge::handlers::explanations::{ExplanationRequest, ExplanationSource};
 pub use edge::handlers::mesos_access::MesosAccessFn;
 pub use edge::handlers::stoa_routes::CLUSTER_ROUTES;
 pub use memory_server::MemoryApiServer;
+pub use registry::apply_order;
 pub use registry::service_ranges::{ClusterIpRange, NodePortRange, ServiceRangeFlags};
 pub use service::{
     ApiLimits, AuditOptions, ConsoleOptions, Handle, Options, ServerBootstrap, ServerLeadership,

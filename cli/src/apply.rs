@@ -14,7 +14,8 @@ mod single;
 
 mod server;
 
-use manifests::kinds::{API_VERSION, STAGE_LAST, StoaKindInfo};
+use apiserver::apply_order::{self, ApplyObject, ApplyResource};
+use manifests::kinds::API_VERSION;
 use objects::strategic::three_way;
 use serde_json::Value;
 
@@ -34,17 +35,6 @@ const BATCH_MAX: usize = 128;
 
 /// Maximum concurrent requests: enough for the server to batch them in group commits.
 const CONCURRENCY: usize = 16;
-
-/// The kinds whose controllers create Pods. They follow everything that a Pod may need at its start.
-const WORKLOAD_KINDS: [&str; 7] = [
-    "Deployment",
-    "ReplicaSet",
-    "ReplicationController",
-    "StatefulSet",
-    "DaemonSet",
-    "Job",
-    "CronJob",
-];
 
 /// The hint for manifests that were rejected as a whole.
 pub(crate) const FIX_OR_CONTINUE: &str =
@@ -204,17 +194,18 @@ pub(crate) async fn apply_all(
     on_applied: &mut (dyn FnMut(&Applied) -> CliResult + Send),
 ) -> CliResult<Vec<Applied>> {
     let mut kinds = Kinds::discover(cluster).await?;
+    let needs_check = objects.len() > 1 && !options.dry_run && !options.continue_on_error;
+    let stages = group_into_stages(objects, &kinds, &cluster.namespace);
     if options.atomic {
-        let ready = group_into_stages(objects).into_iter().flatten();
+        let ready = stages.into_iter().flatten();
         let ready: Vec<_> = ready
             .map(|given| prepare(&kinds, cluster, given, options))
             .collect::<CliResult<_>>()?;
         let applied = atomic::apply(cluster, &ready, options).await?;
+        options.warn(&atomic::webhook_warnings(&applied));
         applied.iter().try_for_each(on_applied)?;
         return Ok(applied);
     }
-    let needs_check = objects.len() > 1 && !options.dry_run && !options.continue_on_error;
-    let stages = group_into_stages(objects);
     if needs_check {
         let failures = Box::pin(check::failures(cluster, &kinds, &stages, options)).await;
         if let Some(first) = failures.first() {
@@ -277,29 +268,24 @@ fn combine_errors(failures: &[CliError]) -> Option<CliError> {
 }
 
 /// Groups objects into stages. Each stage may depend on earlier ones.
-fn group_into_stages(objects: Vec<ManifestObject>) -> Vec<Vec<ManifestObject>> {
-    let mut stages: [Vec<ManifestObject>; STAGE_LAST + 3] = Default::default();
-    for given in objects {
-        stages[stage(ObjectHeader::of(&given.object).kind)].push(given);
-    }
-    stages.into_iter().flat_map(dependencies::split).collect()
-}
-
-fn stage(kind: &str) -> usize {
-    match kind {
-        "Namespace" => 0,
-        "CustomResourceDefinition" => 1,
-        "ConfigMap" | "Secret" | "ServiceAccount" | "PriorityClass" | "RuntimeClass"
-        | "StorageClass" => 2,
-        // A claim takes the default class, or an existing volume, as soon as it is created.
-        "PersistentVolume" => STAGE_LAST - 2,
-        "PersistentVolumeClaim" => STAGE_LAST - 1,
-        // A Pod gets variables for the Services that exist, and must not start without its policy.
-        "Service" | "NetworkPolicy" => STAGE_LAST - 1,
-        "HorizontalPodAutoscaler" => STAGE_LAST + 2,
-        _ if WORKLOAD_KINDS.contains(&kind) => STAGE_LAST + 1,
-        _ => StoaKindInfo::lookup(kind).map_or(STAGE_LAST, |row| row.stage),
-    }
+fn group_into_stages(
+    objects: Vec<ManifestObject>,
+    kinds: &Kinds,
+    namespace: &str,
+) -> Vec<Vec<ManifestObject>> {
+    let described = objects.iter().map(|given| ApplyObject {
+        manifest: &given.object,
+        resource: kinds.for_object(&given.object).map(|kind| ApplyResource {
+            id: kind.id(),
+            namespaced: kind.namespaced,
+        }),
+    });
+    let batches = apply_order::batches(&Vec::from_iter(described), Some(namespace));
+    let mut objects = Vec::from_iter(objects.into_iter().map(Some));
+    let stages = batches
+        .into_iter()
+        .map(|batch| Vec::from_iter(batch.into_iter().filter_map(|n| objects[n].take())));
+    stages.flat_map(dependencies::split).collect()
 }
 
 fn prepare(
@@ -352,56 +338,4 @@ fn prepare(
         object,
         location,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn dependencies_are_applied_first() {
-        let kinds = [
-            "HorizontalPodAutoscaler",
-            "Deployment",
-            "Task",
-            "ResourceQuota",
-            "Service",
-            "Framework",
-            "Namespace",
-            "ResourcePool",
-            "TaskGroup",
-            "Reservation",
-            "PersistentVolumeClaim",
-            "PersistentVolume",
-            "StorageClass",
-        ];
-        let given = kinds.map(|kind| ManifestObject {
-            object: json!({"kind": kind}),
-            location: String::new(),
-        });
-        let stages = group_into_stages(given.to_vec());
-        let words: Vec<Vec<_>> = stages
-            .iter()
-            .map(|stage| {
-                stage
-                    .iter()
-                    .map(|g| g.object["kind"].as_str().unwrap())
-                    .collect()
-            })
-            .collect();
-        assert_eq!(
-            words,
-            [
-                vec!["Namespace"],
-                vec!["ResourcePool", "StorageClass"],
-                vec!["Framework", "PersistentVolume"],
-                vec!["Service", "Reservation", "PersistentVolumeClaim"],
-                vec!["Task", "ResourceQuota", "TaskGroup"],
-                vec!["Deployment"],
-                vec!["HorizontalPodAutoscaler"],
-            ]
-        );
-    }
 }

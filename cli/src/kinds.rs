@@ -39,6 +39,11 @@ pub(crate) struct DiscoveredKind {
 }
 
 impl DiscoveredKind {
+    /// Returns the group and the plural.
+    pub(crate) fn id(&self) -> (&str, &str) {
+        (&self.group, &self.plural)
+    }
+
     /// Returns `group/version`, or `v1`.
     pub(crate) fn api_version(&self) -> String {
         if self.group.is_empty() {

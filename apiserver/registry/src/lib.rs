@@ -23,6 +23,8 @@ pub mod plugins;
 
 pub mod admission;
 
+pub mod apply_order;
+
 pub mod draft;
 
 pub mod staged_txn;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use client::transaction::{PATH, UnresolvedTransaction};
 use client::{ApiRequestError, Backoff, TransactionOutcome, submit};
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use objects::registry::builtin::admission;
 use objects::strategic::three_way;
 use serde_json::Value;
 
@@ -76,6 +77,20 @@ pub(super) async fn apply(
         |e| cluster.to_cli_error(e),
     );
     Err(nothing_applied(&last, &[]))
+}
+
+/// Warns of each changed webhook configuration that precedes other changes: the server calls only
+/// stored webhooks.
+pub(super) fn webhook_warnings(applied: &[Applied]) -> Vec<String> {
+    let changed = applied
+        .iter()
+        .rev()
+        .filter(|one| one.action != ApplyAction::Unchanged);
+    changed
+        .skip_while(|one| one.kind.group == admission::GROUP)
+        .filter(|one| matches!(one.kind.id(), (admission::GROUP, admission::MUTATING | admission::VALIDATING)))
+        .map(|one| format!("{} takes effect after this transaction; to admit the other objects with it, apply it first", one.label()))
+        .collect()
 }
 
 /// Creates all of `new` in one transaction. Returns `None` if that did not succeed.

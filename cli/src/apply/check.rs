@@ -3,6 +3,9 @@
 //! The server checks each object in a dry run. A dry run does not see the other objects of the file,
 //! so a rejection does not count if one of them may resolve it.
 
+use std::collections::BTreeSet;
+
+use apiserver::apply_order::admission_inputs;
 use client::{ApiRequestError, FailureStatus};
 use futures::StreamExt;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -23,18 +26,6 @@ use crate::source::{FieldValidationArg, ManifestObject};
 const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
 const ADMISSION_GROUP: &str = "admissionregistration.k8s.io";
-
-/// The kinds that the server reads to admit other objects, besides those of RBAC and of Stoa.
-const ADMISSION_INPUTS: [&str; 8] = [
-    "LimitRange",
-    "Namespace",
-    "Node",
-    "PriorityClass",
-    "ResourceQuota",
-    "RuntimeClass",
-    "ServiceAccount",
-    "StorageClass",
-];
 
 /// The result of one object's dry run.
 struct CheckedObject {
@@ -75,10 +66,9 @@ pub(super) async fn failures(
         }
     }
     let mut checked = Vec::new();
-    let alike = runs.chunk_by(|a, b| a.1 == b.1 && a.0.is_queued() == b.0.is_queued());
+    let alike = runs.chunk_by(|a, b| a.0.is_queued() == b.0.is_queued());
     for batch in alike.flat_map(|all| all.chunks(BATCH_MAX)) {
-        let objects = batch.iter().map(|(ready, _)| ready.clone()).collect();
-        checked.extend(dry_run_batch(cluster, objects, batch[0].1, options).await);
+        checked.extend(dry_run_batch(cluster, batch.to_vec(), options).await);
     }
     let is_certain: Vec<_> = (checked.iter())
         .map(|one| one.is_certain_failure(&checked))
@@ -130,11 +120,10 @@ fn check_schema(
     )))
 }
 
-/// Checks objects of one stage. A batch of new tasks needs only one request.
+/// Checks objects, each with its stage. A batch of new tasks needs only one request.
 async fn dry_run_batch(
     cluster: &ClusterConnection,
-    batch: Vec<PreparedObject>,
-    stage: usize,
+    batch: Vec<(PreparedObject, usize)>,
     options: Options,
 ) -> Vec<CheckedObject> {
     let options = Options {
@@ -142,11 +131,14 @@ async fn dry_run_batch(
         quiet: true,
         ..options
     };
+    let objects = Vec::from_iter(batch.iter().map(|(ready, _)| ready.clone()));
     if !options.server_side
-        && batch.iter().all(PreparedObject::is_queued)
-        && atomic::try_create(cluster, &batch, options).await.is_some()
+        && objects.iter().all(PreparedObject::is_queued)
+        && atomic::try_create(cluster, &objects, options)
+            .await
+            .is_some()
     {
-        let created = batch.into_iter().map(|ready| CheckedObject {
+        let created = batch.into_iter().map(|(ready, stage)| CheckedObject {
             ready,
             stage,
             exists: false,
@@ -155,7 +147,8 @@ async fn dry_run_batch(
         });
         return created.collect();
     }
-    let runs = futures::stream::iter(batch).map(|ready| dry_run(cluster, ready, stage, options));
+    let runs =
+        futures::stream::iter(batch).map(|(ready, stage)| dry_run(cluster, ready, stage, options));
     runs.buffered(CONCURRENCY).collect().await
 }
 
@@ -188,6 +181,7 @@ impl CheckedObject {
         let is_race = status.reason == "AlreadyExists" || (self.exists && status.code == 404);
         // Webhooks and policies may read any object.
         let is_external = status.is_dynamic_admission;
+        let inputs = admission_inputs(self.ready.kind.id());
         let mut earlier_writes = all.iter().filter(|other| {
             !std::ptr::eq(*other, self)
                 && other.stage <= self.stage
@@ -195,15 +189,22 @@ impl CheckedObject {
         });
         !(is_race
             || (self.migrates && matches!(status.code, 409 | 422))
-            || earlier_writes.any(|other| is_external || other.may_resolve(&self.ready, status)))
+            || earlier_writes
+                .any(|other| is_external || other.may_resolve(&self.ready, &inputs, status)))
     }
 
-    /// Returns true if the server may accept `rejected` once this object is written.
-    fn may_resolve(&self, rejected: &PreparedObject, status: &FailureStatus) -> bool {
+    /// Returns true if the server may accept `rejected` once this object is written. `inputs` is what
+    /// admission reads for `rejected`.
+    fn may_resolve(
+        &self,
+        rejected: &PreparedObject,
+        inputs: &BTreeSet<(&str, &str)>,
+        status: &FailureStatus,
+    ) -> bool {
         let (group, kind) = (&*self.ready.kind.group, &*self.ready.kind.kind);
-        let is_input = ADMISSION_INPUTS.contains(&kind)
-            || group == RBAC_GROUP
-            || (group == GROUP && !matches!(kind, "Task" | "TaskGroup"));
+        // Another task or Service helps only as a parent or by an update. Both have an arm below.
+        let is_input =
+            inputs.contains(&self.ready.kind.id()) && !matches!(kind, "Task" | "Service");
         // An update may release a port or some quota.
         let may_release = self.exists && self.ready.kind == rejected.kind;
         let is_definition = kind == "CustomResourceDefinition"

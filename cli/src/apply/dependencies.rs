@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use apiserver::apply_order::is_workload;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -58,9 +59,12 @@ pub(super) async fn wait_for(
         .iter()
         .flat_map(|one| dependencies(&one.object))
         .collect();
+    if needed.is_empty() {
+        return Ok(());
+    }
     let deadline = Instant::now() + TIMEOUT;
     for one in applied {
-        if needed.contains(one.name()) && super::WORKLOAD_KINDS.contains(&&*one.kind.kind) {
+        if needed.contains(one.name()) && is_workload(one.kind.id()) {
             let target = TargetObject {
                 kind: one.kind.clone(),
                 namespace: one.namespace().to_owned(),

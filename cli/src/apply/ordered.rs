@@ -1,6 +1,9 @@
 //! Applies a batch of objects so that new tasks and groups enter their queues in the order of the
 //! manifests. They are created in one transaction, which is ordered and needs one round trip. All
-//! other writes are concurrent, because their order has no effect.
+//! other writes are concurrent, because admission reads none of them for another.
+//!
+//! Each write follows a linearizable read of its object, so its replica has the earlier batches even
+//! if another replica took them.
 
 use futures::StreamExt;
 

@@ -1,4 +1,5 @@
-//! Tests the order in which a file's tasks are queued, and the warnings about their placement.
+//! Tests the order in which a file's tasks are queued and its rules take effect, and the warnings
+//! about placement.
 
 use std::path::Path;
 
@@ -88,6 +89,7 @@ fn tasks_are_queued_in_the_order_of_the_file() {
     eventually(dir, "get tasks", "g-a");
     assert_eq!(names_by(dir, "queuedAt"), expected);
     eventually(dir, "why task/z148", "2nd of 215");
+    rules_apply_to_the_objects_after_them(dir);
     assert_eq!(up.interrupt(), Some(0));
 }
 
@@ -143,6 +145,39 @@ fn an_unknown_topology_key_or_pool_gets_a_warning() {
         assert_eq!(succeed(dir, "apply -f -", &file(n, key, "p")).err, "");
     }
     assert_eq!(up.interrupt(), Some(0));
+}
+
+/// A policy whose parameters follow it, and a LimitRange. The Namespace comes last.
+const RULES: &str = "
+{apiVersion: v1, kind: LimitRange, metadata: {name: l}, spec: {limits: [{type: Container, default: {memory: 64Mi}}]}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {schedulingGates: [{name: a}], containers: [{name: c, image: localhost/none}]}}
+---
+{apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingAdmissionPolicy, metadata: {name: NS}, spec: {
+  matchConstraints: {resourceRules: [{apiGroups: [''], apiVersions: [v1], operations: [CREATE], resources: [secrets]}]},
+  paramKind: {apiVersion: v1, kind: ConfigMap}, validations: [{expression: object.metadata.name != params.data.denied}]}}
+---
+{apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingAdmissionPolicyBinding, metadata: {name: NS}, spec: {
+  policyName: NS, validationActions: [Deny], paramRef: {name: NS, parameterNotFoundAction: Allow}}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: s}}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: NS}, data: {denied: s}}
+---
+{apiVersion: v1, kind: Namespace, metadata: {name: NS}}
+";
+
+fn rules_apply_to_the_objects_after_them(dir: &Path) {
+    for (namespace, flag) in [("a", ""), ("b", "--atomic"), ("c", "--server-side")] {
+        let line = format!("apply -n {namespace} -f - {flag}");
+        let file = RULES.replace("NS", namespace);
+        let denied = piped(dir, &line, &file).err;
+        assert!(denied.contains("denied request"), "{line}: {denied}");
+        // The stored policy rejects the dry run, but the file changes its parameters.
+        succeed(dir, &line, &file.replace("denied: s", "denied: other"));
+        let pod = run(dir, &format!("get pod p -n {namespace} -o json")).out;
+        assert!(pod.contains("64Mi"), "{line}: {pod}");
+    }
 }
 
 #[test]

@@ -192,7 +192,7 @@ impl AdmissionMatcher {
 }
 
 /// Whether the selector matches the labels of an object.
-pub(super) fn labels_match(selector: &LabelSelector, object: &Value) -> bool {
+pub(crate) fn labels_match(selector: &LabelSelector, object: &Value) -> bool {
     matches_json_labels(
         selector,
         object

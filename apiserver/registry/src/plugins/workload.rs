@@ -293,7 +293,8 @@ fn without_restart(template: &Value) -> Option<PodTemplateSpec> {
 }
 
 /// Returns true for the group and plural of a kind whose controller creates Pods.
-pub(crate) fn is_workload((group, plural): (&str, &str)) -> bool {
+#[must_use]
+pub fn is_workload((group, plural): (&str, &str)) -> bool {
     template_path(group, plural).is_some()
 }
 

@@ -102,6 +102,7 @@ const TABLES: &[LayerTable] = &[
             &["kinds"],
             &["plugins"],
             &["verbs"],
+            &["apply_order"],
         ],
     ),
     (
