@@ -6,37 +6,13 @@ import { pathOf, typeOf } from "./discovery.js";
 import { rejectRoundedIntegers } from "./manifests.js";
 import { isEqual, LAST_APPLIED } from "./merge.js";
 
-/** @typedef {import("./manifests.js").ManifestDocument} ManifestDocument */
 /** @typedef {{namespace: string, dryRun: boolean, onWarning: (warning: string) => void}} ApplyOptions */
-
-/** Kinds in the order in which they are applied. `*` stands for all others. */
-const STAGES = [
-  ["Namespace"],
-  ["CustomResourceDefinition"],
-  "ConfigMap Secret ServiceAccount PriorityClass RuntimeClass StorageClass ResourcePool".split(" "),
-  ["Framework", "PersistentVolume"],
-  ["Service", "NetworkPolicy", "Reservation", "Volume", "PersistentVolumeClaim"],
-  ["*"],
-  "Deployment ReplicaSet ReplicationController StatefulSet DaemonSet Job CronJob".split(" "),
-  ["HorizontalPodAutoscaler"],
-];
 
 /** The media type of a manifest that the server merges as `kubectl apply` does. */
 const THREE_WAY_MERGE = "application/vnd.stoa.three-way-merge+json";
 
 /** The limit of an object's annotations. */
 const ANNOTATION_BYTES_MAX = 256 * 1024;
-
-/**
- * Sorts documents so that each comes after those that it may need.
- * @param {ManifestDocument[]} documents
- */
-export function inApplyOrder(documents) {
-  const stageOf = (/** @type {string} */ kind) => STAGES.findIndex((kinds) => kinds.includes(kind));
-  const stage = (/** @type {ManifestDocument} */ { object }) =>
-    stageOf(stageOf(object.kind) < 0 ? "*" : object.kind);
-  return documents.toSorted((a, b) => stage(a) - stage(b));
-}
 
 /**
  * Creates or patches one object.

@@ -10,7 +10,7 @@ const FILE_BYTES_MAX = 3 * 2 ** 20;
 
 /**
  * @param {string} yaml
- * @returns {Promise<{documents: ManifestDocument[], problems: ManifestProblem[]}>}
+ * @returns {Promise<{documents: ManifestDocument[], problems: ManifestProblem[], order?: number[]}>}
  */
 export function decodeManifests(yaml) {
   const options = { body: yaml, contentType: "application/yaml" };

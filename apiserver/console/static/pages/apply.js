@@ -1,7 +1,7 @@
 // Applies manifests that are chosen, dropped or pasted, after a dry run.
 
 import { ApiError, onSessionChange } from "../api.js";
-import { applyObject, inApplyOrder } from "../cluster/apply.js";
+import { applyObject } from "../cluster/apply.js";
 import { decodeManifests, describeProblem, readManifestFile } from "../cluster/manifests.js";
 import { h, text, update } from "../dom.js";
 import { count } from "../format.js";
@@ -109,7 +109,7 @@ export function applyPage(options, signal) {
  */
 async function check(yaml, namespace, output, signal) {
   try {
-    const { documents, problems } = await decodeManifests(yaml);
+    const { documents, problems, order } = await decodeManifests(yaml);
     signal.throwIfAborted();
     const errors = problems.filter(({ warning }) => !warning).map(describeProblem);
     if (errors.length > 0) throw new Error([...errors, "Nothing was applied."].join("\n"));
@@ -118,6 +118,7 @@ async function check(yaml, namespace, output, signal) {
     if (documents.some(({ object }) => object.metadata?.annotations?.["stoa.dev/depends-on"])) {
       warnings.push("Only `stoa apply` waits for the workloads that stoa.dev/depends-on names.");
     }
+    if (!order) warnings.push("The objects are applied in the order of the file.");
     const run = async (/** @type {boolean} */ dryRun) => {
       /** @type {Result[]} */
       const results = [];
@@ -129,7 +130,7 @@ async function check(yaml, namespace, output, signal) {
         );
       const renderSoon = throttled(100, signal, render);
       renderSoon();
-      for (const document of inApplyOrder(documents)) {
+      for (const document of order?.map((index) => documents[index]) ?? documents) {
         // Leaving the page stops a dry run, but must not leave a file half applied.
         if (dryRun && signal.aborted) return;
         results.push(await applyDocument(document, results, { namespace, dryRun }));

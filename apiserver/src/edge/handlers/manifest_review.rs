@@ -3,8 +3,12 @@
 
 use axum::extract::Request;
 use axum::response::Response;
-use manifests::decode;
+use kube::core::TypeMeta;
+use manifests::decode::{self, ManifestDocument};
+use objects::partial;
+use objects::registry::ResourceRegistry;
 use objects::status::StatusError;
+use registry::apply_order::{self, ApplyObject, ApplyResource};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
@@ -13,6 +17,10 @@ use crate::edge::transport::response;
 
 /// A decoded file takes many times its size, so only two are decoded at once.
 static DECODERS: Semaphore = Semaphore::const_new(2);
+
+/// The most documents that get an order. The work can grow with their square, and any user may send
+/// a file.
+const ORDERED_MAX: usize = 5_000;
 
 pub(super) async fn handle(
     context: &ApiContext,
@@ -26,9 +34,10 @@ pub(super) async fn handle(
     let limit = context.limits.body_bytes;
     let file = context.body_reader.read(request.into_body(), limit).await?;
     let permit = DECODERS.acquire().await.map_err(StatusError::internal)?;
+    let registry = context.engine.registry();
     let review = tokio::task::spawn_blocking(move || {
         let _held = permit;
-        response::value(200, &review(&file))
+        response::value(200, &review(&file, &registry))
     })
     .await;
     // The file may contain Secrets.
@@ -37,7 +46,7 @@ pub(super) async fn handle(
         .map_err(StatusError::internal)
 }
 
-fn review(file: &[u8]) -> Value {
+fn review(file: &[u8], registry: &ResourceRegistry) -> Value {
     let mut decoded = decode::decode(file);
     let problems = &mut decoded.problems;
     problems.extend(decoded.documents.iter().flat_map(decode::check));
@@ -47,7 +56,30 @@ fn review(file: &[u8]) -> Value {
     });
     let documents = decoded.documents.iter();
     let documents = documents.map(|one| json!({"line": one.line, "object": one.object}));
-    json!({"documents": Value::from_iter(documents), "problems": Value::from_iter(problems)})
+    let is_ordered = decoded.documents.len() <= ORDERED_MAX;
+    json!({
+        "documents": Value::from_iter(documents),
+        "problems": Value::from_iter(problems),
+        "order": is_ordered.then(|| order(&decoded.documents, registry)),
+    })
+}
+
+/// Returns the indexes of the documents in the order in which to apply them.
+fn order(documents: &[ManifestDocument], registry: &ResourceRegistry) -> Vec<usize> {
+    let objects = documents.iter().map(|document| {
+        let types: TypeMeta = partial::read(&document.object);
+        let found = registry
+            .iter()
+            .find(|it| it.kind == types.kind && it.api_version() == types.api_version);
+        ApplyObject {
+            manifest: &document.object,
+            resource: found.map(|it| ApplyResource {
+                id: it.id(),
+                namespaced: it.namespaced,
+            }),
+        }
+    });
+    apply_order::batches(&Vec::from_iter(objects), None).concat()
 }
 
 #[cfg(test)]
@@ -58,11 +90,13 @@ mod tests {
     fn objects_and_problems_have_their_lines() {
         let file = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n---\n\
                     apiVersion: stoa.dev/v1\nkind: ResourcePool\nmetadata: {name: b}\nspec: {wieght: 1}\n";
-        let found = review(file.as_bytes());
+        let registry = objects::served::initial();
+        let found = review(file.as_bytes(), &registry);
+        assert_eq!(found["order"], json!([0, 1]));
         assert_eq!(found["documents"][0]["object"]["metadata"]["name"], "a");
         assert_eq!(found["documents"][1]["line"], 5);
         assert_eq!(found["problems"][0]["line"], 8);
-        let broken = review(b"a: [\xff");
+        let broken = review(b"a: [\xff", &registry);
         assert_eq!(broken["documents"], json!([]));
         assert_eq!(broken["problems"][0]["warning"], false);
     }
