@@ -51,6 +51,8 @@ mod api_service;
 
 mod allocation;
 
+pub(crate) mod agent_labels;
+
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::CronJob;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use harness::{ClusterConfig, TestCluster, TestError, error, host, objects, wait};
 use kube::{Api, ResourceExt};
 use manifests::explain::Cause;
-use manifests::kinds::Reservation;
+use manifests::kinds::{Agent, Reservation};
 use manifests::lifecycle::TaskState::Running;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -16,10 +16,13 @@ fn a_reservation_keeps_its_resources_for_its_pool() {
     host::run_test(async || {
         let mut cluster =
             TestCluster::start(ClusterConfig::new(1, 0).resources("cpus=4;mem=8Gi")).await?;
-        cluster.add_agent("a1", &["--attribute", "rack=r1"])?;
+        // An attribute that only administrators may set costs the agent none of its others.
+        cluster.add_agent("a1", &["--attribute=rack=r1", "--attribute=k8s.io/a=b"])?;
         cluster.add_agent("a2", &["--attribute", "rack=r2"])?;
         cluster.wait_agents_ready().await?;
         let client = cluster.client("s1").await?;
+        let agent = Api::<Agent>::all(client.clone()).get("a1").await?;
+        assert_eq!(agent.status.unwrap().ignored_attributes, ["k8s.io/a"]);
         objects::create_tenant(&client, "kept", 1.0).await?;
         objects::create_tenant(&client, "others", 1.0).await?;
 

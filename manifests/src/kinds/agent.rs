@@ -102,6 +102,12 @@ pub struct AgentSpec {
     pub group: Option<AgentOrigin>,
 }
 
+/// Returns the warning about an attribute or CSI topology key that the server has dropped.
+#[must_use]
+pub fn ignored_label_warning(key: &str) -> String {
+    format!("an agent may not set {key}, so it is ignored; set it with kubectl label node")
+}
+
 impl AgentStatus {
     /// Returns the number of Pod addresses in the agent's block. Until the agent has claimed one,
     /// that of a default block is assumed.
@@ -285,6 +291,9 @@ pub struct AgentStatus {
     /// all the features it needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abilities: Option<Vec<String>>,
+    /// The attributes that the agent has reported, but that only an administrator may set as labels.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignored_attributes: Vec<String>,
     /// The CSI plugins that respond on this agent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub csi_plugins: Vec<super::CsiPlugin>,

@@ -17,6 +17,9 @@ pub struct CsiPlugin {
     /// Where the host is, in the plugin's terms. These are also labels of the Node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub topology: BTreeMap<String, String>,
+    /// The keys that are left out of `topology`, because only an administrator may set these labels.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignored_topology_keys: Vec<String>,
     /// If true, it has the controller service here.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub controller: bool,

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use client::Api;
 use kube::api::{Patch, PatchParams, PostParams};
+use manifests::kinds::agent::ignored_label_warning;
 use manifests::kinds::{Agent, AgentSpec, HostDescription, Reserved};
 use manifests::resources::{ResourceList, Resources};
 use runtime::edge::kernel::host;
 use serde_json::{Map, Value, json};
+use tracing::warn;
 
 use super::address::AddressTracker;
 use super::shutdown_notice;
@@ -52,18 +54,9 @@ pub(crate) async fn ensure_registered(
         }
     };
     let params = PatchParams::default();
-    let mut attributes = registration.attributes.clone();
-    if present.spec.group.is_some() {
-        // Work has waited for the attributes of the group's template.
-        attributes.extend(present.spec.attributes.clone());
-    }
-    if present.spec.attributes != attributes {
-        let wanted = attributes
-            .iter()
-            .map(|(name, value)| (name.clone(), json!(value)));
-        let attributes = replace_map_patch(present.spec.attributes.keys(), wanted.collect());
-        let patch = Patch::Merge(json!({"spec": {"attributes": attributes}}));
-        agents.patch(&registration.name, &params, &patch).await?;
+    let ignored = ensure_attributes(&agents, &present, registration).await?;
+    for key in &ignored {
+        warn!("{}", ignored_label_warning(key));
     }
     if present.spec.reserved != registration.reserved {
         let patch = Patch::Merge(json!({"spec": {"reserved": registration.reserved}}));
@@ -77,6 +70,8 @@ pub(crate) async fn ensure_registered(
     let advertised = registration.address.refresh(previous).await;
     status["status"]["address"] = json!(advertised.address);
     status["status"]["ip"] = json!(advertised.resolved);
+    // The server only adds to this list: it cannot know that a flag has been removed.
+    status["status"]["ignoredAttributes"] = json!(Some(ignored).filter(|all| !all.is_empty()));
     agents
         .patch_status(&registration.name, &params, &Patch::Merge(status))
         .await?;
@@ -85,6 +80,31 @@ pub(crate) async fn ensure_registered(
     }
     let synced_cluster = present.status.and_then(|status| status.cluster);
     Ok(synced_cluster.unwrap_or_default())
+}
+
+/// Updates the Agent's attributes. Returns the keys that the server has dropped as restricted.
+async fn ensure_attributes(
+    agents: &Api<Agent>,
+    present: &Agent,
+    registration: &AgentRegistration,
+) -> kube::Result<Vec<String>> {
+    let mut attributes = registration.attributes.clone();
+    if present.spec.group.is_some() {
+        // Work has waited for the attributes of the group's template.
+        attributes.extend(present.spec.attributes.clone());
+    }
+    if present.spec.attributes == attributes {
+        return Ok(Vec::new());
+    }
+    let wanted = attributes
+        .iter()
+        .map(|(name, value)| (name.clone(), json!(value)));
+    let changes = replace_map_patch(present.spec.attributes.keys(), wanted.collect());
+    let patch = Patch::Merge(json!({"spec": {"attributes": changes}}));
+    let params = PatchParams::default();
+    let stored = agents.patch(&registration.name, &params, &patch).await?;
+    attributes.retain(|key, _| !stored.spec.attributes.contains_key(key));
+    Ok(attributes.into_keys().collect())
 }
 
 fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {

@@ -7,9 +7,11 @@ use objects::{keys, metadata};
 use serde_json::{Value, json};
 
 use crate::draft::DraftObject;
-use crate::kinds::ResourceStrategy;
+use crate::kinds::{ResourceStrategy, agent_labels};
 
 pub(super) const AGENT: ResourceStrategy = ResourceStrategy {
+    prepare: agent_labels::drop_restricted,
+    prepare_subresource: agent_labels::drop_restricted,
     on_remove: |staged, key| {
         // The next agent with this name is a different host.
         if let Some(parts) = keys::parse(key) {

@@ -1,18 +1,17 @@
 //! Agent: restricts what an agent may write to its own object and its Volumes. Only administrators
-//! set cordon, taints, drain and maintenance. The rules for labels and tokens are those of
+//! set cordon, taints, drain and maintenance. The rules for tokens are those of
 //! Kubernetes' NodeRestriction.
 
-use std::collections::BTreeSet;
-
 use k8s_openapi::api::core::v1::Event;
-use manifests::codec;
-use manifests::kinds::{Agent, TaskSpec, VOLUME_FINALIZER};
+use manifests::kinds::agent::ignored_label_warning;
+use manifests::kinds::{TaskSpec, VOLUME_FINALIZER};
 use objects::metadata;
 use objects::registry::ResourceOrigin;
 use objects::status::{StatusCause, StatusError};
 use objects::user::AGENTS;
 use serde_json::{Map, Value};
 
+use crate::kinds::agent_labels;
 use crate::plugins::AdmissionAttributes;
 
 /// Fields of the spec that come from the agent's command line.
@@ -21,24 +20,6 @@ const AGENT_SPEC_FIELDS: [&str; 2] = ["attributes", "reserved"];
 /// Metadata that an agent may not change. With a missing owner, for example, the garbage collector
 /// would delete the object, and the agent could register again without its cordon.
 const PROTECTED_METADATA: [&str; 4] = ["ownerReferences", "finalizers", "labels", "annotations"];
-
-/// The domains, with their subdomains, whose labels only administrators set.
-const RESTRICTED_DOMAINS: [&str; 2] = ["kubernetes.io", "k8s.io"];
-
-/// The exceptions, which a kubelet may set too: these domains with their subdomains, and these labels.
-const KUBELET_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
-const KUBELET_LABELS: [&str; 10] = [
-    "beta.kubernetes.io/arch",
-    "beta.kubernetes.io/instance-type",
-    "beta.kubernetes.io/os",
-    "failure-domain.beta.kubernetes.io/region",
-    "failure-domain.beta.kubernetes.io/zone",
-    "kubernetes.io/arch",
-    "kubernetes.io/hostname",
-    "kubernetes.io/os",
-    "topology.kubernetes.io/region",
-    "topology.kubernetes.io/zone",
-];
 
 /// The fields of a Volume that users and the control plane set.
 const PROTECTED_VOLUME_FIELDS: [&str; 6] = [
@@ -116,49 +97,15 @@ pub(crate) fn check_group(request: &mut AdmissionAttributes<'_>) -> Result<(), S
         .reject_invalid(new, cause.into_iter().collect())
 }
 
-/// Checks that an agent adds or changes no restricted label of its Node, through its attributes or
-/// the topology of a CSI plugin. It may keep or drop those that it has reported before.
-///
-/// # Errors
-/// 403, listing the labels.
+/// Warns about the restricted labels that the strategy has newly dropped from an agent's write.
 pub(crate) fn check_labels(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    if !request.context.user.is_in(AGENTS) {
-        return Ok(());
-    }
-    let before = request.old.map(restricted_labels).unwrap_or_default();
-    let now = restricted_labels(&request.object);
-    let added: Vec<&str> = now.difference(&before).map(|(key, _)| &**key).collect();
-    if added.is_empty() {
-        return Ok(());
-    }
-    Err(request.forbidden(&format!(
-        "an agent may not set {}; remove it from the agent's attributes or CSI topology, and set it \
-         with kubectl label node",
-        added.join(", ")
-    )))
-}
-
-/// Returns the restricted labels that an agent reports. `decodable.rs` rejects what does not decode.
-fn restricted_labels(agent: &Value) -> BTreeSet<(String, String)> {
-    let Ok(Agent { spec, status, .. }) = codec::from_value(agent) else {
-        return BTreeSet::new();
-    };
-    let plugins = status.into_iter().flat_map(|status| status.csi_plugins);
-    let all = plugins
-        .flat_map(|plugin| plugin.topology)
-        .chain(spec.attributes);
-    all.filter(|(key, _)| is_restricted(key)).collect()
-}
-
-fn is_restricted(label: &str) -> bool {
-    let domain = label.split_once('/').map_or("", |(domain, _)| domain);
-    let is_within = |parent: &str| {
-        let rest = domain.strip_suffix(parent);
-        rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-    };
-    RESTRICTED_DOMAINS.into_iter().any(is_within)
-        && !KUBELET_DOMAINS.into_iter().any(is_within)
-        && !KUBELET_LABELS.contains(&label)
+    let now = agent_labels::ignored(&request.object);
+    let before = request.old.map(agent_labels::ignored).unwrap_or_default();
+    let added = now.difference(&before);
+    request
+        .warnings
+        .extend(added.map(|key| ignored_label_warning(key)));
+    Ok(())
 }
 
 /// Returns true if a volume of the task projects a token with these audiences. Its agent may request

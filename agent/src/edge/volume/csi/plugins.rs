@@ -14,6 +14,7 @@ use csi::CsiError;
 use csi::message::CsiCall;
 use futures::future::join_all;
 use kube::api::{Patch, PatchParams};
+use manifests::kinds::agent::ignored_label_warning;
 use manifests::kinds::{Agent, CsiPlugin};
 
 use serde_json::json;
@@ -220,9 +221,15 @@ async fn publish(agents: &Api<Agent>, agent: &str, list: &[CsiPlugin]) -> kube::
     if stored.csi_plugins != list {
         let patch = json!({"status": {"csiPlugins": Some(list).filter(|all| !all.is_empty())}});
         let params = PatchParams::default();
-        agents
+        let written = agents
             .patch_status(agent, &params, &Patch::Merge(patch))
             .await?;
+        let plugins = written.status.unwrap_or_default().csi_plugins;
+        // A list with an ignored key is sent again after each probe, so only changes are logged.
+        let changed = plugins.iter().filter(|it| !stored.csi_plugins.contains(it));
+        for key in changed.flat_map(|plugin| &plugin.ignored_topology_keys) {
+            warn!("CSI topology: {}", ignored_label_warning(key));
+        }
     }
     Ok(())
 }

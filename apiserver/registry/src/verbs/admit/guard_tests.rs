@@ -1,5 +1,6 @@
 //! The details of the guards in `guard_table.rs`, and the restrictions of agents.
 
+use manifests::kinds::Agent;
 use objects::user::{AGENTS, User};
 use serde_json::{Value, json};
 
@@ -190,15 +191,39 @@ fn an_agent_sets_only_the_labels_that_a_kubelet_may() {
     ] {
         let mut report = object("Agent", json!({}));
         report["status"] = json!({"csiPlugins": [{"driver": "d", "topology": {key: "b"}}]});
-        for (subresource, patch) in [("", attributes(key, json!("b"))), ("status", report)] {
-            let result = fixture.patch(subresource, &patch);
-            match is_allowed {
-                true => drop(result.unwrap()),
-                false => assert_rejected(result, &format!("an agent may not set {key};")),
-            }
+        let warnings = fixture.patch("", &attributes(key, json!("b"))).unwrap();
+        assert_eq!(warnings.is_empty(), is_allowed, "{key}: {warnings:?}");
+        fixture.patch("status", &report).unwrap();
+        let node = &fixture.list("Node")[0];
+        assert_eq!(node["metadata"]["labels"][key] == "b", is_allowed, "{node}");
+        assert_eq!(node["metadata"]["labels"][stored] == "a", key != stored);
+        let agent: Agent = serde_json::from_value(fixture.list("Agent").remove(0)).unwrap();
+        let status = agent.status.unwrap();
+        for ignored in [
+            &status.ignored_attributes,
+            &status.csi_plugins[0].ignored_topology_keys,
+        ] {
+            assert_eq!(ignored.iter().all(|one| one != key), is_allowed, "{key}");
         }
     }
-    fixture.patch("", &attributes(stored, Value::Null)).unwrap();
+}
+
+/// These are the requests of an agent that does not know the restriction.
+#[test]
+fn an_agent_registers_without_its_restricted_attribute() {
+    let key = "node-role.kubernetes.io/worker";
+    let wanted = object("Agent", json!({"attributes": {key: "", "rack": "r1"}}));
+    let mut fixture = AdmissionFixture::new();
+    fixture.user = User::new("stoa:agent:x", AGENTS);
+    assert!(fixture.create(&wanted).unwrap().concat().contains(key));
+    fixture.patch("", &wanted).unwrap();
+    let mut report = object("Agent", json!({}));
+    report["status"] = json!({"version": "0.1.0"});
+    fixture.patch("status", &report).unwrap();
+    let agent = &fixture.list("Agent")[0];
+    assert_eq!(agent["spec"]["attributes"], json!({"rack": "r1"}));
+    assert_eq!(agent["status"]["ignoredAttributes"], json!([key]));
+    assert_eq!(agent["metadata"]["generation"], 1);
 }
 
 #[test]
