@@ -21,6 +21,11 @@ use sha2::{Digest, Sha256};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The name and the log of a finished task.
+type FinishedTask = (&'static str, &'static str);
+
+const HELLO: FinishedTask = ("hello", "hello from Stoa\n");
+
 /// Maps a line of the list without its last field to that field, the fingerprint.
 type Fingerprints = BTreeMap<String, String>;
 
@@ -29,25 +34,48 @@ type ListedForm = fn(&str, &DynamicObject) -> DynamicObject;
 
 #[test]
 fn format_1_opens_with_all_objects() {
-    check_opens("1", without_assigned_addresses, None);
+    check_opens("1", without_assigned_addresses, HELLO, None);
 }
 
 /// Format 1 as commit cc235a3 wrote it, with container tasks, groups, a reservation, a disruption
 /// budget, a Mesos framework and Services.
 #[test]
 fn data_directory_of_cc235a3_opens_with_all_objects() {
-    check_opens("1-cc235a3", without_assigned_addresses, None);
+    check_opens("1-cc235a3", without_assigned_addresses, HELLO, None);
 }
 
 /// Format 1 as commit fb345ab wrote it as root, with a tenant, workloads, an Ingress, a NetworkPolicy
 /// and a StatefulSet whose claim holds a file.
 #[test]
 fn data_directory_of_fb345ab_opens_with_all_objects() {
-    check_opens("1-fb345ab", listed_with_kubectl, Some("kept-by-fb345ab"));
+    check_opens(
+        "1-fb345ab",
+        listed_with_kubectl,
+        HELLO,
+        Some("kept-by-fb345ab"),
+    );
+}
+
+/// Format 1 as release 0.2.0 wrote it as root, with an AgentGroup, a tenant's quota, an Ingress with
+/// an access rule, and a StatefulSet whose claim holds a file.
+#[test]
+fn data_directory_of_48f9b3e_opens_with_all_objects() {
+    let finished = ("report", "");
+    check_opens(
+        "1-48f9b3e",
+        listed_with_kubectl,
+        finished,
+        Some("kept-by-48f9b3e"),
+    );
 }
 
 /// Opens a stored format, checks every object and a finished task's log, writes, and reopens it.
-fn check_opens(format: &str, form: ListedForm, claimed: Option<&str>) {
+fn check_opens(
+    format: &str,
+    form: ListedForm,
+    (task, output): FinishedTask,
+    claimed: Option<&str>,
+) {
     host::run_isolated(async || {
         let files = host::repository_root().join("e2e/tests/cluster/formats");
         let list = fs::read_to_string(files.join(format!("{format}.tsv")))?;
@@ -61,7 +89,7 @@ fn check_opens(format: &str, form: ListedForm, claimed: Option<&str>) {
         if let Some(text) = claimed {
             up.wait_for_claimed_file(text).await?;
         }
-        assert_eq!(log(&client, "hello").await?, "hello from Stoa\n");
+        assert_eq!(log(&client, task).await?, output);
         wait_for_nodes(&client).await?;
         wait_for_cluster_ips(&client).await?;
         wait_for_claim_support(&client).await?;
