@@ -12,6 +12,8 @@ mod agent_group;
 
 mod demand;
 
+mod resource_lists;
+
 mod revocation;
 
 mod task;
@@ -41,7 +43,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::duration::Span;
-use crate::resources::{Milli, PORTS, REVOCABLE_CPUS, ResourceList, Resources, canonical};
+use crate::resources::Milli;
 use crate::schema::{self, FieldError};
 use crate::storage::VOLUME_NAMESPACE;
 
@@ -76,12 +78,32 @@ impl SpecKind {
     }
 }
 
+/// The rules that an object violates.
+#[derive(Debug)]
+pub struct RuleViolations {
+    /// The violations for which the object is rejected.
+    pub errors: Vec<FieldError>,
+    /// Those that an earlier release accepted, and that are safe. They keep their meaning.
+    harmless: Vec<FieldError>,
+}
+
+impl RuleViolations {
+    /// Returns a warning for each harmless violation.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let all = self.harmless.iter();
+        all.map(|one| format!("{one} (accepted for compatibility)"))
+            .collect()
+    }
+}
+
 /// Returns all schema errors followed by all semantic errors. If a field has both, only the
 /// semantic error is kept.
 #[must_use]
-pub fn validate_with_schema(schema: &Value, kind: &str, object: &Value) -> Vec<FieldError> {
+pub fn validate_with_schema(schema: &Value, kind: &str, object: &Value) -> RuleViolations {
     let SemanticValidator {
         errors: semantic,
+        harmless,
         undecodable,
     } = run(kind, object);
     let semantic_paths: BTreeSet<&str> = semantic.iter().map(|error| error.path.as_str()).collect();
@@ -91,13 +113,22 @@ pub fn validate_with_schema(schema: &Value, kind: &str, object: &Value) -> Vec<F
     }
     errors.retain(|error| !semantic_paths.contains(error.path.as_str()));
     errors.extend(semantic);
-    errors
+    RuleViolations { errors, harmless }
 }
 
 /// Returns the semantic errors of an object, or none if its kind is not one of Stoa's.
 #[must_use]
 pub fn validate(kind: &str, object: &Value) -> Vec<FieldError> {
     run(kind, object).errors
+}
+
+/// Returns the warnings of [`RuleViolations`] for an object.
+#[must_use]
+pub fn compatibility_warnings(kind: &str, object: &Value) -> Vec<String> {
+    let SemanticValidator {
+        errors, harmless, ..
+    } = run(kind, object);
+    RuleViolations { errors, harmless }.warnings()
 }
 
 fn run(kind: &str, object: &Value) -> SemanticValidator {
@@ -171,6 +202,7 @@ impl<'a> ValueAtPath<'a> {
 #[derive(Default)]
 struct SemanticValidator {
     errors: Vec<FieldError>,
+    harmless: Vec<FieldError>,
     /// The specs that the typed rules could not read. The schema usually has a more precise error.
     undecodable: Vec<FieldError>,
 }
@@ -179,6 +211,13 @@ impl SemanticValidator {
     fn invalid(&mut self, at: &ValueAtPath<'_>, reason: &str) {
         self.errors
             .push(FieldError::invalid(at.path.clone(), at.value, reason));
+    }
+
+    fn report(&mut self, violation: FieldError, is_harmless: bool) {
+        match is_harmless {
+            true => self.harmless.push(violation),
+            false => self.errors.push(violation),
+        }
     }
 
     fn pool(&mut self, root: &ValueAtPath<'_>, spec: &ValueAtPath<'_>) {
@@ -351,64 +390,6 @@ impl SemanticValidator {
             Err(error) => {
                 self.invalid(at, &error.to_string());
                 None
-            }
-        }
-    }
-
-    /// Validates a resource list and returns its amounts, which are empty if the list is absent.
-    /// Returns `None` if it is invalid.
-    fn resources(&mut self, list: &ValueAtPath<'_>) -> Option<Resources> {
-        let amounts = self.amounts(list)?;
-        let keys = list.value.as_object().into_iter().flatten();
-        let names: ResourceList = keys.map(|(key, _)| (key, 0)).collect();
-        for problem in names.duplicate_names() {
-            self.invalid(&list.field(&problem.key), &problem.message);
-        }
-        if amounts.has_revocable() && !list.path.ends_with("quota.limits") {
-            let reason = "cannot be requested, reserved or guaranteed; request cpus, and make the task revocable";
-            self.invalid(&list.field(REVOCABLE_CPUS), reason);
-        }
-        Some(amounts)
-    }
-
-    /// Like [`Self::resources`], but allows a resource under several names if the list parses.
-    fn amounts(&mut self, list: &ValueAtPath<'_>) -> Option<Resources> {
-        if list.value.is_null() {
-            return Some(Resources::default());
-        }
-        let read: ResourceList = codec::from_value(list.value).ok()?;
-        match read.exact() {
-            Ok(resources) => Some(resources),
-            Err(problems) => {
-                for problem in problems {
-                    self.invalid(&list.field(&problem.key), &problem.message);
-                }
-                None
-            }
-        }
-    }
-
-    fn forbid_ports(&mut self, list: &ValueAtPath<'_>, reason: &str) {
-        if list.value.get(PORTS).is_some() {
-            self.errors
-                .push(FieldError::forbidden(list.field(PORTS).path, reason));
-        }
-    }
-
-    /// Validates that each given limit is at least the corresponding amount in `floor`.
-    fn at_min(
-        &mut self,
-        limits: &ValueAtPath<'_>,
-        limit_amounts: &Resources,
-        floor: &Resources,
-        what: &str,
-    ) {
-        for (key, limit) in limits.fields() {
-            let name = canonical(key);
-            if name != PORTS && limit_amounts.get(name) < floor.get(name) {
-                let min = Resources::new([(name, floor.get(name))]).to_list();
-                let min = min.get(name).map(ToString::to_string).unwrap_or_default();
-                self.invalid(&limit, &format!("is less than {what}, {min}"));
             }
         }
     }

@@ -288,8 +288,9 @@ impl RunProber {
     fn compute_readiness(&self, now: ProbeTime) -> Option<Readiness> {
         // A Task is Running while a sidecar's startup probe delays its main containers, and would
         // get traffic if it reported no readiness.
-        let delays_main =
-            |it: &RunContainer| it.role != ContainerRole::Main && it.spec.startup_probe.is_some();
+        let delays_main = |it: &RunContainer| {
+            it.role == ContainerRole::Sidecar && it.spec.startup_probe.is_some()
+        };
         let is_main_delayed = self.pod.pod.is_none() && self.pod.containers.iter().any(delays_main);
         let has_probe = |container: &&RunContainer| {
             (container.spec.readiness_probe.is_some() && container.role != ContainerRole::Init)

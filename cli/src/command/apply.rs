@@ -7,8 +7,8 @@ use client::Api;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use manifests::codec;
-use manifests::kinds::StoaKindInfo;
-use manifests::storage;
+use manifests::kinds::{API_VERSION, StoaKindInfo};
+use manifests::{storage, validate};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -179,6 +179,7 @@ pub(crate) fn check_manifests(
 fn print_client_dry_run(objects: &[ManifestObject], form: Option<&OutputFormat>) -> CliResult {
     let kinds = Kinds::built_in();
     for given in objects {
+        output::warn(&server_warnings(given));
         let object = &given.object;
         let label = match kinds.for_object(object) {
             Some(kind) => kind.label(),
@@ -193,6 +194,18 @@ fn print_client_dry_run(objects: &[ManifestObject], form: Option<&OutputFormat>)
         }
     }
     Ok(())
+}
+
+/// Returns those of a server's warnings that depend only on the object.
+fn server_warnings(given: &ManifestObject) -> Vec<String> {
+    let header = ObjectHeader::of(&given.object);
+    if header.api_version != API_VERSION {
+        return Vec::new();
+    }
+    let mut warnings = validate::compatibility_warnings(&header.kind, &given.object);
+    warnings.extend(validate::warnings(&header.kind, &given.object));
+    let locate = |text: &String| format!("{}: {text}", given.location);
+    warnings.iter().map(locate).collect()
 }
 
 fn print(applied: &[Applied], form: &OutputFormat) -> CliResult {

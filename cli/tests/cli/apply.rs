@@ -181,6 +181,15 @@ fn rules_apply_to_the_objects_after_them(dir: &Path) {
 }
 
 #[test]
+fn a_client_dry_run_warns_of_a_harmless_violation() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = task("t", "tolerations: [{effect: NoSchedule}]");
+    let text = succeed(dir.path(), "apply -f - --dry-run=client", &file).err;
+    assert!(text.starts_with("warning: "), "{text}");
+    assert!(text.contains("spec.tolerations[0].operator"), "{text}");
+}
+
+#[test]
 fn placement_values_that_cannot_be_honoured_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let rules = "\

@@ -14,46 +14,77 @@ pub type NameRule = fn(&str) -> Option<String>;
 
 /// The invalid fields of an object.
 #[derive(Debug, Default)]
-pub struct FieldCauses(Vec<FieldError>);
+pub struct FieldCauses {
+    errors: Vec<FieldError>,
+    /// The harmless violations. `None` if they are errors too, as in Kubernetes' kinds.
+    warnings: Option<Vec<FieldError>>,
+}
 
 impl From<FieldCauses> for Vec<FieldError> {
     fn from(causes: FieldCauses) -> Self {
-        causes.0
+        causes.errors
     }
 }
 
 impl FieldCauses {
+    /// Returns a collector in which harmless violations are warnings.
+    pub(super) const fn lenient() -> Self {
+        Self {
+            errors: Vec::new(),
+            warnings: Some(Vec::new()),
+        }
+    }
+
+    /// Runs checks of values that Kubernetes rejects, but with which a Task runs safely. Release
+    /// 0.1.0 accepted them, so they must not become errors of a Task.
+    pub(super) fn harmless(&mut self, check: impl FnOnce(&mut Self)) {
+        self.harmless_if(true, check);
+    }
+
+    /// Like [`Self::harmless`], for checks that only some values fail harmlessly.
+    pub(super) fn harmless_if(&mut self, is_harmless: bool, check: impl FnOnce(&mut Self)) {
+        let known = self.len();
+        check(self);
+        if is_harmless && let Some(warnings) = &mut self.warnings {
+            warnings.extend(self.errors.drain(known..));
+        }
+    }
+
+    pub(super) fn take_warnings(&mut self) -> Vec<FieldError> {
+        self.warnings.take().unwrap_or_default()
+    }
+
     /// Whether every field is valid so far.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.errors.is_empty()
     }
 
     /// Returns the number of errors so far.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.errors.len()
     }
 
     /// Reports a missing field.
     pub fn required(&mut self, path: impl Into<String>, detail: &str) {
-        self.0.push(FieldError::required(path, detail));
+        self.errors.push(FieldError::required(path, detail));
     }
 
     /// Reports a field that may not be set.
     pub fn forbidden(&mut self, path: impl Into<String>, detail: &str) {
-        self.0.push(FieldError::forbidden(path, detail));
+        self.errors.push(FieldError::forbidden(path, detail));
     }
 
     /// Reports a value that breaks a rule.
     pub fn invalid(&mut self, path: impl Into<String>, value: impl Serialize, detail: &str) {
-        self.0
+        self.errors
             .push(FieldError::invalid(path, &json!(value), detail));
     }
 
     /// Reports a value that occurs twice.
     pub fn duplicate(&mut self, path: impl Into<String>, value: &str) {
-        self.0.push(FieldError::new(
+        self.errors.push(FieldError::new(
             path,
             FieldErrorReason::Duplicate,
             format!("Duplicate value: {value:?}"),
@@ -62,12 +93,12 @@ impl FieldCauses {
 
     /// Reports an error whose message has none of the usual forms.
     pub fn other(&mut self, path: impl Into<String>, reason: FieldErrorReason, message: String) {
-        self.0.push(FieldError::new(path, reason, message));
+        self.errors.push(FieldError::new(path, reason, message));
     }
 
     /// Reports a name that refers to nothing.
     pub fn not_found(&mut self, path: impl Into<String>, value: &str) {
-        self.0.push(FieldError::new(
+        self.errors.push(FieldError::new(
             path,
             FieldErrorReason::NotFound,
             format!("Not found: {value:?}"),
@@ -77,8 +108,10 @@ impl FieldCauses {
     /// Runs checks whose paths are relative to `path`.
     pub fn below(&mut self, path: &str, check: impl FnOnce(&mut Self)) {
         let known = self.len();
+        let warned = self.warnings.as_ref().map_or(0, Vec::len);
         check(self);
-        for cause in &mut self.0[known..] {
+        let warnings = self.warnings.iter_mut().flat_map(|all| &mut all[warned..]);
+        for cause in self.errors[known..].iter_mut().chain(warnings) {
             cause.path = format!("{path}.{}", cause.path);
         }
     }
@@ -99,7 +132,7 @@ impl FieldCauses {
     pub fn at_most(&mut self, path: impl Into<String>, count: usize, count_max: usize) {
         if count > count_max {
             let text = format!("Too many: {count}: must have at most {count_max} items");
-            self.0
+            self.errors
                 .push(FieldError::new(path, FieldErrorReason::TooMany, text));
         }
     }
@@ -108,7 +141,7 @@ impl FieldCauses {
     pub fn at_most_bytes(&mut self, path: impl Into<String>, bytes: usize, bytes_max: usize) {
         if bytes > bytes_max {
             let text = format!("Too long: may not be more than {bytes_max} bytes");
-            self.0
+            self.errors
                 .push(FieldError::new(path, FieldErrorReason::TooLong, text));
         }
     }
@@ -125,7 +158,7 @@ impl FieldCauses {
         if let Some(value) = value.filter(|value| !allowed.contains(value)) {
             let allowed = allowed.join("\", \"");
             let text = format!("Unsupported value: {value:?}: supported values: \"{allowed}\"");
-            self.0
+            self.errors
                 .push(FieldError::new(path, FieldErrorReason::NotSupported, text));
         }
     }

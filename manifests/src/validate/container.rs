@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Container, ResourceRequirements};
 
 use super::causes::{FieldCauses, indexed};
 use super::{SpecKind, env, probes, security, volumes};
-use crate::names;
+use crate::{names, sizes};
 
 /// The valid port numbers.
 pub(super) const PORTS: std::ops::RangeInclusive<i64> = 1..=65_535;
@@ -85,14 +85,27 @@ pub fn validate(
             }
             ContainerList::Init => {
                 ports(causes, path, container, spec, &mut BTreeSet::new());
-                let text = "may not be set for init containers without restartPolicy=Always";
-                match container.restart_policy.as_deref() {
-                    Some("Always") => probes::validate(causes, path, container, spec.grace_s),
-                    Some(_) | None => probes::forbid(causes, path, container, text),
-                }
+                init_probes(causes, path, container, spec);
             }
             ContainerList::Ephemeral => forbid_in_ephemeral(causes, path, container),
         }
+    }
+}
+
+fn init_probes(
+    causes: &mut FieldCauses,
+    path: &str,
+    container: &Container,
+    spec: &EnclosingSpec<'_>,
+) {
+    let is_sidecar = sizes::is_sidecar(container);
+    if !is_sidecar {
+        let text = "may not be set for init containers without restartPolicy=Always";
+        causes.harmless(|causes| probes::forbid(causes, path, container, text));
+    }
+    // A Task runs them despite the warning, so they must be valid.
+    if is_sidecar || spec.kind == SpecKind::Task {
+        probes::validate(causes, path, container, spec.grace_s);
     }
 }
 
@@ -113,11 +126,13 @@ fn common(causes: &mut FieldCauses, path: &str, container: &Container, spec: &En
         &PULL_POLICIES,
     );
     let message_policy = container.termination_message_policy.as_deref();
-    causes.one_of(
-        at("terminationMessagePolicy"),
-        message_policy,
-        &["File", "FallbackToLogsOnError"],
-    );
+    causes.harmless(|causes| {
+        causes.one_of(
+            at("terminationMessagePolicy"),
+            message_policy,
+            &["File", "FallbackToLogsOnError"],
+        );
+    });
     env::validate(causes, path, container, spec.kind);
     if let Some(context) = &container.security_context {
         security::validate(causes, &at("securityContext"), context);

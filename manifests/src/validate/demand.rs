@@ -27,9 +27,9 @@ impl SemanticValidator {
         let is_set =
             codec::from_value(demand.value).is_ok_and(|own: Demand| own != Demand::default());
         if is_set && spec.field("scheduler").text() != Some("External") {
-            let reason =
-                "a built-in framework gets no offers; remove it, or set scheduler: External";
-            self.errors
+            let reason = "a built-in framework gets no offers, and suppressing them keeps its \
+                          tasks pending; remove it, or set scheduler: External";
+            self.harmless
                 .push(FieldError::forbidden(demand.path.clone(), reason));
         }
         for name in ["minimum", "total"] {

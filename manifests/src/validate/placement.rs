@@ -70,49 +70,63 @@ pub fn tolerations(
     kind: SpecKind,
 ) {
     for (path, toleration) in indexed(&format!("{path}.tolerations"), all) {
-        let (operator, effect) = (format!("{path}.operator"), format!("{path}.effect"));
-        let exists = toleration.operator.as_deref() == Some("Exists");
         causes.name(
             format!("{path}.key"),
             toleration.key.as_deref(),
             kind.node_rule(names::label_key),
         );
         causes.one_of(
-            &operator,
+            format!("{path}.operator"),
             toleration.operator.as_deref(),
             &["Equal", "Exists"],
         );
-        causes.one_of(&effect, toleration.effect.as_deref(), &EFFECTS);
-        if toleration.key.is_none() && !exists {
-            causes.invalid(
-                &operator,
-                &toleration.operator,
-                "operator must be Exists when `key` is empty",
-            );
-        }
-        let has_every_effect = kind == SpecKind::Task && toleration.effect.is_none();
-        if toleration.toleration_seconds.is_some()
-            && !has_every_effect
-            && toleration.effect.as_deref() != Some("NoExecute")
-        {
-            causes.invalid(
-                effect,
-                &toleration.effect,
-                "effect must be 'NoExecute' when `tolerationSeconds` is set",
-            );
-        }
-        match &toleration.value {
-            Some(value) if exists => causes.invalid(
-                operator,
-                value,
-                "value must be empty when `operator` is 'Exists'",
-            ),
-            value => causes.name(
-                operator,
-                value.as_deref(),
-                kind.node_rule(names::label_value),
-            ),
-        }
+        causes.one_of(
+            format!("{path}.effect"),
+            toleration.effect.as_deref(),
+            &EFFECTS,
+        );
+        causes.harmless(|causes| toleration_consistency(causes, &path, toleration, kind));
+    }
+}
+
+/// Checks that every field of a toleration has an effect, given the others.
+fn toleration_consistency(
+    causes: &mut FieldCauses,
+    path: &str,
+    toleration: &Toleration,
+    kind: SpecKind,
+) {
+    let operator = format!("{path}.operator");
+    let exists = toleration.operator.as_deref() == Some("Exists");
+    if toleration.key.is_none() && !exists {
+        causes.invalid(
+            &operator,
+            &toleration.operator,
+            "operator must be Exists when `key` is empty",
+        );
+    }
+    let has_every_effect = kind == SpecKind::Task && toleration.effect.is_none();
+    if toleration.toleration_seconds.is_some()
+        && !has_every_effect
+        && toleration.effect.as_deref() != Some("NoExecute")
+    {
+        causes.invalid(
+            format!("{path}.effect"),
+            &toleration.effect,
+            "effect must be 'NoExecute' when `tolerationSeconds` is set",
+        );
+    }
+    match &toleration.value {
+        Some(value) if exists => causes.invalid(
+            operator,
+            value,
+            "value must be empty when `operator` is 'Exists'",
+        ),
+        value => causes.name(
+            operator,
+            value.as_deref(),
+            kind.node_rule(names::label_value),
+        ),
     }
 }
 
@@ -127,7 +141,9 @@ pub fn spread(
     for (path, rule) in indexed(&format!("{path}.topologySpreadConstraints"), all) {
         let at = |field: &str| format!("{path}.{field}");
         causes.within(at("maxSkew"), Some(rule.max_skew), 1..=i64::MAX);
-        causes.required_name(at("topologyKey"), &rule.topology_key, |_| None);
+        causes.harmless(|causes| {
+            causes.required_name(at("topologyKey"), &rule.topology_key, |_| None);
+        });
         causes.one_of(
             at("whenUnsatisfiable"),
             Some(&rule.when_unsatisfiable),
@@ -170,7 +186,7 @@ fn node_affinity(causes: &mut FieldCauses, path: &str, affinity: &NodeAffinity, 
             .preferred_during_scheduling_ignored_during_execution
             .as_ref(),
     ) {
-        causes.within(format!("{path}.weight"), Some(term.weight), 1..=100);
+        weight(causes, &path, term.weight);
         node_term(
             causes,
             &format!("{path}.preference"),
@@ -178,6 +194,12 @@ fn node_affinity(causes: &mut FieldCauses, path: &str, affinity: &NodeAffinity, 
             kind,
         );
     }
+}
+
+fn weight(causes: &mut FieldCauses, path: &str, weight: i32) {
+    causes.harmless_if(weight > 0, |causes| {
+        causes.within(format!("{path}.weight"), Some(weight), 1..=100);
+    });
 }
 
 /// Validates a node selector.
@@ -189,7 +211,9 @@ pub fn node_selector(
 ) {
     let list = format!("{path}.nodeSelectorTerms");
     if selector.node_selector_terms.is_empty() {
-        causes.required(&list, "must have at least one node selector term");
+        causes.harmless(|causes| {
+            causes.required(&list, "must have at least one node selector term");
+        });
     }
     for (path, term) in indexed(&list, Some(&selector.node_selector_terms)) {
         node_term(causes, &path, term, kind);
@@ -221,17 +245,20 @@ fn node_term(causes: &mut FieldCauses, path: &str, term: &NodeSelectorTerm, kind
     }
     for (path, one) in indexed(&format!("{path}.matchFields"), term.match_fields.as_ref()) {
         causes.one_of(format!("{path}.key"), Some(&one.key), &["metadata.name"]);
-        causes.one_of(
-            format!("{path}.operator"),
-            Some(&one.operator),
-            &["In", "NotIn"],
-        );
-        if one.values.as_ref().map_or(0, Vec::len) != 1 {
-            causes.required(
-                format!("{path}.values"),
-                "must be only one value for a node field selector",
+        let is_known = LabelOperator::parse_for_nodes(&one.operator).is_some();
+        causes.harmless_if(is_known, |causes| {
+            causes.one_of(
+                format!("{path}.operator"),
+                Some(&one.operator),
+                &["In", "NotIn"],
             );
-        }
+            if one.values.as_ref().map_or(0, Vec::len) != 1 {
+                causes.required(
+                    format!("{path}.values"),
+                    "must be only one value for a node field selector",
+                );
+            }
+        });
     }
 }
 
@@ -244,15 +271,17 @@ fn pod_affinity(
 ) {
     let mut terms: Vec<_> = indexed(&format!("{path}.{REQUIRED}"), required).collect();
     for (path, term) in indexed(&format!("{path}.{PREFERRED}"), preferred) {
-        causes.within(format!("{path}.weight"), Some(term.weight), 1..=100);
+        weight(causes, &path, term.weight);
         terms.push((format!("{path}.podAffinityTerm"), &term.pod_affinity_term));
     }
     for (path, term) in terms {
-        causes.required_name(
-            format!("{path}.topologyKey"),
-            &term.topology_key,
-            kind.node_rule(names::label_key),
-        );
+        causes.harmless(|causes| {
+            causes.required_name(
+                format!("{path}.topologyKey"),
+                &term.topology_key,
+                kind.node_rule(names::label_key),
+            );
+        });
         selector(
             causes,
             &format!("{path}.labelSelector"),
@@ -271,7 +300,9 @@ fn pod_affinity(
             label_keys(causes, &format!("{path}.{field}"), keys.as_ref(), selector);
         }
         for name in term.namespaces.iter().flatten() {
-            causes.name(format!("{path}.namespace"), Some(name), names::dns_label);
+            causes.harmless(|causes| {
+                causes.name(format!("{path}.namespace"), Some(name), names::dns_label);
+            });
         }
     }
 }
@@ -287,25 +318,29 @@ fn label_keys(
         causes.forbidden(path, "requires a labelSelector, which may be empty: {}");
     }
     for (path, key) in indexed(path, keys) {
-        causes.name(path, Some(key), names::label_key);
+        causes.harmless(|causes| causes.name(path, Some(key), names::label_key));
     }
 }
 
 /// Validates a label selector.
 pub fn selector(causes: &mut FieldCauses, path: &str, selector: Option<&LabelSelector>) {
     let Some(selector) = selector else { return };
-    causes.labels(
-        &format!("{path}.matchLabels"),
-        selector.match_labels.as_ref(),
-    );
+    causes.harmless(|causes| {
+        causes.labels(
+            &format!("{path}.matchLabels"),
+            selector.match_labels.as_ref(),
+        );
+    });
     for (path, one) in indexed(
         &format!("{path}.matchExpressions"),
         selector.match_expressions.as_ref(),
     ) {
-        causes.name(format!("{path}.key"), Some(&one.key), names::label_key);
-        for (path, value) in indexed(&format!("{path}.values"), one.values.as_ref()) {
-            causes.name(path, Some(value), names::label_value);
-        }
+        causes.harmless(|causes| {
+            causes.name(format!("{path}.key"), Some(&one.key), names::label_key);
+            for (path, value) in indexed(&format!("{path}.values"), one.values.as_ref()) {
+                causes.name(path, Some(value), names::label_value);
+            }
+        });
         let operator = LabelOperator::parse(&one.operator);
         requirement(
             causes,
@@ -325,7 +360,8 @@ fn requirement(
 ) {
     use LabelOperator::{DoesNotExist, Exists, Greater, In, Less, NotIn};
     let field = format!("{path}.values");
-    match (operator, values.map_or(0, Vec::len)) {
+    let count = values.map_or(0, Vec::len);
+    causes.harmless_if(operator.is_ok(), |causes| match (operator, count) {
         (Ok(In | NotIn), 1..) | (Ok(Exists | DoesNotExist), 0) | (Ok(Greater | Less), 1) => {}
         (Ok(In | NotIn), _) => causes.required(
             field,
@@ -344,5 +380,5 @@ fn requirement(
             name,
             "not a valid selector operator",
         ),
-    }
+    });
 }

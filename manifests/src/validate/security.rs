@@ -10,12 +10,14 @@ use super::volumes;
 /// The valid user and group ids.
 pub const IDS: RangeInclusive<i64> = 0..=i32::MAX as i64;
 
+/// The ids that Linux has. The next one means "unchanged" to `setresuid`.
+const LINUX_IDS: RangeInclusive<i64> = 0..=u32::MAX as i64 - 1;
+
 const PROFILE_TYPES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
 
 pub(super) fn validate(causes: &mut FieldCauses, path: &str, context: &SecurityContext) {
-    let at = |field: &str| format!("{path}.{field}");
-    causes.within(at("runAsUser"), context.run_as_user, IDS);
-    causes.within(at("runAsGroup"), context.run_as_group, IDS);
+    id(causes, format!("{path}.runAsUser"), context.run_as_user);
+    id(causes, format!("{path}.runAsGroup"), context.run_as_group);
     if context.allow_privilege_escalation == Some(false) {
         let mut added = context
             .capabilities
@@ -29,11 +31,17 @@ pub(super) fn validate(causes: &mut FieldCauses, path: &str, context: &SecurityC
             );
         }
         if added.any(|name| name == "CAP_SYS_ADMIN") {
-            causes.invalid(path, context, "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN");
+            let text = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
+            causes.harmless(|causes| causes.invalid(path, context, text));
         }
     }
     seccomp(causes, path, context.seccomp_profile.as_ref());
     app_armor(causes, path, context.app_armor_profile.as_ref());
+}
+
+fn id(causes: &mut FieldCauses, path: String, id: Option<i64>) {
+    let is_usable = id.is_some_and(|id| LINUX_IDS.contains(&id));
+    causes.harmless_if(is_usable, |causes| causes.within(path, id, IDS));
 }
 
 /// Validates the seccomp profile of the security context at `path`.
@@ -52,11 +60,10 @@ pub fn seccomp(causes: &mut FieldCauses, path: &str, profile: Option<&SeccompPro
             causes.required(file_path, "must be set when seccomp type is Localhost")
         }
         ("Localhost", Some(file)) => causes.name(file_path, Some(file), volumes::relative_path),
-        (_, Some(file)) => causes.invalid(
-            file_path,
-            file,
-            "can only be set when seccomp type is Localhost",
-        ),
+        (_, Some(file)) => {
+            let text = "can only be set when seccomp type is Localhost";
+            causes.harmless(|causes| causes.invalid(file_path, file, text));
+        }
         (_, None) => {}
     }
 }

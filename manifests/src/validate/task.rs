@@ -96,11 +96,10 @@ impl SemanticValidator {
         let limit_amounts = self.resources(&limits);
         let reason = "ports cannot have a limit; request them in resources";
         self.forbid_ports(&limits, reason);
-        if let Some((_, gpus)) = limits.fields().find(|(name, _)| canonical(name) == GPUS) {
-            self.errors.push(FieldError::forbidden(
-                gpus.path,
-                "gpus cannot have a limit; request them in resources",
-            ));
+        for (name, gpus) in limits.fields().filter(|(name, _)| canonical(name) == GPUS) {
+            let reason = "gpus cannot have a limit; request them in resources";
+            // The limit has no effect. Release 0.1.0 rejected it only under Stoa's own name.
+            self.report(FieldError::forbidden(gpus.path, reason), name != GPUS);
         }
         if let (Some(requested), Some(limit_amounts)) = (requested, limit_amounts) {
             self.at_min(&limits, &limit_amounts, &requested, "the request");

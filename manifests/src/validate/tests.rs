@@ -1,5 +1,6 @@
 //! One row per rule: the kind, a patch for a valid object, and the expected messages.
 
+mod compatibility;
 mod pods;
 
 use super::*;

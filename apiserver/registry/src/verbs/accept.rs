@@ -67,6 +67,7 @@ pub(crate) fn accept(
     };
     let mut found = Vec::with_capacity(acceptance.tasks.len());
     for (n, wanted) in acceptance.tasks.iter_mut().enumerate() {
+        warnings.extend(body::ignored_fields(wanted).map(|text| format!("tasks[{n}]: {text}")));
         let named = launch.candidate(staged, wanted, context);
         let (task, own) = named.map_err(|it| it.with_path_prefix(&format!("tasks[{n}]")))?;
         warnings.extend(own.iter().map(|text| format!("tasks[{n}]: {text}")));
@@ -183,13 +184,6 @@ impl AcceptContext<'_> {
         wanted: &mut AcceptedTask,
         context: &mut WriteContext<'_>,
     ) -> Result<(Value, Vec<String>), StatusError> {
-        let is_new = wanted.spec.is_some() || wanted.metadata.is_some();
-        if is_new && (wanted.name.is_some() || wanted.resource_version.is_some()) {
-            let text = "name and resourceVersion select a pending task; a new one has only metadata \
-                        and spec";
-            let causes = vec![StatusCause::forbidden("name", text)];
-            return Err(StatusError::invalid(GROUP, "Task", "", causes));
-        }
         let Some(name) = &wanted.name else {
             return self.new_task(staged, wanted, context);
         };

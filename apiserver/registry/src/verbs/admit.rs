@@ -284,7 +284,9 @@ fn mutate_dynamically(request: &mut AdmissionAttributes<'_>) -> Result<(), Statu
 }
 
 fn validate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    validation::check(&request.write.resource, &request.object, request.old)
+    let warnings = validation::check(&request.write.resource, &request.object, request.old)?;
+    request.warnings.extend(warnings);
+    Ok(())
 }
 
 #[cfg(test)]

@@ -135,7 +135,7 @@ fn prune_and_default(resource: &ResourceDescriptor, object: &mut Value) -> Vec<S
     unknown
 }
 
-/// Validates an object that will replace `old`, which is `None` for a new object.
+/// Validates an object that will replace `old`, which is `None` for a new object. Returns warnings.
 ///
 /// # Errors
 /// 422 with all validation errors, except those that the old object already has.
@@ -143,18 +143,20 @@ pub fn check(
     resource: &ResourceDescriptor,
     object: &DraftObject,
     old: Option<&Value>,
-) -> Result<(), StatusError> {
+) -> Result<Vec<String>, StatusError> {
     let strategy = kinds::strategy(resource.id());
     let mut causes = metadata::problems(object, old, strategy.name_rule);
-    let found = schema_errors(resource.stored(), object, old);
+    let mut warnings = Vec::new();
+    let found = schema_errors(resource.stored(), object, old, &mut warnings);
     if !found.is_empty() {
         let known = old.map_or(Vec::new(), |old| {
-            schema_errors(resource.stored(), old, None)
+            schema_errors(resource.stored(), old, None, &mut Vec::new())
         });
         causes.extend(found.into_iter().filter(|cause| !known.contains(cause)));
     }
     causes.extend((strategy.validate)(resource, object, old));
-    resource.reject_invalid(object, causes)
+    resource.reject_invalid(object, causes)?;
+    Ok(warnings)
 }
 
 /// Validates a review object, which is never stored. Name and labels are ignored. Missing fields
@@ -163,7 +165,7 @@ pub fn check(
 /// # Errors
 /// 422 with all validation errors.
 pub fn check_review(resource: &ResourceDescriptor, object: &Value) -> Result<(), StatusError> {
-    let mut causes = schema_errors(resource, object, None);
+    let mut causes = schema_errors(resource, object, None, &mut Vec::new());
     causes.retain(|cause| cause.reason != "FieldValueRequired");
     if causes.is_empty() {
         return Ok(());
@@ -178,6 +180,7 @@ fn schema_errors(
     resource: &ResourceDescriptor,
     object: &Value,
     old: Option<&Value>,
+    warnings: &mut Vec<String>,
 ) -> Vec<StatusCause> {
     let Some(schema) = resource.schema() else {
         return Vec::new();
@@ -185,7 +188,9 @@ fn schema_errors(
     let found = if old.is_some_and(|old| !differs_beyond_status(resource, old, object)) {
         status_errors(resource, schema, object)
     } else if is_stoa_kind(resource) {
-        new_errors(schema, &resource.kind, object, old)
+        let violations = validate::validate_with_schema(schema, &resource.kind, object);
+        warnings.extend(violations.warnings());
+        new_errors(violations.errors, &resource.kind, old)
     } else {
         schema::validate(schema, object)
     };
@@ -212,12 +217,10 @@ fn schema_errors(
 /// Earlier releases accepted containers and placement rules that are now rejected, and such a task
 /// must still be bound, retried and killed.
 fn new_errors(
-    schema: &Value,
+    mut errors: Vec<schema::FieldError>,
     kind: &str,
-    object: &Value,
     old: Option<&Value>,
 ) -> Vec<schema::FieldError> {
-    let mut errors = validate::validate_with_schema(schema, kind, object);
     if let Some(old) = old.filter(|_| !errors.is_empty()) {
         let known = validate::validate(kind, old);
         errors.retain(|error| !known.contains(error));
@@ -239,7 +242,7 @@ fn status_errors(
     object: &Value,
 ) -> Vec<schema::FieldError> {
     if kinds::strategy(resource.id()).status_has_quantities {
-        return validate::validate_with_schema(schema, &resource.kind, object);
+        return validate::validate_with_schema(schema, &resource.kind, object).errors;
     }
     let (Some(schema), Some(status)) = (schema["properties"].get("status"), object.get("status"))
     else {
@@ -292,7 +295,8 @@ mod tests {
             let spread = json!([{ "maxSkew": max_skew, "topologyKey": "rack", "whenUnsatisfiable": "DoNotSchedule" }]);
             json!({ "spec": { "framework": "f", "command": ["true"], "killed": killed, "topologySpreadConstraints": spread } })
         };
-        let count = |new: &Value, old| new_errors(&json!({}), "Task", new, old).len();
+        let count =
+            |new: &Value, old| new_errors(validate::validate("Task", new), "Task", old).len();
         let (valid, invalid) = (task(1, false), task(0, false));
         assert_eq!(count(&invalid, None), 1);
         assert_eq!(count(&invalid, Some(&valid)), 1);

@@ -152,13 +152,21 @@ async fn mistakes_and_unchecked_rules_are_reported() {
             json!({"resources": {"mem": 128}}),
             "tasks[0]: spec.resources.mem: 128 is 128 bytes",
         ),
+        (
+            json!({"tolerations": [{"effect": "NoSchedule"}]}),
+            "tasks[0]: spec.tolerations[0].operator: ",
+        ),
     ] {
         let warnings = accept(&fixture, launch(spec), "").await.unwrap();
         assert!(warnings.concat().starts_with(expected), "{warnings:?}");
     }
     let mut both = launch(json!({}));
     both["tasks"][0]["name"] = "x".into();
-    assert_eq!(accept(&fixture, both, "").await.unwrap_err().code(), 422);
+    fixture.create("tasks", task("x")).await.unwrap();
+    let warnings = accept(&fixture, both, "").await.unwrap();
+    assert!(warnings[0].starts_with("tasks[0]: metadata and spec are ignored"));
+    let bound = fixture.get("tasks", "x").await.unwrap();
+    assert_eq!(bound["spec"]["agent"], "a1");
 }
 
 async fn create_member(fixture: &EngineFixture, name: &str) {

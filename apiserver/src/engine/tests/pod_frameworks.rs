@@ -159,11 +159,6 @@ async fn tolerations_and_demand_are_validated() {
         ),
         (
             "frameworks",
-            json!({"pool": "p", "demand": {"suppressed": true}}),
-            "spec.demand: Forbidden",
-        ),
-        (
-            "frameworks",
             demand(json!({"tasks": {"size": {"cpus": 0}}})),
             "spec.demand.tasks.size: Required",
         ),

@@ -92,10 +92,14 @@ async fn a_limit_on_a_resource_that_no_agent_has_gets_a_warning() {
 #[tokio::test]
 async fn two_names_of_one_resource_are_rejected() {
     let fixture = EngineFixture::start().await;
-    for other in ["gpus", "amd.com/gpu"] {
-        let spec = json!({"quota": {"limits": {other: 1, "nvidia.com/gpu": 2}}});
-        let refused = fixture.create("resourcepools", named("p", spec)).await;
-        let refused = refused.unwrap_err();
-        assert!(refused.message().contains("is an alias of"), "{refused}");
-    }
+    let pool = |other: &str| {
+        named(
+            "p",
+            json!({"quota": {"limits": {other: 1, "nvidia.com/gpu": 2}}}),
+        )
+    };
+    let refused = fixture.create("resourcepools", pool("amd.com/gpu")).await;
+    assert!(refused.unwrap_err().message().contains("is an alias of"));
+    let (_, warnings) = fixture.create_warned("resourcepools", pool("gpus")).await;
+    assert!(warnings[0].contains("is an alias of"), "{warnings:?}");
 }

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use manifests::kinds::{Acceptance, Refusal, VERSION};
+use manifests::kinds::{Acceptance, AcceptedTask, Refusal, VERSION};
 use manifests::schema;
 use objects::body::deserialize;
 use objects::registry::ResourceDescriptor;
@@ -32,6 +32,17 @@ pub(super) fn acceptance(
         unknown.extend(of_task.map(|path| format!("tasks[{n}].{path}")));
     }
     decode(write, "OfferAcceptance", &unknown)
+}
+
+/// Returns a warning if an entry has the fields of both a pending task and a new one.
+pub(super) const fn ignored_fields(entry: &AcceptedTask) -> Option<&'static str> {
+    match entry.name {
+        Some(_) if entry.spec.is_some() || entry.metadata.is_some() => {
+            Some("metadata and spec are ignored, because name selects a pending task")
+        }
+        None if entry.resource_version.is_some() => Some("resourceVersion is ignored without name"),
+        Some(_) | None => None,
+    }
 }
 
 /// Like [`acceptance`], for the body of `decline`.
