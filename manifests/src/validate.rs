@@ -100,7 +100,13 @@ impl RuleViolations {
 /// Returns all schema errors followed by all semantic errors. If a field has both, only the
 /// semantic error is kept.
 #[must_use]
-pub fn validate_with_schema(schema: &Value, kind: &str, object: &Value) -> RuleViolations {
+pub fn validate_with_schema(schema: &Value, kind: &str, object: &Value) -> Vec<FieldError> {
+    violations_with_schema(schema, kind, object).errors
+}
+
+/// Like [`validate_with_schema`], and also returns the harmless violations.
+#[must_use]
+pub fn violations_with_schema(schema: &Value, kind: &str, object: &Value) -> RuleViolations {
     let SemanticValidator {
         errors: semantic,
         harmless,

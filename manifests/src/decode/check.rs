@@ -43,7 +43,7 @@ pub fn check(document: &ManifestDocument) -> Vec<ManifestProblem> {
     }));
     let mut object = document.object.clone();
     schema::apply_defaults(schema, &mut object);
-    let errors = validate::validate_with_schema(schema, kind, &object).errors;
+    let errors = validate::validate_with_schema(schema, kind, &object);
     problems.extend(
         errors
             .into_iter()

@@ -98,7 +98,7 @@ pub(crate) fn check_group(request: &mut AdmissionAttributes<'_>) -> Result<(), S
 }
 
 /// Warns about the restricted labels that the strategy has newly dropped from an agent's write.
-pub(crate) fn check_labels(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+pub(crate) fn warn_of_labels(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let now = agent_labels::ignored(&request.object);
     let before = request.old.map(agent_labels::ignored).unwrap_or_default();
     let added = now.difference(&before);

@@ -108,7 +108,7 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[TASKS], Object, pod::protect_task),
     step(&[AGENTS], Object, agent::check_agent),
     step(&[AGENTS], Object, agent::check_group),
-    step(&[AGENTS], All, agent::check_labels),
+    step(&[AGENTS], All, agent::warn_of_labels),
     step(&[VOLUMES], All, agent::check_volume),
     step(ANY, Object, dangling::warn)
         .reads(&[AGENTS, POOLS])

@@ -188,7 +188,7 @@ fn schema_errors(
     let found = if old.is_some_and(|old| !differs_beyond_status(resource, old, object)) {
         status_errors(resource, schema, object)
     } else if is_stoa_kind(resource) {
-        let violations = validate::validate_with_schema(schema, &resource.kind, object);
+        let violations = validate::violations_with_schema(schema, &resource.kind, object);
         warnings.extend(violations.warnings());
         new_errors(violations.errors, &resource.kind, old)
     } else {
@@ -242,7 +242,7 @@ fn status_errors(
     object: &Value,
 ) -> Vec<schema::FieldError> {
     if kinds::strategy(resource.id()).status_has_quantities {
-        return validate::validate_with_schema(schema, &resource.kind, object).errors;
+        return validate::validate_with_schema(schema, &resource.kind, object);
     }
     let (Some(schema), Some(status)) = (schema["properties"].get("status"), object.get("status"))
     else {
