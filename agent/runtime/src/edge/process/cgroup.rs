@@ -4,6 +4,7 @@ pub mod allocatable;
 pub mod container;
 pub mod delegation;
 pub mod executor;
+mod oom;
 pub mod removal;
 
 use std::fs::{self, File};
@@ -14,11 +15,9 @@ use std::time::Duration;
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
-use crate::edge::kernel::raw;
+pub(crate) use self::oom::{oom_cause, oom_kills};
 use crate::host_problem::HostProblem;
-use crate::{
-    CgroupController, CgroupLimits, CgroupSetting, CgroupVersion, OomScope, oom_scope, settings,
-};
+use crate::{CgroupController, CgroupLimits, CgroupSetting, CgroupVersion, settings};
 
 /// The parent cgroup of all runs, for each usable controller.
 #[derive(Clone, Debug, Default)]
@@ -377,39 +376,6 @@ fn own_pids(cgroup: &Path) -> Vec<i32> {
     text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-/// Returns the scope of the memory shortage if the OOM killer killed a process in the cgroup, or
-/// `None` otherwise.
-pub(crate) fn oom_cause(cgroup: &Path) -> Option<OomScope> {
-    if oom_kills(cgroup) == 0 {
-        return None;
-    }
-    let text = |file: &str| fs::read_to_string(cgroup.join(file)).unwrap_or_default();
-    let number = |file: &str| text(file).trim().parse::<u64>().unwrap_or(0);
-    // With swap accounting, a v1 cgroup hits the combined memory and swap limit first. Some kernels
-    // then increment neither of the two `failcnt` counters, but the peak usage still shows that the
-    // limit was reached.
-    let limit = number("memory.limit_in_bytes");
-    let batch_bytes = CHARGE_BATCH_PAGES * raw::page_bytes();
-    let is_reached = limit > 0 && number("memory.max_usage_in_bytes") + batch_bytes >= limit;
-    let hits = number("memory.failcnt") + number("memory.memsw.failcnt") + u64::from(is_reached);
-    oom_scope(&text("memory.events"), 0).or_else(|| oom_scope(&text("memory.oom_control"), hits))
-}
-
-/// Returns the number of OOM kills in the cgroup.
-pub(crate) fn oom_kills(cgroup: &Path) -> u64 {
-    let count = |file: &str| {
-        let text = fs::read_to_string(cgroup.join(file)).ok()?;
-        let mut lines = text.lines();
-        lines.find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse::<u64>().ok())
-    };
-    let count = count("memory.events").or_else(|| count("memory.oom_control"));
-    count.unwrap_or(0)
-}
-
-/// The size of the batches in which the kernel charges memory. The peak usage of a cgroup that
-/// hit its limit can be this far below the limit.
-const CHARGE_BATCH_PAGES: u64 = 64;
-
 /// Number of attempts to remove a busy cgroup, and the interval between attempts. A killed process
 /// leaves its cgroup shortly after it is reaped.
 const REMOVE_TRIES: u32 = 50;
@@ -552,7 +518,7 @@ mod tests {
             "low 0\noom 2\noom_kill 1\n",
         )
         .unwrap();
-        assert_eq!(oom_cause(&directories[0]), Some(OomScope::Limit));
+        assert_eq!(oom_cause(&directories[0]), Some(crate::OomScope::Limit));
         assert_eq!(oom_kills(&directories[0]), 1);
     }
 }

@@ -1,0 +1,40 @@
+//! Reads whether the OOM killer has acted in a cgroup, and why.
+
+use std::fs;
+use std::path::Path;
+
+use crate::edge::kernel::raw;
+use crate::{OomScope, oom_scope};
+
+/// The size of the batches in which the kernel charges memory. The peak usage of a cgroup that
+/// hit its limit can be this far below the limit.
+const CHARGE_BATCH_PAGES: u64 = 64;
+
+/// Returns the scope of the memory shortage if the OOM killer killed a process in the cgroup, or
+/// `None` otherwise.
+pub(crate) fn oom_cause(cgroup: &Path) -> Option<OomScope> {
+    if oom_kills(cgroup) == 0 {
+        return None;
+    }
+    let text = |file: &str| fs::read_to_string(cgroup.join(file)).unwrap_or_default();
+    let number = |file: &str| text(file).trim().parse::<u64>().unwrap_or(0);
+    // With swap accounting, a v1 cgroup hits the combined memory and swap limit first. Some kernels
+    // then increment neither of the two `failcnt` counters, but the peak usage still shows that the
+    // limit was reached.
+    let limit = number("memory.limit_in_bytes");
+    let batch_bytes = CHARGE_BATCH_PAGES * raw::page_bytes();
+    let is_reached = limit > 0 && number("memory.max_usage_in_bytes") + batch_bytes >= limit;
+    let hits = number("memory.failcnt") + number("memory.memsw.failcnt") + u64::from(is_reached);
+    oom_scope(&text("memory.events"), 0).or_else(|| oom_scope(&text("memory.oom_control"), hits))
+}
+
+/// Returns the number of OOM kills in the cgroup.
+pub(crate) fn oom_kills(cgroup: &Path) -> u64 {
+    let count = |file: &str| {
+        let text = fs::read_to_string(cgroup.join(file)).ok()?;
+        let mut lines = text.lines();
+        lines.find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse::<u64>().ok())
+    };
+    let count = count("memory.events").or_else(|| count("memory.oom_control"));
+    count.unwrap_or(0)
+}
