@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use flate2::read::GzDecoder;
 use harness::process::{self, ProcessSpec, TestProcess};
-use harness::{TestResult, command, connect, error, host, nemesis, objects, wait};
+use harness::{TestResult, command, connect, error, host, objects, wait};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{DynamicObject, ListParams};
 use kube::discovery::Discovery;
@@ -47,6 +47,7 @@ fn data_directory_of_cc235a3_opens_with_all_objects() {
 /// Format 1 as commit fb345ab wrote it as root, with a tenant, workloads, an Ingress, a NetworkPolicy
 /// and a StatefulSet whose claim holds a file.
 #[test]
+#[ignore = "system tier: needs root"]
 fn data_directory_of_fb345ab_opens_with_all_objects() {
     check_opens(
         "1-fb345ab",
@@ -59,6 +60,7 @@ fn data_directory_of_fb345ab_opens_with_all_objects() {
 /// Format 1 as release 0.2.0 wrote it as root, with an AgentGroup, a tenant's quota, an Ingress with
 /// an access rule, and a StatefulSet whose claim holds a file.
 #[test]
+#[ignore = "system tier: needs root"]
 fn data_directory_of_48f9b3e_opens_with_all_objects() {
     let finished = ("report", "");
     check_opens(
@@ -350,9 +352,6 @@ impl UnpackedCluster {
 
     /// The claim is a disk image, which only root can mount.
     async fn wait_for_claimed_file(&self, text: &str) -> TestResult<()> {
-        if nemesis::unavailable_reason().is_some() {
-            return Ok(());
-        }
         let (stoa, env) = (
             host::stoa_binary()?,
             [("KUBECONFIG", self.root.join("kubeconfig"))],

@@ -8,7 +8,7 @@ use harness::cluster::{ClusterConfig, TestCluster};
 use harness::{TestResult, error, host, objects, wait};
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client, ResourceExt};
-use manifests::kinds::{Agent, VolumeObject, VolumePhase, VolumeStatus};
+use manifests::kinds::{VolumeObject, VolumePhase, VolumeStatus};
 use manifests::lifecycle::TaskState::{Finished, Running, Starting};
 use serde_json::{Value, json};
 

@@ -169,8 +169,8 @@ impl EngineFixture {
         let stop = CancellationToken::new();
         let limits = StoreLimits {
             // Each start writes and scans a whole segment.
-            segment_bytes: 4 << 20,
-            txn_bytes_max: 3 << 20,
+            segment_bytes: 6 << 20,
+            txn_bytes_max: 5 << 20,
             reserve_bytes: 0,
             ..limits
         };
