@@ -339,3 +339,29 @@ fn prepare(
         location,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn dependencies_are_applied_first() {
+        let file = [
+            (API_VERSION, "Task"),
+            (API_VERSION, "Reservation"),
+            (API_VERSION, "Framework"),
+            (API_VERSION, "ResourcePool"),
+            ("v1", "Namespace"),
+        ];
+        let given = file.map(|(api_version, kind)| ManifestObject {
+            object: json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": "a"}}),
+            location: kind.to_owned(),
+        });
+        let stages = group_into_stages(given.to_vec(), &Kinds::built_in(), "a");
+        let found: Vec<_> = stages.iter().map(|stage| &*stage[0].location).collect();
+        let reversed: Vec<_> = file.iter().rev().map(|(_, kind)| *kind).collect();
+        assert_eq!(found, reversed);
+    }
+}
