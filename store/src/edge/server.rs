@@ -267,9 +267,7 @@ impl PeerConnection {
             return;
         };
         let mut work = Box::pin(dispatch(core, request));
-        let started =
-            futures::future::poll_fn(|context| Poll::Ready(work.poll_unpin(context))).await;
-        match started {
+        match poll_once(&mut work).await {
             Poll::Ready(response) => self.respond(id, response).await,
             Poll::Pending => {
                 let responses = self.responses.clone();
@@ -368,6 +366,14 @@ impl PeerConnection {
     }
 }
 
+/// Runs `work` until it has to wait. Tokio would otherwise suspend it at its first send once this task
+/// has used up its budget, and the next append would overtake it. The leader takes the resulting
+/// conflict for a follower that has lost acknowledged entries.
+async fn poll_once<T>(work: impl Future<Output = T> + Unpin) -> Poll<T> {
+    let mut work = tokio::task::unconstrained(work);
+    std::future::poll_fn(|context| Poll::Ready(work.poll_unpin(context))).await
+}
+
 /// Rejects a snapshot that does not fit on disk. Otherwise Raft would accept it, fail to write it,
 /// and stop as for a broken disk.
 async fn require_space(core: &ReplicaCore, image: &Arc<StateImage>) -> Result<(), String> {
@@ -419,5 +425,19 @@ async fn dispatch(core: Arc<ReplicaCore>, request: PeerRequest) -> PeerResponse 
         | PeerRequest::Snapshot(_)
         | PeerRequest::Propose(..)
         | PeerRequest::Stored(_) => failed("handled by the connection itself".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_burst_of_requests_starts_in_order() {
+        let (raft, _received) = mpsc::channel(1_000);
+        for index in 0..1_000 {
+            let started = poll_once(Box::pin(raft.send(index))).await;
+            assert!(started.is_ready(), "request {index} was suspended");
+        }
     }
 }
