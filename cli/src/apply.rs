@@ -307,7 +307,7 @@ fn prepare(
         ))
         .hint(
             "check apiVersion and kind against `stoa api-resources`, or apply its \
-                 CustomResourceDefinition first",
+                 CustomResourceDefinition first; with --atomic, that takes a separate command",
         ));
     };
     let name = ObjectIdentity::of(&object).name.to_owned();
