@@ -20,4 +20,6 @@ pub(crate) mod live;
 
 pub(crate) mod usage_history;
 
+pub(crate) mod outages;
+
 pub(crate) mod context;

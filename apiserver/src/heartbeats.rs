@@ -123,6 +123,7 @@ impl Heartbeats {
             leading_ms: now_ms.saturating_sub(self.since_ms),
             cluster: String::new(),
             items: items.collect(),
+            outage: None,
         }
     }
 }

@@ -30,6 +30,7 @@ use crate::edge::context::{ApiContext, leader_handler};
 use crate::edge::handlers::explanations::ExplanationSource;
 use crate::edge::handlers::health::readiness_failure;
 use crate::edge::live;
+use crate::edge::outages::OutageMeter;
 use crate::edge::pipeline::ApiHandler;
 use crate::edge::transport::in_process_client::InProcessClient;
 use crate::edge::transport::listener::ApiListener;
@@ -149,6 +150,7 @@ pub struct Service {
     leadership: watch::Receiver<ServerLeadership>,
     data_dir: PathBuf,
     cert_rotator: CertRotator,
+    outages: OutageMeter,
 }
 
 /// The handle through which the rest of the process uses the server. Cloning is cheap.
@@ -181,7 +183,8 @@ impl Service {
                 crate::edge::handlers::agent_proxy::AgentProxy::new(identity.tls.client()?);
             let engine = engine::build(&options, &store, &vault, &agents);
             let (hub, feeder) = WatchHub::new(store.clone(), vault);
-            store.set_leader_handler(leader_handler(store.cluster_id(), store.leadership()));
+            let outages = OutageMeter::open(&options.data_dir.join(boot::STORE_DIR));
+            store.set_leader_handler(leader_handler(&store, outages.clone()));
             let audit = options.audit.clone().map(audit).transpose()?;
             let context = ApiContext::new(
                 engine.clone(),
@@ -232,6 +235,7 @@ impl Service {
                     leadership,
                     data_dir: options.data_dir,
                     cert_rotator,
+                    outages,
                 },
                 handle,
             ))
@@ -268,6 +272,7 @@ impl Service {
             let cluster_metrics = tokio::spawn(cluster_metrics.run(self.context.store().clone()));
             let sessions = tokio::spawn(console_sessions::remove_expired(engine.store().clone()));
             let prefetch = tokio::spawn(live::prefetch::run(Arc::clone(&self.context)));
+            let outages = tokio::spawn(self.outages.run(engine.store().clone()));
             usage_history::spawn_collector(&self.context);
             let mut listener = tokio::spawn(self.listener.run(stop.clone()));
             let mut store = tokio::spawn(self.store.run(store_stop.clone()));
@@ -286,6 +291,7 @@ impl Service {
             reauthorizer.abort();
             sessions.abort();
             prefetch.abort();
+            outages.abort();
             cluster_metrics.abort();
             if let Some(audit) = &self.context.audit {
                 audit.flush().await;

@@ -36,6 +36,8 @@ pub mod pod_network;
 
 pub mod peer_set;
 
+pub mod recovery;
+
 pub(crate) mod revocation;
 
 pub(crate) mod mesos;
@@ -137,6 +139,7 @@ pub const KINDS: &[StoaKindInfo] = &[
         is_editable: false,
         ..StoaKindInfo::new("PeerSet", peer_set::PeerSet::crd)
     },
+    StoaKindInfo::new("RecoveryState", recovery::RecoveryState::crd),
 ];
 
 /// The last stage of `stoa apply`, for objects that no others depend on.

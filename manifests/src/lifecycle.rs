@@ -16,7 +16,7 @@ pub use end::{
     AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, SPEC_CHANGED, is_success, terminal_conditions,
 };
 pub use evicted::{EVICTED, is_evicted};
-pub use lost::{AGENT_LOST, UnreachableTimeout, retry_count_start};
+pub use lost::{AGENT_LOST, MOST_AGENTS_SILENT, UnreachableTimeout, retry_count_start};
 pub use process::{is_outdated, outdated_process, process_at_bind};
 pub use progress::{
     RECONCILING, RESTARTING, STALLED, is_waiting, progress_condition, task_progress,

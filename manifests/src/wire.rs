@@ -225,6 +225,20 @@ pub struct HeartbeatAges {
     pub cluster: String,
     /// One entry for each agent that has sent a heartbeat to this leader.
     pub items: Vec<HeartbeatAge>,
+    /// The latest time without a working leader, if this leader has ended it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage: Option<ServerOutage>,
+}
+
+/// A time during which no leader had a majority and running controllers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ServerOutage {
+    /// Milliseconds since its end.
+    pub ended_ago_ms: u64,
+    /// Its length, if the server knows when it started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lasted_ms: Option<u64>,
 }
 
 /// The response to `GET /apis/stoa.dev/v1/usage`: the resource usage of agents and their tasks.

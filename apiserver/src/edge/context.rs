@@ -13,7 +13,6 @@ use objects::openapi::{self, OpenApiDocument};
 use objects::order;
 use objects::registry::ResourceRegistry;
 use store::{LeaderHandler, ReplicatedStore};
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -27,6 +26,7 @@ use super::handlers::explanations::{ExplanationRoutes, ExplanationSource};
 use super::handlers::mesos_access::MesosAccessFn;
 use super::handlers::metrics::ApiMetrics;
 use super::live::LiveState;
+use super::outages::OutageMeter;
 use super::transport::request_body::BodyReader;
 use super::usage_history::UsageHistoryHandle;
 use crate::engine::ApiEngine;
@@ -286,10 +286,9 @@ impl ApiContext {
 
 /// Returns the handler for requests that other replicas send to the leader. The heartbeat table is
 /// reset at each new leadership epoch, and after each gap in which no heartbeat arrived.
-pub(crate) fn leader_handler(
-    cluster_id: u128,
-    leadership: watch::Receiver<store::RaftLeadership>,
-) -> LeaderHandler {
+pub(crate) fn leader_handler(store: &ReplicatedStore, outages: OutageMeter) -> LeaderHandler {
+    let cluster_id = store.cluster_id();
+    let leadership = store.leadership();
     let started = Instant::now();
     let table = Arc::new(Mutex::new(Heartbeats::default()));
     Arc::new(move |payload: Bytes| {
@@ -312,6 +311,7 @@ pub(crate) fn leader_handler(
             // An unknown request can only come from a newer replica. It gets an empty response.
             Ok(LeaderRequest::Ages) => serde_json::to_vec(&HeartbeatAges {
                 cluster: cluster_id.to_string(),
+                outage: outages.outage(epoch),
                 ..table.ages(now_ms)
             })
             .unwrap_or_default()

@@ -101,7 +101,7 @@ fn write_credentials(
 }
 
 /// The store's subdirectory of the data directory.
-const STORE_DIR: &str = "store";
+pub(super) const STORE_DIR: &str = "store";
 
 /// Where the shared keys are.
 fn pki_dir(options: &Options) -> PathBuf {

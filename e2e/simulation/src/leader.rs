@@ -199,6 +199,7 @@ impl LeaderControllers {
             epoch: self.epoch,
             leading_ms: now_ms - self.since_ms,
             cluster: String::new(),
+            outage: None,
             items: items.collect(),
         }
     }

@@ -78,6 +78,19 @@ pub const fn state(state: TaskState) -> &'static str {
     }
 }
 
+/// Returns the state that a task's framework knows. During a mass partition, that is the last one
+/// before it.
+#[must_use]
+pub fn reported_state(status: &TaskStatus) -> TaskState {
+    let is_withheld = status.state == TaskState::Unreachable
+        && status.reason.as_deref() == Some(manifests::lifecycle::MOST_AGENTS_SILENT);
+    match (is_withheld, &status.started_at) {
+        (false, _) => status.state,
+        (true, Some(_)) => TaskState::Running,
+        (true, None) => TaskState::Staging,
+    }
+}
+
 /// Parses a state reported by an executor. Returns `None` for states that executors may not report.
 #[must_use]
 pub fn parse_executor_state(state: &str) -> Option<TaskState> {
@@ -149,12 +162,13 @@ pub fn from_status(
         }
     });
     let reason = eviction_reason(from).or_else(|| from.reason.as_deref().and_then(mesos_reason));
-    let lost_at = last_change_time(from).filter(|_| from.state == TaskState::Unreachable);
+    let reported = reported_state(from);
+    let lost_at = last_change_time(from).filter(|_| reported == TaskState::Unreachable);
     let mut status = MesosTaskStatus {
         task_id: Some(id.into()),
         agent_id: from.agent.as_deref().or_else(requested).map(MesosId::from),
         executor_id: Some(executor.unwrap_or(id).into()),
-        state: state(from.state).to_owned(),
+        state: state(reported).to_owned(),
         source: source(from).to_owned(),
         reason: reason.map(str::to_owned),
         message: from.message.clone(),

@@ -24,6 +24,15 @@ pub const DRAINED: &str = "Drained";
 /// something blocks that, and absent otherwise.
 pub const TASKS_REPLACED: &str = "TasksReplaced";
 
+/// The condition that is False while Mesos frameworks are not notified that the agent is unreachable.
+pub const FRAMEWORKS_NOTIFIED: &str = "FrameworksNotified";
+
+/// The taint that an unreachable agent's Node has.
+pub const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
+
+/// The label with an agent's zone.
+pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+
 /// Condition that is True while the agent cannot connect Pods to the cluster network.
 pub const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
 

@@ -8,6 +8,10 @@ use crate::kinds::{RestartPolicy, TaskSpec, TaskStatus};
 /// Reason for a run that was replaced because its agent was unreachable for too long.
 pub const AGENT_LOST: &str = "AgentLost";
 
+/// Reason for what is held during a mass partition. A Mesos framework is not notified that a task is
+/// Unreachable for this reason, because it would replace the task.
+pub const MOST_AGENTS_SILENT: &str = "MostAgentsSilent";
+
 /// Long enough for a reboot, and the same as the Kubernetes default for pods.
 const DEFAULT_REPLACE_AFTER: Span = Span::from_secs(300);
 

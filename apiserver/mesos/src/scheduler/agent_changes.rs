@@ -2,6 +2,7 @@
 
 use client::ListWatchUpdate;
 use client::reflector::{Reflector, watched_key};
+use manifests::kinds::agent::FRAMEWORKS_NOTIFIED;
 use manifests::kinds::{Agent, AgentPhase};
 
 /// A change in the set of agents that can run tasks.
@@ -55,11 +56,13 @@ impl AgentPhases {
         changes.collect()
     }
 
-    /// An agent that registers again keeps its last phase meanwhile.
+    /// An agent that registers again keeps its last phase meanwhile. One in a mass partition is not lost.
     fn readiness(&self, agent: &Agent) -> Option<bool> {
+        let mut conditions = agent.status.iter().flat_map(|status| &status.conditions);
+        let is_withheld = conditions.any(|one| one.kind == FRAMEWORKS_NOTIFIED);
         match agent.status.as_ref().map(|status| status.phase) {
             Some(AgentPhase::Ready) => Some(true),
-            Some(AgentPhase::Unreachable) => Some(false),
+            Some(AgentPhase::Unreachable) => Some(is_withheld),
             Some(AgentPhase::Registering) | None => self
                 .is_ready
                 .records()

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{
     NodeSystemInfo, Taint,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use manifests::kinds::agent::UNREACHABLE_TAINT;
 use manifests::kinds::{Agent, AgentPhase, AgentStatus};
 use manifests::names;
 use manifests::resources::ResourceList;
@@ -30,9 +31,6 @@ const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 
 /// The taint that shows a cordon.
 pub(super) const UNSCHEDULABLE_TAINT: &str = "node.kubernetes.io/unschedulable";
-
-/// The taint of a node whose agent sends no heartbeats.
-const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
 
 /// The pressure conditions, and the taints that show them.
 const PRESSURE_TAINTS: [(&str, &str); 3] = [

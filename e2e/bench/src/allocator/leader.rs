@@ -210,6 +210,7 @@ impl SimulatedLeader {
             epoch: EPOCH,
             leading_ms: LEADING_MS,
             cluster: String::new(),
+            outage: None,
             items: self.server.keys("agents").map(item).collect(),
         })
     }

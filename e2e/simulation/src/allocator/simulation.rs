@@ -12,6 +12,7 @@ use controllers::model::{NamespaceContents, ObjectKey, OwnerRef, PartialObject};
 use controllers::object_cache::RESOURCE_TYPES;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::bundle::{TransactionOperation, TransactionVerb};
+use manifests::wire::ServerOutage;
 use serde_json::Value;
 
 use super::audit::{ResourceClaim, audit, fairness_violations, pending_bindings};
@@ -43,6 +44,8 @@ pub struct ControllerSimulation {
     now_ms: u64,
     /// When the current leader's term started.
     term_start_ms: u64,
+    /// What the next report of heartbeats includes.
+    outage: Option<ServerOutage>,
     wake_ms: Option<u64>,
     sent: VecDeque<(BatchId, Vec<TransactionOperation>)>,
     responses: VecDeque<Event>,
@@ -74,6 +77,7 @@ impl ControllerSimulation {
             settings,
             now_ms: START_MS,
             term_start_ms: START_MS - INITIAL_TERM_AGE_MS,
+            outage: None,
             wake_ms: None,
             sent: VecDeque::new(),
             responses: VecDeque::new(),
@@ -107,6 +111,17 @@ impl ControllerSimulation {
         for resource in resources() {
             self.server.relist(resource);
         }
+    }
+
+    /// Stops all servers for `ms`. The next leader learns of it with its first report of heartbeats.
+    pub fn stop_servers(&mut self, ms: u64) {
+        self.set_clock(self.now_ms + ms);
+        self.change_leader(self.settings.epoch + 1);
+        self.outage = Some(ServerOutage {
+            ended_ago_ms: 0,
+            lasted_ms: Some(ms),
+        });
+        self.deliver_heartbeats(&[], 0);
     }
 
     /// Delivers the next watch event of a resource. Returns false if there is none.

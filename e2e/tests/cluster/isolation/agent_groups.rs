@@ -1,4 +1,5 @@
-//! A tenant can neither see nor change an AgentGroup, nor get the token of one of its agents.
+//! A tenant can neither see nor change an AgentGroup or the RecoveryState, nor get the token of a
+//! group's agent.
 
 use harness::{TestResult, error};
 use serde_json::{Value, json};
@@ -8,6 +9,7 @@ use super::transport::{IsolationClient, IsolationRequest};
 use super::{MARKER, check_no_marker};
 
 const GROUPS: &str = "/apis/stoa.dev/v1/agentgroups";
+const RECOVERY: &str = "/apis/stoa.dev/v1/recoverystates/cluster";
 
 pub(super) async fn check(admin: &kube::Client, client: &IsolationClient) -> TestResult<()> {
     let template =
@@ -18,6 +20,7 @@ pub(super) async fn check(admin: &kube::Client, client: &IsolationClient) -> Tes
     create(admin, "/apis/stoa.dev/v1/agents", &agent).await?;
     let lease = json!({"status": {"provisioner": {"holder": "b"}}});
     let other = json!({"metadata": {"name": "h"}, "spec": {"max": 1, "template": {"resources": template["resources"]}}});
+    let release = json!({"status": {"hold": null}});
     for (method, path, body) in [
         ("GET", GROUPS.to_owned(), &Value::Null),
         ("GET", format!("{GROUPS}/g/why"), &Value::Null),
@@ -26,6 +29,10 @@ pub(super) async fn check(admin: &kube::Client, client: &IsolationClient) -> Tes
             "/apis/stoa.dev/v1/problems?resource=agentgroups".to_owned(),
             &Value::Null,
         ),
+        ("GET", RECOVERY.to_owned(), &Value::Null),
+        ("GET", format!("{RECOVERY}/why"), &Value::Null),
+        ("PATCH", format!("{RECOVERY}/status"), &release),
+        ("DELETE", RECOVERY.to_owned(), &Value::Null),
         ("POST", GROUPS.to_owned(), &other),
         ("PATCH", format!("{GROUPS}/g/status"), &lease),
         ("DELETE", format!("{GROUPS}/g"), &Value::Null),

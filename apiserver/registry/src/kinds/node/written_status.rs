@@ -4,14 +4,16 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::condition::Condition;
 use manifests::kinds::AgentStatus;
-use manifests::kinds::agent::{DISK_PRESSURE, DRAINED, NETWORK_UNAVAILABLE, TASKS_REPLACED};
+use manifests::kinds::agent::{
+    DISK_PRESSURE, DRAINED, FRAMEWORKS_NOTIFIED, NETWORK_UNAVAILABLE, TASKS_REPLACED,
+};
 use manifests::names;
 use manifests::resources::{Milli, ResourceList, canonical};
 
 use crate::kinds::FieldCauses;
 
 /// The conditions that Stoa sets.
-const OWN_CONDITIONS: [&str; 7] = [
+const OWN_CONDITIONS: [&str; 8] = [
     "Ready",
     "MemoryPressure",
     "PIDPressure",
@@ -19,6 +21,7 @@ const OWN_CONDITIONS: [&str; 7] = [
     DRAINED,
     NETWORK_UNAVAILABLE,
     TASKS_REPLACED,
+    FRAMEWORKS_NOTIFIED,
 ];
 
 /// The condition that a Node has only in a response, and that a client may write back.

@@ -40,7 +40,7 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
     if reported_uuid.is_some() && reported_uuid != before.report.as_ref().and_then(uuid) {
         // Use the executor's own status update.
         new_updates.extend(now.report.clone().map(Into::into));
-    } else if is_reportable(before.state, now.state) {
+    } else if is_reportable(&before, &now) {
         let mut add = |state: TaskState| {
             let mut shown = now.clone();
             if state != now.state {
@@ -62,7 +62,10 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
             update.uuid = update_uuid(&seed, state).into();
             new_updates.push(update);
         };
-        let unseen = matches!(before.state, TaskState::Staging | TaskState::Starting);
+        let unseen = matches!(
+            status::reported_state(&before),
+            TaskState::Staging | TaskState::Starting
+        );
         if unseen && now.state.is_terminal() && now.started_at.is_some() {
             add(TaskState::Running);
         }
@@ -113,8 +116,10 @@ fn set_updated_at(object: &mut Value, at: Option<&MicroTime>) {
 }
 
 /// Returns true if a framework is notified of this change. It already knows that a task is Staging.
-fn is_reportable(before: TaskState, now: TaskState) -> bool {
-    before != now && !matches!(now, TaskState::Pending | TaskState::Staging)
+fn is_reportable(before: &TaskStatus, now: &TaskStatus) -> bool {
+    status::reported_state(now) == now.state
+        && status::reported_state(before) != now.state
+        && !matches!(now.state, TaskState::Pending | TaskState::Staging)
 }
 
 /// Derives the update's uuid, which stays the same if the write is planned again.
@@ -171,6 +176,27 @@ mod tests {
         ended["status"]["state"] = "Finished".into();
         queue_updates(&mut ended, &running);
         assert_eq!(states(&ended), ["TASK_RUNNING", "TASK_FINISHED"]);
+    }
+
+    #[test]
+    fn a_mass_partition_is_reported_only_if_the_agent_stays_away() {
+        let with = |state: &str, reason: Option<&str>| {
+            task(
+                &json!({"state": state, "reason": reason, "startedAt": "2026-01-01T00:00:00.000000Z"}),
+            )
+        };
+        let running = with("Running", None);
+        let held = with("Unreachable", Some("MostAgentsSilent"));
+        let lost = with("Unreachable", Some("AgentUnreachable"));
+        for (old, new, expected) in [
+            (&running, &held, ""),
+            (&held, &running, ""),
+            (&held, &lost, "TASK_UNREACHABLE"),
+        ] {
+            let mut new = new.clone();
+            queue_updates(&mut new, old);
+            assert_eq!(states(&new).concat(), expected);
+        }
     }
 
     #[test]

@@ -120,7 +120,7 @@ impl ControllerSimulation {
 
     /// Delivers a report of heartbeat ages to the core. The age is `age_ms` for the named agents,
     /// and zero for all other Ready agents.
-    fn deliver_heartbeats(&mut self, agents: &[String], age_ms: u64) {
+    pub(super) fn deliver_heartbeats(&mut self, agents: &[String], age_ms: u64) {
         let item = |agent: &str, age_ms| HeartbeatAge {
             agent: agent.to_owned(),
             age_ms,
@@ -137,6 +137,7 @@ impl ControllerSimulation {
             leading_ms: self.now_ms.saturating_sub(self.term_start_ms),
             cluster: "1".to_owned(),
             items,
+            outage: self.outage.take(),
         };
         self.core.handle(Event::Heartbeats(beats), self.now_ms);
     }

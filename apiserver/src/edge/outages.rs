@@ -1,0 +1,168 @@
+//! Measures how long the cluster had no working leader, so that the next one can exclude that time
+//! from its deadlines.
+//!
+//! Every server notes the time once a second while the leader works. That needs no write to the Raft
+//! log, and never compares the clocks of two hosts. The time is the wall clock's, so a suspended host
+//! and a clock that is set forward count as outages too.
+
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use manifests::kinds::GROUP;
+use manifests::kinds::recovery::{OUTAGE_MIN_MS, RECOVERY_STATE_NAME, RecoveryState};
+use manifests::wire::ServerOutage;
+use objects::{keys, object};
+use store::ReplicatedStore;
+
+use crate::ambient;
+
+/// It is in the store's directory, so that it does not outlive a restore.
+const FILE_NAME: &str = "leader-seen";
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// One server's knowledge of outages.
+#[derive(Clone, Debug)]
+pub(crate) struct OutageMeter {
+    path: PathBuf,
+    contact: Arc<Mutex<LeaderContact>>,
+}
+
+#[derive(Debug, Default)]
+struct LeaderContact {
+    /// When a leader last worked.
+    seen_ms: Option<u64>,
+    /// The last gap in that. Only the leader of the epoch in which it ended reports it: for any other
+    /// server, it may have been its own downtime.
+    gap: Option<ContactGap>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ContactGap {
+    epoch: u64,
+    from_ms: Option<u64>,
+    until_ms: u64,
+}
+
+impl LeaderContact {
+    fn record(&mut self, epoch: u64, now_ms: u64) {
+        self.gap = self.latest_gap(epoch, now_ms);
+        self.seen_ms = Some(now_ms);
+    }
+
+    fn latest_gap(&self, epoch: u64, now_ms: u64) -> Option<ContactGap> {
+        let is_recent = |seen_ms: u64| now_ms.saturating_sub(seen_ms) <= OUTAGE_MIN_MS;
+        if self.seen_ms.is_some_and(is_recent) {
+            return self.gap.filter(|gap| gap.epoch == epoch);
+        }
+        Some(ContactGap {
+            epoch,
+            from_ms: self.seen_ms,
+            until_ms: now_ms,
+        })
+    }
+
+    fn outage(&self, epoch: u64, now_ms: u64) -> Option<ServerOutage> {
+        self.latest_gap(epoch, now_ms).map(|gap| ServerOutage {
+            ended_ago_ms: now_ms.saturating_sub(gap.until_ms),
+            lasted_ms: gap.from_ms.map(|from_ms| gap.until_ms - from_ms),
+        })
+    }
+}
+
+impl OutageMeter {
+    /// Continues from the server's last run. Without its file, the start of the outage is unknown.
+    pub(crate) fn open(store_dir: &Path) -> Self {
+        let path = store_dir.join(FILE_NAME);
+        let text = std::fs::read_to_string(&path).unwrap_or_default();
+        let contact = LeaderContact {
+            seen_ms: text.trim().parse().ok(),
+            gap: None,
+        };
+        Self {
+            path,
+            contact: Arc::new(Mutex::new(contact)),
+        }
+    }
+
+    /// Returns the outage that the leader of this epoch has ended.
+    pub(crate) fn outage(&self, epoch: u64) -> Option<ServerOutage> {
+        let contact = self.contact.lock().unwrap_or_else(PoisonError::into_inner);
+        contact.outage(epoch, now_ms())
+    }
+
+    /// Runs forever.
+    pub(crate) async fn run(self, store: ReplicatedStore) {
+        let mut recorded_epoch = None;
+        let mut saving: Option<tokio::task::JoinHandle<_>> = None;
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let leadership = *store.leadership().borrow();
+            // A leader works once it has stored the last outage. If it fails earlier, that goes on.
+            if recorded_epoch != Some(leadership.epoch) {
+                recorded_epoch = stored_epoch(&store);
+            }
+            let has_leader = leadership.leader.is_some() && store.reachability().borrow().majority;
+            if !has_leader || recorded_epoch != Some(leadership.epoch) {
+                continue;
+            }
+            let now_ms = now_ms();
+            let mut contact = self.contact.lock().unwrap_or_else(PoisonError::into_inner);
+            contact.record(leadership.epoch, now_ms);
+            if saving.as_ref().is_none_or(|last| last.is_finished()) {
+                let path = self.path.clone();
+                saving = Some(tokio::task::spawn_blocking(move || save(&path, now_ms)));
+            }
+        }
+    }
+}
+
+fn stored_epoch(store: &ReplicatedStore) -> Option<u64> {
+    let key = keys::object(GROUP, "recoverystates", None, RECOVERY_STATE_NAME);
+    let state: RecoveryState = object::decode_as(&store.view().get(&key)?.value)?;
+    Some(state.status?.epoch)
+}
+
+/// Overwrites the file in place, which works on a full disk. It is not synced, and a failure is
+/// ignored: an older time only makes the next outage seem longer.
+fn save(path: &Path, now_ms: u64) -> std::io::Result<()> {
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path)?;
+    file.write_all(format!("{now_ms:020}\n").as_bytes())
+}
+
+fn now_ms() -> u64 {
+    u64::try_from(ambient::now().as_millisecond()).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_leader_that_ends_a_gap_reports_it() {
+        let mut contact = LeaderContact::default();
+        assert_eq!(contact.outage(1, 1_000).unwrap().lasted_ms, None);
+        contact.record(1, 1_000);
+        assert_eq!(contact.outage(2, 3_000), None, "an ordinary election");
+        assert_eq!(contact.outage(2, 61_000).unwrap().lasted_ms, Some(60_000));
+        contact.record(2, 61_000);
+        contact.record(2, 62_000);
+        let expected = ServerOutage {
+            ended_ago_ms: 2_000,
+            lasted_ms: Some(60_000),
+        };
+        assert_eq!(contact.outage(2, 63_000), Some(expected));
+        assert_eq!(
+            contact.outage(3, 63_000),
+            None,
+            "this server was only a follower then"
+        );
+    }
+}

@@ -1,0 +1,227 @@
+//! `RecoveryState`: when the cluster could not observe its agents, and what that does to deadlines.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use kube::CustomResource;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The name of the only RecoveryState.
+pub const RECOVERY_STATE_NAME: &str = "cluster";
+
+/// A longer time without a working leader is an outage. An election takes less than half of it.
+pub const OUTAGE_MIN_MS: u64 = 5_000;
+
+/// Whether the controllers hold their deadlines and destructive actions after an outage. They write
+/// the only object, `cluster`.
+#[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[kube(
+    group = "stoa.dev",
+    version = "v1",
+    kind = "RecoveryState",
+    plural = "recoverystates",
+    singular = "recoverystate",
+    shortname = "recovery",
+    category = "stoa",
+    status = "RecoveryStatus",
+    derive = "PartialEq",
+    validation = kube::core::Rule::new("self.metadata.name == 'cluster'")
+        .message("the only RecoveryState is named cluster"),
+    printcolumn(name = "Hold", type_ = "string", json_path = ".status.hold.cause"),
+    printcolumn(name = "Missing", type_ = "integer", json_path = ".status.hold.missingAgents"),
+    printcolumn(name = "Since", type_ = "date", json_path = ".status.hold.since"),
+    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
+)]
+pub struct RecoveryStateSpec {}
+
+/// What a new leader needs to continue the deadlines of the last one.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryStatus {
+    /// The epoch of the leader that wrote this status.
+    #[serde(default)]
+    pub epoch: u64,
+    /// Set while deadlines and destructive actions are held.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hold: Option<RecoveryHold>,
+    /// The latest periods that count against no deadline, ordered by their start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outages: Vec<OutagePeriod>,
+    /// Since when each agent that is still Ready has sent no heartbeat.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub silent_since: BTreeMap<String, MicroTime>,
+    /// Since when each idle agent of an AgentGroup has had no work.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub idle_since: BTreeMap<String, MicroTime>,
+}
+
+/// An outage that has not ended.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryHold {
+    /// What the cluster waits for.
+    pub cause: OutageCause,
+    /// When the hold started.
+    pub since: MicroTime,
+    /// The number of agents that the cluster waits for.
+    pub missing_agents: u32,
+    /// When that number last changed.
+    pub changed_at: MicroTime,
+    /// When the hold ends if no further agent returns. Unset while most agents are missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ends_at: Option<MicroTime>,
+}
+
+/// An outage that has ended.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct OutagePeriod {
+    /// Why the cluster could not observe.
+    pub cause: OutageCause,
+    /// Its start. Unset if that is unknown, as after a restore: all deadlines then start again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<MicroTime>,
+    /// Its end.
+    pub until: MicroTime,
+}
+
+/// Why the cluster cannot observe its agents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum OutageCause {
+    /// No leader had a majority and running controllers.
+    NoLeader,
+    /// There is a leader again, and not all agents have reported to it.
+    AwaitingAgents,
+    /// Most agents stopped sending heartbeats together.
+    MassPartition,
+    /// Most agents have been unreachable for long, and the others work.
+    MostAgentsLost,
+}
+
+/// What a deadline or an action depends on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HoldScope {
+    /// That a leader receives heartbeats.
+    Heartbeats,
+    /// That the cluster has a current view of its agents and frameworks.
+    Cluster,
+    /// That an unreachable agent's host is down, and not only cut off.
+    LostHosts,
+}
+
+impl OutageCause {
+    /// Whether such an outage pauses the deadlines of a scope.
+    #[must_use]
+    pub const fn affects(self, scope: HoldScope) -> bool {
+        match self {
+            Self::NoLeader => true,
+            Self::AwaitingAgents | Self::MassPartition => !matches!(scope, HoldScope::Heartbeats),
+            Self::MostAgentsLost => matches!(scope, HoldScope::LostHosts),
+        }
+    }
+
+    /// Returns a clause that can follow "because".
+    #[must_use]
+    pub const fn describe(self) -> &'static str {
+        match self {
+            Self::NoLeader => "the cluster had no leader",
+            Self::AwaitingAgents => {
+                "the cluster had no leader, and not all agents have reported since"
+            }
+            Self::MassPartition | Self::MostAgentsLost => {
+                "more than half of the agents became unreachable together, which suggests a \
+                 network partition"
+            }
+        }
+    }
+}
+
+impl OutagePeriod {
+    /// Returns the period in Unix milliseconds.
+    #[must_use]
+    pub fn range_ms(&self) -> Range<u64> {
+        self.from.as_ref().map_or(0, unix_ms)..unix_ms(&self.until)
+    }
+}
+
+impl RecoveryStatus {
+    /// Returns why the actions of a scope are held, if they are.
+    #[must_use]
+    pub fn held_by(&self, scope: HoldScope) -> Option<OutageCause> {
+        let cause = self.hold.as_ref()?.cause;
+        cause.affects(scope).then_some(cause)
+    }
+
+    /// Returns when the cluster will have observed for `duration_ms` after `since_ms`, or `None`
+    /// during a hold.
+    #[must_use]
+    pub fn deadline_ms(&self, scope: HoldScope, since_ms: u64, duration_ms: u64) -> Option<u64> {
+        let is_running = self.held_by(scope).is_none();
+        is_running.then(|| self.after_outages_ms(scope, since_ms, duration_ms))
+    }
+
+    /// Like [`Self::deadline_ms`], but ignores the current hold.
+    #[must_use]
+    pub fn after_outages_ms(&self, scope: HoldScope, since_ms: u64, duration_ms: u64) -> u64 {
+        let mut at_ms = since_ms;
+        let mut left_ms = duration_ms;
+        for outage in self.outages.iter().filter(|one| one.cause.affects(scope)) {
+            let range = outage.range_ms();
+            let Some(rest_ms) = left_ms.checked_sub(range.start.saturating_sub(at_ms)) else {
+                break;
+            };
+            left_ms = rest_ms;
+            at_ms = at_ms.max(range.end);
+        }
+        at_ms.saturating_add(left_ms)
+    }
+}
+
+/// Converts a time to Unix milliseconds.
+#[must_use]
+pub fn unix_ms(time: &MicroTime) -> u64 {
+    u64::try_from(time.0.as_millisecond()).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::OutageCause::{MassPartition, MostAgentsLost, NoLeader};
+    use super::*;
+
+    #[test]
+    fn a_deadline_counts_only_observed_time() {
+        let time = |ms| MicroTime(jiff::Timestamp::from_millisecond(ms).unwrap());
+        let periods = [
+            (NoLeader, None, 10),
+            (MassPartition, Some(100), 200),
+            (MostAgentsLost, Some(100), 300),
+            (NoLeader, Some(120), 150),
+        ];
+        let outages = periods.map(|(cause, from, until)| OutagePeriod {
+            cause,
+            from: from.map(time),
+            until: time(until),
+        });
+        let status = RecoveryStatus {
+            outages: outages.into(),
+            ..RecoveryStatus::default()
+        };
+        let scopes = [
+            HoldScope::Heartbeats,
+            HoldScope::Cluster,
+            HoldScope::LostHosts,
+        ];
+        for (since_ms, expected) in [
+            (5, [60, 60, 60]),
+            (49, [99, 99, 99]),
+            (90, [170, 240, 340]),
+            (160, [210, 250, 350]),
+            (400, [450, 450, 450]),
+        ] {
+            let deadlines = scopes.map(|scope| status.deadline_ms(scope, since_ms, 50).unwrap());
+            assert_eq!(deadlines, expected, "since {since_ms}");
+        }
+    }
+}
