@@ -54,7 +54,7 @@ pub(crate) struct AgentGroupController {
     /// By name. An entry lasts while the group or one of its agents exists.
     groups: BTreeMap<ObjectName, GroupState>,
     /// Since when each agent has had no work, and no waiting work has needed it.
-    idle_since_ms: BTreeMap<ObjectName, u64>,
+    pub(crate) idle_since_ms: BTreeMap<ObjectName, u64>,
     /// The objects with a write in flight.
     writing: BTreeSet<ObjectRef>,
     pub(crate) reservation_writes: ReservationWrites,
@@ -151,7 +151,7 @@ impl AgentGroupController {
             for agent in active.filter_map(|task| task.agent.as_ref()) {
                 self.idle_since_ms.remove(agent);
             }
-        } else if let CacheChange::Lease(_) = change {
+        } else if let CacheChange::Lease(_) | CacheChange::RecoveryState(_) = change {
             return;
         }
         self.invalidate();

@@ -7,9 +7,11 @@
 //! everything else, in sequence.
 
 mod allocate;
+mod heartbeats;
 mod observe;
 mod write_results;
 
+use self::heartbeats::HeartbeatInbox;
 use crate::agent_groups::AgentGroupController;
 use crate::effect::{Effect, EventRecord, QueuedWrite, WriteLane, WriteTag};
 use crate::event::Event;
@@ -22,6 +24,7 @@ use crate::queue::SchedulingQueue;
 use crate::reconcile::restored::RestoreGate;
 use crate::reconcile::{self, ReconcileContext, Reconciler};
 use crate::recorder::EventBatcher;
+use crate::recovery::RecoveryTracker;
 
 /// Delay before retrying a task whose binding was rejected. By then the cache should have the
 /// task's current version.
@@ -58,6 +61,8 @@ pub struct ControllerCore {
     agent_groups: AgentGroupController,
     explainer: Explainer,
     placeholder_explainer: Explainer,
+    heartbeats: HeartbeatInbox,
+    recovery: RecoveryTracker,
     restore_gate: RestoreGate,
     reconcilers: Vec<Box<dyn Reconciler>>,
     outbox: WriteOutbox,
@@ -87,6 +92,8 @@ impl ControllerCore {
             agent_groups: AgentGroupController::new(settings.epoch, settings.run),
             explainer: Explainer::default(),
             placeholder_explainer: Explainer::for_placeholders(),
+            heartbeats: HeartbeatInbox::default(),
+            recovery: RecoveryTracker::new(settings.epoch, settings.agent_timeout_ms),
             restore_gate: RestoreGate::new(settings.agent_timeout_ms),
             reconcilers: reconcile::all(settings.agent_timeout_ms),
             outbox: WriteOutbox::default(),
@@ -114,14 +121,11 @@ impl ControllerCore {
                     self.on_write_result(completed, now_ms);
                 }
             }
-            event @ (Event::Heartbeats(_)
-            | Event::NamespacePurged(..)
+            Event::Heartbeats(report) => self.heartbeats.put(report, now_ms),
+            event @ (Event::NamespacePurged(..)
             | Event::ResourceTypes(_)
             | Event::Metadata(..)
             | Event::OwnersVerified(_)) => {
-                if let Event::Heartbeats(heartbeats) = &event {
-                    self.restore_gate.observe_heartbeats(heartbeats);
-                }
                 for reconciler in &mut self.reconcilers {
                     reconciler.handle_event(&event, &self.cache, now_ms);
                 }
@@ -156,14 +160,16 @@ impl ControllerCore {
         self.allocator.set_time(now_ms);
         let writes = self.allocator.recharge_changed(&self.cache);
         self.push(writes);
-        if !self.cache.is_complete() {
+        if !self.cache.is_complete() || self.heartbeats.is_overdue(now_ms) {
             return StepOutput::default();
         }
         let writes = self.allocator.sync_node_ports(&self.cache);
         self.push(writes);
         if !std::mem::replace(&mut self.synced, true) {
             self.allocator.freed = true;
+            self.agent_groups.idle_since_ms = self.recovery.load(&mut self.cache);
         }
+        self.apply_heartbeats(now_ms);
         self.restore_gate.update(&self.cache, now_ms);
 
         self.allocate(now_ms);
@@ -279,6 +285,7 @@ impl ControllerCore {
             self.explainer.next_ms(&self.queue),
             self.placeholder_explainer.next_ms(&self.queue),
             self.recorder.next_ms(),
+            RecoveryTracker::next_ms(&self.cache),
             self.restore_gate.until_ms().or(self.agent_groups.next_ms()),
         ];
         times.into_iter().flatten().min()

@@ -47,6 +47,8 @@ pub enum WriteTag {
     Event(String, &'static str),
     /// Writes an AgentGroup, or one of its agents.
     AgentGroup(ObjectRef),
+    /// Stores the recovery state.
+    Recovery,
     /// A reconciler's write: the reconciler's index, and the object concerned.
     Reconciler(usize, ObjectRef),
 }

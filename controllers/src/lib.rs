@@ -61,6 +61,8 @@ mod budgets;
 
 mod preempt;
 
+mod recovery;
+
 mod reconcile;
 
 mod task_events;

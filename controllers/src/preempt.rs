@@ -19,6 +19,7 @@ mod victim_search;
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::Scheduler;
+use manifests::kinds::recovery::HoldScope;
 
 pub(crate) use victim_policy::{borrowed_by, may_preempt};
 pub(crate) use victim_search::NoVictims;
@@ -156,6 +157,10 @@ impl Preemptor {
             .for_each(|(hold, nomination)| {
                 nomination.release(&hold, context.ledger, context.shares)
             });
+        // The capacity of the missing agents may be about to return.
+        if cache.recovery.held_by(HoldScope::Cluster).is_some() {
+            return pass;
+        }
         let is_open_to_all = cache.has_revocable() || !context.offers.is_empty();
         if !is_open_to_all
             && !cache.has_any_pending_critical()

@@ -42,6 +42,8 @@ pub(crate) mod restored;
 
 mod stranded;
 
+mod taints;
+
 mod tasks;
 
 mod volumes;
@@ -100,6 +102,10 @@ pub(crate) trait Reconciler: Debug + Send {
     /// Called when what a framework or reservation waits for, or why, has changed. `owner` is its key
     /// in the scheduling queue.
     fn observe_demand(&mut self, _owner: &ObjectKey, _cache: &ObjectCache) {}
+
+    /// Called when a hold has started or ended, or an outage has moved the deadlines. It should mark
+    /// the objects whose last reconcile read `cache.recovery`.
+    fn observe_recovery(&mut self, _cache: &ObjectCache) {}
 
     /// Called for events other than cache changes, such as heartbeat reports.
     fn handle_event(&mut self, _event: &Event, _cache: &ObjectCache, _now_ms: u64) {}

@@ -6,6 +6,7 @@ use manifests::kinds::agent_group::{
     AgentGroupSpec, GroupBackoff, HOST_FINALIZER, HostProvisioning, HostState, LEASE_MS,
     ProvisionerLease,
 };
+use manifests::kinds::recovery::HoldScope;
 use manifests::kinds::{AgentGroup, AgentPhase};
 
 use super::ScalingPass;
@@ -139,13 +140,15 @@ impl GroupState {
             .filter_map(|name| cache.agents.get(name))
             .collect();
         for agent in agents.into_iter().filter(|agent| !agent.meta.deleting) {
-            match failure(agent, &group.object.spec, now_ms) {
+            match failure(cache, agent, &group.object.spec, now_ms) {
                 Some((reason, message)) if self.failed.insert(agent.name.clone()) => {
                     pass.record(group, (reason, true), message.clone());
                     self.back_off(reason, message, now_ms);
                 }
                 None if agent.phase == AgentPhase::Registering => {
-                    pass.wake_at(deadline_ms(agent, &group.object.spec))
+                    if let Some(at_ms) = deadline_ms(cache, agent, &group.object.spec) {
+                        pass.wake_at(at_ms);
+                    }
                 }
                 Some(_) | None => {}
             }
@@ -179,16 +182,17 @@ pub(super) fn provisioning(agent: &CachedAgent) -> Option<&HostProvisioning> {
 }
 
 /// A creation time has whole seconds.
-fn deadline_ms(agent: &CachedAgent, spec: &AgentGroupSpec) -> u64 {
-    agent
-        .meta
-        .created_ms
-        .saturating_add(spec.start_timeout().ms() + 1_000)
+fn deadline_ms(cache: &ObjectCache, agent: &CachedAgent, spec: &AgentGroupSpec) -> Option<u64> {
+    let timeout_ms = spec.start_timeout().ms() + 1_000;
+    cache
+        .recovery
+        .deadline_ms(HoldScope::Cluster, agent.meta.created_ms, timeout_ms)
 }
 
 /// Returns the reason and the message if the agent's host has failed. A start command that fails
 /// after its agent has registered is no failure.
 fn failure(
+    cache: &ObjectCache,
     agent: &CachedAgent,
     spec: &AgentGroupSpec,
     now_ms: u64,
@@ -212,7 +216,7 @@ fn failure(
         Some(HostState::Failed | HostState::Ended) if is_new => {
             (HostProvisioning::START_FAILED, "did not start".to_owned())
         }
-        _ if is_new && deadline_ms(agent, spec) <= now_ms => (
+        _ if is_new && deadline_ms(cache, agent, spec).is_some_and(|at_ms| at_ms <= now_ms) => (
             "StartTimedOut",
             format!("did not register within {}", spec.start_timeout()),
         ),
@@ -302,8 +306,9 @@ impl<'a> GroupView<'a> {
             _ if agent.meta.deleting || state.deleted.contains(&agent.name) => {
                 MemberStage::Stopping
             }
-            _ if group
-                .is_some_and(|group| failure(agent, &group.object.spec, now_ms).is_some()) =>
+            _ if group.is_some_and(|group| {
+                failure(cache, agent, &group.object.spec, now_ms).is_some()
+            }) =>
             {
                 MemberStage::Failed
             }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::AgentPhase;
 use manifests::kinds::agent_group::HostState;
+use manifests::kinds::recovery::HoldScope;
 use manifests::resources::Resources;
 use serde_json::json;
 
@@ -227,7 +228,11 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
         } else {
             0
         };
-        let due_ms = since_ms.saturating_add(idle_ms).max(offered_ms);
+        let recovery = &self.cache.recovery;
+        let Some(due_ms) = recovery.deadline_ms(HoldScope::Cluster, since_ms, idle_ms) else {
+            return false;
+        };
+        let due_ms = due_ms.max(offered_ms);
         if self.now_ms < due_ms {
             pass.wake_at(due_ms);
         }

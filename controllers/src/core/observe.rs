@@ -19,6 +19,7 @@ impl ControllerCore {
             self.push(writes);
         }
         self.allocator.demands.observe(change, &self.cache, now_ms);
+        self.recovery.observe(change, &self.cache);
         self.preemptor.observe(change);
         self.agent_groups.observe(change, now_ms);
         self.explainer.observe(change, now_ms);

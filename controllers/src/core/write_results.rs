@@ -38,6 +38,7 @@ impl ControllerCore {
                 self.preemptor.on_eviction_rejected(task);
             }
             WriteTag::Evict(_) => {}
+            WriteTag::Recovery => self.recovery.on_write_result(),
             WriteTag::AgentGroup(about) => {
                 self.agent_groups.on_write_result(about, &result, now_ms)
             }

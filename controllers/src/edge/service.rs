@@ -210,6 +210,7 @@ impl ControllerLoop {
             agent_timeout_ms: options.agent_timeout_ms,
             offer_timeout_ms: options.offer_timeout_ms,
         });
+        core.require_heartbeat_reports();
         let unshared = options.unshared.clone();
         core.allocator.shares.exclude(unshared);
         let deposed = CancellationToken::new();

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use manifests::explain::{Cause, Explanation};
+use manifests::kinds::recovery::HoldScope;
 use manifests::kinds::{DemandSource, Preemption};
 use manifests::resources::{Resources, amount_text};
 
@@ -147,6 +148,12 @@ fn preemption(
     class: &(ObjectKey, TaskClass),
     request: &ScanRequest,
 ) -> Option<String> {
+    if let Some(cause) = view.cache.recovery.held_by(HoldScope::Cluster) {
+        return Some(format!(
+            "no task is preempted for now, because {}",
+            cause.describe()
+        ));
+    }
     let pool = &request.pool;
     let is_revocable = request
         .unit

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeCl
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttachment};
 use kube::Resource;
+use manifests::kinds::recovery::{RecoveryState, RecoveryStatus};
 use serde_json::{Error, Value};
 
 use super::index::CacheIndex;
@@ -46,6 +47,7 @@ macro_rules! table {
             budgets: Budget = RawObject<PodDisruptionBudget>,
             namespaces: Namespace = RawObject<Namespace>,
             services: Service = RawObject<Service>,
+            recovery_states: RecoveryState = RawObject<RecoveryState>,
         }
     };
 }
@@ -85,6 +87,8 @@ macro_rules! make {
             pub(crate) stopping: AssumedEvictions,
             pub(super) shapes: ShapeInterner,
             pub(crate) placeholders: Placeholders,
+            /// The recovery state of this leader. It is newer than the stored one.
+            pub(crate) recovery: RecoveryStatus,
         }
 
         impl ObjectCache {

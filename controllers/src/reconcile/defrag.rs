@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use manifests::kinds::recovery::HoldScope;
 use manifests::resources::Resources;
 
 use super::pending_evictions::PendingEvictions;
@@ -93,7 +94,8 @@ impl Reconciler for DefragReconciler {
             result.wake_ms = Some(now_ms);
             return result;
         }
-        if !self.dirty || !cache.pools.iter().any(|pool| pool.defragments) {
+        let is_held = cache.recovery.held_by(HoldScope::Cluster).is_some();
+        if !self.dirty || is_held || !cache.pools.iter().any(|pool| pool.defragments) {
             return result;
         }
         let next_ms = *self.next_ms.get_or_insert(now_ms + SEARCH_INTERVAL_MS);

@@ -22,15 +22,13 @@ mod transitions;
 
 mod progress;
 
-mod taints;
-
 use manifests::kinds::agent::DRAINED;
 use serde_json::json;
 
 use self::decision::{DrainBlocker, DrainDecision, decide};
 use self::timers::DrainTimers;
 use super::pending_evictions::PendingEvictions;
-use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, taints};
 use crate::budgets::DisruptionBudgets;
 use crate::effect::WriteOutcome;
 use crate::evict::{EvictionCause, evicted_together};
@@ -55,9 +53,7 @@ impl Reconciler for DrainReconciler {
                 self.work_queue.mark(delta.latest().name.clone());
             }
         } else if change.alters_tolerations() {
-            for agent in cache.agents.iter().filter(|agent| needs_reconcile(agent)) {
-                self.work_queue.mark(agent.name.clone());
-            }
+            self.observe_recovery(cache);
         } else if let CacheChange::Task(delta) = change {
             self.evictions.observe(delta);
             for agent in delta.versions().filter_map(|task| task.agent.as_ref()) {
@@ -69,6 +65,12 @@ impl Reconciler for DrainReconciler {
                     self.work_queue.mark(agent.clone());
                 }
             }
+        }
+    }
+
+    fn observe_recovery(&mut self, cache: &ObjectCache) {
+        for agent in cache.agents.iter().filter(|agent| needs_reconcile(agent)) {
+            self.work_queue.mark(agent.name.clone());
         }
     }
 
@@ -124,7 +126,7 @@ impl DrainReconciler {
         result: &mut ReconcileResult,
         now_ms: u64,
     ) -> Option<u64> {
-        let mut next_ms = vec![transitions::next_ms(agent, now_ms)];
+        let mut next_ms = vec![transitions::next_ms(cache, agent, now_ms)];
         let mut left: Vec<(DrainBlocker, &ObjectKey)> = Vec::new();
         for task in cache.tasks_on(&agent.name) {
             let together = evicted_together(cache, task);

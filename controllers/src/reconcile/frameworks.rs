@@ -67,6 +67,12 @@ impl Reconciler for FrameworkReconciler {
         }
     }
 
+    fn observe_recovery(&mut self, cache: &ObjectCache) {
+        for framework in cache.frameworks.iter().filter(|one| one.is_mesos) {
+            self.frameworks.mark(framework.key.clone());
+        }
+    }
+
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
         let cache = cluster.cache;
         self.sweep_terminated(cache);
@@ -222,6 +228,7 @@ impl FrameworkReconciler {
         let decision = decide(
             framework,
             &self.servers,
+            &cache.recovery,
             *self.observations.get(key)?,
             now_ms,
         );

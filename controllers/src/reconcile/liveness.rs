@@ -1,8 +1,8 @@
 //! Agent liveness: sets each agent's phase from its heartbeats.
 //!
 //! Heartbeats are kept in the leader's memory, and only phase transitions are written. The timeout
-//! counts from the last heartbeat or from the start of this leader's term, whichever is later,
-//! because the previous leader's heartbeats are unknown.
+//! counts from the last heartbeat or from the start of this leader's term, whichever is later. For an
+//! agent that was silent under the previous leader, it continues from the recovery state.
 //!
 //! An agent that shuts down together with its tasks sets its `Ready` condition to False with the
 //! reason `Stopped`. It then becomes Unreachable immediately, until a new agent process sends a
@@ -14,16 +14,19 @@ use foldhash::HashMap;
 use manifests::codec;
 use manifests::condition::{self, Condition};
 use manifests::kinds::AgentPhase;
-use manifests::kinds::agent::TASKS_REPLACED;
+use manifests::kinds::agent::{FRAMEWORKS_NOTIFIED, TASKS_REPLACED};
+use manifests::kinds::recovery::{HoldScope, unix_ms};
 use manifests::wire::{HeartbeatAge, HeartbeatAges};
 use serde_json::{Value, json};
 
+use super::lost::withheld_condition;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
 use crate::effect::{Effect, EventRecord, WriteOutcome};
 use crate::event::Event;
 use crate::model::{CachedAgent, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
 use crate::ops;
+use crate::recovery::{silent_after_ms, withholds_losses};
 
 /// Heartbeat polling interval, well below any sensible agent timeout.
 const POLL_INTERVAL_MS: u64 = 1_000;
@@ -77,7 +80,7 @@ impl AgentLivenessReconciler {
             let age_ms = heartbeat.map(|heartbeat| heartbeat.age_ms);
             let silence_ms =
                 age_ms.unwrap_or_else(|| first_heartbeat_wait_ms(agent, heartbeats, now_ms));
-            let silent = silence_ms > self.timeout_ms;
+            let silent = self.has_timed_out(cache, agent, silence_ms, now_ms);
             let next = if agent.is_stopped() {
                 let returned =
                     heartbeat.is_some_and(|heartbeat| self.has_returned(agent, heartbeat, now_ms));
@@ -88,9 +91,33 @@ impl AgentLivenessReconciler {
                 transition(agent.phase, heartbeat.is_some(), silent, used)
             };
             if let Some(next) = next {
-                self.queue_transition(agent, next, silence_ms, now_ms);
+                let is_withheld = next == AgentPhase::Unreachable
+                    && !agent.is_stopped()
+                    && withholds_losses(cache);
+                self.queue_transition(agent, next, is_withheld, now_ms);
             }
         }
+    }
+
+    /// `silence_ms` is how long this leader has received no heartbeat.
+    fn has_timed_out(
+        &self,
+        cache: &ObjectCache,
+        agent: &CachedAgent,
+        silence_ms: u64,
+        now_ms: u64,
+    ) -> bool {
+        if silence_ms <= silent_after_ms(self.timeout_ms) {
+            return false;
+        }
+        let recovery = &cache.recovery;
+        let since_ms = recovery.silent_since.get(&*agent.name).map(unix_ms);
+        let deadline_ms = since_ms
+            .and_then(|ms| recovery.deadline_ms(HoldScope::Heartbeats, ms, self.timeout_ms));
+        // The heartbeat that preceded a timeout does not end it.
+        agent.phase == AgentPhase::Unreachable
+            || silence_ms > self.timeout_ms
+            || deadline_ms.is_some_and(|at_ms| at_ms < now_ms)
     }
 
     /// Queues a phase write, unless one for the agent is already in flight.
@@ -98,16 +125,16 @@ impl AgentLivenessReconciler {
         &mut self,
         agent: &CachedAgent,
         next: AgentPhase,
-        silence_ms: u64,
+        is_withheld: bool,
         now_ms: u64,
     ) {
         if self.in_flight.insert(agent.name.clone()) {
             self.transitions
                 .writes
-                .push(phase_write(agent, next, now_ms));
+                .push(phase_write(agent, next, is_withheld, now_ms));
             self.transitions
                 .records
-                .push(phase_event(agent, next, silence_ms));
+                .push(phase_event(agent, next, self.timeout_ms));
         }
     }
 
@@ -131,7 +158,7 @@ impl AgentLivenessReconciler {
         } else if let Some(next) = transition_after_stop(agent.phase, false) {
             let last = agent.boot_id.clone().unwrap_or_default();
             self.stopped.insert(agent.name.clone(), last);
-            self.queue_transition(agent, next, 0, now_ms);
+            self.queue_transition(agent, next, false, now_ms);
         }
     }
 
@@ -171,9 +198,7 @@ impl Reconciler for AgentLivenessReconciler {
     }
 
     fn handle_event(&mut self, event: &Event, cache: &ObjectCache, now_ms: u64) {
-        if let Event::Heartbeats(heartbeats) = event
-            && cache.is_complete()
-        {
+        if let Event::Heartbeats(heartbeats) = event {
             self.apply_heartbeats(cache, heartbeats, now_ms);
         }
     }
@@ -237,14 +262,19 @@ fn transition_after_stop(phase: AgentPhase, returned: bool) -> Option<AgentPhase
     }
 }
 
-fn phase_write(agent: &CachedAgent, phase: AgentPhase, now_ms: u64) -> ReconcileWrite {
+fn phase_write(
+    agent: &CachedAgent,
+    phase: AgentPhase,
+    is_withheld: bool,
+    now_ms: u64,
+) -> ReconcileWrite {
     let (status, reason) = match phase {
         AgentPhase::Ready => ("True", "Heartbeat"),
         AgentPhase::Unreachable => ("Unknown", "HeartbeatLost"),
         AgentPhase::Registering => ("False", "Registering"),
     };
     let mut conditions = agent.conditions.clone();
-    conditions.retain(|known| known.kind != TASKS_REPLACED);
+    conditions.retain(|known| ![TASKS_REPLACED, FRAMEWORKS_NOTIFIED].contains(&&*known.kind));
     let ready = Condition {
         kind: "Ready".to_owned(),
         status: status.to_owned(),
@@ -256,6 +286,7 @@ fn phase_write(agent: &CachedAgent, phase: AgentPhase, now_ms: u64) -> Reconcile
     if phase == AgentPhase::Ready || !agent.is_stopped() {
         condition::set(&mut conditions, ready);
     }
+    conditions.extend(is_withheld.then(|| withheld_condition(now_ms)));
     let status =
         json!({ "phase": phase, "since": ops::format_time(now_ms), "conditions": conditions });
     ReconcileWrite::status_if_unchanged(agent, &status)
@@ -297,126 +328,4 @@ fn phase_event(agent: &CachedAgent, phase: AgentPhase, silence_ms: u64) -> Event
 }
 
 #[cfg(test)]
-mod tests {
-    use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-    use manifests::kinds::{self, AgentSpec, AgentStatus};
-
-    use super::*;
-    use crate::object_cache::{ListWatchEvent, WatchedEvent};
-
-    #[test]
-    fn new_leader_gives_every_agent_the_full_heartbeat_timeout() {
-        let mut agent = kinds::Agent::new("n1", AgentSpec::default());
-        agent.status = Some(AgentStatus {
-            phase: AgentPhase::Ready,
-            ..AgentStatus::default()
-        });
-        let mut cache = ObjectCache::default();
-        cache.apply(
-            WatchedEvent::Agent(ListWatchEvent::Item(Box::new(agent))),
-            0,
-        );
-        for (leading_ms, lost) in [(0, 0), (5_000, 0), (5_001, 1)] {
-            let heartbeats = HeartbeatAges {
-                leading_ms,
-                ..HeartbeatAges::default()
-            };
-            let mut liveness = AgentLivenessReconciler::new(5_000);
-            liveness.apply_heartbeats(&cache, &heartbeats, 9_000);
-            assert_eq!(liveness.transitions.writes.len(), lost, "{leading_ms}");
-        }
-    }
-
-    /// Builds a cache with agent n1, whose process b1 registered and then reported its shutdown.
-    fn stopped(phase: AgentPhase, since_ms: i64) -> ObjectCache {
-        let mut agent = kinds::Agent::new("n1", AgentSpec::default());
-        let since = jiff::Timestamp::from_millisecond(since_ms).unwrap();
-        let stopped = json!({ "type": "Ready", "status": "False", "reason": "Stopped" });
-        agent.status = Some(AgentStatus {
-            phase,
-            since: Some(Time(since)),
-            boot_id: Some("b1".to_owned()),
-            conditions: vec![serde_json::from_value(stopped).unwrap()],
-            ..AgentStatus::default()
-        });
-        let mut cache = ObjectCache::default();
-        cache.apply(
-            WatchedEvent::Agent(ListWatchEvent::Item(Box::new(agent))),
-            20_000,
-        );
-        cache
-    }
-
-    #[test]
-    fn stopped_agent_is_unreachable_until_a_new_process_heartbeats() {
-        let heartbeat = |boot: &str, age_ms| HeartbeatAges {
-            leading_ms: 60_000,
-            items: vec![HeartbeatAge {
-                agent: "n1".to_owned(),
-                age_ms,
-                boot_id: boot.to_owned(),
-            }],
-            ..HeartbeatAges::default()
-        };
-        let reported = |liveness: &mut AgentLivenessReconciler| {
-            liveness.in_flight.clear();
-            let turns = std::mem::take(&mut liveness.transitions).writes;
-            let body = turns.first().map(|write| &write.operations[0].body);
-            body.map(|body| body["status"].clone())
-        };
-        let (mut liveness, cache) = (
-            AgentLivenessReconciler::new(5_000),
-            stopped(AgentPhase::Ready, 1_000),
-        );
-        liveness.handle_shutdown(cache.agents.get("n1").unwrap(), 20_000);
-        let first = reported(&mut liveness).unwrap();
-        assert_eq!(first["phase"], "Unreachable");
-        assert_eq!(first["conditions"][0]["reason"], "Stopped");
-        // Its own last heartbeat changes nothing; the first from a new process does.
-        let cache = stopped(AgentPhase::Unreachable, 20_000);
-        for (boot, phase) in [("b1", None), ("b2", Some("Ready"))] {
-            liveness.apply_heartbeats(&cache, &heartbeat(boot, 100), 20_500);
-            let next = reported(&mut liveness);
-            let next = next.as_ref().and_then(|status| status["phase"].as_str());
-            assert_eq!(next, phase, "{boot}");
-        }
-        // A new leader does not know about b1, and decides by time.
-        for (age_ms, turns) in [(9_000, 0), (100, 1)] {
-            let mut successor = AgentLivenessReconciler::new(50_000);
-            successor.apply_heartbeats(&cache, &heartbeat("b2", age_ms), 29_000);
-            assert_eq!(successor.transitions.writes.len(), turns, "{age_ms}");
-        }
-    }
-
-    #[test]
-    fn phase_follows_heartbeats() {
-        use AgentPhase::{Ready, Registering, Unreachable};
-        let table = [
-            (Registering, false, false, None),
-            (Registering, true, false, Some(Ready)),
-            (Registering, false, true, None),
-            (Registering, true, true, None),
-            (Ready, true, false, None),
-            (Ready, false, false, None),
-            (Ready, true, true, Some(Unreachable)),
-            (Ready, false, true, Some(Unreachable)),
-            (Unreachable, false, true, None),
-            (Unreachable, true, true, None),
-            (Unreachable, false, false, None),
-            (Unreachable, true, false, Some(Ready)),
-        ];
-        for (phase, heartbeat, silent, next) in table {
-            for used in [false, true] {
-                let next = match phase {
-                    Registering if silent && used => Some(Unreachable),
-                    Registering | Ready | Unreachable => next,
-                };
-                assert_eq!(
-                    transition(phase, heartbeat, silent, used),
-                    next,
-                    "{phase:?} {heartbeat} {silent} {used}"
-                );
-            }
-        }
-    }
-}
+mod tests;

@@ -1,49 +1,47 @@
-//! Replaces the tasks of lost hosts. Once an agent has been Unreachable for longer than a task
-//! tolerates, the run is marked `Lost`, and is retried like any other terminated run.
+//! The rule for lost hosts. Once an agent has been Unreachable for longer than a task tolerates, a
+//! Pod is deleted, and any other run is marked `Lost`, and is retried like any terminated run. A Mesos
+//! framework is notified, and decides by itself.
 //!
-//! The timeout counts from the agent's stored `status.since`, so a leader change does not reset it.
-//! If the agent returns, it stops the old run, because the task has a newer attempt by then.
-//! Replacement is deferred in three cases:
+//! The timeout counts observed time from the agent's stored `status.since`, so a leader change does
+//! not reset it. If the agent returns, it stops the old run. A deleted Pod stays Terminating until
+//! then, so a StatefulSet's Pod never runs twice. Replacement is deferred in three cases:
 //!
 //! | while | because |
 //! |---|---|
-//! | this leader has not led for several heartbeat intervals | the agent may be back without the leader knowing yet |
-//! | most agents became unreachable together | a network partition is likely, and their hosts are still running |
+//! | this leader has not led for two heartbeat intervals | the agent may be back without the leader knowing yet |
+//! | the recovery state has a hold | the host is probably still running |
 //! | the rate limit is reached | too many simultaneous starts would overload the remaining agents |
 //!
 //! `stoa delete agent` ends any of these waits immediately (`stranded.rs`).
 
 mod due;
 mod hold;
-mod partition;
 mod rate_limit;
 mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use foldhash::HashMap;
 use manifests::kinds::AgentPhase;
+use manifests::kinds::recovery::HoldScope;
 use manifests::lifecycle::{AGENT_LOST, TaskState, terminal_conditions};
 use serde_json::{Value, json};
 
 pub(super) use due::unreachable_message;
 use due::{ReplacementUnit, replacement_units};
 use hold::ReplacementDelay;
-use partition::PartitionDetector;
+pub(super) use hold::{is_withheld, withheld_condition};
 use rate_limit::ReplacementRateLimiter;
 use timers::LostAgentTimers;
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
-use crate::effect::WriteOutcome;
+use crate::effect::{EventRecord, WriteOutcome};
 use crate::event::Event;
+use crate::evict::{EvictionCause, evict};
 use crate::model::{CachedAgent, CachedTask, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 use crate::ops;
-
-/// An agent counts as reachable again only if it sent a heartbeat within this window. The window
-/// spans several heartbeat intervals of 5 s each.
-const HEARTBEAT_WINDOW_MS: u64 = 20_000;
+use crate::recovery::silent_after_ms;
 
 /// Retry delay after a write, or when no decision was possible yet.
 const RETRY_DELAY_MS: u64 = 1_000;
@@ -61,9 +59,6 @@ pub(super) struct LostTaskReconciler {
     window_ms: u64,
     /// Agents that sent a recent heartbeat, but are still in phase Unreachable.
     returning: BTreeSet<ObjectName>,
-    /// Agents that sent no recent heartbeat, but are still in phase Ready. Partition detection
-    /// counts them, because partitioned agents time out one after another.
-    missing_heartbeats: BTreeSet<ObjectName>,
     /// In-flight writes, each with the agent it concerns.
     in_flight: BTreeMap<ObjectRef, ObjectName>,
 }
@@ -75,9 +70,8 @@ impl LostTaskReconciler {
             rate_limiter: ReplacementRateLimiter::default(),
             slots: BTreeMap::new(),
             leader_since_ms: None,
-            window_ms: HEARTBEAT_WINDOW_MS.min(agent_timeout_ms),
+            window_ms: silent_after_ms(agent_timeout_ms),
             returning: BTreeSet::new(),
-            missing_heartbeats: BTreeSet::new(),
             in_flight: BTreeMap::new(),
         }
     }
@@ -88,45 +82,48 @@ impl LostTaskReconciler {
         &mut self,
         cache: &ObjectCache,
         agent: &CachedAgent,
-        detector: &mut Option<PartitionDetector>,
+        result: &mut ReconcileResult,
         now_ms: u64,
-    ) -> Vec<ReconcileWrite> {
+    ) {
         let units = replacement_units(cache, agent).into_iter();
         let units = units.filter(|unit| !self.in_flight.contains_key(&unit.object_ref()));
         let (due, later): (Vec<ReplacementUnit<'_>>, Vec<ReplacementUnit<'_>>) =
             units.partition(|unit| unit.at_ms <= now_ms);
         let count: usize = due.iter().map(|unit| unit.tasks.len()).sum();
-        let hold = match count {
-            0 => None,
-            count => self.replacement_delay(cache, agent, count, detector, now_ms),
+        let hold = match cache.recovery.held_by(HoldScope::LostHosts) {
+            Some(cause) => Some(ReplacementDelay::Held(cause)),
+            None if count == 0 => None,
+            None => self.replacement_delay(agent, count, now_ms),
         };
         let times = later.iter().map(|unit| unit.at_ms);
-        let times = times.chain(hold.map(|hold| hold.until_ms(now_ms)));
+        let times = times.chain(hold.and_then(|hold| hold.until_ms(now_ms)));
         if let Some(at_ms) = times.min() {
             self.timers.schedule(&agent.name, at_ms.max(now_ms + 1));
         }
         let mut writes = Vec::new();
         if hold.is_none() {
-            writes.extend(due.iter().map(|unit| mark_lost(agent, unit, now_ms)));
+            writes.extend(due.iter().map(|unit| give_up(agent, unit, now_ms)));
+            let tasks = due.iter().flat_map(|unit| &unit.tasks);
+            result
+                .records
+                .extend(tasks.filter_map(|task| eviction_event(task)));
         }
         let agent_ref = object_ref(agent);
         if !self.in_flight.contains_key(&agent_ref) {
-            writes.extend(hold::condition_write(agent, hold, now_ms));
+            writes.extend(hold::condition_write(cache, agent, hold, now_ms));
         }
         let in_flight = writes.iter().map(|write| write.object.clone());
         self.in_flight
             .extend(in_flight.map(|about| (about, agent.name.clone())));
-        writes
+        result.writes.extend(writes);
     }
 
     /// Returns the reason to defer replacing the agent's tasks, or `None` if they may be replaced
     /// now. `tasks` is the number that are due.
     fn replacement_delay(
         &mut self,
-        cache: &ObjectCache,
         agent: &CachedAgent,
         tasks: usize,
-        detector: &mut Option<PartitionDetector>,
         now_ms: u64,
     ) -> Option<ReplacementDelay> {
         let led_ms = self
@@ -137,11 +134,6 @@ impl LostTaskReconciler {
             return Some(ReplacementDelay::AwaitingHeartbeats);
         }
         let slot_ms = self.slots.remove(&agent.name);
-        let detector =
-            detector.get_or_insert_with(|| PartitionDetector::new(cache, &self.missing_heartbeats));
-        if detector.is_partitioned(agent) {
-            return Some(ReplacementDelay::Partition);
-        }
         let slot_ms = slot_ms.unwrap_or_else(|| self.rate_limiter.reserve(tasks, now_ms));
         (slot_ms > now_ms).then(|| {
             self.slots.insert(agent.name.clone(), slot_ms);
@@ -180,32 +172,33 @@ impl Reconciler for LostTaskReconciler {
         self.leader_since_ms = Some(now_ms.saturating_sub(heartbeats.leading_ms));
         let recent = heartbeats.items.iter();
         let recent = recent.filter(|heartbeat| heartbeat.age_ms <= self.window_ms);
-        let recent: HashMap<&str, u64> = recent
-            .map(|heartbeat| (&*heartbeat.agent, now_ms.saturating_sub(heartbeat.age_ms)))
-            .collect();
-        self.returning.clear();
-        self.missing_heartbeats.clear();
-        for agent in cache.agents.iter() {
-            let heartbeat_ms = recent.get(&*agent.name).copied();
-            let noted = match agent.phase {
-                AgentPhase::Unreachable if heartbeat_ms > Some(agent.since_ms) => {
-                    &mut self.returning
-                }
-                AgentPhase::Ready if heartbeat_ms.is_none() => &mut self.missing_heartbeats,
-                AgentPhase::Registering | AgentPhase::Ready | AgentPhase::Unreachable => continue,
-            };
-            noted.insert(agent.name.clone());
+        let returning = recent.filter_map(|heartbeat| {
+            let agent = cache.agents.get(&*heartbeat.agent)?;
+            let is_new = now_ms.saturating_sub(heartbeat.age_ms) > agent.since_ms;
+            (agent.phase == AgentPhase::Unreachable && is_new).then(|| agent.name.clone())
+        });
+        self.returning = returning.collect();
+    }
+
+    fn observe_recovery(&mut self, cache: &ObjectCache) {
+        // The slots that passed during a hold would all be used at once.
+        self.slots.clear();
+        self.rate_limiter = ReplacementRateLimiter::default();
+        for agent in cache
+            .agents
+            .iter()
+            .filter(|agent| agent.phase == AgentPhase::Unreachable)
+        {
+            self.timers.schedule(&agent.name, 0);
         }
     }
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
         let mut result = ReconcileResult::default();
-        let mut detector = None;
         while let Some(name) = self.timers.pop_expired(now_ms) {
             let agent = cluster.cache.agents.get(&name);
             if let Some(agent) = agent.filter(|agent| agent.phase == AgentPhase::Unreachable) {
-                let writes = self.reconcile_agent(cluster.cache, agent, &mut detector, now_ms);
-                result.writes.extend(writes);
+                self.reconcile_agent(cluster.cache, agent, &mut result, now_ms);
             }
         }
         result.wake_ms = self.timers.next_ms();
@@ -221,17 +214,28 @@ impl Reconciler for LostTaskReconciler {
     }
 }
 
-/// Returns the write that atomically marks all tasks of a replacement unit as lost. It fails if any
-/// of the tasks changed, since a change may mean that the agent is reachable again.
-fn mark_lost(agent: &CachedAgent, unit: &ReplacementUnit<'_>, now_ms: u64) -> ReconcileWrite {
-    let operations = unit.tasks.iter().map(|task| {
+/// Returns the write that atomically ends all tasks of a replacement unit. It fails if any of the
+/// tasks changed, since a change may mean that the agent is reachable again.
+fn give_up(agent: &CachedAgent, unit: &ReplacementUnit<'_>, now_ms: u64) -> ReconcileWrite {
+    let operations = unit.tasks.iter().flat_map(|task| {
+        if task.pod.is_some() {
+            let message = "Taint manager: deleting due to NoExecute taint";
+            return evict(task, EvictionCause::Drained, message, now_ms);
+        }
         let body = json!({ "metadata": ops::task_preconditions(task), "status": lost_status(agent, task, now_ms) });
-        ops::patch_status("tasks", &task.key, body)
+        vec![ops::patch_status("tasks", &task.key, body)]
     });
     ReconcileWrite {
         object: unit.object_ref(),
         operations: operations.collect(),
     }
+}
+
+/// Returns the Event that Kubernetes records for a Pod.
+fn eviction_event(task: &CachedTask) -> Option<EventRecord> {
+    task.pod.as_ref()?;
+    let message = format!("Marking for deletion Pod {}", task.key);
+    Some(EventRecord::for_task(task, "TaintManagerEviction", message))
 }
 
 fn lost_status(agent: &CachedAgent, task: &CachedTask, now_ms: u64) -> Value {

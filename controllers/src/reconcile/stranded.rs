@@ -17,10 +17,10 @@
 use std::sync::Arc;
 
 use manifests::kinds::AgentPhase;
-use manifests::lifecycle::{TaskState, terminal_conditions};
+use manifests::lifecycle::{MOST_AGENTS_SILENT, TaskState, terminal_conditions};
 use serde_json::{Value, json};
 
-use super::lost::unreachable_message;
+use super::lost::{is_withheld, unreachable_message};
 use super::tasks::remove_agent_finalizer;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::{EventRecord, WriteOutcome};
@@ -57,7 +57,10 @@ impl Reconciler for StrandedTaskReconciler {
             // A returning agent may register before its heartbeat is observed. Its tasks were
             // already marked when it became unreachable.
             let known = delta.old.as_deref().is_some_and(lost);
-            let changed = |agent: &CachedAgent| lost(agent) && !known;
+            let was_withheld = delta.old.as_deref().is_some_and(is_withheld);
+            let changed = |agent: &CachedAgent| {
+                lost(agent) && (!known || was_withheld && !is_withheld(agent))
+            };
             if delta.new.as_deref().is_none_or(changed) {
                 let tasks = cache.tasks_on(&delta.latest().name);
                 tasks.for_each(|task| self.work_queue.mark(task.key.clone()));
@@ -70,9 +73,13 @@ impl Reconciler for StrandedTaskReconciler {
             match agent_state(cache, task) {
                 TaskAgentState::Reachable => {}
                 TaskAgentState::Unreachable(_) if task.state == TaskState::Unreachable => {
-                    let other =
-                        |old: &Arc<CachedTask>| old.unreachable_timeout != task.unreachable_timeout;
-                    if awaits_agent_finalizer(task) || delta.old.as_ref().is_some_and(other) {
+                    let other = |old: &Arc<CachedTask>| {
+                        old.unreachable_timeout != task.unreachable_timeout
+                            || old.shape.tolerations() != task.shape.tolerations()
+                            || old.is_stopping() != task.is_stopping()
+                    };
+                    // The last leader may not have updated the status after a hold.
+                    if awaits_agent_finalizer(task) || delta.old.as_ref().is_none_or(other) {
                         self.work_queue.mark(task.key.clone());
                     }
                 }
@@ -87,6 +94,17 @@ impl Reconciler for StrandedTaskReconciler {
                     self.work_queue.mark(task.key.clone())
                 }
             }
+        }
+    }
+
+    fn observe_recovery(&mut self, cache: &ObjectCache) {
+        let lost = cache
+            .agents
+            .iter()
+            .filter(|agent| agent.phase == AgentPhase::Unreachable);
+        let tasks = lost.flat_map(|agent| cache.tasks_on(&agent.name));
+        for task in tasks.filter(|task| task.state == TaskState::Unreachable) {
+            self.work_queue.mark(task.key.clone());
         }
     }
 
@@ -173,11 +191,15 @@ fn unreachable_status(
     let message = unreachable_message(cache, agent, task);
     let is_current =
         task.state == TaskState::Unreachable && task.status_text.as_ref() == Some(&message);
+    let reason = match task.mesos.is_some() && is_withheld(agent) {
+        true => MOST_AGENTS_SILENT,
+        false => "AgentUnreachable",
+    };
     (!is_current).then(|| {
         json!({
             "state": TaskState::Unreachable,
             "source": "Controller",
-            "reason": "AgentUnreachable",
+            "reason": reason,
             "message": message,
         })
     })

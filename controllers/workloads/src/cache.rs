@@ -17,6 +17,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
 use manifests::codec;
 use manifests::kinds::peer_set::PeerSet;
+use manifests::kinds::recovery::RecoveryState;
 use manifests::kinds::{Agent, Framework};
 
 use crate::endpoint_task::EndpointTask;
@@ -133,6 +134,7 @@ watched_kinds! {
     frameworks: Framework = "frameworks",
     network_policies: NetworkPolicy = "networkpolicies",
     peer_sets: PeerSet = "peersets",
+    recovery_states: RecoveryState = "recoverystates",
 }
 
 /// An object of one of [`WATCHED_KINDS`].

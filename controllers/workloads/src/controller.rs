@@ -9,6 +9,7 @@ use manifests::bundle::TransactionVerb;
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::object::NamespacedName;
 use crate::plan::WritePlan;
+use crate::recovery::RecoveryView;
 
 /// The characters of generated names and hashes. Without vowels they spell no word.
 const NAME_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
@@ -43,6 +44,7 @@ pub(crate) trait WorkloadController: Debug + Send {
 pub(crate) struct SyncContext<'a> {
     pub cache: &'a WorkloadCache,
     pub now: Timestamp,
+    pub recovery: RecoveryView<'a>,
     /// Most objects that the plan should create. It shrinks to what admission accepts, and doubles
     /// up to [`BATCH_MAX`] with each plan that is applied.
     pub creates_max: usize,

@@ -13,6 +13,7 @@ use crate::cache::{CachedObject, ObjectChange, WATCHED_KINDS, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
 use crate::object::parse_revision;
 use crate::recorder::WorkloadRecorder;
+use crate::recovery::RecoveryView;
 use crate::sync_queue::{SentWrite, SyncKey, SyncQueue};
 
 /// Most plans that are being written at once. The API server's other clients then keep their share,
@@ -63,6 +64,8 @@ pub struct WorkloadCore {
     listing: BTreeSet<&'static str>,
     needs_tasks: bool,
     queue: SyncQueue,
+    /// The keys that wait for the end of a hold.
+    held: BTreeSet<SyncKey>,
     recorder: WorkloadRecorder,
     in_flight: BTreeMap<u64, SentPlan>,
     last_id: u64,
@@ -98,6 +101,7 @@ impl WorkloadCore {
             listing: WATCHED_KINDS.iter().map(|kind| kind.plural).collect(),
             needs_tasks: false,
             queue: SyncQueue::default(),
+            held: BTreeSet::new(),
             recorder: WorkloadRecorder::default(),
             in_flight: BTreeMap::new(),
             last_id: 0,
@@ -141,6 +145,13 @@ impl WorkloadCore {
             {
                 let is_listed = self.revisions.contains_key("tasks");
                 self.listing.extend((!is_listed).then_some("tasks"));
+            }
+            if let ObjectChange::RecoveryState(state) = &change
+                && state.differs(|state| state.status.as_ref().map(|it| (it.epoch, &it.outages)))
+            {
+                for key in std::mem::take(&mut self.held) {
+                    self.queue.mark(key);
+                }
             }
             for (index, controller) in self.controllers.iter_mut().enumerate() {
                 controller.observe(&change, &self.cache, &mut keys);
@@ -200,12 +211,16 @@ impl WorkloadCore {
         let context = SyncContext {
             cache: &self.cache,
             now,
+            recovery: RecoveryView::new(&self.cache, self.epoch),
             creates_max,
             failure,
             random: &self.random,
         };
         let controller = &mut self.controllers[key.0];
         let mut plan = controller.reconcile(&key.1, &context);
+        if context.recovery.has_held() {
+            self.held.insert(key.clone());
+        }
         self.queue
             .on_planned(&key, plan.requeue_at, !plan.is_empty(), now);
         if plan.is_empty() {

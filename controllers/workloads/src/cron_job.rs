@@ -181,6 +181,13 @@ impl<'a> CronJobSync<'a> {
                            policy is Forbid";
             self.plan
                 .event(self.cron_job, "JobAlreadyActive", message.into());
+        } else if spec.concurrency_policy.as_deref() == Some("Replace")
+            && self.status.active.is_some()
+            && self.context.recovery.is_held()
+        {
+            let message = "Not replacing the running job while the cluster recovers from an outage";
+            self.plan
+                .event(self.cron_job, "RecoveryHold", message.into());
         } else if self
             .context
             .failure

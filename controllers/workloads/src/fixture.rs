@@ -11,6 +11,7 @@ use crate::cache::{CachedObject, WATCHED_KINDS, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController, WriteFailure};
 use crate::object::NamespacedName;
 use crate::plan::WritePlan;
+use crate::recovery::RecoveryView;
 
 /// One controller with its cache.
 pub(crate) struct ControllerFixture<C> {
@@ -29,7 +30,10 @@ pub(crate) fn decode(plural: &str, mut object: Value) -> CachedObject {
     let uid = format!("uid-{}", metadata["name"].as_str().unwrap());
     metadata.entry("uid").or_insert(json!(uid));
     metadata.entry("resourceVersion").or_insert(json!("1"));
-    if !matches!(plural, "nodes" | "agents" | "namespaces" | "ingressclasses") {
+    if !matches!(
+        plural,
+        "nodes" | "agents" | "namespaces" | "ingressclasses" | "recoverystates"
+    ) {
         metadata.entry("namespace").or_insert(json!("default"));
     }
     let kind = WATCHED_KINDS.iter().find(|kind| kind.plural == plural);
@@ -54,6 +58,27 @@ impl<C: WorkloadController> ControllerFixture<C> {
         self.apply(plural, ListWatchUpdate::Item(decode(plural, object)));
     }
 
+    /// Starts a mass partition now, or ends one that has lasted for `ended_after_s`.
+    pub(crate) fn set_partition(&mut self, ended_after_s: Option<i64>) {
+        let cause = "MassPartition";
+        let now = self.now;
+        let status = match ended_after_s {
+            None => {
+                json!({ "epoch": 1, "hold": { "cause": cause, "since": now, "changedAt": now, "missingAgents": 2 } })
+            }
+            Some(seconds) => {
+                let from = now - jiff::SignedDuration::from_secs(seconds);
+                json!({ "epoch": 1, "outages": [{ "cause": cause, "from": from, "until": now }] })
+            }
+        };
+        let version = (ended_after_s.unwrap_or(0) + 1).to_string();
+        let metadata = json!({ "name": "cluster", "resourceVersion": version });
+        self.put(
+            "recoverystates",
+            json!({ "metadata": metadata, "spec": {}, "status": status }),
+        );
+    }
+
     pub(crate) fn remove(&mut self, plural: &str, name: &str) {
         let object = decode(plural, json!({ "metadata": { "name": name }, "spec": {} }));
         self.apply(plural, ListWatchUpdate::Deleted(object));
@@ -76,6 +101,7 @@ impl<C: WorkloadController> ControllerFixture<C> {
         let context = SyncContext {
             cache: &self.cache,
             now: self.now,
+            recovery: RecoveryView::new(&self.cache, 1),
             creates_max: BATCH_MAX,
             failure: self.failure.as_ref(),
             random: &self.random,

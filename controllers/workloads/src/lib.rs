@@ -24,6 +24,8 @@ mod cache;
 
 mod plan;
 
+mod recovery;
+
 mod controller;
 
 mod ownership;

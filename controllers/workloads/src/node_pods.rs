@@ -3,11 +3,10 @@
 //! | node | its Pods |
 //! |---|---|
 //! | deleted for 40 s | fail and are removed |
-//! | not ready, with a `NoExecute` taint | are deleted when their toleration ends, and stay Terminating |
-//! | not ready, with the taint `out-of-service` | are removed once they are Terminating |
+//! | not ready, with the taint `out-of-service` | are deleted when their toleration ends, and removed |
 //! | has the host port that a Pod with `nodeName` needs in use | that Pod fails |
 //!
-//! On a node that is ready, the drain controller beside the allocator evicts for taints.
+//! The controllers beside the allocator evict for all other taints, also on an unreachable node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,16 +25,12 @@ use crate::pods;
 /// How long a node must be missing. Its agent may be about to register.
 const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
 
-/// How often a node is checked again while evictions are suspended.
-const SUSPENDED_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
-
 /// Reconciles the Pods of the node with the key's name.
 #[derive(Debug, Default)]
 pub(crate) struct NodePodsController {
     pods_by_node: BTreeMap<String, BTreeSet<NamespacedName>>,
-    missing_since: BTreeMap<String, Timestamp>,
-    node_count: usize,
-    unready: BTreeSet<String>,
+    /// Since when each node is missing. `None` if it has just been deleted.
+    deleted_at: BTreeMap<String, Option<Timestamp>>,
 }
 
 impl WorkloadController for NodePodsController {
@@ -50,12 +45,10 @@ impl WorkloadController for NodePodsController {
         queue: &mut Vec<NamespacedName>,
     ) {
         if let ObjectChange::Node(node) = change {
-            self.node_count += usize::from(node.new.is_some());
-            self.node_count -= usize::from(node.old.is_some());
-            let name = node.latest().name();
-            self.unready.remove(name);
-            let unready = node.new.as_deref().filter(|node| !is_ready(node));
-            self.unready.extend(unready.map(|_| name.to_owned()));
+            if node.new.is_none() {
+                self.deleted_at
+                    .insert(node.latest().name().to_owned(), None);
+            }
             queue.push(node.latest().key());
         } else if let ObjectChange::Pod(pod) = change
             && let Some(name) = pods::node_name(pod.latest())
@@ -77,15 +70,21 @@ impl WorkloadController for NodePodsController {
         let (cache, now, mut plan) = (context.cache, context.now, WritePlan::default());
         let keys = self.pods_by_node.get(&key.name).into_iter().flatten();
         let on_node: Vec<&Pod> = keys.filter_map(|key| cache.pods.get(key)).collect();
-        let missing_since = self.missing_since.remove(&key.name).unwrap_or(now);
+        let deleted_at = self
+            .deleted_at
+            .remove(&key.name)
+            .map(|at| at.unwrap_or(now));
         match cache.nodes.get(key) {
             None if on_node.is_empty() => {}
             None => {
-                self.missing_since.insert(key.name.clone(), missing_since);
-                if now < missing_since + QUARANTINE {
-                    plan.requeue(missing_since + QUARANTINE);
-                } else {
-                    remove(&mut plan, &on_node, "node no longer exists", now);
+                // Counting from now would start the quarantine again with every leader.
+                let changed = on_node.iter().filter_map(|pod| last_change(pod)).max();
+                let since = deleted_at.or(changed).unwrap_or(now).min(now);
+                self.deleted_at.insert(key.name.clone(), Some(since));
+                match context.recovery.deadline(since, QUARANTINE) {
+                    Some(at) if now < at => plan.requeue(at),
+                    Some(_) => remove(&mut plan, &on_node, "node no longer exists", now),
+                    None => {}
                 }
             }
             Some(node) if is_ready(node) => reject_port_conflicts(&mut plan, &on_node),
@@ -100,19 +99,17 @@ impl WorkloadController for NodePodsController {
                     .collect();
                 remove(&mut plan, &terminating, "node is out of service", now);
             }
-            Some(_) if self.is_partitioned() => plan.requeue(now + SUSPENDED_INTERVAL),
-            Some(node) => evict(&mut plan, node, &on_node, now),
+            Some(_) => {}
         }
         plan
     }
 }
 
-impl NodePodsController {
-    /// Whether so many nodes are silent that the fault is probably the network's, as in Kubernetes.
-    fn is_partitioned(&self) -> bool {
-        let unready = self.unready.len();
-        unready == self.node_count || (unready >= 3 && unready * 100 >= self.node_count * 55)
-    }
+fn last_change(pod: &Pod) -> Option<Timestamp> {
+    let ready = pods::condition(pod, "Ready").and_then(|it| it.last_transition_time.as_ref());
+    ready
+        .or(pod.metadata.creation_timestamp.as_ref())
+        .map(|time| time.0)
 }
 
 fn is_ready(node: &Node) -> bool {
@@ -286,20 +283,34 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_deleted_when_its_toleration_ends_unless_all_nodes_are_silent() {
+    fn a_node_that_is_out_of_service_loses_its_pods_despite_a_hold() {
         let mut fixture = Fixture::new(NodePodsController::default());
-        put_node(&mut fixture, "n1", "Unknown", "down");
-        put_node(&mut fixture, "n2", "True", "other");
+        fixture.set_partition(None);
+        put_node(
+            &mut fixture,
+            "n1",
+            "Unknown",
+            manifests::kinds::OUT_OF_SERVICE_TAINT,
+        );
         fixture.put("pods", pod("a", "True"));
-        assert!(after(&mut fixture, 299).is_empty());
-        let writes = after(&mut fixture, 1);
+        let writes = after(&mut fixture, 0);
         assert_eq!(
             writes[0]["status"]["conditions"][1]["reason"],
             "DeletionByTaintManager"
         );
         assert_eq!(writes[1]["gracePeriodSeconds"], Value::Null);
-        put_node(&mut fixture, "n2", "Unknown", "down");
-        assert!(after(&mut fixture, 1).is_empty());
+    }
+
+    #[test]
+    fn a_hold_pauses_the_quarantine() {
+        let mut fixture = Fixture::new(NodePodsController::default());
+        fixture.put("pods", pod("a", "True"));
+        assert!(after(&mut fixture, 0).is_empty() && after(&mut fixture, 30).is_empty());
+        fixture.set_partition(None);
+        assert!(after(&mut fixture, 600).is_empty());
+        fixture.set_partition(Some(600));
+        assert!(after(&mut fixture, 9).is_empty());
+        assert_eq!(after(&mut fixture, 1).len(), 2);
     }
 
     #[test]

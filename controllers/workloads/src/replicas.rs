@@ -122,6 +122,11 @@ impl<'a, O: ApiObject> PodBatch<'a, O> {
             self.deletes_left = 0;
             return false;
         }
+        // A rollout replaces unavailable Pods first, but this one is probably serving.
+        let reason = pods::condition(pod, "Ready").and_then(|it| it.reason.as_deref());
+        if reason == Some("NodeNotReady") && self.context.recovery.is_held() {
+            return false;
+        }
         self.deletes_left -= 1;
         self.plan.delete(pod);
         let message = format!("Deleted pod: {}", pod.name());

@@ -2,11 +2,13 @@
 
 use k8s_openapi::api::core::v1::Taint;
 use manifests::kinds::AgentPhase;
+use manifests::kinds::recovery::HoldScope;
 
-use super::{taints, transitions};
+use super::transitions;
 use crate::model::{CachedAgent, CachedTask, ObjectKey};
 use crate::object_cache::ObjectCache;
 use crate::reconcile::pending_evictions::restarts_elsewhere;
+use crate::reconcile::taints;
 use crate::select::stays_during_drain;
 
 /// A task that still runs this long after its eviction is reported as slow.
@@ -81,7 +83,7 @@ pub(super) fn decide(
 ) -> DrainDecision {
     let (drain, taint) = (
         transitions::active_drain(agent).filter(|_| !stays_during_drain(&task.shape)),
-        taints::first_eviction(cache, task, &agent.taints, now_ms),
+        taints::first_eviction(cache, task, &agent.taints, HoldScope::Cluster, now_ms),
     );
     let tainted = taint.filter(|(at_ms, _)| *at_ms <= now_ms);
     if drain.is_none() && tainted.is_none() {
@@ -100,7 +102,7 @@ pub(super) fn decide(
             format_taint(taint)
         ));
     }
-    let is_late = drain.is_some_and(|drain| transitions::is_past_deadline(drain, now_ms));
+    let is_late = drain.is_some_and(|drain| transitions::is_past_deadline(cache, drain, now_ms));
     if !is_late && !group.iter().all(|task| restarts_elsewhere(task)) {
         return DrainDecision::Blocked(DrainBlocker::RunsToCompletion);
     }

@@ -4,12 +4,14 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::kinds::recovery::HoldScope;
 use manifests::kinds::{Afterwards, Drain, Maintenance};
 use serde_json::{Value, json};
 
 use super::taints;
 use crate::effect::EventRecord;
 use crate::model::CachedAgent;
+use crate::object_cache::ObjectCache;
 use crate::object_cache::object_ref;
 use crate::ops;
 use crate::reconcile::ReconcileWrite;
@@ -68,23 +70,32 @@ pub(super) fn active_drain(agent: &CachedAgent) -> Option<&Drain> {
 }
 
 /// Whether the deadline of the drain has passed.
-pub(super) fn is_past_deadline(drain: &Drain, now_ms: u64) -> bool {
-    deadline_ms(drain).is_some_and(|at_ms| at_ms <= now_ms)
+pub(super) fn is_past_deadline(cache: &ObjectCache, drain: &Drain, now_ms: u64) -> bool {
+    deadline_ms(cache, drain).is_some_and(|at_ms| at_ms <= now_ms)
 }
 
 /// Returns the next time at which a maintenance window starts or ends, or the drain's deadline
 /// passes.
-pub(super) fn next_ms(agent: &CachedAgent, now_ms: u64) -> Option<u64> {
+pub(super) fn next_ms(cache: &ObjectCache, agent: &CachedAgent, now_ms: u64) -> Option<u64> {
     let windows = agent.maintenance.iter();
     let edges = windows.flat_map(|window| [&window.from, &window.until]);
     let edges = edges.flatten().map(unix_ms);
-    let deadline = agent.drain.as_ref().and_then(deadline_ms);
+    let deadline = agent
+        .drain
+        .as_ref()
+        .and_then(|drain| deadline_ms(cache, drain));
     edges.chain(deadline).filter(|at_ms| *at_ms > now_ms).min()
 }
 
-fn deadline_ms(drain: &Drain) -> Option<u64> {
-    let (since, span) = (drain.since.as_ref()?, drain.deadline?);
-    Some(unix_ms(since).saturating_add(span.ms()))
+fn deadline_ms(cache: &ObjectCache, drain: &Drain) -> Option<u64> {
+    let since_ms = unix_ms(drain.since.as_ref()?);
+    match drain.deadline?.ms() {
+        // The operator wants the tasks stopped now.
+        0 => Some(since_ms),
+        span_ms => cache
+            .recovery
+            .deadline_ms(HoldScope::Cluster, since_ms, span_ms),
+    }
 }
 
 fn unix_ms(time: &Time) -> u64 {

@@ -4,6 +4,7 @@
 use manifests::codec;
 use manifests::condition::{self, Condition};
 use manifests::kinds::Connection;
+use manifests::kinds::recovery::{HoldScope, RecoveryStatus};
 use serde_json::{Value, json};
 
 use super::servers::ServerLeases;
@@ -17,6 +18,9 @@ pub(super) const ENDED: &str = "Ended";
 /// Minimum time allowed for a scheduler to reconnect after its server died or restarted. Mesos's
 /// driver waits up to 2 s between attempts; pymesos waits 2 s and then 4 s.
 const RECONNECT_GRACE_MS: u64 = 10_000;
+
+/// The longest backoff of a known client, pymesos. That of Mesos's driver is a minute.
+const RECONNECT_BACKOFF_MAX_MS: u64 = 300_000;
 
 /// The action to take for a framework.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +54,7 @@ pub(super) struct ConnectionObservation {
 pub(super) fn decide(
     framework: &CachedFramework,
     servers: &ServerLeases,
+    recovery: &RecoveryStatus,
     seen: ConnectionObservation,
     now_ms: u64,
 ) -> FailoverAction {
@@ -77,9 +82,39 @@ pub(super) fn decide(
         // could.
         None => framework.meta.created_ms,
     };
-    let deadline_ms = since_ms.saturating_add(framework.failover_ms);
+    let timeout_ms = framework
+        .failover_ms
+        .max(reconnect_backoff_ms(recovery, since_ms));
+    let Some(deadline_ms) = recovery.deadline_ms(HoldScope::Cluster, since_ms, timeout_ms) else {
+        return FailoverAction::Wait(None);
+    };
     let at_ms = deadline_ms.max(seen.at_ms.saturating_add(RECONNECT_GRACE_MS));
     wait_until(at_ms, now_ms, FailoverAction::Terminate)
+}
+
+/// Returns how long a scheduler may take to reconnect if an outage disconnected it. Its backoff
+/// doubles, so it waits about as long as the outage has lasted.
+fn reconnect_backoff_ms(recovery: &RecoveryStatus, disconnected_ms: u64) -> u64 {
+    // A new leader notices the disconnect only when the Lease of the stream's server expires.
+    let margin_ms = 2 * RECONNECT_GRACE_MS;
+    let outages = recovery
+        .outages
+        .iter()
+        .filter(|one| one.cause.affects(HoldScope::Cluster));
+    let lengths = outages
+        .map(|outage| outage.range_ms())
+        .filter(|range| {
+            range.start <= disconnected_ms + margin_ms && disconnected_ms <= range.end + margin_ms
+        })
+        .map(|range| {
+            range
+                .end
+                .saturating_sub(range.start)
+                .min(RECONNECT_BACKOFF_MAX_MS)
+        });
+    lengths
+        .max()
+        .map_or(0, |length_ms| length_ms + RECONNECT_GRACE_MS)
 }
 
 fn wait_until(at_ms: u64, now_ms: u64, then: FailoverAction) -> FailoverAction {
@@ -229,12 +264,53 @@ mod tests {
         for (failover, status, seen_ms, expected) in table {
             let text = format!("{failover} {status} {seen_ms}");
             let framework = framework(true, failover, &status);
-            let outcome = decide(&framework, &ServerLeases::default(), listed(seen_ms), NOW);
+            let outcome = decide(
+                &framework,
+                &ServerLeases::default(),
+                &RecoveryStatus::default(),
+                listed(seen_ms),
+                NOW,
+            );
             assert_eq!(outcome, expected, "{text}");
         }
         let other = framework(false, "0s", &json!({}));
-        let outcome = decide(&other, &ServerLeases::default(), listed(NOW), NOW);
+        let outcome = decide(
+            &other,
+            &ServerLeases::default(),
+            &RecoveryStatus::default(),
+            listed(NOW),
+            NOW,
+        );
         assert_eq!(outcome, FailoverAction::Wait(None), "others are not ended");
+    }
+
+    #[test]
+    fn an_outage_does_not_use_up_the_failover_timeout() {
+        let time = |ago_ms: u64| ops::format_micro_time(NOW - ago_ms);
+        let outage = json!({ "cause": "NoLeader", "from": time(100_000), "until": time(20_000) });
+        let recovery = serde_json::from_value(json!({ "outages": [outage] })).unwrap();
+        for (failover, away_ms, left_ms) in [
+            // The outage disconnected the scheduler, whose backoff is long by now.
+            ("0s", 100_000, 70_000),
+            ("0s", 10_000, 80_000),
+            ("10m", 100_000, 580_000),
+            // It was away before, and keeps the rest of its timeout.
+            ("2m", 190_000, 10_000),
+        ] {
+            let framework = framework(true, failover, &connection(false, away_ms));
+            let action = decide(
+                &framework,
+                &ServerLeases::default(),
+                &recovery,
+                listed(20_000),
+                NOW,
+            );
+            assert_eq!(
+                action,
+                FailoverAction::Wait(Some(NOW + left_ms)),
+                "{failover} {away_ms}"
+            );
+        }
     }
 
     #[test]
@@ -245,7 +321,13 @@ mod tests {
             changed: true,
             ..listed(9_000)
         };
-        let outcome = decide(&framework, &ServerLeases::default(), seen, NOW);
+        let outcome = decide(
+            &framework,
+            &ServerLeases::default(),
+            &RecoveryStatus::default(),
+            seen,
+            NOW,
+        );
         assert_eq!(outcome, FailoverAction::Wait(Some(NOW + 51_000)));
     }
 
@@ -254,8 +336,13 @@ mod tests {
         let away = [9_999, 10_000].map(|ago_ms| {
             // Its server's Lease is not renewed, so the status is ignored.
             let framework = framework(true, "0s", &connection(true, 60_000));
-            decide(&framework, &ServerLeases::default(), listed(ago_ms), NOW)
-                == FailoverAction::Disconnect
+            decide(
+                &framework,
+                &ServerLeases::default(),
+                &RecoveryStatus::default(),
+                listed(ago_ms),
+                NOW,
+            ) == FailoverAction::Disconnect
         });
         assert_eq!(away, [false, true]);
     }

@@ -4,12 +4,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::Taint;
+use manifests::kinds::agent::UNREACHABLE_TAINT;
+use manifests::kinds::recovery::HoldScope;
 use manifests::kinds::{GroupPlacement, Scheduler};
 use manifests::lifecycle::TaskState;
 
+use super::is_withheld;
 use crate::model::{CachedAgent, CachedTask, ObjectKey, ObjectRef};
 use crate::object_cache::{ObjectCache, object_ref};
 use crate::ops;
+use crate::reconcile::taints;
 
 /// Tasks that are marked lost together: one task, or all members of a colocated group.
 #[derive(Debug)]
@@ -73,21 +78,41 @@ fn colocated_tasks<'a>(
 }
 
 /// Returns the time at which all these tasks may be replaced, or `None` if any of them waits for
-/// the agent indefinitely.
+/// the agent indefinitely or there is a hold.
 fn replacement_ms(
     cache: &ObjectCache,
     agent: &CachedAgent,
     tasks: &[&Arc<CachedTask>],
 ) -> Option<u64> {
-    let spans = tasks.iter().map(|task| {
+    let times = tasks.iter().map(|task| {
+        if task.pod.is_some() {
+            return pod_eviction_ms(cache, agent, task);
+        }
         let framework = cache.frameworks.get(&task.framework);
         let external = framework.is_some_and(|of| of.scheduler == Scheduler::External);
-        task.unreachable_timeout
-            .duration(external)
-            .filter(|_| !task.meta.deleting)
+        let span = task.unreachable_timeout.duration(external);
+        let span = span.filter(|_| !task.meta.deleting)?;
+        cache
+            .recovery
+            .deadline_ms(HoldScope::LostHosts, agent.since_ms, span.ms())
     });
-    let longest = spans.collect::<Option<Vec<_>>>()?.into_iter().max()?;
-    Some(agent.since_ms.saturating_add(longest.ms()))
+    times.collect::<Option<Vec<_>>>()?.into_iter().max()
+}
+
+/// A Pod states its timeout as a toleration of the taint that its Node has by now.
+fn pod_eviction_ms(cache: &ObjectCache, agent: &CachedAgent, task: &CachedTask) -> Option<u64> {
+    if task.is_stopping() {
+        return None;
+    }
+    let unreachable = Taint {
+        key: UNREACHABLE_TAINT.to_owned(),
+        effect: taints::NO_EXECUTE.to_owned(),
+        ..Taint::default()
+    };
+    let all = [&agent.taints[..], &[unreachable]].concat();
+    let (at_ms, _) =
+        taints::first_eviction(cache, task, &all, HoldScope::LostHosts, agent.since_ms)?;
+    Some(at_ms)
 }
 
 /// Returns the status message of an unreachable task. It says since when the agent has been
@@ -98,9 +123,18 @@ pub(in crate::reconcile) fn unreachable_message(
     task: &Arc<CachedTask>,
 ) -> String {
     let (name, since) = (&agent.name, ops::format_time(agent.since_ms));
-    let next = match replacement_ms(cache, agent, &colocated_tasks(cache, task)) {
-        Some(at_ms) => format!("the task is replaced at {}", ops::format_time(at_ms)),
-        None => "the task waits for the agent".to_owned(),
+    let at_ms = replacement_ms(cache, agent, &colocated_tasks(cache, task));
+    let next = match (
+        cache.recovery.held_by(HoldScope::LostHosts),
+        at_ms.map(ops::format_time),
+    ) {
+        _ if task.mesos.is_some() && is_withheld(agent) => {
+            "its framework is not notified yet, because most agents are unreachable".to_owned()
+        }
+        (Some(cause), _) => format!("nothing is replaced for now, because {}", cause.describe()),
+        (None, Some(at)) if task.pod.is_some() => format!("the Pod is deleted at {at}"),
+        (None, Some(at)) => format!("the task is replaced at {at}"),
+        (None, None) => "the task waits for the agent".to_owned(),
     };
     let what = if agent.is_stopped() && task.pod.is_some() {
         "has stopped its Pods for a shutdown"

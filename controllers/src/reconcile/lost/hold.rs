@@ -2,46 +2,50 @@
 //! the agent's `TasksReplaced` condition.
 
 use manifests::condition::{self, Condition};
-use manifests::kinds::agent::TASKS_REPLACED;
+use manifests::kinds::agent::{FRAMEWORKS_NOTIFIED, TASKS_REPLACED};
+use manifests::kinds::recovery::OutageCause;
+use manifests::lifecycle::MOST_AGENTS_SILENT;
 use serde_json::json;
 
 use crate::model::{CachedAgent, ObjectName};
+use crate::object_cache::ObjectCache;
 use crate::ops;
 use crate::reconcile::ReconcileWrite;
-
-/// Interval for rechecking whether most agents are still unreachable.
-const PARTITION_RECHECK_MS: u64 = 10_000;
+use crate::recovery::withholds_losses;
 
 /// Why the replacement of tasks is deferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReplacementDelay {
     /// The agent may be reachable again. The next heartbeat reports will show whether it is.
     AwaitingHeartbeats,
-    /// Most agents became unreachable together.
-    Partition,
+    /// The recovery state has a hold.
+    Held(OutageCause),
     /// Rate-limited until this time.
     RateLimited(u64),
 }
 
 impl ReplacementDelay {
     /// Returns the time of the next check of the agent.
-    pub(super) fn until_ms(self, now_ms: u64) -> u64 {
+    pub(super) fn until_ms(self, now_ms: u64) -> Option<u64> {
         match self {
-            Self::AwaitingHeartbeats => now_ms + super::RETRY_DELAY_MS,
-            Self::Partition => now_ms + PARTITION_RECHECK_MS,
-            Self::RateLimited(at_ms) => at_ms,
+            Self::AwaitingHeartbeats => Some(now_ms + super::RETRY_DELAY_MS),
+            Self::Held(_) => None,
+            Self::RateLimited(at_ms) => Some(at_ms),
         }
     }
 
     fn condition(self, agent: &ObjectName, now_ms: u64) -> Option<Condition> {
         let (reason, message) = match self {
             Self::AwaitingHeartbeats => return None,
-            Self::Partition => (
-                "MostAgentsSilent",
+            Self::Held(cause) => (
+                match cause {
+                    OutageCause::NoLeader | OutageCause::AwaitingAgents => "AwaitingAgents",
+                    OutageCause::MassPartition | OutageCause::MostAgentsLost => MOST_AGENTS_SILENT,
+                },
                 format!(
-                    "more than half of the agents became unreachable together, which suggests a \
-                     network partition: their tasks may still be running, and are not replaced \
-                     until agents return; if this host is gone, run `stoa delete agent {agent}`"
+                    "{}: their tasks may still be running, and are not replaced until agents \
+                     return; if this host is gone, run `stoa delete agent {agent}`",
+                    cause.describe()
                 ),
             ),
             Self::RateLimited(at_ms) => (
@@ -63,20 +67,40 @@ impl ReplacementDelay {
     }
 }
 
-/// Returns the write that updates the agent's `TasksReplaced` condition, if it changed.
+/// Returns the condition that keeps Mesos frameworks from being notified of an unreachable agent.
+pub(in crate::reconcile) fn withheld_condition(now_ms: u64) -> Condition {
+    Condition {
+        kind: FRAMEWORKS_NOTIFIED.to_owned(),
+        status: "False".to_owned(),
+        reason: Some("MassPartition".to_owned()),
+        message: Some("Mesos frameworks would replace tasks that may still be running".to_owned()),
+        last_transition_time: Some(ops::condition_time(now_ms)),
+    }
+}
+
+/// Whether the agent has that condition.
+pub(in crate::reconcile) fn is_withheld(agent: &CachedAgent) -> bool {
+    agent
+        .conditions
+        .iter()
+        .any(|one| one.kind == FRAMEWORKS_NOTIFIED)
+}
+
+/// Returns the write that updates the agent's conditions, if they changed.
 pub(super) fn condition_write(
+    cache: &ObjectCache,
     agent: &CachedAgent,
     delay: Option<ReplacementDelay>,
     now_ms: u64,
 ) -> Option<ReconcileWrite> {
     let mut conditions = agent.conditions.clone();
-    let changed = match delay {
-        None => {
-            conditions.retain(|known| known.kind != TASKS_REPLACED);
-            conditions.len() != agent.conditions.len()
-        }
-        Some(delay) => condition::set(&mut conditions, delay.condition(&agent.name, now_ms)?),
-    };
-    changed
+    if !withholds_losses(cache) || agent.is_out_of_service() {
+        conditions.retain(|known| known.kind != FRAMEWORKS_NOTIFIED);
+    }
+    match delay {
+        None => conditions.retain(|known| known.kind != TASKS_REPLACED),
+        Some(delay) => _ = condition::set(&mut conditions, delay.condition(&agent.name, now_ms)?),
+    }
+    (conditions != agent.conditions)
         .then(|| ReconcileWrite::status_if_unchanged(agent, &json!({ "conditions": conditions })))
 }

@@ -147,10 +147,8 @@ impl<'a> StatusWriter<'a> {
             .last_update_time
             .as_ref()?;
         // The stored time is rounded down to a second.
-        since
-            .0
-            .checked_add(self.deadline()? + SignedDuration::from_secs(1))
-            .ok()
+        let duration = self.deadline()? + SignedDuration::from_secs(1);
+        self.sync.context.recovery.deadline(since.0, duration)
     }
 
     fn has_progressed(&self) -> bool {

@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use k8s_openapi::api::core::v1::{ContainerPort, ObjectReference, Pod, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use manifests::kinds::agent::ZONE_LABEL;
 use manifests::kinds::{Agent, AgentPhase};
 use manifests::lifecycle::{AGENT_STOPPED, TaskState};
 
@@ -13,8 +14,6 @@ use crate::cache::WorkloadCache;
 use crate::endpoint_task::EndpointTask;
 use crate::object::{ApiObject, NamespacedName};
 use crate::pods;
-
-const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// A port of a Service, with the number that it has on some endpoints.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

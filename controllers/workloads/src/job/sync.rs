@@ -17,7 +17,7 @@ use super::gang::rejection_message;
 use super::new_pods::new_pod;
 use super::progress::{JobProgress, is_placed};
 use super::tracking::{is_tracked, set_tracked};
-use super::{after_seconds, true_condition};
+use super::true_condition;
 use crate::controller::{BATCH_MAX, SyncContext};
 use crate::object::ApiObject;
 use crate::plan::WritePlan;
@@ -148,9 +148,11 @@ impl<'a> JobSync<'a> {
         if true_condition(self.job, "Suspended").is_some() {
             self.status.start_time = None;
         }
-        let started = self.status.start_time.get_or_insert(Time(self.context.now));
+        let since = self.status.start_time.get_or_insert(Time(self.context.now));
         let seconds = self.progress.spec.active_deadline_seconds?;
-        Some(after_seconds(started.0, seconds))
+        self.context
+            .recovery
+            .deadline(since.0, jiff::SignedDuration::from_secs(seconds))
     }
 
     fn scale(&mut self) {

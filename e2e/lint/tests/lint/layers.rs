@@ -153,6 +153,7 @@ const TABLES: &[LayerTable] = &[
                 "outbox",
                 "expiry",
                 "evict",
+                "recovery",
             ],
             &["fairness", "placement", "budgets"],
             &["queue"],

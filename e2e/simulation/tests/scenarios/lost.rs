@@ -1,6 +1,7 @@
 //! Lost hosts, and the replacement of their tasks.
 
 use controllers::model::ObjectKey;
+use manifests::kinds::agent::UNREACHABLE_TAINT;
 use serde_json::{Value, json};
 use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
@@ -144,7 +145,9 @@ fn a_new_leader_keeps_the_deadline_but_waits_for_heartbeats_first() {
 fn nothing_moves_while_most_agents_are_silent() {
     let cut = "agent n3 cpus=0.5\nsilence n1,n2\npass 900000";
     assert_states_after(cut, STAYS);
-    assert_states_after(&format!("{cut}\nbeat n2\npass 11000"), MOVES);
+    // The hold waits 20 s for the next agent, and then the task's whole timeout runs.
+    assert_states_after(&format!("{cut}\nbeat n2\npass 319000"), STAYS);
+    assert_states_after(&format!("{cut}\nbeat n2\npass 321000"), MOVES);
     let mut sim = ControllerSimulation::new(ScenarioBackend::Verbs);
     play(&mut sim, &format!("{START}\n{cut}"));
     let reasons = |sim: &ControllerSimulation| {
@@ -152,9 +155,69 @@ fn nothing_moves_while_most_agents_are_silent() {
         let conditions = agent["status"]["conditions"].as_array().unwrap().iter();
         conditions.map(|c| c["reason"].clone()).collect::<Value>()
     };
-    assert_eq!(reasons(&sim), json!(["HeartbeatLost", "MostAgentsSilent"]));
-    play(&mut sim, "beat n2\npass 11000");
+    assert_eq!(
+        reasons(&sim),
+        json!(["HeartbeatLost", "MassPartition", "MostAgentsSilent"])
+    );
+    play(&mut sim, "beat n2\npass 21000");
     assert_eq!(reasons(&sim), json!(["HeartbeatLost"]));
+}
+
+fn recovery(sim: &ControllerSimulation) -> &Value {
+    let key = ObjectKey::new("", "cluster");
+    &sim.server.get("recoverystates", &key).unwrap()["status"]
+}
+
+#[test]
+fn the_downtime_of_the_servers_counts_against_no_timeout() {
+    let mut sim = ControllerSimulation::new(ScenarioBackend::Verbs);
+    play(&mut sim, &format!("{START}\nsilence n1\npass 200000"));
+    sim.stop_servers(3_600_000);
+    // The next leader knows of the outage only from the stored state.
+    play(&mut sim, "pass 50000\nleader 3\nbeat n2\npass 49000");
+    assert_eq!(recovery(&sim)["outages"][0]["cause"], "NoLeader");
+    assert_eq!(count(&sim, "Unreachable"), 2);
+    play(&mut sim, "pass 2000");
+    assert_eq!(count(&sim, "Unreachable"), 1);
+}
+
+#[test]
+fn a_long_partition_ends_up_holding_only_the_replacements() {
+    let mut sim = ControllerSimulation::new(ScenarioBackend::Verbs);
+    play(
+        &mut sim,
+        &format!("{START}\nagent n3 cpus=4\nsilence n1,n2"),
+    );
+    assert_eq!(recovery(&sim)["hold"]["cause"], "MassPartition");
+    play(
+        &mut sim,
+        "pass 600000\nleader 2\nbeat n3\npass 3600000\nbeat n3",
+    );
+    assert_eq!(recovery(&sim)["hold"]["cause"], "MostAgentsLost");
+    assert_eq!(count(&sim, "Unreachable"), 2);
+    play(&mut sim, "beat n1,n2");
+    assert_eq!(recovery(&sim)["hold"], Value::Null);
+}
+
+#[test]
+fn a_pod_is_deleted_when_its_toleration_ends_unless_all_nodes_are_silent() {
+    for (silent, is_deleted) in [("n1", true), ("n1,n2", false)] {
+        let mut sim = ControllerSimulation::default();
+        play(&mut sim, START);
+        let key = ObjectKey::new("default", "once");
+        let toleration =
+            json!({ "key": UNREACHABLE_TAINT, "operator": "Exists", "tolerationSeconds": 60 });
+        let spec = json!({ "spec": { "pod": { "uid": "u" }, "tolerations": [toleration] } });
+        sim.server.patch("tasks", &key, &spec).unwrap();
+        // The server deletes a Pod in the transaction that evicts its Task.
+        let is_evicted = |sim: &ControllerSimulation| {
+            sim.server.get("tasks", &key).unwrap()["status"]["eviction"].is_object()
+        };
+        play(&mut sim, &format!("silence {silent}\npass 59000"));
+        assert!(!is_evicted(&sim));
+        play(&mut sim, "pass 1000");
+        assert_eq!(is_evicted(&sim), is_deleted, "{silent}");
+    }
 }
 
 #[test]

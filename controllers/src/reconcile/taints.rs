@@ -2,13 +2,14 @@
 //! immediately. A task whose toleration has `tolerationSeconds` is evicted after that many seconds.
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
+use manifests::kinds::recovery::HoldScope;
 use manifests::selector::toleration_seconds;
 
 use crate::model::CachedTask;
 use crate::object_cache::ObjectCache;
 
 /// The taint effect that evicts running tasks.
-const NO_EXECUTE: &str = "NoExecute";
+pub(super) const NO_EXECUTE: &str = "NoExecute";
 
 /// Whether the taint evicts running tasks.
 pub(super) fn evicts(taint: &Taint) -> bool {
@@ -16,12 +17,14 @@ pub(super) fn evicts(taint: &Taint) -> bool {
 }
 
 /// Returns the earliest time at which a taint evicts the task, and that taint. Returns `None` if
-/// the task, its framework or its pool tolerates all the taints indefinitely.
+/// the task, its framework or its pool tolerates all the taints indefinitely, or their deadlines are
+/// held. A taint without a time counts from `default_since_ms`.
 pub(super) fn first_eviction<'a>(
     cache: &ObjectCache,
     task: &CachedTask,
     taints: &'a [Taint],
-    now_ms: u64,
+    scope: HoldScope,
+    default_since_ms: u64,
 ) -> Option<(u64, &'a Taint)> {
     let framework = cache.frameworks.get(&task.framework);
     let pool = cache
@@ -37,10 +40,13 @@ pub(super) fn first_eviction<'a>(
         let since = taint.time_added.as_ref();
         let since_ms = since.and_then(|time| u64::try_from(time.0.as_millisecond()).ok());
         let tolerated_ms = toleration_ms(&tolerations.concat(), taint)?;
-        Some((
-            since_ms.unwrap_or(now_ms).saturating_add(tolerated_ms),
-            taint,
-        ))
+        let since_ms = since_ms.unwrap_or(default_since_ms);
+        let at_ms = match tolerated_ms {
+            // Somebody wants the task off a reachable agent now.
+            0 if scope == HoldScope::Cluster => since_ms,
+            _ => cache.recovery.deadline_ms(scope, since_ms, tolerated_ms)?,
+        };
+        Some((at_ms, taint))
     });
     due.min_by_key(|(at_ms, _)| *at_ms)
 }

@@ -1,0 +1,224 @@
+//! `RecoveryTracker`: maintains the recovery state, by which all controllers decide whether they
+//! may destroy something, and how much of a deadline has passed.
+//!
+//! The current status is `cache.recovery`. The tracker stores it in the RecoveryState for the next
+//! leader, the workload controllers and the users. `docs/develop/deadlines.md` lists what obeys it.
+
+mod census;
+mod hold;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use foldhash::HashMap;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use manifests::bundle::{TransactionOperation, TransactionVerb};
+use manifests::kinds::AgentPhase;
+use manifests::kinds::recovery::{
+    HoldScope, OUTAGE_MIN_MS, OutageCause, RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec,
+    RecoveryStatus, unix_ms,
+};
+use manifests::wire::HeartbeatAges;
+use serde_json::json;
+
+use self::census::AgentCensus;
+use crate::effect::{QueuedWrite, WriteTag};
+use crate::model::{Cacheable, ObjectKey, ObjectName, RawObject};
+use crate::object_cache::{CacheChange, ObjectCache, object_ref};
+use crate::ops;
+
+/// Two intervals between an agent's heartbeats.
+const SILENT_AFTER_MS: u64 = 8_000;
+
+/// The most agents whose silence or idle time is stored. A new leader times the others again.
+const STORED_AGENTS_MAX: usize = 1_000;
+
+/// Returns the time without a heartbeat after which an agent is silent. A leader that has led for
+/// this long has heard from every agent that can reach it.
+pub(crate) fn silent_after_ms(agent_timeout_ms: u64) -> u64 {
+    SILENT_AFTER_MS.min(agent_timeout_ms)
+}
+
+/// Whether Mesos frameworks are not notified of unreachable agents. The loss of a cluster's only
+/// agent is reported, because no task can be replaced then.
+pub(crate) fn withholds_losses(cache: &ObjectCache) -> bool {
+    cache.recovery.held_by(HoldScope::Cluster) == Some(OutageCause::MassPartition)
+        && cache.agents.len() > 1
+}
+
+/// Derives the recovery state from the reports of heartbeats.
+#[derive(Debug, Default)]
+pub(crate) struct RecoveryTracker {
+    epoch: u64,
+    agent_timeout_ms: u64,
+    /// The Ready agents that have sent no heartbeat to this leader.
+    unheard: BTreeSet<ObjectName>,
+    needs_census: bool,
+    /// Whether the status may differ from the stored one.
+    needs_write: bool,
+    is_writing: bool,
+}
+
+impl RecoveryTracker {
+    pub(crate) fn new(epoch: u64, agent_timeout_ms: u64) -> Self {
+        Self {
+            epoch,
+            agent_timeout_ms,
+            ..Self::default()
+        }
+    }
+
+    /// Continues from the last leader's status. Returns since when agents have been idle.
+    pub(crate) fn load(&self, cache: &mut ObjectCache) -> BTreeMap<ObjectName, u64> {
+        let status = stored(cache).and_then(|state| state.object.status.clone());
+        cache.recovery = RecoveryStatus {
+            epoch: self.epoch,
+            ..status.unwrap_or_default()
+        };
+        let idle = std::mem::take(&mut cache.recovery.idle_since).into_iter();
+        idle.filter_map(|(name, since)| {
+            Some((cache.agents.get(&*name)?.name.clone(), unix_ms(&since)))
+        })
+        .collect()
+    }
+
+    pub(crate) fn observe(&mut self, change: &CacheChange, cache: &ObjectCache) {
+        self.needs_census |=
+            cache.recovery.hold.is_some() && matches!(change, CacheChange::Agent(_));
+    }
+
+    /// Updates `cache.recovery`. Returns true if deadlines have moved, or a hold has started or ended.
+    pub(crate) fn update(
+        &mut self,
+        cache: &mut ObjectCache,
+        report: Option<&HeartbeatAges>,
+        now_ms: u64,
+    ) -> bool {
+        let is_due = Self::next_ms(cache).is_some_and(|at_ms| at_ms <= now_ms);
+        if !(std::mem::take(&mut self.needs_census) || is_due || report.is_some()) {
+            return false;
+        }
+        let cause_before = cache.recovery.held_by(HoldScope::LostHosts);
+        let outages_before = cache.recovery.outages.clone();
+        if let Some(report) = report {
+            self.record_silence(cache, report, now_ms);
+            let is_new_cluster = || {
+                let mut agents = cache.agents.iter();
+                agents.all(|agent| agent.phase == AgentPhase::Registering)
+            };
+            if let Some(outage) = report.outage
+                && (outage.lasted_ms.is_some() || !is_new_cluster())
+            {
+                hold::record_server_outage(&mut cache.recovery, outage, now_ms);
+            }
+        }
+        let census = AgentCensus::take(cache, &self.unheard, self.agent_timeout_ms, now_ms);
+        hold::advance(&mut cache.recovery, census, self.agent_timeout_ms, now_ms);
+        self.needs_write = true;
+        let cause = cache.recovery.held_by(HoldScope::LostHosts);
+        match cause {
+            _ if cause == cause_before => {}
+            Some(cause) => tracing::info!(?cause, "deadlines and evictions are held"),
+            None => tracing::info!("deadlines and evictions are no longer held"),
+        }
+        cause != cause_before || cache.recovery.outages != outages_before
+    }
+
+    fn record_silence(&mut self, cache: &mut ObjectCache, report: &HeartbeatAges, now_ms: u64) {
+        let ages = report.items.iter().map(|item| (&*item.agent, item.age_ms));
+        let ages: HashMap<&str, u64> = ages.collect();
+        let mut known = std::mem::take(&mut cache.recovery.silent_since);
+        self.unheard.clear();
+        for agent in cache
+            .agents
+            .iter()
+            .filter(|agent| agent.phase == AgentPhase::Ready)
+        {
+            let age_ms = ages.get(&*agent.name).copied();
+            let silence_ms = age_ms.unwrap_or(report.leading_ms);
+            let is_silent = silence_ms > silent_after_ms(self.agent_timeout_ms);
+            if age_ms.is_none() {
+                self.unheard.insert(agent.name.clone());
+            } else if !is_silent {
+                continue;
+            }
+            let new = || is_silent.then(|| micro_time(now_ms.saturating_sub(silence_ms)));
+            if let Some(since) = known.remove(&*agent.name).or_else(new) {
+                cache
+                    .recovery
+                    .silent_since
+                    .insert(agent.name.to_string(), since);
+            }
+        }
+    }
+
+    /// Returns when the hold ends by itself.
+    pub(crate) fn next_ms(cache: &ObjectCache) -> Option<u64> {
+        cache.recovery.hold.as_ref()?.ends_at.as_ref().map(unix_ms)
+    }
+
+    /// Returns the write that stores the status, if it has changed.
+    pub(crate) fn write(
+        &mut self,
+        cache: &ObjectCache,
+        idle_since_ms: &BTreeMap<ObjectName, u64>,
+        now_ms: u64,
+    ) -> Option<QueuedWrite> {
+        if self.is_writing || !std::mem::take(&mut self.needs_write) {
+            return None;
+        }
+        let mut status = cache.recovery.clone();
+        status.silent_since = status
+            .silent_since
+            .into_iter()
+            .take(STORED_AGENTS_MAX)
+            .collect();
+        // The gaps between short tasks are not worth a write.
+        status.idle_since = idle_since_ms
+            .iter()
+            .filter(|(_, since_ms)| now_ms.saturating_sub(**since_ms) >= OUTAGE_MIN_MS)
+            .map(|(name, since_ms)| (name.to_string(), micro_time(*since_ms)))
+            .take(STORED_AGENTS_MAX)
+            .collect();
+        let operations = match stored(cache) {
+            Some(state) if state.object.status.as_ref() == Some(&status) => return None,
+            Some(state) => {
+                let status = ops::merge_patch(&state.object.status, &status);
+                let body = json!({ "metadata": ops::preconditions(&state.meta), "status": status });
+                vec![ops::patch_object_status(&object_ref(state), body)]
+            }
+            None => create(&status),
+        };
+        self.is_writing = true;
+        Some(QueuedWrite::background(WriteTag::Recovery, operations))
+    }
+
+    /// After a rejection, the next report of heartbeats triggers a retry.
+    pub(crate) const fn on_write_result(&mut self) {
+        self.is_writing = false;
+    }
+}
+
+fn stored(cache: &ObjectCache) -> Option<&RawObject<RecoveryState>> {
+    let key = ObjectKey::new("", RECOVERY_STATE_NAME);
+    cache.recovery_states.get(&key).map(|state| &**state)
+}
+
+fn create(status: &RecoveryStatus) -> Vec<TransactionOperation> {
+    let state = RecoveryState::new(RECOVERY_STATE_NAME, RecoveryStateSpec {});
+    let body = json!(state);
+    let object = object_ref(&RawObject::parse(state, 0));
+    let create = TransactionOperation {
+        target: ops::object_target(&object),
+        subresource: None,
+        verb: TransactionVerb::Create,
+        body,
+    };
+    vec![
+        create,
+        ops::patch_object_status(&object, json!({ "status": status })),
+    ]
+}
+
+fn micro_time(ms: u64) -> MicroTime {
+    MicroTime(ops::timestamp(ms))
+}

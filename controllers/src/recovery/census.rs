@@ -1,0 +1,184 @@
+//! `AgentCensus`: distinguishes lost hosts from a network partition between the agents and the servers.
+//!
+//! It is a mass partition if more than half of the agents are silent. A zone that is wholly silent is
+//! left out of that count while another zone is healthy: the servers' own network works then.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use manifests::kinds::AgentPhase;
+use manifests::kinds::agent::ZONE_LABEL;
+use manifests::kinds::recovery::{HoldScope, unix_ms};
+
+use super::silent_after_ms;
+use crate::model::{CachedAgent, ObjectName};
+use crate::object_cache::ObjectCache;
+
+/// An agent that the cluster has observed to be unreachable for this long belongs to an earlier
+/// incident, and is not counted.
+const INCIDENT_WINDOW_MS: u64 = 600_000;
+
+/// How many agents the leader can observe.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct AgentCensus {
+    pub(super) is_mass_partition: bool,
+    /// The agents that were lost in the current outage, or have not reported since.
+    pub(super) missing: u32,
+    /// Those of them that are known to be silent.
+    pub(super) silent: u32,
+    /// Whether any agent is not silent.
+    pub(super) has_reachable: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct ZoneCount {
+    silent: usize,
+    others: usize,
+}
+
+impl AgentCensus {
+    /// Counts the agents. `unheard` are those that have sent no heartbeat to this leader yet.
+    pub(super) fn take(
+        cache: &ObjectCache,
+        unheard: &BTreeSet<ObjectName>,
+        agent_timeout_ms: u64,
+        now_ms: u64,
+    ) -> Self {
+        let recovery = &cache.recovery;
+        let held_ms = recovery.hold.as_ref().map(|hold| unix_ms(&hold.since));
+        // Agents that are cut off at one moment sent their last heartbeats at different times.
+        let outage_ms =
+            held_ms.map_or(0, |ms| ms.saturating_sub(silent_after_ms(agent_timeout_ms)));
+        let mut census = Self::default();
+        let mut zones: BTreeMap<Option<&str>, ZoneCount> = BTreeMap::new();
+        for agent in cache.agents.iter().filter(|agent| !may_be_silent(agent)) {
+            let silent_since_ms = match agent.phase {
+                AgentPhase::Registering => continue,
+                AgentPhase::Ready => recovery.silent_since.get(&*agent.name).map(unix_ms),
+                AgentPhase::Unreachable => Some(agent.since_ms),
+            };
+            let Some(since_ms) = silent_since_ms else {
+                zones.entry(zone(agent)).or_default().others += 1;
+                census.missing += u32::from(unheard.contains(&agent.name));
+                census.has_reachable = true;
+                continue;
+            };
+            let ends_ms =
+                recovery.after_outages_ms(HoldScope::LostHosts, since_ms, INCIDENT_WINDOW_MS);
+            if ends_ms >= held_ms.unwrap_or(now_ms) && !is_spare(cache, agent) {
+                zones.entry(zone(agent)).or_default().silent += 1;
+                census.silent += u32::from(since_ms >= outage_ms);
+            }
+        }
+        census.missing += census.silent;
+        census.is_mass_partition = is_mass_partition(zones);
+        census
+    }
+}
+
+fn is_mass_partition(mut zones: BTreeMap<Option<&str>, ZoneCount>) -> bool {
+    let mut all = zones.iter();
+    if all.any(|(zone, count)| zone.is_some() && count.others >= count.silent) {
+        zones.retain(|zone, count| zone.is_none() || count.others > 0);
+    }
+    let silent: usize = zones.values().map(|count| count.silent).sum();
+    silent > zones.values().map(|count| count.others).sum()
+}
+
+/// Kubernetes' label, or else the attribute of a Mesos fault domain.
+fn zone(agent: &CachedAgent) -> Option<&str> {
+    let label = agent.attributes.get(ZONE_LABEL);
+    label
+        .or_else(|| agent.attributes.get("zone"))
+        .map(String::as_str)
+}
+
+/// Whether the agent's silence would say nothing about the network: its host is known to be down, or
+/// it is borrowed, and borrowed agents are expected to be lost together.
+fn may_be_silent(agent: &CachedAgent) -> bool {
+    agent.is_stopped() || agent.is_out_of_service() || agent.meta.deleting || agent.is_borrowed()
+}
+
+/// Whether the agent's group can replace it without any loss.
+fn is_spare(cache: &ObjectCache, agent: &CachedAgent) -> bool {
+    agent.member.is_some()
+        && cache
+            .tasks_on(&agent.name)
+            .all(|task| task.is_daemon() || task.is_stopping())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::object_cache::{ListWatchEvent, WatchedEvent};
+    use crate::recovery::micro_time;
+
+    const NOW_MS: u64 = 62 * 60_000;
+
+    /// One agent per word: `r` is Ready, `q` is Ready without a recent heartbeat, and a number is
+    /// unreachable since that minute. `@` precedes a zone.
+    fn is_partition(agents: &str) -> bool {
+        let mut cache = ObjectCache::default();
+        for (index, word) in agents.split(' ').enumerate() {
+            let name = format!("n{index}");
+            let (state, attributes) = match word.split_once('@') {
+                Some((state, zone)) => (state, json!({ "zone": zone })),
+                None => (word, json!({})),
+            };
+            let status = match state.parse::<u64>() {
+                Ok(minutes) => {
+                    json!({ "phase": "Unreachable", "since": micro_time(minutes * 60_000) })
+                }
+                Err(_ready) => json!({ "phase": "Ready" }),
+            };
+            let agent = json!({
+                "apiVersion": "stoa.dev/v1", "kind": "Agent",
+                "metadata": { "name": name }, "spec": { "attributes": attributes }, "status": status,
+            });
+            let seen = WatchedEvent::read("agents", ListWatchEvent::Item(Box::new(&agent)));
+            cache.apply(seen.unwrap().unwrap(), NOW_MS);
+            if state == "q" {
+                cache.recovery.silent_since.insert(name, micro_time(NOW_MS));
+            }
+        }
+        AgentCensus::take(&cache, &BTreeSet::new(), 75_000, NOW_MS).is_mass_partition
+    }
+
+    #[test]
+    fn a_majority_of_unreachable_agents_is_a_partition() {
+        let table = [
+            ("60 r", false),
+            ("60 61 r", true),
+            ("60 61 r r", false),
+            ("60 61 62 r r", true),
+            ("60 52 r", true),
+            ("60 10 20 30 r", false),
+            ("60", true),
+            // The first agent of a partition to time out; the others will follow shortly.
+            ("60 q r", true),
+            ("60 q r r", false),
+            ("60 10 q r r", false),
+        ];
+        for (agents, expected) in table {
+            assert_eq!(is_partition(agents), expected, "{agents}");
+        }
+    }
+
+    #[test]
+    fn a_silent_zone_is_lost_while_another_is_healthy() {
+        let table = [
+            ("60@a 60@a 60@a r@b r@b", false),
+            ("60@a 60@a 60@b 60@b r@c", false),
+            ("60@a 60@a 60@b 60@b", true),
+            ("60@a 60@a 60@a r@a r@b", true),
+            ("60@a 60@b 60@b r@b", true),
+            // Agents without a zone are neither a healthy zone nor a lost one.
+            ("60@a 60@a r", true),
+            ("60 60 r@b", true),
+        ];
+        for (agents, expected) in table {
+            assert_eq!(is_partition(agents), expected, "{agents}");
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! When a hold starts and ends.
+//!
+//! | from | when | to |
+//! |---|---|---|
+//! | no hold | there is a leader again after an outage | `AwaitingAgents` |
+//! | no hold, `AwaitingAgents` | most agents are silent | `MassPartition` |
+//! | `MassPartition` | that has not changed for ten minutes, and some agents work | `MostAgentsLost` |
+//! | `MostAgentsLost` | an agent returns or is lost | `MassPartition` |
+//! | any hold | all agents are back; or most are, and no further one returns | no hold |
+
+use manifests::kinds::recovery::{
+    OUTAGE_MIN_MS, OutageCause, OutagePeriod, RecoveryHold, RecoveryStatus, unix_ms,
+};
+use manifests::wire::ServerOutage;
+
+use super::census::AgentCensus;
+use super::{micro_time, silent_after_ms};
+
+/// After this time without a change, the agents that work are managed normally again.
+const PARTITION_SETTLED_MS: u64 = 600_000;
+
+/// The longest wait for the next agent, in agent timeouts. A longer outage takes longer to heal, so
+/// the wait is as long as the hold has lasted, and at least one agent timeout.
+const WAIT_TIMEOUTS_MAX: u64 = 4;
+
+/// The most periods that are kept. A deadline that spans more loses the oldest.
+const OUTAGES_MAX: usize = 64;
+
+/// Records a time without a leader, unless it is known, and waits for the agents.
+pub(super) fn record_server_outage(status: &mut RecoveryStatus, outage: ServerOutage, now_ms: u64) {
+    let until_ms = now_ms.saturating_sub(outage.ended_ago_ms);
+    let is_known = |known: &OutagePeriod| {
+        known.cause == OutageCause::NoLeader
+            && known.range_ms().end.abs_diff(until_ms) < OUTAGE_MIN_MS
+    };
+    // The server repeats an outage for its whole term. An old one has no effect any more.
+    if outage.ended_ago_ms > PARTITION_SETTLED_MS || status.outages.iter().any(is_known) {
+        return;
+    }
+    let from_ms = outage
+        .lasted_ms
+        .map(|lasted_ms| until_ms.saturating_sub(lasted_ms));
+    add_period(status, OutageCause::NoLeader, from_ms, until_ms);
+    // If this hold went on, repeated restarts would wait forever for a host that died in the first.
+    if let Some(hold) = status
+        .hold
+        .take_if(|hold| hold.cause == OutageCause::AwaitingAgents)
+    {
+        add_period(status, hold.cause, Some(unix_ms(&hold.since)), until_ms);
+    }
+    let hold = status
+        .hold
+        .get_or_insert_with(|| new_hold(OutageCause::AwaitingAgents, until_ms));
+    hold.changed_at = micro_time(until_ms);
+}
+
+/// Starts, changes or ends the hold.
+pub(super) fn advance(
+    status: &mut RecoveryStatus,
+    census: AgentCensus,
+    agent_timeout_ms: u64,
+    now_ms: u64,
+) {
+    let mut hold = match status.hold.take() {
+        Some(hold) => hold,
+        None if census.is_mass_partition => {
+            let since_ms = now_ms.saturating_sub(silent_after_ms(agent_timeout_ms));
+            new_hold(OutageCause::MassPartition, since_ms)
+        }
+        None => return,
+    };
+    // An agent that comes and goes, or that a new leader has not heard yet, prolongs nothing.
+    let has_grown = census.is_mass_partition && census.silent > hold.missing_agents;
+    if census.missing < hold.missing_agents || has_grown {
+        hold.missing_agents = census.missing;
+        hold.changed_at = micro_time(now_ms);
+    }
+    let since_ms = unix_ms(&hold.since);
+    let changed_ms = unix_ms(&hold.changed_at);
+    let wait_max_ms = agent_timeout_ms.saturating_mul(WAIT_TIMEOUTS_MAX);
+    let wait_ms = changed_ms
+        .saturating_sub(since_ms)
+        .clamp(agent_timeout_ms, wait_max_ms);
+    let ends_ms = changed_ms.saturating_add(wait_ms);
+    let is_settled = now_ms.saturating_sub(changed_ms) >= PARTITION_SETTLED_MS;
+    let next = match census.is_mass_partition {
+        true if is_settled && census.has_reachable => Some(OutageCause::MostAgentsLost),
+        true => Some(OutageCause::MassPartition),
+        false => (census.missing > 0 && now_ms < ends_ms).then_some(hold.cause),
+    };
+    if next != Some(hold.cause) {
+        add_period(status, hold.cause, Some(since_ms), now_ms);
+    }
+    status.hold = next.map(|cause| RecoveryHold {
+        cause,
+        ends_at: (!census.is_mass_partition).then(|| micro_time(ends_ms)),
+        ..hold
+    });
+}
+
+/// The first census sets the number of missing agents.
+fn new_hold(cause: OutageCause, since_ms: u64) -> RecoveryHold {
+    RecoveryHold {
+        cause,
+        since: micro_time(since_ms),
+        missing_agents: u32::MAX,
+        changed_at: micro_time(since_ms),
+        ends_at: None,
+    }
+}
+
+fn add_period(
+    status: &mut RecoveryStatus,
+    cause: OutageCause,
+    from_ms: Option<u64>,
+    until_ms: u64,
+) {
+    let from = from_ms.map(micro_time);
+    let outages = &mut status.outages;
+    outages.retain(|known| known.cause != cause || known.from < from);
+    if outages.len() >= OUTAGES_MAX {
+        outages.remove(0);
+    }
+    let until = micro_time(until_ms);
+    outages.push(OutagePeriod { cause, from, until });
+    outages.sort_by_key(|one| one.range_ms().start);
+}
