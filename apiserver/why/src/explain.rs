@@ -14,6 +14,7 @@ pub(crate) mod pod;
 pub mod pool;
 pub(crate) mod queue;
 pub(crate) mod reachability;
+pub(crate) mod recovery;
 pub(crate) mod references;
 pub(crate) mod reservation;
 pub mod service;

@@ -58,6 +58,7 @@ pub async fn explain_object(
         (API_VERSION, "TaskGroup") => Box::pin(diagnosis.group(&decode(object)?)).await?,
         (API_VERSION, "Reservation") => reservation::describe(&decode(object)?),
         (API_VERSION, "AgentGroup") => explain::agent_group::describe(&decode(object)?, now),
+        (API_VERSION, "RecoveryState") => explain::recovery::describe(&decode(object)?),
         (API_VERSION, "Framework") if is_external(&decode(object)?) => {
             Box::pin(diagnosis.offers_of(decode(object)?))
                 .await
@@ -88,6 +89,7 @@ pub async fn explain_object(
         _ => Vec::new(),
     });
     lines.extend(Box::pin(explain_pod(diagnosis, &requested, now)).await?);
+    lines.extend(Box::pin(explain_hold(client, outline)).await);
     lines.extend(explain_deletion(client, object).await?);
     let named = named_in_fields(object, outline)?;
     // The status of a Reservation or Volume may name a pool that nothing has read yet.
@@ -192,9 +194,27 @@ async fn explain_task(
         let agent = agent.status.unwrap_or_default();
         let mut conditions = agent.conditions.into_iter();
         let replaced = conditions.find(|condition| condition.kind == TASKS_REPLACED);
+        // The task's own message has the other reasons.
+        let replaced = replaced.filter(|one| one.reason.as_deref() == Some("OthersFirst"));
         lines.extend(replaced.and_then(|replaced| replaced.message));
     }
     Ok(lines)
+}
+
+/// Explains a hold that stops the deadlines of this kind. A task has it in its own status, which
+/// users can read without access to the RecoveryState.
+async fn explain_hold(client: &Client, outline: &ObjectOutline) -> Vec<String> {
+    let has_deadlines = matches!(
+        outline.type_(),
+        (API_VERSION, "AgentGroup" | "Framework") | ("apps/v1" | "batch/v1", _)
+    );
+    if !has_deadlines {
+        return Vec::new();
+    }
+    let hold = read::recovery_hold(client).await;
+    hold.iter()
+        .flat_map(explain::recovery::describe_hold)
+        .collect()
 }
 
 /// For a Pod or its Task, returns what the Pod's events and log add.

@@ -20,6 +20,7 @@ use self::network::add_network;
 use super::diagnose::Diagnosis;
 use super::read::{self, ReadResult};
 use crate::explain::first_names;
+use crate::explain::recovery::describe_hold;
 use crate::explain::workload::{PodsWithCause, condition_line};
 use crate::problems::{Problem, ProblemExample, ProblemGroup, ProblemGroups, ProblemList};
 use crate::response::Why;
@@ -256,6 +257,16 @@ async fn add_hosts(
     if groups.wants("agents") {
         let path = read::stoa_collection(None, "agents");
         optional(read::for_each(client, &path, |agent| add_agent(groups, &agent)).await)?;
+        if let Some(hold) = read::recovery_hold(client).await {
+            let subject = "recoverystate/cluster".to_owned();
+            let lines = ProblemExample::Lines(describe_hold(&hold));
+            groups.add(
+                (String::new(), subject.clone()),
+                subject,
+                Health::problem("Recovering"),
+                lines,
+            );
+        }
     }
     if groups.wants("agentgroups") {
         let path = read::stoa_collection(None, "agentgroups");

@@ -1,0 +1,53 @@
+//! Explains the recovery state: what is held, why, and until when.
+
+use manifests::kinds::recovery::{HoldScope, RecoveryHold, RecoveryState};
+
+/// Returns the lines about the RecoveryState.
+pub(crate) fn describe(state: &RecoveryState) -> Vec<String> {
+    let status = state.status.clone().unwrap_or_default();
+    if let Some(hold) = &status.hold {
+        return describe_hold(hold);
+    }
+    let last = status.outages.iter().max_by_key(|outage| &outage.until);
+    let last = last.map(|outage| {
+        format!(
+            "the last hold ended at {:.0}: {}",
+            outage.until.0,
+            outage.cause.describe()
+        )
+    });
+    let summary = "recoverystate/cluster holds nothing".to_owned();
+    [summary].into_iter().chain(last).collect()
+}
+
+/// Returns the lines about a hold.
+pub(crate) fn describe_hold(hold: &RecoveryHold) -> Vec<String> {
+    let held = match hold.cause.affects(HoldScope::Cluster) {
+        true => {
+            "held: replacement of unreachable agents' tasks and Pods, preemption, removal of idle or \
+             late hosts, and the timeouts of frameworks, tolerations, drains, Jobs and rollouts"
+        }
+        false => "held: replacement of unreachable agents' tasks and Pods",
+    };
+    let agents = match hold.missing_agents {
+        1 => "1 agent".to_owned(),
+        count => format!("{count} agents"),
+    };
+    let until = hold
+        .ends_at
+        .as_ref()
+        .map(|at| format!(", until {:.0}", at.0));
+    vec![
+        format!(
+            "the cluster has been recovering since {:.0}: {}",
+            hold.since.0,
+            hold.cause.describe()
+        ),
+        held.to_owned(),
+        format!(
+            "waits for {agents}{}; `stoa get agents` lists all agents",
+            until.unwrap_or_default()
+        ),
+        "if a host is gone, `stoa delete agent NAME` replaces its work immediately".to_owned(),
+    ]
+}
