@@ -3,6 +3,7 @@
 
 mod architecture;
 mod crates;
+mod deadlines;
 mod docs;
 mod files;
 mod layers;
