@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, error, host, objects, wait};
+use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use kube::Api;
+use manifests::kinds::recovery::RecoveryState;
 use manifests::kinds::{Agent, AgentPhase};
 use manifests::lifecycle::TaskState::{Finished, Running, Unreachable};
 
@@ -49,6 +50,9 @@ fn a_lost_agent_returns_with_its_tasks() {
             );
         }
 
+        let states: Api<RecoveryState> = Api::all(client.clone());
+        restart_during_hold(&mut cluster, &states).await?;
+
         // One of the two tasks exits while the agent is away. Both must be reported correctly.
         harness::process::touch(&gate)?;
         cluster.restart("a1")?;
@@ -58,7 +62,49 @@ fn a_lost_agent_returns_with_its_tasks() {
         let started =
             |task: &manifests::kinds::Task| task.status.as_ref().and_then(|s| s.started_at.clone());
         assert_eq!(started(&before), started(&after), "it was started again");
+        wait::until("the hold to end", TIMEOUT, async || {
+            let hold = states.get("cluster").await?.status.unwrap_or_default().hold;
+            error::ensure(hold.is_none(), || format!("{hold:?}"))
+        })
+        .await?;
         cluster.finish();
         Ok(())
     });
+}
+
+/// The hold outlives the leader, which takes a lost record of its last run for an outage.
+async fn restart_during_hold(
+    cluster: &mut TestCluster,
+    states: &Api<RecoveryState>,
+) -> TestResult<()> {
+    let before = states
+        .get("cluster")
+        .await?
+        .status
+        .unwrap_or_default()
+        .outages;
+    cluster.kill("s1").await?;
+    std::fs::write(cluster.data_dir("s1").join("store/leader-seen"), "").unwrap();
+    cluster.restart("s1")?;
+    wait::until("the outage to be stored", TIMEOUT, async || {
+        let status = states.get("cluster").await?.status.unwrap_or_default();
+        let is_stored = status
+            .outages
+            .iter()
+            .any(|one| one.from.is_none() && !before.contains(one));
+        error::ensure(is_stored, || format!("{status:?}"))
+    })
+    .await?;
+    for args in [
+        &["why"][..],
+        &["why", "recovery/cluster"],
+        &["why", "task/stays"],
+    ] {
+        let text = cluster.stoa(args).await?.stdout;
+        assert!(
+            text.contains("suggests a network partition"),
+            "{args:?}: {text}"
+        );
+    }
+    Ok(())
 }
