@@ -56,6 +56,9 @@ async fn response(
     if request.uri().query().unwrap_or_default().contains("watch") {
         return std::future::pending().await;
     }
+    if request.uri().path().ends_with("/heartbeats") {
+        return (200, json!({ "epoch": 4, "leadingMs": 0, "items": [] }));
+    }
     match initial_objects(request.uri().path()) {
         Some(items) => {
             let metadata = json!({ "resourceVersion": "5" });
