@@ -30,8 +30,8 @@ use serde_json::{Value, json};
 use crate::call::{Annotations, EngineReply, TransactionCall};
 use crate::engine::ApiEngine;
 
-/// Creates missing objects and updates our definitions in one transaction. A new leader calls this;
-/// repeating it changes nothing.
+/// Creates missing objects and updates our definitions, without webhooks and policies. A new leader
+/// calls this; repeating it changes nothing.
 ///
 /// # Errors
 /// The store cannot commit.
@@ -79,7 +79,44 @@ pub(crate) async fn ensure_system_objects(
         });
     let operations = namespaces.chain(pod_classes()).chain(definitions);
     let operations: Vec<_> = operations.chain(roles).collect();
-    let bundle = Transaction::new(Vec::new(), Vec::new()).borrowing(&operations);
+    match apply(engine, &operations, now, seed).await {
+        Err(failure) if is_rejection(&failure) => apply_each(engine, &operations, now, seed).await,
+        outcome => outcome,
+    }
+}
+
+/// Applies all that the verbs accept. A user may have replaced an object with one whose immutable
+/// fields differ from ours, and that must not keep the leader from starting.
+async fn apply_each(
+    engine: &ApiEngine,
+    operations: &[Box<RawValue>],
+    now: Timestamp,
+    seed: u128,
+) -> Result<(), StatusError> {
+    for (index, operation) in (1_u128..).zip(operations.chunks(1)) {
+        match apply(engine, operation, now, seed ^ (index << 64)).await {
+            Err(failure) if is_rejection(&failure) => tracing::warn!(
+                %failure,
+                "a system object cannot be restored: delete it, and the next leader creates it again"
+            ),
+            outcome => outcome?,
+        }
+    }
+    Ok(())
+}
+
+/// Whether a retry would fail too.
+fn is_rejection(failure: &StatusError) -> bool {
+    matches!(failure.code(), 400 | 403 | 404 | 422)
+}
+
+async fn apply(
+    engine: &ApiEngine,
+    operations: &[Box<RawValue>],
+    now: Timestamp,
+    seed: u128,
+) -> Result<(), StatusError> {
+    let bundle = Transaction::new(Vec::new(), Vec::new()).borrowing(operations);
     let call = TransactionCall {
         user: User::controllers(),
         body: RawBody {
@@ -91,6 +128,7 @@ pub(crate) async fn ensure_system_objects(
         params: Params::default(),
         now,
         seed,
+        runs_admission: false,
         annotations: Annotations::default(),
     };
     let _objects: EngineReply = engine.transaction(call).await?;

@@ -93,6 +93,8 @@ pub(crate) struct ResourceCall {
     /// A random number from the HTTP layer. The uid, name suffix and request id are derived from
     /// it.
     pub seed: u128,
+    /// False for the objects that the server maintains itself, which no webhook or policy may block.
+    pub runs_admission: bool,
     /// Filled when the call ends.
     pub annotations: Annotations,
 }
@@ -110,6 +112,8 @@ pub(crate) struct TransactionCall {
     pub now: Timestamp,
     /// A random number from the HTTP layer.
     pub seed: u128,
+    /// False for the objects that the server maintains itself, which no webhook or policy may block.
+    pub runs_admission: bool,
     /// Filled when the call ends.
     pub annotations: Annotations,
 }

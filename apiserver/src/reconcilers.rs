@@ -243,7 +243,7 @@ fn names_of(view: &StoreView, group: &str, plural: &str) -> Vec<String> {
         .collect()
 }
 
-/// Creates or replaces an object through the API's verbs.
+/// Creates or replaces an object through the API's verbs, without webhooks and policies.
 pub(crate) async fn put(
     engine: &ApiEngine,
     verb: RequestVerb,
@@ -267,6 +267,7 @@ pub(crate) async fn put(
         },
         now: ambient::now(),
         seed: ambient::seed(),
+        runs_admission: false,
         annotations: Annotations::default(),
     };
     engine.call(call).await.map(|_reply| ())

@@ -56,8 +56,7 @@ pub(crate) mod agent_labels;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::CronJob;
-use k8s_openapi::api::core::v1::{Endpoints, Node, PodTemplate};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::core::v1::{Node, PodTemplate};
 use k8s_openapi::api::networking::v1::{IngressClass, NetworkPolicy, ServiceCIDR};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
@@ -85,6 +84,7 @@ pub(crate) const STRATEGIES: &[ResourceStrategy] = &[
     allocation::RESERVATION,
     allocation::VOLUME,
     allocation::POOL,
+    allocation::RECOVERY_STATE,
     task::TASK_GROUP,
     config::SECRET,
     account::SERVICE_ACCOUNT,
@@ -119,8 +119,8 @@ pub(crate) const STRATEGIES: &[ResourceStrategy] = &[
     ResourceStrategy::typed::<RuntimeClass>(),
     network::SERVICE,
     network::IP_ADDRESS,
-    ResourceStrategy::typed::<Endpoints>(),
-    ResourceStrategy::typed::<EndpointSlice>(),
+    network::ENDPOINTS,
+    network::ENDPOINT_SLICE,
     network::INGRESS,
     ResourceStrategy::typed::<IngressClass>(),
     ResourceStrategy::typed::<NetworkPolicy>(),

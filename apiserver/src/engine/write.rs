@@ -284,7 +284,7 @@ impl<'a> WriteRequest<'a> {
             seed: call.seed,
             has_request_id: false,
             dry_run: call.params.dry_run,
-            runs_admission: true,
+            runs_admission: call.runs_admission,
             writes: &[],
             annotations: Some(&call.annotations),
         }
@@ -299,7 +299,7 @@ impl<'a> WriteRequest<'a> {
             seed: call.seed,
             has_request_id: false,
             dry_run: call.params.dry_run,
-            runs_admission: true,
+            runs_admission: call.runs_admission,
             writes: &[],
             annotations: Some(&call.annotations),
         }

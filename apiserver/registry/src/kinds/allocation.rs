@@ -35,6 +35,11 @@ pub(super) const OFFER: ResourceStrategy = ResourceStrategy {
     ..ResourceStrategy::new((GROUP, "offers"))
 };
 
+pub(super) const RECOVERY_STATE: ResourceStrategy = ResourceStrategy {
+    is_operational: true,
+    ..ResourceStrategy::new((GROUP, "recoverystates"))
+};
+
 pub(super) const RESERVATION: ResourceStrategy = ResourceStrategy {
     validate: check_mesos_unchanged,
     ..ResourceStrategy::new((GROUP, "reservations"))

@@ -21,7 +21,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Endpoints, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IPAddress, Ingress};
 use manifests::names;
 
@@ -44,6 +45,17 @@ pub(super) const SERVICE: ResourceStrategy = ResourceStrategy {
         shared_names::release(staged, key);
     },
     ..ResourceStrategy::typed::<Service>()
+};
+
+// A webhook is reached through these, so they cannot depend on one.
+pub(super) const ENDPOINTS: ResourceStrategy = ResourceStrategy {
+    is_operational: true,
+    ..ResourceStrategy::typed::<Endpoints>()
+};
+
+pub(super) const ENDPOINT_SLICE: ResourceStrategy = ResourceStrategy {
+    is_operational: true,
+    ..ResourceStrategy::typed::<EndpointSlice>()
 };
 
 pub(super) const INGRESS: ResourceStrategy = ResourceStrategy {

@@ -415,6 +415,7 @@ async fn read(
         body: CallBody::default(),
         now: ambient::now(),
         seed: ambient::seed(),
+        runs_admission: true,
         annotations: Annotations::default(),
     };
     context.engine.call(call).await

@@ -20,7 +20,7 @@ use super::{
     view, watch,
 };
 use crate::ambient;
-use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall};
+use crate::call::{EngineReply, RequestVerb, ResourceCall};
 use crate::edge::audit::AuditRecord;
 use crate::edge::auth::access_grant::{AccessGrant, Authentication};
 use crate::edge::context::ApiContext;
@@ -261,9 +261,7 @@ async fn call(
     params.client_name = client_name(verb, request.headers());
     let gzip = negotiate::accepts_gzip(header_text(request.headers(), header::ACCEPT_ENCODING));
     let record = request.extensions().get::<AuditRecord>().cloned();
-    let annotations = record
-        .as_ref()
-        .map_or_else(Annotations::default, AuditRecord::annotations);
+    let annotations = record.as_ref().map(AuditRecord::annotations);
     let body = read_body(context, verb, &resource, request).await?;
     let call = ResourceCall {
         verb,
@@ -276,7 +274,8 @@ async fn call(
         body,
         now: ambient::now(),
         seed: ambient::seed(),
-        annotations,
+        runs_admission: true,
+        annotations: annotations.unwrap_or_default(),
     };
     let format = ResponseFormat {
         resource: &resource,

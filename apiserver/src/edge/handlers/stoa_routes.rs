@@ -242,6 +242,7 @@ async fn transaction(
         params,
         now: ambient::now(),
         seed: ambient::seed(),
+        runs_admission: true,
         annotations: annotations.unwrap_or_default(),
     };
     let late = || StatusError::timeout("the transaction took too long; its outcome is unknown");

@@ -215,6 +215,7 @@ impl EngineFixture {
             body: RawBody::default(),
             now: now(),
             seed: self.seed(),
+            runs_admission: true,
             annotations: Annotations::default(),
         };
         adjust(&mut call);
@@ -427,6 +428,7 @@ impl EngineFixture {
             params: Params::default(),
             now: now(),
             seed: self.seed(),
+            runs_admission: true,
             annotations: Annotations::default(),
         };
         self.engine

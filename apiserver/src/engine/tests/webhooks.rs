@@ -162,6 +162,7 @@ impl TestWebhookServer {
             },
             now: now(),
             seed: fixture.seed(),
+            runs_admission: true,
             annotations: Annotations::default(),
         };
         let engine = fixture.engine.clone();

@@ -108,7 +108,7 @@ pub(super) fn sources_for<'a>(
 fn is_exempt(write: &ObjectWrite, user: &User) -> bool {
     let resource = &write.resource;
     let is_record = kinds::strategy(resource.id()).is_operational;
-    // Status, bindings and offers.
+    // Status, bindings, offers and endpoints.
     let is_report = is_record || !write.subresource.is_empty();
     if user.is_in(AGENTS) {
         // All that an agent may write to a Volume itself is the removal of its finalizer.
