@@ -18,7 +18,7 @@ fn member(member: &RaftMember) -> Value {
         "peerAddress": member.peer_addr, "apiAddress": member.api_addr,
         "votes": member.is_voter, "reachable": member.reachable, "pid": member.pid,
         "appliedIndex": member.applied_index, "revision": member.revision,
-        "digest": member.digest,
+        "digest": member.digest, "problems": Vec::from_iter(member.obstacles.reasons()),
     })
 }
 

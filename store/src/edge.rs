@@ -11,6 +11,7 @@ pub(crate) mod service;
 pub(crate) mod start;
 
 pub(crate) mod confirmations;
+mod handover;
 pub(crate) mod idle_poll;
 pub(crate) mod membership;
 pub(crate) mod propose;
@@ -44,6 +45,7 @@ pub(crate) mod transfer;
 pub(crate) mod alarm;
 mod alarm_state;
 mod awaited;
+mod condition;
 mod gauges;
 pub(crate) mod membership_check;
 pub(crate) mod metrics;

@@ -79,6 +79,8 @@ points! {
     History = "history",
     /// Before identity, founders or peers are written.
     Identity = "identity",
+    /// When the clock is compared with the peers'. `Lie`: it is two hours ahead.
+    Clock = "clock",
 }
 
 /// What happens at an armed point.

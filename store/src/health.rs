@@ -1,5 +1,9 @@
 //! Named health checks of a replica.
 
+use std::time::Duration;
+
+use crate::leader_choice::ClockAgreement;
+
 /// One check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreHealthCheck {
@@ -31,7 +35,13 @@ pub(crate) struct HealthInputs {
     /// How the replicas differ.
     pub(crate) divergence: Option<String>,
     pub(crate) log_space_exhausted: bool,
+    /// How long the present write to the log has lasted.
+    pub(crate) log_sync_pending: Duration,
+    pub(crate) clock: ClockAgreement,
 }
+
+/// A disk that takes longer for one write has stalled. It is the default timeout of a request.
+pub(crate) const SYNC_DURATION_MAX: Duration = Duration::from_secs(10);
 
 /// Entries that a replica may lag behind what it knows to be committed: about a tenth of a second
 /// at full load. Beyond that, its watchers and cached reads are so stale that clients should go
@@ -48,6 +58,8 @@ impl StoreHealth {
             committed,
             divergence,
             log_space_exhausted,
+            log_sync_pending,
+            clock,
         } = inputs;
         let behind = committed.saturating_sub(*applied);
         let check = |name, failure| StoreHealthCheck {
@@ -83,6 +95,8 @@ impl StoreHealth {
                     "there is no disk space for the log: free space, and writes resume automatically",
                 ),
             ),
+            check("store-disk", disk_failure(*log_sync_pending)),
+            check("clock", clock_failure(*clock)),
         ];
         Self { checks }
     }
@@ -102,6 +116,24 @@ impl StoreHealth {
     }
 }
 
+fn disk_failure(pending: Duration) -> Option<String> {
+    let seconds = pending.as_secs();
+    (pending > SYNC_DURATION_MAX).then(|| {
+        format!("a write to the log has not finished for {seconds} s: check the disk with `dmesg`")
+    })
+}
+
+fn clock_failure(clock: ClockAgreement) -> Option<String> {
+    let ClockAgreement::Skewed { offset_ms } = clock else {
+        return None;
+    };
+    let seconds = offset_ms.unsigned_abs() / 1_000;
+    let direction = if offset_ms < 0 { "ahead of" } else { "behind" };
+    Some(format!(
+        "this host's clock is {seconds} s {direction} most servers': synchronise it with NTP"
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -114,6 +146,8 @@ mod tests {
             committed: 12,
             ..HealthInputs::default()
         };
+        let skewed = ClockAgreement::Skewed { offset_ms: -9_000 };
+        assert!(clock_failure(skewed).unwrap().contains("9 s ahead of"));
         for (condition, failing, live) in [
             (well.clone(), None, true),
             (

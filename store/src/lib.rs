@@ -38,6 +38,7 @@ mod snapshot;
 
 mod divergence;
 mod image;
+mod leader_choice;
 mod memory;
 mod reach;
 
@@ -62,6 +63,7 @@ pub use faults::Faults;
 pub use health::StoreHealthCheck;
 pub use history::{Compacted, HistoryRecord, KeyChange};
 pub use item::{KvItem, NodeId, Revision};
+pub use leader_choice::{ClockAgreement, ControllerState, LeadershipObstacles};
 pub use member::{NewMember, RaftLeadership, RaftMember, RaftRole, Reachability, ReplicaStatus};
 pub use memory::MemoryStore;
 pub use snapshot::StoreView;

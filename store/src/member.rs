@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::item::{NodeId, Revision};
+use crate::leader_choice::LeadershipObstacles;
 
 /// Where others reach a replica. It is part of the replicated membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +120,8 @@ pub struct RaftMember {
     pub digest: Option<String>,
     /// Its process id, if it responded.
     pub pid: Option<u32>,
+    /// Why it should not lead.
+    pub obstacles: LeadershipObstacles,
 }
 
 /// A replica that is to join.

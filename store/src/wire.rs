@@ -5,13 +5,14 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     VoteRequest, VoteResponse,
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::dedupe::DedupeRecord as Remembered;
 use crate::divergence::DigestSample;
 use crate::error::TxnError;
 use crate::image::Header;
 use crate::item::{KvItem, NodeId};
+use crate::leader_choice::LeadershipObstacles;
 use crate::member::{NewMember, RaftNode, ReplicaStatus};
 use crate::raft::{LogId, Types, Vote};
 use crate::txn::TxnOutcome;
@@ -129,7 +130,11 @@ pub(crate) enum PeerResponse {
     Taken,
     Outcome(Result<TxnOutcome, LeaderRefusal>),
     Index(Result<u64, LeaderRefusal>),
-    Status(ReplicaStatus, u32),
+    Status(
+        ReplicaStatus,
+        u32,
+        #[serde(deserialize_with = "appended")] Option<ReplicaCondition>,
+    ),
     Called(Result<Bytes, LeaderRefusal>),
     Changed(Result<NodeId, LeaderRefusal>),
     Probed(FormationProbeResponse),
@@ -137,6 +142,24 @@ pub(crate) enum PeerResponse {
     Failed(String),
     Marks(Vec<DigestSample>),
     Standing(MembershipStatus),
+}
+
+/// What a replica adds to its status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplicaCondition {
+    /// Its wall clock, in Unix milliseconds.
+    pub(crate) wall_ms: i64,
+    pub(crate) obstacles: LeadershipObstacles,
+    /// It leads, and its controllers run.
+    pub(crate) controllers_run: bool,
+}
+
+/// Reads a last field that an earlier release does not send. That release ignores what follows the
+/// fields that it knows.
+fn appended<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+) -> Result<Option<T>, D::Error> {
+    Ok(Option::deserialize(from).unwrap_or_default())
 }
 
 /// Why the leader did not carry out a request.
@@ -214,4 +237,38 @@ pub(crate) struct FormedCluster {
 pub(crate) struct LeaderStoredNotice {
     pub(crate) vote: Vote,
     pub(crate) last: LogId,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::member::RaftRole;
+
+    #[test]
+    fn a_status_is_compatible_with_release_0_2_0() {
+        let status = ReplicaStatus {
+            id: 1,
+            name: "a".to_owned(),
+            role: RaftRole::Leader,
+            applied_index: Some(2),
+            revision: 3,
+            digest: 4,
+            epoch: 5,
+            leader: Some(1),
+            has_space: true,
+        };
+        // The index of the variant, and its fields.
+        let old = (9_u32, status.clone(), 77_u32);
+        let read = postcard::from_bytes(&postcard::to_stdvec(&old).unwrap()).unwrap();
+        assert!(matches!(read, PeerResponse::Status(it, 77, None) if it == status));
+        let condition = Some(ReplicaCondition {
+            wall_ms: 6,
+            obstacles: LeadershipObstacles::default(),
+            controllers_run: true,
+        });
+        let new = postcard::to_stdvec(&PeerResponse::Status(status, 77, condition)).unwrap();
+        assert_eq!(postcard::from_bytes(&new), Ok(old));
+        let read = postcard::from_bytes(&new).unwrap();
+        assert!(matches!(read, PeerResponse::Status(_, 77, it) if it == condition));
+    }
 }

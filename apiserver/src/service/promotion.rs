@@ -123,6 +123,7 @@ mod tests {
             revision: None,
             digest: None,
             pid: None,
+            obstacles: store::LeadershipObstacles::default(),
         }
     }
 

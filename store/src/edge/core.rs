@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::edge::alarm_state::DivergenceAlarm;
 use crate::edge::checkpoint::Checkpointer;
+use crate::edge::condition::ReplicaConditions;
 use crate::edge::confirmations::LeaderConfirmations;
 use crate::edge::fast_path::QuorumFastPath;
 use crate::edge::holds::LogPins;
@@ -28,11 +29,13 @@ use crate::edge::state::ValueMemoryPolicy;
 use crate::edge::wal::pool::LogSpace;
 use crate::error::TxnError;
 use crate::faults::Faults;
-use crate::health::{HealthInputs, StoreHealth};
+use crate::health::{HealthInputs, SYNC_DURATION_MAX, StoreHealth};
 use crate::item::NodeId;
+use crate::leader_choice::{ClockAgreement, ControllerState, LeadershipObstacles};
 use crate::member::{RaftLeadership, RaftNode, RaftRole, ReplicaStatus};
 use crate::raft::{Membership, RaftHandle};
 use crate::slot::ResidentValue;
+use crate::wire::ReplicaCondition;
 
 /// Handles opaque calls while this replica is the leader.
 pub type LeaderHandler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
@@ -58,6 +61,7 @@ pub(crate) struct ReplicaCore {
     pub(crate) stop_cause: Arc<StopCause>,
     pub(crate) faults: Faults,
     pub(crate) alarm: DivergenceAlarm,
+    pub(crate) conditions: ReplicaConditions,
     pub(crate) metrics: Metrics,
     pub(crate) fast_path: QuorumFastPath,
     pub(crate) confirmations: LeaderConfirmations,
@@ -185,6 +189,32 @@ impl ReplicaCore {
         }
     }
 
+    pub(crate) fn clock_agreement(&self) -> ClockAgreement {
+        let membership = self.membership();
+        let peers = membership
+            .voter_ids()
+            .filter_map(|id| self.conditions.peer(id));
+        let offsets_ms: Vec<_> = peers.map(|peer| peer.offset_ms).collect();
+        ClockAgreement::from_offsets(&offsets_ms, membership.voter_ids().count())
+    }
+
+    pub(crate) fn obstacles(&self) -> LeadershipObstacles {
+        LeadershipObstacles {
+            disk_stalled: self.metrics.log_sync_pending() > SYNC_DURATION_MAX,
+            clock_skewed: matches!(self.clock_agreement(), ClockAgreement::Skewed { .. }),
+            disk_full: *self.space.borrow() != LogSpace::Ample,
+            controllers_failed: self.conditions.controllers() == ControllerState::Failed,
+        }
+    }
+
+    pub(crate) fn condition(&self) -> ReplicaCondition {
+        ReplicaCondition {
+            wall_ms: self.conditions.wall_ms(),
+            obstacles: self.obstacles(),
+            controllers_run: self.conditions.controllers() == ControllerState::Running,
+        }
+    }
+
     /// Returns this replica's health checks.
     pub(crate) fn health(&self) -> StoreHealth {
         let metrics = self.raft.metrics();
@@ -200,6 +230,8 @@ impl ReplicaCore {
             committed: committed.map_or(0, |at| at.index),
             divergence: self.alarm.get().map(|difference| difference.to_string()),
             log_space_exhausted: *self.space.borrow() == LogSpace::Exhausted,
+            log_sync_pending: self.metrics.log_sync_pending(),
+            clock: self.clock_agreement(),
         })
     }
 

@@ -16,7 +16,7 @@ use crate::item::NodeId;
 const PREFIX: &str = "stoa_store";
 
 /// A gauge labelled with a member's id and name.
-type PerPeerGauge = Family<(Label<NodeId>, Label<String>), Gauge<u64, AtomicU64>>;
+type PerPeerGauge<T> = Family<(Label<NodeId>, Label<String>), Gauge<T, AtomicU64>>;
 
 /// Adds all gauges with their current values.
 pub(crate) fn register(core: &ReplicaCore, registry: &mut Registry) {
@@ -24,6 +24,7 @@ pub(crate) fn register(core: &ReplicaCore, registry: &mut Registry) {
     core.metrics.register(to);
     register_state_gauges(core, to);
     register_raft_gauges(core, to);
+    register_condition_gauges(core, to);
     let stopped = core.stop_cause.get().is_some();
     gauge(
         to,
@@ -58,6 +59,24 @@ fn register_state_gauges(core: &ReplicaCore, to: &mut Registry) {
         help,
         core.checkpointer.resident_bytes(),
     );
+}
+
+fn register_condition_gauges(core: &ReplicaCore, to: &mut Registry) {
+    let help = "How long the write to the log that is in progress has lasted";
+    let pending = ConstGauge::new(core.metrics.log_sync_pending().as_secs_f64());
+    to.register("log_sync_pending_seconds", help, pending);
+    let help = "1 while this replica's clock differs by over 5 s from that of a majority";
+    let is_skewed = core.obstacles().clock_skewed;
+    gauge(to, "clock_skewed", help, u64::from(is_skewed));
+    let offsets = PerPeerGauge::<f64>::default();
+    for (id, node) in core.membership().nodes() {
+        if let Some(offset_ms) = core.conditions.peer(*id).and_then(|peer| peer.offset_ms) {
+            let labels = ([("peer", *id)], [("name", node.name.clone())]);
+            offsets.get_or_create(&labels).set(offset_ms as f64 / 1e3);
+        }
+    }
+    let help = "How far this member's clock is ahead of this replica's";
+    to.register("peer_clock_offset_seconds", help, offsets);
 }
 
 fn register_raft_gauges(core: &ReplicaCore, to: &mut Registry) {
@@ -97,7 +116,7 @@ fn register_raft_gauges(core: &ReplicaCore, to: &mut Registry) {
         let name = node.map_or_else(String::new, |node| node.name.clone());
         ([("peer", peer)], [("name", name)])
     };
-    let behind = PerPeerGauge::default();
+    let behind = PerPeerGauge::<u64>::default();
     let others = now.replication.iter().flatten();
     for (peer, matched) in others.filter(|(id, _)| **id != core.id) {
         let lag = last.saturating_sub(index(*matched));
@@ -106,7 +125,7 @@ fn register_raft_gauges(core: &ReplicaCore, to: &mut Registry) {
     let help = "Log entries a follower has not confirmed yet; shown by the leader";
     to.register("peer_behind_entries", help, behind);
     let reach = core.published.reach.borrow();
-    let reachable = PerPeerGauge::default();
+    let reachable = PerPeerGauge::<u64>::default();
     let members = now.membership_config.nodes();
     for (peer, node) in members.filter(|(id, _)| **id != core.id) {
         let is_here = u64::from(!reach.unreachable.contains(&node.name));

@@ -22,11 +22,12 @@ use crate::error::{StartError, TooNew, TxnError};
 use crate::health::StoreHealth;
 use crate::history::Compacted;
 use crate::item::{NodeId, Revision};
+use crate::leader_choice::{ClockAgreement, ControllerState};
 use crate::member::{
     NewMember, RaftLeadership, RaftMember, RaftNode, RaftRole, Reachability, ReplicaStatus,
 };
 use crate::snapshot::StoreView;
-use crate::txn::{Txn, TxnOutcome};
+use crate::txn::{Txn, TxnGuard, TxnOutcome};
 use crate::wire::{ForwardedTxn, LeaderRefusal, MemberChange, PeerRequest, PeerResponse};
 
 pub use crate::edge::core::LeaderHandler;
@@ -63,7 +64,20 @@ impl ReplicatedStore {
     /// Applies the transaction on the leader, and waits until this replica shows the result.
     /// Retries across changes of leader under one request id, for up to
     /// `StoreLimits::request_timeout`.
+    ///
+    /// An epoch guard also fails while this replica's clock is skewed, because the controllers that
+    /// use it have then decided by a wrong time.
     pub async fn txn(&self, mut txn: Txn) -> Result<TxnOutcome, TxnError> {
+        let is_epoch = |guard: &TxnGuard| matches!(guard, TxnGuard::Epoch(_));
+        if let Some(guard) = txn.guards.iter().position(is_epoch)
+            && let ClockAgreement::Skewed { .. } = self.clock_agreement()
+        {
+            return Ok(TxnOutcome::Refused {
+                guard,
+                current: None,
+                revision: self.core.published.progress().revision,
+            });
+        }
         if txn.request_id == 0 {
             txn.request_id = identity::random();
         }
@@ -224,6 +238,17 @@ impl ReplicatedStore {
         self.core.status()
     }
 
+    /// Compares this replica's clock with those of the other voters.
+    pub fn clock_agreement(&self) -> ClockAgreement {
+        self.core.clock_agreement()
+    }
+
+    /// Reports the state of this replica's controllers. A leader whose controllers have failed
+    /// transfers the leadership to a voter whose controllers have not.
+    pub fn report_controllers(&self, state: ControllerState) {
+        self.core.conditions.set_controllers(state);
+    }
+
     /// Returns this replica's health checks.
     pub fn health(&self) -> StoreHealth {
         self.core.health()
@@ -378,6 +403,10 @@ impl ReplicaCore {
             revision: status.map(|status| status.revision),
             digest: status.map(|status| format!("{:032x}", status.digest)),
             pid: response.as_ref().map(|(_, pid)| *pid),
+            obstacles: match self.conditions.peer(id) {
+                _ if id == self.id => self.obstacles(),
+                peer => peer.map(|it| it.obstacles).unwrap_or_default(),
+            },
         }
     }
 
@@ -387,7 +416,7 @@ impl ReplicaCore {
             .request(PeerRequest::Status, STATUS_TIMEOUT)
             .await
         {
-            Ok(PeerResponse::Status(status, pid)) => Some((status, pid)),
+            Ok(PeerResponse::Status(status, pid, _)) => Some((status, pid)),
             Ok(_) | Err(_) => None,
         }
     }

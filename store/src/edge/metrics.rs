@@ -2,8 +2,8 @@
 //!
 //! Positions and sizes are sampled on each scrape, in `gauges.rs`.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
@@ -11,6 +11,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use tokio::time::Instant;
 
 use crate::history::HistoryRecord;
 use crate::item::NodeId;
@@ -46,6 +47,7 @@ struct StoreMetricsInner {
     log_batches: Counter,
     log_waiters: Histogram,
     log_sync: Histogram,
+    log_sync_started: Mutex<Option<Instant>>,
     idle_poll: Counter<f64, AtomicU64>,
     replicate: PerPeerHistogram,
     apply: Histogram,
@@ -75,6 +77,7 @@ impl Default for StoreMetricsInner {
             log_batches: Counter::default(),
             log_waiters: Histogram::new(BATCH_BUCKETS),
             log_sync: latency_histogram(),
+            log_sync_started: Mutex::default(),
             idle_poll: Counter::default(),
             replicate: Family::new_with_constructor(latency_histogram),
             apply: latency_histogram(),
@@ -122,8 +125,25 @@ impl Metrics {
         self.0.commit.observe(took.as_secs_f64());
     }
 
+    /// The log has begun to write a batch.
+    pub(crate) fn log_syncing(&self, started: Instant) {
+        *self.log_sync_started() = Some(started);
+    }
+
+    /// How long the present batch has taken so far. The histogram misses one that never finishes.
+    pub(crate) fn log_sync_pending(&self) -> Duration {
+        let started = *self.log_sync_started();
+        started.map_or(Duration::ZERO, |at| at.elapsed())
+    }
+
+    fn log_sync_started(&self) -> MutexGuard<'_, Option<Instant>> {
+        let started = self.0.log_sync_started.lock();
+        started.unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Records of `bytes` bytes, for which `waiters` callers waited, became durable.
     pub(crate) fn log_synced(&self, took: Duration, bytes: u64, waiters: usize) {
+        *self.log_sync_started() = None;
         self.0.log_sync.observe(took.as_secs_f64());
         self.0.log_bytes.inc_by(bytes);
         self.0.log_batches.inc();

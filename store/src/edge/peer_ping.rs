@@ -128,7 +128,7 @@ async fn ping_loop(
     let (missed, recovered) = signals;
     loop {
         let link = core.peers.link(LinkPurpose::Heartbeat, id, &addr);
-        while ping(&link).await {
+        while ping(&core, &link).await {
             if missed.swap(0, Ordering::Relaxed) >= MISSED_PINGS_MAX {
                 recovered.notify_one();
             }
@@ -139,9 +139,15 @@ async fn ping_loop(
     }
 }
 
-async fn ping(link: &PeerLink) -> bool {
-    let response = link.request(PeerRequest::Status, PING_TIMEOUT).await;
-    matches!(response, Ok(PeerResponse::Status(status, _)) if status.role != RaftRole::Stopped)
+async fn ping(core: &ReplicaCore, link: &PeerLink) -> bool {
+    let sent = Instant::now();
+    match link.request(PeerRequest::Status, PING_TIMEOUT).await {
+        Ok(PeerResponse::Status(status, _, condition)) if status.role != RaftRole::Stopped => {
+            core.conditions.record(&status, condition, sent);
+            true
+        }
+        Ok(_) | Err(_) => false,
+    }
 }
 
 /// Logs unreachable members, with throttling, and logs their recovery.

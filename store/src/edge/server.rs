@@ -414,7 +414,9 @@ async fn dispatch(core: Arc<ReplicaCore>, request: PeerRequest) -> PeerResponse 
             PeerResponse::Index(index)
         }
         PeerRequest::ReadIndex(_) => PeerResponse::Index(Err(LeaderRefusal::NotLeader)),
-        PeerRequest::Status => PeerResponse::Status(core.status(), std::process::id()),
+        PeerRequest::Status => {
+            PeerResponse::Status(core.status(), std::process::id(), Some(core.condition()))
+        }
         PeerRequest::Marks => PeerResponse::Marks(core.published.digest_samples()),
         PeerRequest::Standing(claim) => PeerResponse::Standing(core.membership_status(claim).await),
         PeerRequest::Call(payload) => PeerResponse::Called(core.call_local(payload).await),

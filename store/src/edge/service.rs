@@ -15,6 +15,7 @@ use crate::edge::checkpoints;
 use crate::edge::core::ReplicaCore;
 use crate::edge::engine::StoreRuntime;
 use crate::edge::follower_commit;
+use crate::edge::handover;
 use crate::edge::identity;
 use crate::edge::leader_watch;
 use crate::edge::low_disk;
@@ -29,8 +30,6 @@ use crate::item::NodeId;
 use crate::member::RaftLeadership;
 use crate::wire::MemberChange;
 
-/// Timeout for transferring leadership before a planned stop.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const ANNOUNCE_RETRY: Duration = Duration::from_millis(500);
 
@@ -75,7 +74,7 @@ impl Service {
                 reason = self.core.wait_for_failure() => Some(reason),
             };
             if failed.is_none() {
-                self.core.transfer_leadership().await;
+                self.core.hand_over_before_stop().await;
             }
             let reason = failed
                 .clone()
@@ -134,7 +133,8 @@ impl ReplicaTasks {
         tasks.spawn(membership_check::run(Arc::clone(core)));
         tasks.spawn(checkpoints::run(Arc::clone(core)));
         tasks.spawn(announce(Arc::clone(core)));
-        tasks.spawn(low_disk::run(Arc::clone(core)));
+        tasks.spawn(low_disk::run(core.space.clone()));
+        tasks.spawn(handover::run(Arc::clone(core)));
         tasks.spawn(follower_commit::run(Arc::clone(core)));
         tasks.spawn(membership::run_controller(Arc::clone(core), stop));
         Self(tasks)
@@ -163,42 +163,6 @@ impl ReplicaCore {
         }
     }
 
-    async fn transfer_leadership(&self) {
-        if !self.leadership.borrow().is_local {
-            return;
-        }
-        let Some(successor) = self.successor() else {
-            return;
-        };
-        let transfer = self.apply_member_change(MemberChange::Transfer(successor));
-        if !matches!(
-            tokio::time::timeout(TRANSFER_TIMEOUT, transfer).await,
-            Ok(Ok(_))
-        ) {
-            let successor = self.name_of(successor);
-            tracing::warn!(
-                successor,
-                "leadership could not be handed over before the stop"
-            );
-        }
-    }
-
-    /// Returns the most up-to-date other voter.
-    fn successor(&self) -> Option<NodeId> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let voters = metrics
-            .membership_config
-            .voter_ids()
-            .filter(|id| *id != self.id);
-        let matched = |id: &NodeId| metrics.replication.as_ref()?.get(id).copied().flatten();
-        voters
-            .filter(|id| matched(id).is_some())
-            .max_by_key(matched)
-    }
-}
-
-impl ReplicaCore {
     fn log_leadership(&self, now: RaftLeadership, last_leader: &mut Option<NodeId>) {
         let RaftLeadership {
             epoch,

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::edge::alarm_state::DivergenceAlarm;
 use crate::edge::checkpoint::Checkpointer;
+use crate::edge::condition::ReplicaConditions;
 use crate::edge::confirmations::LeaderConfirmations;
 use crate::edge::consensus::{config, ensure_initialized, raft_error};
 use crate::edge::core::{ReplicaCore, StopCause};
@@ -289,6 +290,7 @@ impl StartingReplica {
             leadership,
             handler: RwLock::default(),
             stop_cause,
+            conditions: ReplicaConditions::new(self.faults.clone()),
             faults: self.faults,
             alarm: DivergenceAlarm::default(),
             metrics: self.metrics,

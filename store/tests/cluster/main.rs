@@ -3,6 +3,7 @@
 
 mod alarm;
 mod backup;
+mod handover;
 mod membership;
 mod recover;
 mod silence;

@@ -24,7 +24,7 @@ async fn start(cluster: &StoreTestCluster, name: &str) -> (TestReplica, Faults) 
     (TestReplica::run(store, service), faults)
 }
 
-async fn started(cluster: &StoreTestCluster) -> (Vec<TestReplica>, Vec<Faults>) {
+pub(crate) async fn started(cluster: &StoreTestCluster) -> (Vec<TestReplica>, Vec<Faults>) {
     let names = cluster.initial.iter().map(|(name, _)| name);
     let all = join_all(names.map(|name| start(cluster, name))).await;
     let (replicas, faults): (Vec<_>, _) = all.into_iter().unzip();

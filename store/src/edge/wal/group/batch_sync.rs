@@ -62,6 +62,7 @@ impl GroupCommit {
         let awaited = waiters.len();
         let started = Instant::now();
         let result = healthy.and_then(|()| {
+            self.metrics.log_syncing(started);
             let write = || self.write_batch(disk, batch, waiters);
             let written = catch_unwind(AssertUnwindSafe(write))
                 .unwrap_or_else(|_| Err(io::Error::other("the log's writer panicked")));
