@@ -22,4 +22,6 @@ pub(crate) mod usage_history;
 
 pub(crate) mod outages;
 
+pub(crate) mod controller_health;
+
 pub(crate) mod context;

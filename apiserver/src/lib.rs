@@ -56,6 +56,8 @@ mod heartbeats;
 
 mod cluster_counts;
 
+mod controller_progress;
+
 mod members;
 
 pub(crate) mod ambient;
@@ -69,6 +71,7 @@ mod service;
 pub mod backup;
 
 pub use edge::auth::oidc::OidcOptions;
+pub use edge::controller_health::ControllerMonitor;
 pub use edge::handlers::console::ConsoleFileFn;
 pub use edge::handlers::explanations::{ExplanationRequest, ExplanationSource};
 pub use edge::handlers::mesos_access::MesosAccessFn;

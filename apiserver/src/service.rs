@@ -27,6 +27,7 @@ use crate::edge::audit::Audit;
 use crate::edge::auth::cert_rotation::CertRotator;
 use crate::edge::auth::console_sessions;
 use crate::edge::context::{ApiContext, leader_handler};
+use crate::edge::controller_health::ControllerMonitor;
 use crate::edge::handlers::explanations::ExplanationSource;
 use crate::edge::handlers::health::readiness_failure;
 use crate::edge::live;
@@ -187,7 +188,7 @@ impl Service {
             store.set_leader_handler(leader_handler(&store, outages.clone()));
             let audit = options.audit.clone().map(audit).transpose()?;
             let context = ApiContext::new(
-                engine.clone(),
+                engine,
                 hub,
                 boot::authenticator(&options, &identity.trust)?,
                 bound.api_address.clone(),
@@ -201,7 +202,7 @@ impl Service {
             start_usage_history(&context, &options)?;
             let api = ApiHandler::new(Arc::clone(&context));
             let (leadership_publisher, leadership) =
-                leadership::LeadershipPublisher::new(engine, &options);
+                leadership::LeadershipPublisher::new(&context, &options);
             let tls = Arc::new(identity.tls.api_server()?);
             let cert_rotator = CertRotator::new(
                 Arc::clone(&context),
@@ -273,6 +274,9 @@ impl Service {
             let sessions = tokio::spawn(console_sessions::remove_expired(engine.store().clone()));
             let prefetch = tokio::spawn(live::prefetch::run(Arc::clone(&self.context)));
             let outages = tokio::spawn(self.outages.run(engine.store().clone()));
+            let controllers = self.context.controllers.clone();
+            let timeout = self.context.limits.controller_timeout;
+            let controllers = tokio::spawn(controllers.run(engine.store().clone(), timeout));
             usage_history::spawn_collector(&self.context);
             let mut listener = tokio::spawn(self.listener.run(stop.clone()));
             let mut store = tokio::spawn(self.store.run(store_stop.clone()));
@@ -292,6 +296,7 @@ impl Service {
             sessions.abort();
             prefetch.abort();
             outages.abort();
+            controllers.abort();
             cluster_metrics.abort();
             if let Some(audit) = &self.context.audit {
                 audit.flush().await;
@@ -349,6 +354,13 @@ impl Handle {
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<ServerLeadership> {
         self.leadership.clone()
+    }
+
+    /// Expects the named controllers to run for the rest of the present term. If they do not, the
+    /// server is not ready, and transfers the leadership.
+    #[must_use]
+    pub fn monitor_controllers(&self, name: &'static str) -> ControllerMonitor {
+        self.api.context().controllers.monitor(name)
     }
 
     /// Returns why clients should not use this server, or `None` if it is ready.

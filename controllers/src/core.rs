@@ -155,12 +155,18 @@ impl ControllerCore {
         }
     }
 
+    /// Whether the cache is complete and the heartbeats are known. Nothing is decided otherwise.
+    #[must_use]
+    pub fn is_synced(&self, now_ms: u64) -> bool {
+        self.cache.is_complete() && !self.heartbeats.is_overdue(now_ms)
+    }
+
     /// Plans from the current state. Cheap if nothing has changed.
     pub fn step(&mut self, now_ms: u64) -> StepOutput {
         self.allocator.set_time(now_ms);
         let writes = self.allocator.recharge_changed(&self.cache);
         self.push(writes);
-        if !self.cache.is_complete() || self.heartbeats.is_overdue(now_ms) {
+        if !self.is_synced(now_ms) {
             return StepOutput::default();
         }
         let writes = self.allocator.sync_node_ports(&self.cache);

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use client::transaction::WrittenObject;
-use manifests::bundle::TransactionOperation;
+use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::codec;
+use manifests::kinds::group::MEMBER_SUBRESOURCE;
 use serde_json::Value;
 
 use crate::model::CachedTask;
@@ -24,6 +25,8 @@ pub enum WriteLane {
     Bind,
     /// Writes that are not latency-sensitive.
     Background,
+    /// Background writes that may wait for a webhook, so that no other waits behind them.
+    Admitted,
     /// core/v1 Events.
     Events,
 }
@@ -68,11 +71,27 @@ impl QueuedWrite {
     /// Creates a write that is not latency-sensitive.
     #[must_use]
     pub fn background(tag: WriteTag, operations: Vec<TransactionOperation>) -> Self {
+        let is_admitted = tag != WriteTag::Recovery && operations.iter().any(may_call_webhook);
+        let lane = match is_admitted {
+            true => WriteLane::Admitted,
+            false => WriteLane::Background,
+        };
         Self {
             tag,
-            lane: WriteLane::Background,
+            lane,
             operations: operations.into_iter().map(WriteOperation::Json).collect(),
         }
+    }
+}
+
+/// Of the controllers' writes, only new objects and rewritten members of groups pass webhooks.
+fn may_call_webhook(operation: &TransactionOperation) -> bool {
+    match operation.subresource.as_deref() {
+        Some(subresource) => subresource == MEMBER_SUBRESOURCE,
+        None => matches!(
+            operation.verb,
+            TransactionVerb::Create | TransactionVerb::Apply
+        ),
     }
 }
 

@@ -15,7 +15,7 @@ use crate::operation::WriteOperation;
 /// latency low. Event batches are smaller still, so that they do not delay other writes.
 fn operations_max(lane: WriteLane) -> usize {
     match lane {
-        WriteLane::Offer | WriteLane::Bind | WriteLane::Background => 512,
+        WriteLane::Offer | WriteLane::Bind | WriteLane::Background | WriteLane::Admitted => 512,
         WriteLane::Events => 256,
     }
 }
@@ -63,7 +63,7 @@ pub(crate) struct CompletedWrite {
 /// busy during round trips; more would only shrink the batches.
 fn in_flight_max(lane: WriteLane) -> usize {
     match lane {
-        WriteLane::Offer | WriteLane::Background => 2,
+        WriteLane::Offer | WriteLane::Background | WriteLane::Admitted => 2,
         WriteLane::Bind => 3,
         WriteLane::Events => 1,
     }

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::audit::Audit;
 use super::auth::reauthorizer::Reauthorizer;
 use super::auth::token_auth::TokenAuthenticator;
+use super::controller_health::ControllerHealth;
 use super::flow_control::RequestLimiter;
 use super::handlers::agent_proxy::AgentProxy;
 use super::handlers::console::ConsoleOptions;
@@ -74,6 +75,9 @@ pub struct ApiLimits {
     pub request_timeout: Duration,
     /// How long open connections may continue at shutdown.
     pub drain_timeout: Duration,
+    /// How long the leader's controllers may not run before it transfers the leadership. It must be
+    /// longer than their start in a large cluster.
+    pub controller_timeout: Duration,
 }
 
 impl Default for ApiLimits {
@@ -104,6 +108,7 @@ impl Default for ApiLimits {
             body_timeout: Duration::from_secs(30),
             request_timeout: Duration::from_secs(60),
             drain_timeout: Duration::from_secs(5),
+            controller_timeout: Duration::from_secs(60),
         }
     }
 }
@@ -137,6 +142,7 @@ pub(crate) struct ApiContext {
     pub(crate) agents: AgentProxy,
     pub(crate) shutdown: CancellationToken,
     pub(crate) metrics: ApiMetrics,
+    pub(crate) controllers: ControllerHealth,
     /// Its `listen` is the bound address.
     pub(crate) console: ConsoleOptions,
     /// Weak, because the function holds a client of this server.
@@ -203,6 +209,7 @@ impl ApiContext {
             agents,
             shutdown: CancellationToken::new(),
             metrics: ApiMetrics::default(),
+            controllers: ControllerHealth::default(),
             console: ConsoleOptions::default(),
             mesos_access: OnceLock::new(),
             usage_history: OnceLock::new(),

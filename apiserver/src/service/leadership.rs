@@ -8,12 +8,15 @@ use log_throttle::LogThrottle;
 use manifests::kinds::pod_network::PodNetworkSpec;
 use registry::read::ReadRevision;
 use registry::staged_txn::StagedTxn;
+use store::ClockAgreement;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::ambient;
 use crate::bootstrap::ensure_system_objects;
 use crate::bootstrap::network::{NetworkObjects, write_if_changed};
+use crate::edge::context::ApiContext;
+use crate::edge::controller_health::{ControllerHealth, ControllerMonitor};
 use crate::engine::ApiEngine;
 use crate::pki::TrustState;
 use crate::reconcilers::StoreReconcilers;
@@ -52,6 +55,7 @@ pub(super) async fn reconcile(
 #[derive(Debug)]
 pub(super) struct LeadershipPublisher {
     engine: ApiEngine,
+    controllers: ControllerHealth,
     name: String,
     pod_network: PodNetworkSpec,
     published: watch::Sender<ServerLeadership>,
@@ -59,13 +63,14 @@ pub(super) struct LeadershipPublisher {
 
 impl LeadershipPublisher {
     pub(super) fn new(
-        engine: ApiEngine,
+        context: &ApiContext,
         options: &super::Options,
     ) -> (Self, watch::Receiver<ServerLeadership>) {
         let (published, receiver) = watch::channel(ServerLeadership::default());
         (
             Self {
-                engine,
+                engine: context.engine.clone(),
+                controllers: context.controllers.clone(),
                 name: options.name.clone(),
                 pod_network: options.pod_network.clone(),
                 published,
@@ -83,6 +88,7 @@ impl LeadershipPublisher {
                 // Publish first that this replica is not the leader; finding the leader's name may
                 // take a round trip.
                 self.publish(now.epoch, false, None);
+                self.controllers.end_term();
             }
             tokio::select! {
                 biased;
@@ -94,7 +100,9 @@ impl LeadershipPublisher {
 
     async fn publish_term(&self, now: store::RaftLeadership) {
         if now.is_local {
-            self.prepare_to_lead().await;
+            let monitor = self.controllers.start_term(now.epoch, "the system objects");
+            self.prepare_to_lead(&monitor).await;
+            monitor.finish();
             self.publish(now.epoch, true, Some(self.name.clone()));
             return;
         }
@@ -128,7 +136,13 @@ impl LeadershipPublisher {
         }
     }
 
-    async fn prepare_to_lead(&self) {
+    async fn prepare_to_lead(&self, monitor: &ControllerMonitor) {
+        // With a wrong clock, deadlines would expire. The store transfers the leadership instead.
+        while self.engine.store().clock_agreement() != ClockAgreement::Agrees {
+            let error = "this server's clock is not known to agree with the others'";
+            monitor.record_failure(error.to_owned());
+            tokio::time::sleep(BACKOFF).await;
+        }
         let mut failure_log = LogThrottle::new();
         loop {
             let done = ensure_system_objects(&self.engine, ambient::now(), ambient::seed()).await;
@@ -142,6 +156,7 @@ impl LeadershipPublisher {
                     if failure_log.observe((), Instant::now().into_std()).is_some() {
                         tracing::warn!(%failure, "the system objects are not in place yet");
                     }
+                    monitor.record_failure(failure.to_string());
                 }
             }
             tokio::time::sleep(BACKOFF).await;

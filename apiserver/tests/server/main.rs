@@ -10,6 +10,7 @@ mod clients;
 mod config;
 mod connection_limits;
 mod console_sessions;
+mod controllers;
 mod conversions;
 mod events;
 mod exec;

@@ -1,8 +1,9 @@
 //! Runs the controllers while this replica is the leader, and restarts them if they fail.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use apiserver::{Handle, ServerLeadership};
+use apiserver::{ControllerMonitor, Handle, ServerLeadership};
 use log_throttle::LogThrottle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -48,43 +49,53 @@ async fn run_epoch(
     stop: &CancellationToken,
 ) {
     tracing::info!(epoch, "became leader; starting controllers");
-    let allocator = || {
+    let allocator = |monitor: ControllerMonitor| {
         let options = controllers::Options {
             client: handle.client(),
             epoch,
+            on_step: Arc::new(move || monitor.record_step()),
             ..options.clone()
         };
         controllers::Service::new(options).run(stop.clone())
     };
-    let workloads = || workloads::run(handle.client(), epoch, stop.clone());
+    let workloads = |monitor: ControllerMonitor| {
+        let on_step = move || monitor.record_step();
+        workloads::run(handle.client(), epoch, on_step, stop.clone())
+    };
+    let monitor = |name| handle.monitor_controllers(name);
     tokio::join!(
-        restart_on_failure(allocator, epoch, stop),
-        restart_on_failure(workloads, epoch, stop)
+        restart_on_failure(allocator, monitor("the allocator"), epoch, stop),
+        restart_on_failure(workloads, monitor("the workload controllers"), epoch, stop)
     );
     tracing::info!(epoch, "controllers stopped");
 }
 
 /// Runs one set of controllers until `stop`, restarting it if it fails.
-async fn restart_on_failure<F, E>(start: impl Fn() -> F, epoch: u64, stop: &CancellationToken)
-where
+async fn restart_on_failure<F, E>(
+    start: impl Fn(ControllerMonitor) -> F,
+    monitor: ControllerMonitor,
+    epoch: u64,
+    stop: &CancellationToken,
+) where
     F: Future<Output = Result<(), E>> + Send + 'static,
     E: std::error::Error + Send + 'static,
 {
     let mut throttle = LogThrottle::new();
     while !stop.is_cancelled() {
         // Use a separate task, so that a controller panic does not stop the server.
-        match tokio::spawn(start()).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                if throttle.observe((), Instant::now().into_std()).is_some() {
-                    tracing::warn!(
-                        epoch,
-                        error = &error as &dyn std::error::Error,
-                        "controllers failed; restarting them every second"
-                    );
-                }
+        let failure = match tokio::spawn(start(monitor.clone())).await {
+            Ok(outcome) => outcome.err().map(|error| client::error_chain(&error)),
+            Err(panic) => Some(panic.to_string()),
+        };
+        if let Some(error) = failure {
+            if throttle.observe((), Instant::now().into_std()).is_some() {
+                tracing::warn!(
+                    epoch,
+                    error,
+                    "controllers failed; restarting them every second"
+                );
             }
-            Err(error) => tracing::error!(epoch, %error, "controllers panicked"),
+            monitor.record_failure(error);
         }
         tokio::select! {
             () = tokio::time::sleep(RESTART_DELAY) => {}

@@ -46,6 +46,8 @@ pub struct Options {
     pub offer_timeout_ms: u64,
     /// Resources that are excluded from fair sharing.
     pub unshared: BTreeSet<String>,
+    /// Called after each step with a complete cache, and so at least once a second.
+    pub on_step: Arc<dyn Fn() + Send + Sync>,
 }
 
 impl Options {
@@ -58,6 +60,7 @@ impl Options {
             agent_timeout_ms: 75_000,
             offer_timeout_ms: 30_000,
             unshared: BTreeSet::new(),
+            on_step: Arc::new(|| {}),
         }
     }
 }
@@ -254,6 +257,9 @@ impl ControllerLoop {
                 self.core.handle(event, now_ms);
             }
             let step = self.core.step(now_ms);
+            if self.core.is_synced(now_ms) {
+                (self.options.on_step)();
+            }
             wake_ms = step.wake_ms;
             for effect in step.effects {
                 self.perform(effect);

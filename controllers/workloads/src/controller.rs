@@ -18,6 +18,16 @@ const NAME_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// milliseconds, so that other writes do not wait long behind it.
 pub(crate) const BATCH_MAX: usize = 100;
 
+/// A queue of keys with its own limit on the plans in flight.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum SyncLane {
+    /// The plans may wait for a webhook.
+    #[default]
+    Admitted,
+    /// The plans are exempt from webhooks, and must go on while one hangs.
+    Exempt,
+}
+
 /// The controller of one kind.
 ///
 /// A key is not reconciled while its plan is being written, nor before the cache shows those writes.
@@ -26,6 +36,11 @@ pub(crate) const BATCH_MAX: usize = 100;
 pub(crate) trait WorkloadController: Debug + Send {
     /// The source of its Events, e.g. `replicaset-controller`.
     fn name(&self) -> &'static str;
+
+    /// The queue of its keys.
+    fn lane(&self) -> SyncLane {
+        SyncLane::Admitted
+    }
 
     /// Queues the keys that a change affects. It runs for every change, so it must be quick.
     fn observe(

@@ -10,17 +10,17 @@ use jiff::Timestamp;
 use manifests::bundle::{Transaction, TransactionGuard};
 
 use crate::cache::{CachedObject, ObjectChange, WATCHED_KINDS, WorkloadCache};
-use crate::controller::{SyncContext, WorkloadController};
+use crate::controller::{SyncContext, SyncLane, WorkloadController};
 use crate::object::parse_revision;
 use crate::recorder::WorkloadRecorder;
 use crate::recovery::RecoveryView;
 use crate::sync_queue::{SentWrite, SyncKey, SyncQueue};
 
-/// Most plans that are being written at once. The API server's other clients then keep their share,
-/// and a few plans that wait for a slow webhook do not stop the rest.
+/// Most plans of a lane that are being written at once. The API server's other clients then keep
+/// their share, and a few plans that wait for a slow webhook do not stop the rest.
 const PLANS_IN_FLIGHT_MAX: usize = 16;
 
-/// Most reconciliations in one step, so that the edge reads its watches in between.
+/// Most reconciliations of a lane in one step, so that the edge reads its watches in between.
 const SYNCS_PER_STEP_MAX: usize = 256;
 
 /// Returns every controller.
@@ -93,14 +93,16 @@ impl WorkloadCore {
     /// Starts with an empty cache. `seed` decides the generated names.
     #[must_use]
     pub fn new(epoch: u64, seed: u64) -> Self {
+        let controllers = controllers();
+        let lanes = controllers.iter().map(|it| it.lane()).collect();
         let mut core = Self {
             epoch,
             cache: WorkloadCache::default(),
-            controllers: controllers(),
+            controllers,
             revisions: BTreeMap::new(),
             listing: WATCHED_KINDS.iter().map(|kind| kind.plural).collect(),
             needs_tasks: false,
-            queue: SyncQueue::default(),
+            queue: SyncQueue::new(lanes),
             held: BTreeSet::new(),
             recorder: WorkloadRecorder::default(),
             in_flight: BTreeMap::new(),
@@ -181,19 +183,28 @@ impl WorkloadCore {
         }
     }
 
+    /// Whether the cache is complete. Nothing is reconciled otherwise.
+    #[must_use]
+    pub fn is_synced(&self) -> bool {
+        self.listing.is_empty()
+    }
+
     /// Reconciles the keys that are due.
     pub fn step(&mut self, now: Timestamp) -> WorkloadStep {
         let mut step = WorkloadStep::default();
-        if !self.listing.is_empty() {
+        if !self.is_synced() {
             return step;
         }
         self.queue.release(&self.cache, &self.revisions, now);
-        for _ in 0..SYNCS_PER_STEP_MAX {
-            let has_slot = self.in_flight.len() < PLANS_IN_FLIGHT_MAX;
-            let Some(key) = has_slot.then(|| self.queue.pop()).flatten() else {
-                break;
-            };
-            step.transactions.extend(self.reconcile(key, now));
+        let mut can_go_on = false;
+        for lane in [SyncLane::Exempt, SyncLane::Admitted] {
+            for _ in 0..SYNCS_PER_STEP_MAX {
+                let Some(key) = self.has_slot(lane).then(|| self.queue.pop(lane)).flatten() else {
+                    break;
+                };
+                step.transactions.extend(self.reconcile(key, now));
+            }
+            can_go_on |= self.has_slot(lane) && self.queue.has_ready(lane);
         }
         for operations in self.recorder.take() {
             self.last_id += 1;
@@ -201,9 +212,13 @@ impl WorkloadCore {
             let transaction = Transaction::new(guards, operations);
             step.transactions.push((self.last_id, transaction));
         }
-        let can_go_on = self.in_flight.len() < PLANS_IN_FLIGHT_MAX && self.queue.has_ready();
         step.wake_at = can_go_on.then_some(now).or(self.queue.next_timer());
         step
+    }
+
+    fn has_slot(&self, lane: SyncLane) -> bool {
+        let is_of_lane = |plan: &&SentPlan| self.controllers[plan.key.0].lane() == lane;
+        self.in_flight.values().filter(is_of_lane).count() < PLANS_IN_FLIGHT_MAX
     }
 
     fn reconcile(&mut self, key: SyncKey, now: Timestamp) -> Option<(u64, Transaction)> {

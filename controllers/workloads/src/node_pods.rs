@@ -17,7 +17,7 @@ use manifests::selector::{tolerates, toleration_seconds};
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
-use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
+use crate::controller::{BATCH_MAX, SyncContext, SyncLane, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
 use crate::pods;
@@ -36,6 +36,10 @@ pub(crate) struct NodePodsController {
 impl WorkloadController for NodePodsController {
     fn name(&self) -> &'static str {
         "taint-eviction-controller"
+    }
+
+    fn lane(&self) -> SyncLane {
+        SyncLane::Exempt
     }
 
     fn observe(

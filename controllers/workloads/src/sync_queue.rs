@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use manifests::bundle::{TransactionOperation, TransactionVerb};
 
 use crate::cache::WorkloadCache;
-use crate::controller::{BATCH_MAX, WriteFailure};
+use crate::controller::{BATCH_MAX, SyncLane, WriteFailure};
 use crate::object::{NamespacedName, parse_revision};
 
 /// The first backoff after a conflict, which usually means that the cache is a moment behind.
@@ -77,13 +77,27 @@ struct RetryState {
     is_reporting: bool,
 }
 
+/// The dirty keys that are not busy, by lane.
+#[derive(Debug, Default)]
+struct ReadyKeys {
+    /// The lane of each controller.
+    lanes: Vec<SyncLane>,
+    queues: [VecDeque<SyncKey>; 2],
+}
+
+impl ReadyKeys {
+    fn push(&mut self, key: SyncKey) {
+        let lane = self.lanes.get(key.0).copied().unwrap_or_default();
+        self.queues[lane as usize].push_back(key);
+    }
+}
+
 /// The keys that need a reconciliation, first in, first out.
 #[derive(Debug, Default)]
 pub(crate) struct SyncQueue {
     /// The keys that have changed since their last reconciliation.
     dirty: BTreeSet<SyncKey>,
-    /// The dirty keys that are not busy.
-    ready: VecDeque<SyncKey>,
+    ready: ReadyKeys,
     /// The keys whose plan is being written, or that are in `waiting`.
     busy: BTreeSet<SyncKey>,
     /// The keys that wait until the cache shows these writes, or until a time.
@@ -94,20 +108,27 @@ pub(crate) struct SyncQueue {
 }
 
 impl SyncQueue {
+    /// Takes the lane of each controller.
+    pub(crate) fn new(lanes: Vec<SyncLane>) -> Self {
+        let mut queue = Self::default();
+        queue.ready.lanes = lanes;
+        queue
+    }
+
     pub(crate) fn mark(&mut self, key: SyncKey) {
         if self.dirty.insert(key.clone()) && !self.busy.contains(&key) {
-            self.ready.push_back(key);
+            self.ready.push(key);
         }
     }
 
-    pub(crate) fn pop(&mut self) -> Option<SyncKey> {
-        let key = self.ready.pop_front()?;
+    pub(crate) fn pop(&mut self, lane: SyncLane) -> Option<SyncKey> {
+        let key = self.ready.queues[lane as usize].pop_front()?;
         self.dirty.remove(&key);
         Some(key)
     }
 
-    pub(crate) fn has_ready(&self) -> bool {
-        !self.ready.is_empty()
+    pub(crate) fn has_ready(&self, lane: SyncLane) -> bool {
+        !self.ready.queues[lane as usize].is_empty()
     }
 
     pub(crate) fn next_timer(&self) -> Option<Timestamp> {
@@ -134,7 +155,9 @@ impl SyncQueue {
             let is_over = is_cached || *until <= now;
             if is_over {
                 self.busy.remove(key);
-                self.ready.extend(self.dirty.get(key).cloned());
+                if self.dirty.contains(key) {
+                    self.ready.push(key.clone());
+                }
             }
             !is_over
         });

@@ -8,6 +8,7 @@
 mod agent_groups;
 mod agent_reset;
 mod bad_input;
+mod blocking_admission;
 mod campaign;
 mod changes;
 mod claims;

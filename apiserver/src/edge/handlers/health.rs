@@ -146,7 +146,7 @@ pub(crate) async fn readiness_failure(context: &ApiContext) -> Option<String> {
 }
 
 /// Checks whether clients should use this server: the store is healthy, a linearizable read works,
-/// and the cluster's initial objects exist.
+/// the cluster's initial objects exist, and a leader's controllers run.
 async fn readiness_checks(context: &ApiContext) -> Vec<HealthzCheck> {
     let store = context.store();
     let barrier = tokio::time::timeout(READ_TIMEOUT, store.barrier()).await;
@@ -169,6 +169,12 @@ async fn readiness_checks(context: &ApiContext) -> Vec<HealthzCheck> {
         made,
         "the first leader has not created the system objects yet",
     ));
+    checks.push(HealthzCheck {
+        name: "controllers",
+        failure: context
+            .controllers
+            .failure(context.limits.controller_timeout),
+    });
     let stays = !context.shutdown.is_cancelled();
     checks.push(HealthzCheck::new(
         "shutdown",

@@ -62,6 +62,9 @@ pub(crate) async fn metrics(context: &ApiContext) -> Response {
 fn register(context: &ApiContext, to: &mut Registry) {
     let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
     to.register("stoa_build", "The version of this server", version);
+    let help = "1 while this server is the leader and all its controllers run";
+    let running = u64::from(context.controllers.are_running());
+    to.register("stoa_controllers_running", help, ConstGauge::new(running));
     let help = "Watches open at this server";
     let watchers = context.hub.watchers() as u64;
     to.register("stoa_watchers", help, ConstGauge::new(watchers));

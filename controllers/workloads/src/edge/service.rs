@@ -1,6 +1,7 @@
 //! The loop that runs `WorkloadCore` against an API server.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use client::transaction::{PATH, WrittenObject, WrittenObjects};
 use client::{
@@ -20,6 +21,10 @@ use crate::core::WorkloadCore;
 /// Capacity of the loop's channel. When it is full, the watches wait.
 const INBOX_CAPACITY: usize = 4_096;
 
+/// The longest time between two steps. It shows that idle controllers still run, and a step of the
+/// clock delays a timer little.
+const STEP_INTERVAL_MAX: Duration = Duration::from_secs(5);
+
 /// Why the workload controllers stopped on their own.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkloadsError {
@@ -37,12 +42,14 @@ enum LoopInput {
 }
 
 /// Runs the workload controllers until `shutdown` is cancelled. `epoch` fences every write.
+/// `on_step` is called after each step with a complete cache.
 ///
 /// # Errors
 /// The epoch has ended, or a background task has panicked.
 pub fn run(
     client: Client,
     epoch: u64,
+    on_step: impl Fn() + Send + 'static,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), WorkloadsError>> {
     Box::pin(async move {
@@ -57,6 +64,9 @@ pub fn run(
                 }
             }
             let step = core.step(now());
+            if core.is_synced() {
+                on_step();
+            }
             for (id, transaction) in step.transactions {
                 tasks.spawn(submit(client.clone(), id, transaction, inbox.clone()));
             }
@@ -129,14 +139,11 @@ async fn submit(client: Client, id: u64, transaction: Transaction, inbox: mpsc::
     inbox.send(LoopInput::Response(id, outcome)).await.ok();
 }
 
-/// Sleeps until a time, but at most a minute, so that a step of the clock delays a timer little.
 async fn sleep_until(at: Option<Timestamp>) {
-    let Some(at) = at else {
-        return std::future::pending().await;
-    };
-    match std::time::Duration::try_from(at.duration_since(now())) {
-        Ok(delay) => tokio::time::sleep(delay.min(std::time::Duration::from_secs(60))).await,
-        Err(_) => tokio::task::yield_now().await,
+    let delay = at.map(|at| Duration::try_from(at.duration_since(now())));
+    match delay.unwrap_or(Ok(STEP_INTERVAL_MAX)) {
+        Ok(delay) => tokio::time::sleep(delay.min(STEP_INTERVAL_MAX)).await,
+        Err(_overdue) => tokio::task::yield_now().await,
     }
 }
 

@@ -12,7 +12,7 @@ use super::selected::{self, ResolvedPort};
 use super::selector_index::ServiceSelectorIndex;
 use super::slice_controller::HEADLESS_LABEL;
 use crate::cache::{ObjectChange, WorkloadCache};
-use crate::controller::{SyncContext, WorkloadController};
+use crate::controller::{SyncContext, SyncLane, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
 
@@ -36,6 +36,10 @@ pub(crate) struct EndpointsController {
 impl WorkloadController for EndpointsController {
     fn name(&self) -> &'static str {
         MANAGER
+    }
+
+    fn lane(&self) -> SyncLane {
+        SyncLane::Exempt
     }
 
     fn observe(

@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::selected::{self, EndpointGroups, ResolvedPort};
 use super::slices;
 use crate::cache::{ObjectChange, WorkloadCache};
-use crate::controller::{SyncContext, WorkloadController};
+use crate::controller::{SyncContext, SyncLane, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
 
@@ -24,6 +24,10 @@ pub(crate) struct MirrorController;
 impl WorkloadController for MirrorController {
     fn name(&self) -> &'static str {
         "endpoint-slice-mirroring-controller"
+    }
+
+    fn lane(&self) -> SyncLane {
+        SyncLane::Exempt
     }
 
     fn observe(

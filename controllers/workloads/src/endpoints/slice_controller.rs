@@ -4,7 +4,7 @@ use super::selected::{self, EndpointGroups};
 use super::selector_index::ServiceSelectorIndex;
 use super::slices;
 use crate::cache::{ObjectChange, WorkloadCache};
-use crate::controller::{SyncContext, WorkloadController};
+use crate::controller::{SyncContext, SyncLane, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
 
@@ -22,6 +22,10 @@ pub(crate) struct SliceController {
 impl WorkloadController for SliceController {
     fn name(&self) -> &'static str {
         "endpoint-slice-controller"
+    }
+
+    fn lane(&self) -> SyncLane {
+        SyncLane::Exempt
     }
 
     fn observe(

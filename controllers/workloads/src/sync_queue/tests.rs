@@ -26,7 +26,7 @@ fn rejection(code: u16, index: usize) -> FailureStatus {
 
 fn next(queue: &mut SyncQueue, revision: u64, now: Timestamp) -> Option<SyncKey> {
     queue.release(&WorkloadCache::default(), &[("pods", revision)].into(), now);
-    queue.pop()
+    queue.pop(SyncLane::Admitted)
 }
 
 #[test]
