@@ -39,6 +39,55 @@ groups:
           description: Writes fail until enough servers are back.
           runbook_url: docs/operate/runbook.md#lost-majority
 
+      - alert: StoaControllersStopped
+        expr: count(stoa_controllers_running == 0 and stoa_store_is_leader == 1) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The leader's controllers do not run
+          description: Writes are accepted, but no task is placed, and dead agents go unnoticed.
+          runbook_url: docs/operate/runbook.md#stopped-controllers
+
+      - alert: StoaServersDiverged
+        # A server that disagrees with the majority exits, so only the others' counter shows it.
+        expr: max(stoa_store_diverged) == 1 or sum(increase(stoa_store_divergence_alarms_total[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The servers were seen to hold different data
+          runbook_url: docs/operate/runbook.md#diverged-server
+
+      - alert: StoaServerClockSkewed
+        expr: stoa_store_clock_skewed == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The clock of the server at {{ $labels.instance }} disagrees with the majority
+          description: It is not ready and does not lead. It may reject valid tokens.
+          runbook_url: docs/operate/runbook.md#clock-skew
+
+      - alert: StoaServerClocksDiffer
+        expr: max(abs(stoa_store_peer_clock_offset_seconds)) > 2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The clocks of two servers differ by {{ $value | humanizeDuration }}'
+          runbook_url: docs/operate/runbook.md#clock-skew
+
+      - alert: StoaServerDiskStalled
+        expr: max_over_time(stoa_store_log_sync_pending_seconds[5m]) > 10
+        labels: {severity: critical}
+        annotations:
+          summary: 'A write to the disk of the server at {{ $labels.instance }} has hung for {{ $value | humanizeDuration }}'
+          runbook_url: docs/operate/runbook.md#stalled-disk
+
+      - alert: StoaServerDiskSlow
+        expr: histogram_quantile(0.99, rate(stoa_store_log_sync_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Writes to the disk of the server at {{ $labels.instance }} take up to {{ $value | humanizeDuration }}'
+          runbook_url: docs/operate/runbook.md#stalled-disk
+
       - alert: StoaServerDiskFull
         expr: stoa_store_log_space_level > 0
         for: 1m
