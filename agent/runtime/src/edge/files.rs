@@ -34,6 +34,28 @@ pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), sync_dir)
 }
 
+/// Writes a small file that must never be outdated, in place if the disk is full. If that fails too,
+/// removes the file. An outdated boot ID, for example, would make the next agent process assume a
+/// reboot and abandon live runs.
+pub fn write_marker(path: &Path, content: &str) -> io::Result<()> {
+    if fs::read_to_string(path).is_ok_and(|present| present == content) {
+        return Ok(());
+    }
+    let written = write_atomic(path, content.as_bytes())
+        .or_else(|_disk_full| write_private(path, content.as_bytes())?.sync_all());
+    written.or_else(|error| {
+        warn!(%error, "cannot write {}", path.display());
+        remove_if_present(path)
+    })
+}
+
+pub(crate) fn remove_if_present(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
 /// Replaces a JSON file atomically, without fsync. If the disk has no block or inode for a second
 /// file, this overwrites the existing one, so that the exit of a container is still recorded.
 fn replace_json(path: &Path, mut json: Vec<u8>) -> io::Result<()> {

@@ -2,13 +2,13 @@
 //! from marker files.
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 
 use tracing::warn;
 
 use crate::DowntimeCause;
-use crate::edge::files::{write_atomic, write_private};
+use crate::edge::files::{remove_if_present, write_marker};
 use crate::edge::kernel::{clock, procs};
 
 /// File that holds the kernel's boot ID.
@@ -50,34 +50,13 @@ pub(crate) fn record_start(root: &Path) -> io::Result<()> {
     if let Some(first) = init_start_time() {
         write_marker(&root.join(INIT_START_TIME), &first)?;
     }
-    remove(&root.join(CLEAN_SHUTDOWN))
+    remove_if_present(&root.join(CLEAN_SHUTDOWN))
 }
 
 /// Records a clean shutdown.
 pub fn record_shutdown(root: &Path) {
     if let Err(error) = fs::write(root.join(CLEAN_SHUTDOWN), "") {
         warn!(%error, "cannot record the agent's clean shutdown");
-    }
-}
-
-/// Writes a marker file, in place if the disk is full. If that fails too, removes the old marker,
-/// which would make the next agent process assume a reboot and abandon live runs.
-fn write_marker(path: &Path, content: &str) -> io::Result<()> {
-    if fs::read_to_string(path).is_ok_and(|present| present == content) {
-        return Ok(());
-    }
-    let written = write_atomic(path, content.as_bytes())
-        .or_else(|_disk_full| write_private(path, content.as_bytes())?.sync_all());
-    written.or_else(|error| {
-        warn!(%error, "cannot write {}", path.display());
-        remove(path)
-    })
-}
-
-fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
-        Ok(()) | Err(_) => Ok(()),
     }
 }
 
