@@ -32,6 +32,7 @@ mod pressure;
 
 mod idle_cpus;
 mod probe;
+mod takeover;
 mod volume;
 
 pub use edge::doctor::DoctorPlan;

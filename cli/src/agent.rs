@@ -267,6 +267,7 @@ async fn report_readiness(agent: ::agent::Handle, servers: String) {
         match state {
             HeartbeatState::Starting => systemd::report_status(&waiting),
             HeartbeatState::Failed(error) => systemd::report_status(&format!("{waiting}: {error}")),
+            HeartbeatState::Duplicate(text) => systemd::report_status(&text),
             HeartbeatState::Acknowledged(url) => {
                 systemd::report_ready(&format!("connected to {url}"))
             }

@@ -111,6 +111,34 @@ pub struct Heartbeat {
     /// missing if the agent does not serve Services.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub routing_revision: Option<u64>,
+    /// With it, the heartbeat counts only if its sender holds the Agent's identity. Agents of
+    /// release 0.2.0 leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serial: Option<HeartbeatSerial>,
+    /// The sender's address, if it knows that another host holds the identity. Such a heartbeat
+    /// only sets the condition `DuplicateHost`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub duplicate_address: Option<String>,
+}
+
+/// Distinguishes a process from its copy in a VM that was cloned with its memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeartbeatSerial {
+    /// The number of heartbeats for which the process has received an acknowledgement.
+    pub number: u64,
+    /// Drawn again for each number. A retry has the same one, and a copy has another.
+    pub nonce: u32,
+}
+
+/// What the leader has received from the process that holds an Agent's identity: the one in
+/// `status.bootId`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HolderActivity {
+    /// The number of its heartbeats, without retries.
+    pub heartbeats: u64,
+    /// Milliseconds since the last one, or else since the leader could have received one.
+    pub silent_ms: u64,
 }
 
 /// How far all agents have applied the changes of EndpointSlices.
@@ -142,6 +170,9 @@ pub struct HeartbeatAck {
     /// The response to a `routingRevision`. Older servers leave it out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub routing: Option<RoutingProgress>,
+    /// Present if the heartbeat did not count, because another process holds the identity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holder: Option<HolderActivity>,
 }
 
 /// Maximum number of runs in one [`AgentInventory`].

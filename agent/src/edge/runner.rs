@@ -46,6 +46,7 @@ use super::service_network::StartingSockets;
 use super::sync::address::AddressTracker;
 use super::sync::disk_space::DiskMonitor;
 use super::sync::heartbeat::HeartbeatState;
+use super::sync::instance::AgentInstance;
 use super::sync::inventory::{InventoryUploader, RunListQuery};
 use super::sync::tls::AgentTlsConfigs;
 use super::sync::tunnels::TunnelDialer;
@@ -70,6 +71,7 @@ pub struct Service {
     /// The advertised address at the start.
     address: String,
     tracker: AddressTracker,
+    instance: Arc<AgentInstance>,
     resources: Resources,
 }
 
@@ -121,17 +123,7 @@ impl Service {
         Box::pin(async move {
             setup::validate_options(&options)?;
             host::raise_nofile_limit();
-            let path = options.data_dir.clone();
-            let data_dir = AgentDataDir::open(&path).map_err(|source| {
-                if source.kind() == io::ErrorKind::WouldBlock {
-                    AgentStartError::Locked { path: path.clone() }
-                } else {
-                    AgentStartError::DataDir {
-                        path: path.clone(),
-                        source,
-                    }
-                }
-            })?;
+            let (data_dir, instance) = setup::open_data_dir(&options.data_dir)?;
             setup::validate_name(&options)?;
             let bind = |source| AgentStartError::Listen {
                 address: options.listen,
@@ -169,6 +161,7 @@ impl Service {
                     heartbeats,
                     address,
                     tracker,
+                    instance: Arc::new(instance),
                     resources,
                 },
                 handle,
@@ -329,7 +322,7 @@ impl Service {
             self.options.export_pod_logs,
         ));
         let enrolment = self.enrolment(&servers);
-        let agent = self.registration(not_enforced)?;
+        let agent = self.registration(not_enforced);
         let routing = self.service_network_config(&preparer, &servers, &agent);
         let router = self.api_router(&preparer, &servers, run_queries.clone());
         let disk_monitor = self.disk_monitor(&events);
@@ -345,11 +338,12 @@ impl Service {
         tasks.spawn(executors.serve(executor_batches, events.clone()));
         let identity = enrolment.ensure_identity().await?;
         let tls_configs = AgentTlsConfigs::new(&identity)?;
-        let client = client::connect_with(tls_configs.client_config(), servers.clone());
-        let client = connected.get_or_init(|| client).clone();
+        // Only the parts that neither get work nor report on it may use `direct`.
+        let direct = client::connect_with(tls_configs.client_config(), servers.clone());
+        let client = connected.get_or_init(|| self.instance.restrict(direct.clone()));
         let host = (self.data_dir.clone(), &self.options.supervisor[..]);
         let own = (&*self.options.name, &*self.address);
-        let mesos_api = MesosAgentApi::new(host, objects, client.clone(), own);
+        let mesos_api = MesosAgentApi::new(host, objects, direct.clone(), own);
         let period_ms = self.options.heartbeat_ms;
         let inventory = Arc::new(InventoryUploader::open(
             self.data_dir.root(),
@@ -359,19 +353,21 @@ impl Service {
         let (name, tls) = (agent.name.clone(), tls_configs.client_config());
         let dialer = TunnelDialer::new(name, tls, router.clone(), http::CONNECTIONS_MAX);
         let tls = tls_configs.server_config();
-        let routers = kubelet_access::routers(router, &client, &agent.name);
+        let routers = kubelet_access::routers(router, &direct, &agent.name);
         tasks.spawn(mesos_api.serve_beside(self.listener, tls, routers));
         let (ca_tx, ca_rx) = tokio::sync::watch::channel(String::new());
-        tasks.spawn(enrolment.run_renewal(identity, client.clone(), tls_configs, ca_rx));
-        tasks.spawn(dialer.run(servers.clone()));
+        tasks.spawn(enrolment.run_renewal(identity, direct.clone(), tls_configs, ca_rx));
+        let dialled = servers.clone();
+        let dial = move || dialer.clone().run(dialled.clone());
+        tasks.spawn(self.instance.clone().while_holder(dial));
         tasks.spawn(disk_monitor.run(client.clone(), agent.name.clone()));
         tasks.spawn(pressure.run(client.clone(), agent.name.clone()));
-        let (api, uploader) = (client.clone(), inventory.clone());
+        let (api, uploader) = (direct.clone(), inventory.clone());
         let (exchange, outputs) = (preparer.services.exchange.clone(), (ca_tx, self.heartbeats));
         tasks.spawn(heartbeat::run(
             api, agent, servers, uploader, outputs, exchange, period_ms,
         ));
-        let services = Box::pin(preparer.services.clone().run(client.clone(), routing));
+        let services = Box::pin(preparer.services.clone().run(direct, routing));
         (!self.options.is_borrowed).then(|| tasks.spawn(services));
         let subscribers = TaskSubscribers {
             runs: events.clone(),
@@ -382,10 +378,11 @@ impl Service {
         tasks.spawn(preparer.networks.clone().join(client.clone(), name.clone()));
         let api = (client.clone(), name.clone());
         tasks.spawn(preparer.clone().sync(api, synced, self.options.csi_timeout));
-        tasks.spawn(watch::run(client.clone(), name, subscribers, inventory));
+        let own = (name, self.instance);
+        tasks.spawn(watch::run(client.clone(), own, subscribers, inventory));
         let writer = executor::write_statuses(client.clone(), executor_outbox, executor_events);
         tasks.spawn(writer);
-        tasks.spawn(report::run(client, outbox, events));
+        tasks.spawn(report::run(client.clone(), outbox, events));
         let ended = tasks.join_next().await.unwrap_or(Ok(()));
         ended.map_err(|panic| AgentRunError::Component(panic.to_string()))
     }

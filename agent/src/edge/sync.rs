@@ -2,10 +2,12 @@
 //! reports, and reverse tunnels for the servers' requests.
 
 pub(crate) mod address;
+mod candidacy;
 pub(crate) mod disk_offer;
 pub(crate) mod disk_space;
 pub(crate) mod heartbeat;
 pub(crate) mod identity;
+pub(crate) mod instance;
 pub(crate) mod inventory;
 pub(crate) mod register;
 pub(crate) mod report;

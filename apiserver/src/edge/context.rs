@@ -308,12 +308,26 @@ pub(crate) fn leader_handler(store: &ReplicatedStore, outages: OutageMeter) -> L
                 agent,
                 boot_id,
                 routing_revision,
+                serial,
+            }) => match routing_revision {
+                _ if !table.record(&agent, &boot_id, serial, now_ms) => {
+                    to_json(&table.activity(&agent, &boot_id, now_ms))
+                }
+                Some(own) => to_json(&table.record_routing(&agent, own, now_ms)),
+                None => Bytes::from_static(b"{}"),
+            },
+            Ok(LeaderRequest::Holder {
+                agent,
+                boot_id,
+                is_duplicate,
             }) => {
-                table.record(&agent, &boot_id, now_ms);
-                let progress =
-                    routing_revision.map(|own| table.record_routing(&agent, own, now_ms));
-                let progress = progress.and_then(|all| serde_json::to_vec(&all).ok());
-                progress.map_or(Bytes::from_static(b"{}"), Bytes::from)
+                if is_duplicate {
+                    table.record_duplicate(&agent, now_ms);
+                }
+                to_json(&table.activity(&agent, &boot_id, now_ms))
+            }
+            Ok(LeaderRequest::IsDuplicateGone(agent)) => {
+                to_json(&table.is_duplicate_gone(&agent, now_ms))
             }
             // An unknown request can only come from a newer replica. It gets an empty response.
             Ok(LeaderRequest::Ages) => serde_json::to_vec(&HeartbeatAges {
@@ -327,4 +341,8 @@ pub(crate) fn leader_handler(store: &ReplicatedStore, outages: OutageMeter) -> L
         };
         async move { response }.boxed()
     })
+}
+
+fn to_json(response: &impl serde::Serialize) -> Bytes {
+    serde_json::to_vec(response).unwrap_or_default().into()
 }

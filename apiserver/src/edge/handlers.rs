@@ -11,6 +11,7 @@ pub(crate) mod discovery_docs;
 pub(crate) mod exec;
 pub(crate) mod explanations;
 pub(crate) mod health;
+mod heartbeat;
 mod ingress_secrets;
 
 pub(crate) mod aggregation;

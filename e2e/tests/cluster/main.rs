@@ -16,6 +16,7 @@ mod console_sign_in;
 mod csi;
 mod deleting;
 mod doctor;
+mod duplicate_host;
 mod exec;
 mod external;
 mod formats;

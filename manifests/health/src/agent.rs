@@ -1,6 +1,6 @@
 //! The health of an agent.
 
-use manifests::kinds::agent::{DISK_PRESSURE, NETWORK_UNAVAILABLE};
+use manifests::kinds::agent::{DISK_PRESSURE, DUPLICATE_HOST, NETWORK_UNAVAILABLE};
 use manifests::kinds::{AgentPhase, AgentStatus};
 
 use crate::level::{Health, HealthLevel};
@@ -18,7 +18,9 @@ pub fn of_agent(status: &AgentStatus) -> Health {
         AgentPhase::Unreachable => Health::problem("Unreachable"),
         AgentPhase::Registering => HealthLevel::Progressing.into(),
         AgentPhase::Ready => {
-            let problem = [NETWORK_UNAVAILABLE, DISK_PRESSURE].into_iter().find(has);
+            let problem = [NETWORK_UNAVAILABLE, DISK_PRESSURE, DUPLICATE_HOST]
+                .into_iter()
+                .find(has);
             problem.map_or(HealthLevel::Healthy.into(), Health::problem)
         }
     }

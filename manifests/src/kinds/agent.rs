@@ -36,6 +36,9 @@ pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Condition that is True while the agent cannot connect Pods to the cluster network.
 pub const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
 
+/// Condition that is True while a second host has the agent's identity. That host gets no work.
+pub const DUPLICATE_HOST: &str = "DuplicateHost";
+
 /// The taint by which an operator declares that a host which is not ready is switched off.
 pub const OUT_OF_SERVICE_TAINT: &str = "node.kubernetes.io/out-of-service";
 
@@ -311,7 +314,8 @@ pub struct AgentStatus {
     pub since: Option<Time>,
     /// `Ready` is for `kubectl wait`. `DiskPressure` is True while the disk is nearly full and no
     /// new tasks are placed here. `TasksReplaced` is False while something blocks the replacement
-    /// of an unreachable agent's tasks. `Drained` reports the progress of a drain.
+    /// of an unreachable agent's tasks. `Drained` reports the progress of a drain. `DuplicateHost` is
+    /// True while a second host uses a copy of the agent's data directory.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

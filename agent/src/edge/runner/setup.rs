@@ -32,6 +32,7 @@ use crate::edge::service_network::{ServiceNetwork, ServiceNetworkConfig};
 use crate::edge::standby::StandbyLink;
 use crate::edge::sync::disk_offer;
 use crate::edge::sync::identity::joined_name;
+use crate::edge::sync::instance::AgentInstance;
 use crate::edge::sync::inventory::RunListQuery;
 use crate::edge::sync::register::AgentRegistration;
 use crate::edge::volume::LazyClient;
@@ -167,20 +168,17 @@ impl Service {
     }
 
     /// Returns what the agent reports about itself.
-    pub(super) fn registration(
-        &self,
-        not_enforced: Vec<String>,
-    ) -> Result<AgentRegistration, AgentRunError> {
-        Ok(AgentRegistration {
+    pub(super) fn registration(&self, not_enforced: Vec<String>) -> AgentRegistration {
+        AgentRegistration {
             name: self.options.name.clone(),
             attributes: self.options.attributes.clone(),
             reserved: self.options.reserved.clone(),
             resources: self.resources.clone(),
             address: self.tracker.clone(),
-            boot_id: clock::uuid().map_err(AgentRunError::Recover)?,
+            instance: self.instance.clone(),
             not_enforced,
             ingress_listeners: self.ingress_listeners.clone(),
-        })
+        }
     }
 
     /// Returns the agent information that is sent to Mesos executors.
@@ -197,6 +195,22 @@ impl Service {
             sandboxes_dir: self.data_dir.sandboxes().display().to_string(),
         })
     }
+}
+
+/// Locks the data directory, and reads what the previous agent process has recorded about itself.
+pub(super) fn open_data_dir(path: &Path) -> Result<(AgentDataDir, AgentInstance), AgentStartError> {
+    let opened = AgentDataDir::open(path).and_then(|data_dir| {
+        let instance = AgentInstance::open(data_dir.root())?;
+        Ok((data_dir, instance))
+    });
+    opened.map_err(|source| {
+        let path = path.to_owned();
+        if source.kind() == io::ErrorKind::WouldBlock {
+            AgentStartError::Locked { path }
+        } else {
+            AgentStartError::DataDir { path, source }
+        }
+    })
 }
 
 /// Returns the end of the name of an agent's cgroups. It is a hash of the data directory's path,

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Patch, PatchParams};
 use manifests::condition::Condition;
-use manifests::kinds::Agent;
+use manifests::kinds::{Agent, AgentStatus};
 use network::edge::agent_condition::write_condition;
 use runtime::edge::kernel::host;
 use serde_json::json;
@@ -85,7 +85,7 @@ pub(crate) struct AddressTracker {
     advertise: Option<String>,
     bound: SocketAddr,
     /// The configured servers. Routes to them are preferred over routes to the discovered ones.
-    configured: Vec<String>,
+    pub(crate) configured: Vec<String>,
     pub(crate) servers: SharedServerList,
     /// `None` until the agent registers.
     current: watch::Sender<Option<AdvertisedAddress>>,
@@ -124,6 +124,15 @@ impl AddressTracker {
             || host.trim_matches(['[', ']']).to_owned(),
             |ip| ip.to_string(),
         )
+    }
+
+    /// Whether the address in an Agent's status may be this host's. Behind NAT, only the flag shows that.
+    pub(super) fn is_own(&self, status: &AgentStatus) -> bool {
+        let address = status.address.as_deref().unwrap_or_default();
+        let literal = address.parse::<SocketAddr>().ok().map(|at| at.ip());
+        let ip = literal.or_else(|| status.ip.as_ref()?.parse().ok());
+        let is_advertised = self.advertise.is_some() && address == self.address(ip);
+        is_advertised || ip.is_none_or(is_local)
     }
 
     /// Waits until the agent has begun to register.

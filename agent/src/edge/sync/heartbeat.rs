@@ -4,24 +4,30 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::{Backoff, RequestRouting, SharedServerList, error_chain, random_u64};
+use client::{Api, Backoff, RequestRouting, SharedServerList, error_chain, random_u64};
 use http::Request;
 use log_throttle::LogThrottle;
+use manifests::kinds::Agent;
 use manifests::wire::{Heartbeat, HeartbeatAck};
 use runtime::edge::kernel::clock;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, timeout};
-use tracing::{debug, info, warn};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tracing::{debug, error, info, warn};
 
 use super::address::AdvertisedAddress;
+use super::candidacy::Candidacy;
 use super::inventory::InventoryUploader;
 use super::register::{AgentRegistration, ensure_registered};
 use super::routing::RoutingExchange;
 use crate::failback::FailbackTimer;
+use crate::takeover::TakeoverVerdict;
 
 /// Maximum backoff between registration attempts.
 const BACKOFF_MAX_MS: u64 = 5_000;
+
+/// Interval between observations of another process that holds the agent's identity.
+const HOLDER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Initial heartbeat timeout. A heartbeat needs the leader, and a server without quorum responds
 /// with an error within this time. A server that takes longer is hung or unreachable.
@@ -50,6 +56,8 @@ pub enum HeartbeatState {
     Acknowledged(String),
     /// The last heartbeat or registration failed with this error.
     Failed(String),
+    /// Another host has the agent's identity. The text says what to do.
+    Duplicate(String),
 }
 
 /// State of the heartbeat loop.
@@ -69,6 +77,8 @@ struct HeartbeatLoop {
     /// Whether a CA mismatch has occurred since the last successful heartbeat. It is remembered
     /// because not every failed attempt reports the mismatch.
     is_locked_out: bool,
+    duplicate_log: LogThrottle,
+    interval_ms: u64,
     failback: FailbackTimer,
     /// Timeout of the next heartbeat.
     request_timeout: Duration,
@@ -100,6 +110,8 @@ pub(crate) async fn run(
         routing,
         outage_log: LogThrottle::new(),
         is_locked_out: false,
+        duplicate_log: LogThrottle::new(),
+        interval_ms,
         failback: FailbackTimer::at_start(),
         request_timeout: HEARTBEAT_TIMEOUT,
         served_by: String::new(),
@@ -127,16 +139,19 @@ pub(crate) async fn run(
 
 impl HeartbeatLoop {
     async fn send_heartbeat(&mut self) {
-        let revision = self.routing.take_own();
-        match send(
-            &self.client,
-            &self.registration,
-            revision,
-            self.request_timeout,
-        )
-        .await
-        {
+        let AgentRegistration { name, instance, .. } = &self.registration;
+        let body = Heartbeat {
+            routing_revision: self.routing.take_own(),
+            ..instance.heartbeat()
+        };
+        match send(&self.client, name, &body, self.request_timeout).await {
+            Ok(ack) if ack.holder.is_some() => {
+                warn!("the servers know another process as this agent; registering again");
+                instance.become_candidate();
+                self.register().await;
+            }
             Ok(ack) => {
+                instance.on_acknowledged();
                 self.routing.on_ack(ack.routing);
                 self.on_success();
                 self.servers.set_discovered(&ack.servers);
@@ -182,19 +197,58 @@ impl HeartbeatLoop {
 
     async fn register(&mut self) {
         let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
+        let mut candidacy = Candidacy::new(self.interval_ms);
         let synced_cluster = loop {
-            match ensure_registered(&self.client, &self.registration).await {
-                Ok(synced_cluster) => break synced_cluster,
+            match Box::pin(self.try_register(&mut candidacy)).await {
+                Ok(Some(synced_cluster)) => break synced_cluster,
+                Ok(None) => {
+                    backoff.reset();
+                    sleep(HOLDER_POLL_INTERVAL).await;
+                    continue;
+                }
                 // Conflict: the servers updated the object concurrently.
                 Err(kube::Error::Api(status)) if status.code == 409 => {}
-                Err(error) => self.on_failure(&error),
+                Err(error) => {
+                    candidacy.on_failure();
+                    self.on_failure(&error);
+                }
             }
             backoff.sleep().await;
         };
         self.inventory.reconcile_synced(&synced_cluster);
+        self.registration.instance.become_holder();
         let AgentRegistration { name, address, .. } = &self.registration;
         info!(agent = name, address = address.host(), "registered");
         self.published = None;
+    }
+
+    /// Returns `None` while another process may hold the agent's identity.
+    async fn try_register(&mut self, candidacy: &mut Candidacy) -> kube::Result<Option<String>> {
+        let (client, own) = (&self.client, &self.registration);
+        let present = Api::<Agent>::all(client.clone()).get_opt(&own.name).await?;
+        match candidacy.decide(client, own, present.as_ref()).await? {
+            TakeoverVerdict::TakeOver => ensure_registered(client, own, present).await.map(Some),
+            TakeoverVerdict::Wait => Ok(None),
+            TakeoverVerdict::Duplicate => {
+                self.on_duplicate(present);
+                Ok(None)
+            }
+        }
+    }
+
+    fn on_duplicate(&mut self, agent: Option<Agent>) {
+        let status = agent.and_then(|agent| agent.status).unwrap_or_default();
+        let text = format!(
+            "another host ({}) runs as agent {} with a copy of the same data directory, so this one \
+             gets no work. {}",
+            status.ip.or(status.address).as_deref().unwrap_or("unknown"),
+            self.registration.name,
+            self.registration.instance.remedy()
+        );
+        if self.duplicate_log.observe((), Instant::now()).is_some() {
+            error!("{text}");
+        }
+        self.set_state(HeartbeatState::Duplicate(text));
     }
 
     /// Publishes a changed address. After a failure, the next heartbeat tries again.
@@ -294,21 +348,15 @@ impl HeartbeatLoop {
 /// Sends one heartbeat. Each server gets `request_timeout` to respond before the next one is tried.
 pub(super) async fn send(
     client: &kube::Client,
-    registration: &AgentRegistration,
-    routing_revision: Option<u64>,
+    agent: &str,
+    heartbeat: &Heartbeat,
     request_timeout: Duration,
 ) -> kube::Result<HeartbeatAck> {
-    let body = serde_json::to_vec(&Heartbeat {
-        boot_id: registration.boot_id.clone(),
-        routing_revision,
-    });
-    let request = Request::post(format!(
-        "/apis/stoa.dev/v1/agents/{}/heartbeat",
-        registration.name
-    ))
-    .header(http::header::CONTENT_TYPE, "application/json")
-    .extension(RequestRouting::FastFailover(request_timeout))
-    .body(body.map_err(kube::Error::SerdeError)?)
-    .map_err(kube::Error::HttpError)?;
+    let body = serde_json::to_vec(heartbeat);
+    let request = Request::post(format!("/apis/stoa.dev/v1/agents/{agent}/heartbeat"))
+        .header(http::header::CONTENT_TYPE, "application/json")
+        .extension(RequestRouting::FastFailover(request_timeout))
+        .body(body.map_err(kube::Error::SerdeError)?)
+        .map_err(kube::Error::HttpError)?;
     client.request(request).await
 }

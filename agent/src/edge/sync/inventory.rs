@@ -160,14 +160,12 @@ impl InventoryUploader {
     pub(crate) async fn ensure_uploaded(&self, client: &kube::Client) {
         let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
         loop {
-            let result = match heartbeat::send(
-                client,
-                &self.registration,
-                None,
-                HEARTBEAT_TIMEOUT_MAX,
-            )
-            .await
-            {
+            let AgentRegistration { name, instance, .. } = &self.registration;
+            let body = instance.heartbeat();
+            let result = match heartbeat::send(client, name, &body, HEARTBEAT_TIMEOUT_MAX).await {
+                Ok(ack) if ack.holder.is_some() => {
+                    Err(kube::Error::Service("the heartbeat was refused".into()))
+                }
                 Ok(ack) => self.upload(client, &ack.cluster).await,
                 Err(error) => Err(error),
             };
@@ -214,10 +212,12 @@ impl InventoryUploader {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::sync::Arc;
 
     use manifests::resources::Resources;
 
     use super::*;
+    use crate::edge::sync::instance::AgentInstance;
 
     #[test]
     fn synced_cluster_is_forgotten_unless_the_agent_object_agrees() {
@@ -237,7 +237,7 @@ mod tests {
                 reserved: Vec::new(),
                 resources: Resources::default(),
                 address: Default::default(),
-                boot_id: String::new(),
+                instance: Arc::new(AgentInstance::open(data_dir.path()).unwrap()),
                 not_enforced: Vec::new(),
                 ingress_listeners: Vec::new(),
             };

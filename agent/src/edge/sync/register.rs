@@ -1,6 +1,7 @@
 //! Registration: creates the Agent object on the first start and updates it on every restart.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use client::Api;
 use kube::api::{Patch, PatchParams, PostParams};
@@ -12,6 +13,7 @@ use serde_json::{Map, Value, json};
 use tracing::warn;
 
 use super::address::AddressTracker;
+use super::instance::AgentInstance;
 use super::shutdown_notice;
 
 /// The host information that the agent publishes in its Agent object.
@@ -22,22 +24,23 @@ pub(crate) struct AgentRegistration {
     pub(crate) reserved: Vec<Reserved>,
     pub(crate) resources: Resources,
     pub(crate) address: AddressTracker,
-    pub(crate) boot_id: String,
+    pub(crate) instance: Arc<AgentInstance>,
     pub(crate) not_enforced: Vec<String>,
     pub(crate) ingress_listeners: Vec<std::net::SocketAddr>,
 }
 
-/// Creates the Agent object if it is missing, and updates its attributes, reserved resources and
-/// status.
+/// Creates the Agent object unless it is `present`, makes this process the holder of its identity,
+/// and updates its attributes, reserved resources and status.
 ///
 /// Returns `status.cluster`: the identity of the cluster that has received this agent's run
 /// inventory. Returns an empty string if that field is not set.
 pub(crate) async fn ensure_registered(
     client: &kube::Client,
     registration: &AgentRegistration,
+    present: Option<Agent>,
 ) -> kube::Result<String> {
     let agents: Api<Agent> = Api::all(client.clone());
-    let present = match agents.get_opt(&registration.name).await? {
+    let present = match present {
         Some(present) => present,
         None => {
             let spec = AgentSpec {
@@ -54,6 +57,15 @@ pub(crate) async fn ensure_registered(
         }
     };
     let params = PatchParams::default();
+    if (present.status.as_ref()).is_some_and(|status| status.boot_id.is_some()) {
+        // Of two processes that have judged the same holder, only one passes this precondition.
+        let takeover = Patch::Merge(json!({
+            "metadata": {"resourceVersion": present.metadata.resource_version},
+            "status": {"bootId": registration.instance.boot_id()},
+        }));
+        let name = &registration.name;
+        agents.patch_status(name, &params, &takeover).await?;
+    }
     let ignored = ensure_attributes(&agents, &present, registration).await?;
     for key in &ignored {
         warn!("{}", ignored_label_warning(key));
@@ -128,7 +140,7 @@ fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {
         "revocable": null,
         "version": env!("CARGO_PKG_VERSION"),
         "host": describe_host(),
-        "bootId": registration.boot_id,
+        "bootId": registration.instance.boot_id(),
         "notEnforced": not_enforced,
         "abilities": abilities,
         "ingressListeners": Some(&registration.ingress_listeners).filter(|all| !all.is_empty()),

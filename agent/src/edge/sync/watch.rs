@@ -8,6 +8,7 @@ use network::edge::NetworkManager;
 use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
 
+use super::instance::{AgentInstance, InstanceRole};
 use super::inventory::InventoryUploader;
 use crate::executor::{self, MesosTaskVersion};
 use crate::task::{Event, ObservedTask};
@@ -89,20 +90,41 @@ impl TaskSubscribers {
     }
 }
 
+/// Delivers the agent's tasks to the subscribers while this process is the holder of its identity. A
+/// duplicate has no tasks.
+pub(crate) async fn run(
+    client: kube::Client,
+    (agent, instance): (String, Arc<AgentInstance>),
+    subscribers: TaskSubscribers,
+    inventory: Arc<InventoryUploader>,
+) {
+    let (client, agent, subscribers, inventory) = (&client, &agent, &subscribers, &inventory);
+    let work = |role| async move {
+        match role {
+            InstanceRole::Holder => follow(client, agent, subscribers, inventory).await,
+            InstanceRole::Duplicate { owns_runs: true } => {
+                subscribers.notify_synced(Vec::new()).await;
+            }
+            InstanceRole::Candidate | InstanceRole::Duplicate { owns_runs: false } => {}
+        }
+    };
+    instance.run_by_role(work).await;
+}
+
 /// Delivers every version of every task of this agent to the subscribers, forever.
 ///
 /// A full task list is only delivered once the cluster that sent it has the agent's run inventory.
 /// Before that, a cluster restored from a backup may not list all of the agent's runs.
-pub(crate) async fn run(
-    client: kube::Client,
-    agent: String,
-    subscribers: TaskSubscribers,
-    inventory: Arc<InventoryUploader>,
+async fn follow(
+    client: &kube::Client,
+    agent: &str,
+    subscribers: &TaskSubscribers,
+    inventory: &InventoryUploader,
 ) {
     let own = format!("spec.agent={agent}");
     let backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
     let mut synced_cluster = inventory.subscribe_synced();
-    let mut watcher = ObjectWatcher::<Task>::selected(&client, None, &own, backoff);
+    let mut watcher = ObjectWatcher::<Task>::selected(client, None, &own, backoff);
     // The tasks received so far while a list request is in progress. `None` once the list is
     // complete.
     let mut listed = Some(Vec::new());
@@ -134,7 +156,7 @@ pub(crate) async fn run(
             },
             Ok(ListWatchUpdate::Deleted(task)) => subscribers.notify_gone(task).await,
             Ok(ListWatchUpdate::Synced(version)) => {
-                inventory.ensure_uploaded(&client).await;
+                inventory.ensure_uploaded(client).await;
                 if synced_cluster.has_changed().unwrap_or(false) {
                     continue;
                 }

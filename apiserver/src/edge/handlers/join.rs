@@ -29,7 +29,7 @@ use crate::{ambient, authn};
 pub(crate) const AGENT_NAME: &str = "stoa-agent";
 
 /// The length of a host name with a port.
-const ADDRESS_CHARS_MAX: usize = 260;
+pub(super) const ADDRESS_CHARS_MAX: usize = 260;
 
 /// How many times to retry if the Agent object changes concurrently.
 const CLAIM_ATTEMPTS: u32 = 8;

@@ -11,9 +11,7 @@ use futures::future::Either;
 use http::header;
 use manifests::codec;
 use manifests::kinds::GROUP;
-use manifests::wire::{Heartbeat, HeartbeatAck, HeartbeatAges};
 use objects::body::{BodyMediaType, RawBody};
-use objects::keys;
 use objects::managed::field_manager;
 use objects::registry::ResourceDescriptor;
 use objects::status::{GroupResource, StatusError};
@@ -24,8 +22,8 @@ use super::blocking::poll_blocking;
 use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
 use super::{
-    agent_config, agent_images, agent_proxy, ca_rotation, csi, ingress_secrets, inventory, join,
-    manifest_review, mesos_access, node_lease, node_proxy, pod_proxy, sandbox_files, search,
+    agent_config, agent_images, agent_proxy, ca_rotation, csi, heartbeat, ingress_secrets,
+    inventory, join, manifest_review, mesos_access, node_proxy, pod_proxy, sandbox_files, search,
     self_service, token_request, top, usage_history,
 };
 use crate::call::TransactionCall;
@@ -36,7 +34,6 @@ use crate::edge::transport::negotiate::{self, ResponseKind};
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::response::{self, ResponseFormat};
 use crate::edge::transport::tunnels;
-use crate::heartbeats::LeaderRequest;
 use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
@@ -166,7 +163,7 @@ async fn handle_cluster_route(
         }
         (_, "authorities", _, _) => ca_rotation::handle(context, &info, request).await,
         ("create", "agents", Some(agent), Some("heartbeat")) => {
-            heartbeat(context, agent, request).await
+            heartbeat::handle(context, agent, request).await
         }
         ("create", "agents", Some(agent), Some("inventory")) => {
             inventory::handle(context, agent, request).await
@@ -188,7 +185,7 @@ async fn handle_cluster_route(
         ("create", "agents", Some(agent), Some("mesosaccess")) => {
             mesos_access::handle(context, agent, &info.user, request).await
         }
-        ("list", "heartbeats", None, None) => heartbeat_ages(context).await,
+        ("list", "heartbeats", None, None) => heartbeat::ages(context).await,
         ("create", "datakeys", None, None) => rotate_data_key(context).await,
         ("list", "members", None, None) => {
             let all = context.store().members().await?;
@@ -296,67 +293,6 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
     }
     let wrong = |error| StatusError::bad_request(format!("cannot parse the request body: {error}"));
     codec::from_slice(&bytes).map_err(wrong)
-}
-
-async fn heartbeat(
-    context: &Arc<ApiContext>,
-    agent: &str,
-    request: Request,
-) -> Result<Response, StatusError> {
-    let heartbeat: Heartbeat = read_json(context, request).await?;
-    let from_leader = call_leader(
-        context,
-        &LeaderRequest::Beat {
-            agent: agent.to_owned(),
-            boot_id: heartbeat.boot_id,
-            routing_revision: heartbeat.routing_revision,
-        },
-    )
-    .await?;
-    ensure_registered(context, agent).await?;
-    node_lease::renew_if_due(context, agent);
-    let servers = context.servers().await;
-    let cluster = context.store().cluster_id().to_string();
-    let ca = join::ca_version(context);
-    let ack = HeartbeatAck {
-        servers,
-        cluster,
-        ca_set_id: ca,
-        routing: codec::from_slice(&from_leader).ok(),
-    };
-    response::object(200, &ack)
-}
-
-/// Returns 404 if the Agent object of a live agent has been deleted. The agent then registers
-/// again.
-async fn ensure_registered(context: &ApiContext, agent: &str) -> Result<(), StatusError> {
-    let (store, key) = (context.store(), keys::object(GROUP, "agents", None, agent));
-    if store.view().revision_of(&key).is_some() {
-        return Ok(());
-    }
-    // This replica may lag behind the one where the agent has just registered.
-    store.barrier().await?;
-    match store.view().revision_of(&key) {
-        Some(_) => Ok(()),
-        None => Err(StatusError::not_found(
-            &GroupResource::new(GROUP, "agents"),
-            agent,
-        )),
-    }
-}
-
-async fn heartbeat_ages(context: &ApiContext) -> Result<Response, StatusError> {
-    let response = call_leader(context, &LeaderRequest::Ages).await?;
-    let ages: HeartbeatAges = codec::from_slice(&response).map_err(StatusError::internal)?;
-    response::object(200, &ages)
-}
-
-async fn call_leader(
-    context: &ApiContext,
-    request: &LeaderRequest,
-) -> Result<bytes::Bytes, StatusError> {
-    let payload = serde_json::to_vec(request).map_err(StatusError::internal)?;
-    Ok(context.store().call_leader(payload.into()).await?)
 }
 
 async fn rotate_data_key(context: &ApiContext) -> Result<Response, StatusError> {

@@ -174,6 +174,7 @@ const TABLES: &[LayerTable] = &[
             &[
                 "options",
                 "failback",
+                "takeover",
                 "task",
                 "probe",
                 "gpu",

@@ -5,7 +5,8 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::condition::Condition;
 use manifests::kinds::AgentStatus;
 use manifests::kinds::agent::{
-    DISK_PRESSURE, DRAINED, FRAMEWORKS_NOTIFIED, NETWORK_UNAVAILABLE, TASKS_REPLACED,
+    DISK_PRESSURE, DRAINED, DUPLICATE_HOST, FRAMEWORKS_NOTIFIED, NETWORK_UNAVAILABLE,
+    TASKS_REPLACED,
 };
 use manifests::names;
 use manifests::resources::{Milli, ResourceList, canonical};
@@ -13,12 +14,13 @@ use manifests::resources::{Milli, ResourceList, canonical};
 use crate::kinds::FieldCauses;
 
 /// The conditions that Stoa sets.
-const OWN_CONDITIONS: [&str; 8] = [
+const OWN_CONDITIONS: [&str; 9] = [
     "Ready",
     "MemoryPressure",
     "PIDPressure",
     DISK_PRESSURE,
     DRAINED,
+    DUPLICATE_HOST,
     NETWORK_UNAVAILABLE,
     TASKS_REPLACED,
     FRAMEWORKS_NOTIFIED,
