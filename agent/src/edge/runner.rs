@@ -46,12 +46,13 @@ use super::service_network::StartingSockets;
 use super::sync::address::AddressTracker;
 use super::sync::disk_space::DiskMonitor;
 use super::sync::heartbeat::HeartbeatState;
+use super::sync::identity::joined_name;
 use super::sync::instance::AgentInstance;
 use super::sync::inventory::{InventoryUploader, RunListQuery};
 use super::sync::tls::AgentTlsConfigs;
 use super::sync::tunnels::TunnelDialer;
 use super::sync::watch::TaskSubscribers;
-use super::sync::{heartbeat, report, watch};
+use super::sync::{heartbeat, report, saved_servers, watch};
 use super::volume::{self, LazyClient};
 use super::{http, lifecycle};
 use crate::options::Options;
@@ -141,6 +142,9 @@ impl Service {
             let ingress_listeners = listeners.filter_map(|it| it.local_addr().ok()).collect();
             let bound = listener.local_addr().map_err(bind)?;
             let tracker = AddressTracker::new(&options, bound);
+            if joined_name(data_dir.root()).is_some() {
+                saved_servers::load(data_dir.root(), &tracker.servers);
+            }
             let address = tracker.address(None);
             let resources = setup::offered_resources(&options, &data_dir);
             let heartbeats = tokio::sync::watch::Sender::new(HeartbeatState::Starting);
@@ -338,6 +342,8 @@ impl Service {
         tasks.spawn(executors.serve(executor_batches, events.clone()));
         let identity = enrolment.ensure_identity().await?;
         let tls_configs = AgentTlsConfigs::new(&identity)?;
+        let root = self.data_dir.root().to_owned();
+        tasks.spawn(saved_servers::keep_saved(root, servers.clone()));
         // Only the parts that neither get work nor report on it may use `direct`.
         let direct = client::connect_with(tls_configs.client_config(), servers.clone());
         let client = connected.get_or_init(|| self.instance.restrict(direct.clone()));

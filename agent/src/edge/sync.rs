@@ -12,6 +12,7 @@ pub(crate) mod inventory;
 pub(crate) mod register;
 pub(crate) mod report;
 pub(crate) mod routing;
+pub(crate) mod saved_servers;
 pub(crate) mod shutdown_notice;
 pub(crate) mod tls;
 pub(crate) mod tunnels;

@@ -103,6 +103,7 @@ fn trials() -> Vec<Trial> {
         }
         servers {
             an_agent_fails_over_from_a_partitioned_server
+            a_restarted_agent_uses_the_servers_that_it_discovered
             an_agent_keeps_the_name_in_its_certificate
             an_agent_whose_object_was_deleted_registers_again
             a_certificate_is_renewed_and_used_without_a_restart

@@ -38,6 +38,22 @@ pub(crate) fn an_agent_fails_over_from_a_partitioned_server() {
     assert_eq!(served.len(), 1, "it moved once");
 }
 
+pub(crate) fn a_restarted_agent_uses_the_servers_that_it_discovered() {
+    let mut host = TestHost::new();
+    host.add_server();
+    host.start();
+    let servers = host.cluster.servers();
+    wait::until_true("the saved servers", || {
+        let saved = std::fs::read_to_string(host.data.path().join("servers"));
+        saved.is_ok_and(|saved| saved.contains(&servers[1].address.to_string()))
+    });
+    host.kill();
+    servers[0].partition();
+    let before = servers[1].heartbeats();
+    host.start();
+    wait::until_true("heartbeats", || servers[1].heartbeats() > before + 1);
+}
+
 pub(crate) fn an_agent_whose_object_was_deleted_registers_again() {
     let host = TestHost::started();
     wait::until_true("heartbeats", || host.cluster.heartbeats() > 0);
