@@ -12,6 +12,8 @@ pub(crate) mod handle;
 
 pub(crate) mod handover;
 
+mod saved_file;
+
 pub(crate) mod watch;
 
 pub(crate) mod events;

@@ -47,6 +47,8 @@ pub(crate) struct JoinedService {
 pub(crate) struct RoutingSnapshot {
     services: Vec<(WatchedKey, Arc<ServiceRecord>)>,
     slices: Vec<(WatchedKey, Arc<SliceRecord>)>,
+    #[serde(default)]
+    zone: Option<String>,
 }
 
 impl RoutingTable {
@@ -87,16 +89,19 @@ impl RoutingTable {
         ids.iter().flat_map(|id| self.rejoin(id)).collect()
     }
 
-    pub(crate) fn snapshot(&self) -> RoutingSnapshot {
-        RoutingSnapshot {
+    /// Returns `None` until the first lists are complete.
+    pub(crate) fn snapshot(&self) -> Option<RoutingSnapshot> {
+        self.is_synced().then(|| RoutingSnapshot {
             services: self.services.records().clone().into_iter().collect(),
             slices: self.slices.records().clone().into_iter().collect(),
-        }
+            zone: self.zone.clone(),
+        })
     }
 
     /// Fills an empty table, and returns its ports. The first lists replace this content.
     pub(crate) fn restore(&mut self, snapshot: RoutingSnapshot) -> Vec<ServicePortId> {
         self.is_restored = true;
+        self.zone = snapshot.zone;
         let changes = self.slices.replace(snapshot.slices.into_iter().collect());
         self.on_slices(changes);
         let services = snapshot.services.into_iter().collect();

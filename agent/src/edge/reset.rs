@@ -1,6 +1,6 @@
 //! Removes a stopped agent's tasks, cgroups, links, rules and mounts from the host.
 //!
-//! The keys and the records of runs stay, so an agent that starts again reports how its runs ended,
+//! The agent's own keys and the records of runs stay, so an agent that starts again reports how its runs ended,
 //! and starts none of them twice.
 
 use std::fs;
@@ -13,6 +13,7 @@ use runtime::edge::process::{cgroup, recover};
 use rustix::process::geteuid;
 
 use super::runner::cgroup_suffix;
+use super::service_network::listeners::remove_saved_ingress;
 use super::shutdown::{GRACE_MAX_DEFAULT, stop_tasks};
 use super::volume::teardown;
 
@@ -97,6 +98,7 @@ pub fn reset(data_dir: &Path, volumes: ResetVolumes) -> Result<(), AgentResetErr
     require([
         ("unmount the volumes", unmounted),
         ("remove the links and rules", disconnected),
+        ("remove the Ingress's keys", remove_saved_ingress(root)),
     ])?;
     match volumes {
         ResetVolumes::Keep => Ok(()),

@@ -21,16 +21,12 @@ use tokio::time::{Instant, timeout};
 use super::standby::SOCKET_NAME;
 use super::standby::channel::{self, DISMISS, SERVE, StandbyConfig, TrafficSockets};
 use crate::edge::pressure::live_runs;
-use crate::edge::service_network::listeners::ListenerSettings;
-use crate::edge::sync::identity;
+use crate::edge::service_network::listeners::{ListenerSettings, START_DELAY_MAX};
 use crate::edge::sync::tls::AgentTlsConfigs;
+use crate::edge::sync::{identity, saved_servers};
 
 /// The first argument of `stoa` for this process.
 pub const STANDBY_VERB: &str = "agent-standby";
-
-/// How long it waits for current Services before it uses the saved ones. After a crash, queries wait
-/// meanwhile, and clients give up after five seconds.
-const START_DELAY_MAX: Duration = Duration::from_secs(3);
 
 /// How long it serves without an agent. By then the servers have replaced the agent's Pods.
 const SERVING_MAX: Duration = Duration::from_secs(600);
@@ -72,10 +68,9 @@ async fn serve(
 ) -> io::Result<()> {
     let identity = identity::load(&config.pki_dir)?.ok_or(io::ErrorKind::NotFound)?;
     let tls = AgentTlsConfigs::new(&identity).map_err(io::Error::other)?;
-    let client = client::connect_with(
-        tls.client_config(),
-        SharedServerList::new(&config.name, &config.servers),
-    );
+    let servers = SharedServerList::new(&config.name, &config.servers);
+    saved_servers::load(&config.data_dir, &servers);
+    let client = client::connect_with(tls.client_config(), servers);
     let (routes, mut parts) = (ServicesHandle::new(&config.name), JoinSet::new());
     routes.delay_listeners(START_DELAY_MAX, sockets.has_ingress());
     let settings = ListenerSettings {

@@ -71,10 +71,36 @@ async fn scenario() -> TestResult<()> {
     for address in [&web, &ingress] {
         assert_eq!(post(address).await?, "v2", "with no server");
     }
-    cluster.kill("a1").await?;
-    wait_for_body(&web, "v2").await?;
+    restart_without_servers(&mut cluster, &web, &ingress).await?;
     cluster.finish();
     Ok(())
+}
+
+/// The standby, and then an agent without one, serve from the copies on disk.
+async fn restart_without_servers(
+    cluster: &mut TestCluster,
+    web: &str,
+    ingress: &str,
+) -> TestResult<()> {
+    let is_done = Cell::new(false);
+    let stop = async {
+        cluster.stop("a1").await?;
+        is_done.set(true);
+        TestResult::Ok(())
+    };
+    tokio::try_join!(load(ingress, &is_done), stop)?;
+    assert_eq!(post(ingress).await?, "v2", "from the standby");
+    wait_for_body(web, "v2").await?;
+
+    cluster.kill("a2").await?;
+    std::fs::remove_file(cluster.data_dir("a1").join("standby.sock"))?;
+    wait::until("the standby to exit", TIMEOUT, async || {
+        error::ensure(TcpStream::connect(ingress).await.is_err(), String::new)
+    })
+    .await?;
+    cluster.restart("a1")?;
+    wait_for_body(ingress, "v2").await?;
+    wait_for_body(web, "v2").await
 }
 
 /// Other tests share the host, so the cluster gets only ports that are reserved for it.

@@ -20,6 +20,9 @@ pub(super) struct ListenerState {
     /// Cancelled when they must take nothing further.
     pub(super) closing: CancellationToken,
     pub(super) in_flight: TaskTracker,
+    /// Cancelled when the copies on disk must be written for the last time.
+    pub(super) finishing_saves: CancellationToken,
+    pub(super) saves: TaskTracker,
 }
 
 impl ServicesHandle {
@@ -38,6 +41,13 @@ impl ServicesHandle {
                 async { tokio::join!(self.synced(), self.listeners().ingress_loaded.cancelled()) };
             let _without_servers = timeout(*limit, loaded).await;
         }
+    }
+
+    /// Writes the latest changes to the copies on disk, for the next process, and then no more.
+    pub async fn finish_saving(&self) {
+        self.listeners().finishing_saves.cancel();
+        self.listeners().saves.close();
+        self.listeners().saves.wait().await;
     }
 
     /// Closes the listeners.

@@ -2,6 +2,7 @@
 //! `forward.rs`, `auth.rs`, `send.rs` and `backend.rs`.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use client::ListWatchUpdate;
 use futures::future::BoxFuture;
 use k8s_openapi::api::networking::v1::Ingress;
 use tokio::net::TcpListener;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 use self::access_log::AccessLog;
@@ -22,6 +23,7 @@ use super::events::{REPEAT_INTERVAL, ServiceEventRecorder};
 use super::handle::ServicesHandle;
 use super::limiter::{ShareLimiter, SharePermit, SocketCapacity};
 use super::net::TaskScope;
+use super::saved_file::SavedFile;
 use super::watch::follow;
 use crate::ingress::IngressConfig;
 use crate::ingress::hosts::IngressTable;
@@ -39,6 +41,7 @@ mod connection;
 mod forward;
 mod interim;
 mod pool;
+mod saved;
 mod secrets;
 mod send;
 
@@ -69,6 +72,8 @@ pub struct IngressOptions {
     pub https: Option<TcpListener>,
     /// The operator's settings.
     pub config: IngressConfig,
+    /// Where the Ingresses and their Secrets are kept for a restart without servers.
+    pub state_file: Option<PathBuf>,
 }
 
 /// What the listeners and the background tasks share. Locks are taken in the order of the fields.
@@ -89,6 +94,8 @@ struct IngressContext {
     /// The namespaces whose Ingresses must be checked for problems.
     unchecked: Mutex<BTreeSet<String>>,
     has_unchecked: Notify,
+    /// Changes when the copy on disk may be outdated.
+    unsaved: watch::Sender<()>,
     scope: TaskScope,
 }
 
@@ -97,15 +104,25 @@ struct IngressContext {
 pub fn run_ingress(
     handle: ServicesHandle,
     client: kube::Client,
-    options: IngressOptions,
+    mut options: IngressOptions,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         if options.http.is_none() && options.https.is_none() {
             return;
         }
+        let file = options.state_file.take().map(|path| SavedFile {
+            path,
+            is_sensitive: true,
+        });
         let (scope, _guard) = TaskScope::new();
         let context =
             IngressContext::start(handle, scope, client.clone(), options, CONNECTIONS.get());
+        if let Some(file) = file {
+            if let Some(saved) = file.load().await {
+                context.restore(saved);
+            }
+            context.scope.spawn(Arc::clone(&context).keep_saved(file));
+        }
         Box::pin(follow(&client, |update| context.apply(update))).await;
     })
 }
@@ -147,6 +164,7 @@ impl IngressContext {
             secrets: IngressSecrets::default(),
             unchecked: Mutex::default(),
             has_unchecked: Notify::new(),
+            unsaved: watch::Sender::new(()),
             scope,
         });
         let (scope, shared) = (&context.scope, || Arc::clone(&context));
@@ -179,6 +197,7 @@ impl IngressContext {
         }
         if is_removal || !namespaces.is_empty() {
             self.secrets.changed.notify_one();
+            self.unsaved.send_replace(());
             self.check_later(namespaces);
         }
     }

@@ -1,23 +1,18 @@
 //! Fills the routing table from the servers, and keeps a copy of it on disk.
 
-use std::io;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::PathBuf;
 
 use client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
 use futures::future::BoxFuture;
 use kube::Resource;
 use log_throttle::LogThrottle;
-use manifests::codec;
 use manifests::kinds::Agent;
 use serde::de::DeserializeOwned;
-use tokio::task::spawn_blocking;
-use tokio::time::sleep;
-use tracing::{debug, warn};
+use tracing::warn;
 
 use super::ambient::now;
 use super::handle::ServicesHandle;
-use crate::table::RoutingSnapshot;
+use super::saved_file::SavedFile;
 
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
@@ -26,12 +21,6 @@ const BACKOFF: Backoff = Backoff::exponential(50, 2_000);
 
 /// Failures in a row before a watch logs a warning. A change of leader causes fewer.
 const FAILURES_QUIET: u32 = 10;
-
-/// How long the copy on disk waits after a change, for the changes that follow it.
-const SAVE_DELAY: Duration = Duration::from_secs(1);
-
-/// The pause after writing the copy, whose cost grows with the cluster.
-const SAVE_PAUSE: Duration = Duration::from_secs(15);
 
 /// Keeps the table up to date until the future is dropped.
 ///
@@ -43,8 +32,12 @@ pub fn watch_services(
     state_file: Option<PathBuf>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        if let Some(path) = &state_file {
-            restore(&handle, path).await;
+        let file = state_file.map(|path| SavedFile {
+            path,
+            is_sensitive: false,
+        });
+        if let Some(file) = &file {
+            restore(&handle, file).await;
         }
         let services = follow(&client, |update| {
             handle.update(|table| table.apply_service(update));
@@ -61,11 +54,17 @@ pub fn watch_services(
             handle.update(|table| table.apply_slice(update));
         });
         let saving = async {
-            if let Some(path) = &state_file {
-                keep_saved(&handle, path).await;
+            if let Some(file) = &file {
+                let content = || handle.table().snapshot();
+                file.keep_saved(&handle, handle.updates(), content).await;
             }
         };
-        tokio::join!(Box::pin(services), Box::pin(slices), Box::pin(zone), saving);
+        tokio::join!(
+            Box::pin(services),
+            Box::pin(slices),
+            Box::pin(zone),
+            Box::pin(saving)
+        );
     })
 }
 
@@ -100,45 +99,10 @@ async fn follow_watcher<K>(
     }
 }
 
-pub(super) async fn restore(handle: &ServicesHandle, path: &Path) {
-    let path = path.to_owned();
-    let read =
-        move || -> io::Result<RoutingSnapshot> { Ok(codec::from_slice(&std::fs::read(path)?)?) };
-    match spawn_blocking(read)
-        .await
-        .map_err(io::Error::other)
-        .flatten()
-    {
-        Ok(snapshot) => handle.update(|table| table.restore(snapshot)),
-        Err(error) => debug!(%error, "starting without saved Services"),
+async fn restore(handle: &ServicesHandle, file: &SavedFile) {
+    if let Some(snapshot) = file.load().await {
+        handle.update(|table| table.restore(snapshot));
     }
-}
-
-async fn keep_saved(handle: &ServicesHandle, path: &Path) {
-    let (mut updates, mut throttle) = (handle.updates(), LogThrottle::new());
-    handle.synced().await;
-    loop {
-        sleep(SAVE_DELAY).await;
-        updates.mark_unchanged();
-        if let Err(error) = save(handle, path).await
-            && throttle.observe((), now()).is_some()
-        {
-            warn!(%error, path = %path.display(), "cannot save the Services");
-        }
-        sleep(SAVE_PAUSE).await;
-        let _sender_lives = updates.changed().await;
-    }
-}
-
-/// The file is not synced: one that a crash has damaged fails to parse and is ignored.
-pub(super) async fn save(handle: &ServicesHandle, path: &Path) -> io::Result<()> {
-    let (snapshot, path) = (handle.table().snapshot(), path.to_owned());
-    let write = move || {
-        let temporary = path.with_extension("new");
-        std::fs::write(&temporary, serde_json::to_vec(&snapshot)?)?;
-        std::fs::rename(temporary, path)
-    };
-    spawn_blocking(write).await?
 }
 
 #[cfg(test)]

@@ -6,10 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use client::ListWatchUpdate;
-use client::reflector::{Reflector, WatchedKey};
+use client::reflector::{Reflector, WatchedChange, WatchedKey, watched_key};
 use k8s_openapi::api::networking::v1::Ingress;
+use kube::core::ObjectMeta;
 use manifests::ingress::{BasicAuth, ProblemEffect};
-use manifests::wire::{ANY_HOST, DEFAULT_HOST};
+use manifests::wire::{ANY_HOST, DEFAULT_HOST, is_builtin_ingress};
+use serde::{Deserialize, Serialize};
 
 use super::path;
 use super::rules::{IngressPathRule, IngressRecord, PathKind};
@@ -22,6 +24,9 @@ pub(crate) struct IngressTable {
     /// 0.1.0 mark none, and then the first one decides the namespace.
     claims: BTreeMap<String, BTreeSet<(i64, WatchedKey)>>,
     pub(super) hosts: BTreeMap<String, VirtualHost>,
+    /// The objects that `ingresses` are made of, for the copy on disk.
+    sources: Reflector<Arc<Ingress>>,
+    is_restored: bool,
 }
 
 /// What the Ingresses of the owning namespace say about one host.
@@ -40,7 +45,7 @@ pub(super) struct VirtualHost {
 /// A Secret, and what it is used as.
 pub(crate) type SecretKey = (WatchedKey, SecretUse);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum SecretUse {
     Certificate,
     Passwords { is_map: bool },
@@ -49,9 +54,31 @@ pub(crate) enum SecretUse {
 impl IngressTable {
     /// Applies an update, and returns the namespaces whose warnings may have changed.
     pub(crate) fn apply(&mut self, update: &ListWatchUpdate<Ingress>) -> BTreeSet<String> {
-        let (mut touched, mut namespaces) = (BTreeSet::new(), BTreeSet::new());
+        self.sources.apply(update, source);
         let convert = |ingress: &Ingress| IngressRecord::new(ingress).map(Arc::new);
-        for (key, before) in self.ingresses.apply(update, convert) {
+        let changes = self.ingresses.apply(update, convert);
+        self.on_changes(changes)
+    }
+
+    /// Returns `None` until the first list is complete.
+    pub(crate) fn snapshot(&self) -> Option<Vec<Arc<Ingress>>> {
+        Some(self.sources.synced_records()?.values().cloned().collect())
+    }
+
+    /// Fills an empty table. The first list replaces this content.
+    pub(crate) fn restore(&mut self, snapshot: Vec<Arc<Ingress>>) {
+        let records = snapshot.into_iter().filter_map(|ingress| {
+            let record = IngressRecord::new(&ingress)?;
+            Some((watched_key(&ingress.metadata), Arc::new(record)))
+        });
+        let changes = self.ingresses.replace(records.collect());
+        self.on_changes(changes);
+        self.is_restored = true;
+    }
+
+    fn on_changes(&mut self, changes: Vec<WatchedChange<Arc<IngressRecord>>>) -> BTreeSet<String> {
+        let (mut touched, mut namespaces) = (BTreeSet::new(), BTreeSet::new());
+        for (key, before) in changes {
             let after = self.ingresses.records().get(&key);
             for (record, is_current) in [(before.as_ref(), false), (after, true)] {
                 let Some(record) = record else { continue };
@@ -83,6 +110,11 @@ impl IngressTable {
 
     pub(crate) const fn is_synced(&self) -> bool {
         self.ingresses.is_synced()
+    }
+
+    /// Returns true if the table is complete, though perhaps as of the agent's last run.
+    pub(crate) const fn is_usable(&self) -> bool {
+        self.is_synced() || self.is_restored
     }
 
     /// Returns the rule for a request. `path` is in normal form.
@@ -222,6 +254,25 @@ impl SecretUse {
             },
         )
     }
+}
+
+/// Returns the parts of a built-in Ingress that its record depends on.
+fn source(ingress: &Ingress) -> Option<Arc<Ingress>> {
+    let own = is_builtin_ingress(ingress).then_some(&ingress.metadata)?;
+    let mut annotations = own.annotations.clone().unwrap_or_default();
+    annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
+    Some(Arc::new(Ingress {
+        metadata: ObjectMeta {
+            namespace: own.namespace.clone(),
+            name: own.name.clone(),
+            uid: own.uid.clone(),
+            creation_timestamp: own.creation_timestamp.clone(),
+            annotations: Some(annotations),
+            ..ObjectMeta::default()
+        },
+        spec: ingress.spec.clone(),
+        status: None,
+    }))
 }
 
 fn wildcard(host: &str) -> Option<String> {

@@ -14,6 +14,9 @@ use crate::edge::standby::{StandbyConfig, StandbyLink, TrafficSockets};
 /// How long a stopping agent waits for its last requests. systemd allows 90 seconds for the whole stop.
 const DRAIN_MAX: Duration = Duration::from_secs(30);
 
+/// How long a stopping agent waits for the disk to take the latest Services and Ingresses.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The sockets that an agent starts with.
 #[derive(Debug, Default)]
 pub(crate) struct StartingSockets {
@@ -28,16 +31,13 @@ impl ServiceNetwork {
         self: Arc<Self>,
         starting: StartingSockets,
         command: Vec<String>,
-        config: impl FnOnce() -> StandbyConfig,
+        config: StandbyConfig,
     ) {
         self.routes.listening().await;
-        let (
-            config,
-            StartingSockets {
-                sockets,
-                predecessor,
-            },
-        ) = (config(), starting);
+        let StartingSockets {
+            sockets,
+            predecessor,
+        } = starting;
         let replaced = spawn_blocking(move || {
             if !command.is_empty() && (sockets.has_ingress() || sockets.dns.is_some()) {
                 let started = StandbyLink::spawn(&command, &config, &sockets);
@@ -51,6 +51,7 @@ impl ServiceNetwork {
 
     /// Lets the standby serve, and finishes the requests that this process has taken.
     pub(crate) async fn hand_over(&self) {
+        let _disk_is_stalled = timeout(SAVE_TIMEOUT, self.routes.finish_saving()).await;
         let standby = lock(&self.standby).take();
         if let Some(standby) = standby
             && standby.activate().await

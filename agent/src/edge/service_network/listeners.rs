@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{fs, io, net};
 
 use k8s_openapi::api::core::v1::ObjectReference;
+use runtime::edge::files::data_dir::remove_tree;
 use runtime::edge::files::write_atomic;
 use runtime::edge::kernel::rootless::in_bridge_namespace;
 use services::{
@@ -26,6 +27,13 @@ const BIND_TRIES: usize = 16;
 
 /// How long the content of `/etc/resolv.conf` is used before the file is read again.
 const RESOLVERS_AGE_MAX: Duration = Duration::from_millis(100);
+
+/// The directory of the Ingress's rules and keys.
+const INGRESS_DIR: &str = "ingress";
+
+/// How long listeners wait for current objects before they use the saved ones. Clients wait meanwhile,
+/// and those of DNS give up after five seconds.
+pub(crate) const START_DELAY_MAX: Duration = Duration::from_secs(3);
 
 /// The settings of DNS and the Ingress.
 #[derive(Debug)]
@@ -60,12 +68,15 @@ impl ListenerSettings {
                 http: http?,
                 https: https?,
                 config: self.ingress.clone(),
+                state_file: Some(self.dir.join(INGRESS_DIR).join("state.json")),
             };
             parts.spawn(services::run_ingress(
                 routes.clone(),
                 client.clone(),
                 options,
             ));
+        } else if let Err(error) = remove_saved_ingress(&self.dir) {
+            warn!(%error, "cannot remove the saved keys of the Ingress");
         }
         if let Some((udp, tcp)) = &sockets.dns {
             let options = DnsOptions {
@@ -85,6 +96,11 @@ impl ListenerSettings {
         }
         Ok(())
     }
+}
+
+/// Removes the Ingress's rules and keys from a data directory.
+pub(crate) fn remove_saved_ingress(dir: &Path) -> io::Result<()> {
+    remove_tree(&dir.join(INGRESS_DIR))
 }
 
 /// Binds DNS on 127.0.0.1, to which the rules lead the cluster IP of `kube-dns`. The port is that of the

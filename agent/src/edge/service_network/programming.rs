@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,14 +14,16 @@ use network::edge::NetworkManager;
 use network::edge::service_table::{ServiceTable, can_program_nftables};
 use network::service_rules::ServiceHost;
 use network::subnet::Subnet;
+use runtime::edge::files::write_marker;
 use runtime::edge::kernel::{clock, rootless};
 use services::{RouteChanges, ServiceEventRecorder, ServiceProxyOptions};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info, warn};
 
-use super::listeners::{ListenerSettings, bind_dns};
+use super::listeners::{ListenerSettings, START_DELAY_MAX, bind_dns};
 use super::{ServiceMode, ServiceNetwork, StartingSockets, lock};
 use crate::edge::standby::StandbyConfig;
 use crate::edge::sync::address::AddressTracker;
@@ -40,6 +42,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the previous standby serves alone while this agent cannot list the Services. Neither then
 /// reaches a server.
 const PREDECESSOR_WAIT_MAX: Duration = Duration::from_secs(3_600);
+
+/// The file that says whether the previous agent process ran the proxy. Without it, only a server's
+/// range of cluster IPs shows that.
+const MODE_FILE: &str = "uses-proxy";
 
 /// What the routing of Services needs from the agent.
 pub(crate) struct ServiceNetworkConfig {
@@ -69,17 +75,24 @@ impl ServiceNetwork {
             Ok(port) => port,
             Err(error) => return warn!(%error, "cannot start DNS and the Ingress"),
         };
-        let proxy = || ServiceProxyOptions {
-            node_port_ip: config.listen_ip,
+        let listen = |is_proxy: bool| {
+            let options = ServiceProxyOptions {
+                node_port_ip: config.listen_ip,
+            };
+            let (routes, client) = (routes.clone(), client.clone());
+            let listeners = tokio::spawn(match is_proxy {
+                true => services::run_proxy(routes, client, options),
+                false => services::run_health_checks(routes, client, options).boxed(),
+            });
+            (is_proxy, AbortOnDropHandle::new(listeners))
         };
-        if dns_port.is_none() {
-            parts.spawn(services::run_proxy(routes.clone(), client.clone(), proxy()));
-        }
+        let mode_file = config.listeners.dir.join(MODE_FILE);
+        let last_mode = dns_port.map_or(Some(true), |_| read_mode(&mode_file));
+        let early = last_mode.map(listen);
         let range = self.fetch_range(&client).await;
         let address = config.agent.address;
         address.wait_until_known().await;
-        let mut table = None;
-        if let Some(dns_port) = dns_port {
+        let table = dns_port.and_then(|dns_port| {
             let host = ServiceHost {
                 range,
                 node_ip: node_ip(&address),
@@ -87,14 +100,14 @@ impl ServiceNetwork {
                 dns_port,
             };
             let events = ServiceEventRecorder::spawn(routes.clone(), client.clone());
-            table = open_table(config.networks, host, events);
-            let (routes, client) = (routes.clone(), client.clone());
-            // The rules of a rootless agent serve only its Pods.
-            parts.spawn(match table.is_some() && rootless::host().is_none() {
-                true => services::run_health_checks(routes, client, proxy()).boxed(),
-                false => services::run_proxy(routes, client, proxy()).boxed(),
-            });
-        }
+            open_table(config.networks, host, events)
+        });
+        // The rules of a rootless agent serve only its Pods.
+        let is_proxy = table.is_none() || rootless::host().is_some();
+        let early = early.filter(|(was_proxy, _)| *was_proxy == is_proxy);
+        let (_, listeners) = early.unwrap_or_else(|| listen(is_proxy));
+        parts.spawn(listeners.map(drop));
+        spawn_blocking(move || write_mode(&mode_file, is_proxy));
         let (programmed, reported) = watch::channel(0);
         parts.spawn(self.clone().report_revisions(reported));
         parts.spawn(
@@ -119,6 +132,9 @@ impl ServiceNetwork {
         if starting.predecessor.is_some() {
             self.routes
                 .delay_listeners(PREDECESSOR_WAIT_MAX, sockets.has_ingress());
+        } else if sockets.has_ingress() {
+            // The saved access rules may be outdated, so they apply only if no server responds.
+            self.routes.delay_listeners(START_DELAY_MAX, true);
         }
         let networks = config.networks.clone();
         settings.spawn(
@@ -136,14 +152,9 @@ impl ServiceNetwork {
             name: config.agent.name.clone(),
             data_dir: std::path::absolute(&settings.dir)?,
             pki_dir: std::path::absolute(&config.pki_dir)?,
-            servers: Vec::new(),
+            servers: config.agent.address.configured.clone(),
             ingress: settings.ingress.clone(),
             dns: settings.dns.clone(),
-        };
-        let servers = config.servers.clone();
-        let standby = move || StandbyConfig {
-            servers: servers.all(),
-            ..standby
         };
         let takeover = self
             .clone()
@@ -242,6 +253,16 @@ impl ServiceNetwork {
             let _still_busy = timeout(DRAIN_TIMEOUT, self.routes.drained()).await;
             self.exchange.set_own(revision);
         }
+    }
+}
+
+fn read_mode(file: &Path) -> Option<bool> {
+    std::fs::read_to_string(file).ok()?.parse().ok()
+}
+
+fn write_mode(file: &Path, is_proxy: bool) {
+    if let Err(error) = write_marker(file, &is_proxy.to_string()) {
+        warn!(%error, "cannot write {}", file.display());
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use client::edge::dialler::DialledStream;
-use client::reflector::Reflector;
+use client::reflector::{Reflector, WatchedKey};
 use http::request::Parts;
 use http::{Request, response};
 use http_body_util::{BodyExt, Either, Full, Limited};
@@ -16,6 +16,7 @@ use manifests::ingress::{AuthHost, AuthUrl, BackendProtocol};
 use manifests::kinds::pod_network::PodNetwork;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
+use serde::{Deserialize, Serialize};
 use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
@@ -55,51 +56,78 @@ pub(super) struct NetworkRestrictions {
 struct WatchedRestrictions {
     /// The `policyTypes` of each policy.
     policies: Reflector<Vec<String>>,
-    pod_ranges: Reflector<Vec<IpNet>>,
-    service_ranges: Reflector<Vec<IpNet>>,
+    pod_ranges: Reflector<Vec<String>>,
+    service_ranges: Reflector<Vec<String>>,
+    is_restored: bool,
+}
+
+/// The records of policies, Pod ranges and Service ranges, for the agent's next start.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct SavedRestrictions([Vec<(WatchedKey, Vec<String>)>; 3]);
+
+impl WatchedRestrictions {
+    const fn all(&self) -> [&Reflector<Vec<String>>; 3] {
+        [&self.policies, &self.pod_ranges, &self.service_ranges]
+    }
+
+    fn is_usable(&self) -> bool {
+        self.is_restored || self.all().iter().all(|one| one.is_synced())
+    }
 }
 
 pub(super) async fn follow_restrictions(context: Arc<IngressContext>, client: kube::Client) {
     let NetworkRestrictions { is_needed, state } = &context.restrictions;
     is_needed.cancelled().await;
     let types = |policy: &NetworkPolicy| policy.spec.as_ref()?.policy_types.clone();
-    let of_pods = |own: &PodNetwork| Some(vec![own.spec.cidr.parse().ok()?]);
-    let of_services = |own: &ServiceCIDR| {
-        Some(
-            own.spec
-                .as_ref()?
-                .cidrs
-                .as_ref()?
-                .iter()
-                .flat_map(|text| text.parse())
-                .collect(),
-        )
+    let of_pods = |own: &PodNetwork| Some(vec![own.spec.cidr.clone()]);
+    let of_services = |own: &ServiceCIDR| own.spec.as_ref()?.cidrs.clone();
+    let change = |apply: &dyn Fn(&mut WatchedRestrictions)| {
+        state.send_modify(apply);
+        context.unsaved.send_replace(());
     };
     tokio::join!(
-        Box::pin(follow(&client, |update| state
-            .send_modify(|all| drop(all.policies.apply(update, types))))),
-        Box::pin(follow(&client, |update| state
-            .send_modify(|all| drop(all.pod_ranges.apply(update, of_pods))))),
-        Box::pin(follow(&client, |update| state.send_modify(|all| drop(
-            all.service_ranges.apply(update, of_services)
-        )))),
+        Box::pin(follow(&client, |update| {
+            change(&|all| drop(all.policies.apply(update, types)));
+        })),
+        Box::pin(follow(&client, |update| {
+            change(&|all| drop(all.pod_ranges.apply(update, of_pods)));
+        })),
+        Box::pin(follow(&client, |update| {
+            change(&|all| drop(all.service_ranges.apply(update, of_services)));
+        })),
     );
 }
 
 impl NetworkRestrictions {
+    /// Returns `None` if they are unknown.
+    pub(super) fn snapshot(&self) -> Option<SavedRestrictions> {
+        let state = self.state.borrow();
+        let records = |one: &Reflector<Vec<String>>| one.records().clone().into_iter().collect();
+        (state.is_usable()).then(|| SavedRestrictions(state.all().map(records)))
+    }
+
+    /// Also starts the watches, which replace this content.
+    pub(super) fn restore(&self, saved: SavedRestrictions) {
+        let [policies, pod_ranges, service_ranges] = saved.0.map(FromIterator::from_iter);
+        self.state.send_modify(|all| {
+            all.policies.replace(policies);
+            all.pod_ranges.replace(pod_ranges);
+            all.service_ranges.replace(service_ranges);
+            all.is_restored = true;
+        });
+        self.is_needed.cancel();
+    }
+
     async fn ensure(
         &self,
         holds: impl FnOnce(&WatchedRestrictions) -> bool,
         otherwise: &'static str,
     ) -> Result<(), &'static str> {
         self.is_needed.cancel();
-        let is_synced = |all: &WatchedRestrictions| {
-            all.policies.is_synced() && all.pod_ranges.is_synced() && all.service_ranges.is_synced()
-        };
         let holds = self
             .state
             .subscribe()
-            .wait_for(is_synced)
+            .wait_for(WatchedRestrictions::is_usable)
             .await
             .is_ok_and(|all| holds(&all));
         holds.then_some(()).ok_or(otherwise)
@@ -236,6 +264,7 @@ async fn send_outside(
                 .values()
                 .chain(all.service_ranges.records().values())
                 .flatten()
+                .flat_map(|text| text.parse::<IpNet>())
         };
         let mut ips = addresses.iter().map(|address| address.ip().to_canonical());
         !ips.any(|ip| is_of_host(ip) || ranges().any(|range| range.contains(&ip)))

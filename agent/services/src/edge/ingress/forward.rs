@@ -232,7 +232,7 @@ pub(super) fn find_rule(
     path: &str,
 ) -> Result<Arc<IngressPathRule>, IngressRefusal> {
     let ingresses = lock(&context.table);
-    if !ingresses.is_synced() {
+    if !ingresses.is_usable() {
         return Err(STARTING);
     }
     ingresses.rule(host, path).cloned().ok_or(NO_RULE)

@@ -1,4 +1,4 @@
-//! The Secrets of the Ingress: fetched from the servers, and held only in memory.
+//! The Secrets of the Ingress: fetched from the servers, and parsed.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -10,7 +10,7 @@ use http::Request;
 use http::header::CONTENT_TYPE;
 use log_throttle::LogThrottle;
 use manifests::wire::{
-    INGRESS_SECRETS_MAX, IngressSecretRef, IngressSecretResult, IngressSecretsRequest,
+    ConfigData, INGRESS_SECRETS_MAX, IngressSecretRef, IngressSecretResult, IngressSecretsRequest,
     IngressSecretsResponse,
 };
 use rustls::sign::CertifiedKey;
@@ -49,6 +49,8 @@ struct LoadedSecret {
     certificate: Option<Arc<CertifiedKey>>,
     passwords: Option<Arc<PasswordChecks>>,
     problem: Option<&'static str>,
+    /// What `certificate` or `passwords` is made of, for the copy on disk.
+    data: Option<ConfigData>,
 }
 
 impl IngressSecrets {
@@ -68,6 +70,21 @@ impl IngressSecrets {
         lock(&self.secrets).get(key)?.problem
     }
 
+    pub(super) fn snapshot(&self) -> Vec<(SecretKey, ConfigData)> {
+        let secrets = lock(&self.secrets);
+        let in_use = secrets.iter();
+        let in_use = in_use.filter_map(|(key, one)| Some((key.clone(), one.data.clone()?)));
+        in_use.collect()
+    }
+
+    /// Leaves the versions empty, so that a server sends each Secret again.
+    pub(super) fn restore(&self, snapshot: Vec<(SecretKey, ConfigData)>) {
+        for (key, data) in snapshot {
+            let version = String::new();
+            self.store(&key, IngressSecretResult::Changed { version, data });
+        }
+    }
+
     /// Returns true if the Secret has a problem that it did not have before.
     fn store(&self, key: &SecretKey, result: IngressSecretResult) -> bool {
         let mut new = LoadedSecret::default();
@@ -84,12 +101,19 @@ impl IngressSecrets {
             (IngressSecretResult::Changed { version, data }, SecretUse::Certificate) => {
                 let parsed = certified_key(&data).map(Arc::new);
                 (new.version, new.problem) = (version, parsed.as_ref().err().copied());
-                new.certificate = parsed.ok().or_else(|| self.certificate(key.0.clone()));
+                if let Ok(certificate) = parsed {
+                    new.certificate = Some(certificate);
+                    new.data = Some(data);
+                } else if let Some(old) = lock(&self.secrets).get(key) {
+                    new.certificate.clone_from(&old.certificate);
+                    new.data.clone_from(&old.data);
+                }
             }
             (IngressSecretResult::Changed { version, data }, SecretUse::Passwords { is_map }) => {
                 let file = PasswordFile::parse(&data, is_map);
                 (new.version, new.problem) = (version, file.problem());
                 new.passwords = Some(Arc::new(PasswordChecks::new(file)));
+                new.data = Some(data);
             }
         }
         let problem = new.problem;
@@ -119,8 +143,12 @@ pub(super) async fn keep_loaded(context: Arc<IngressContext>, client: kube::Clie
             };
             throttle.clear(now());
             for (key, result) in keys.iter().zip(results) {
+                let is_unchanged = result == IngressSecretResult::Unchanged;
                 if context.secrets.store(key, result) {
                     context.check_later([key.0.0.clone()]);
+                }
+                if !is_unchanged {
+                    context.unsaved.send_replace(());
                 }
             }
         }
@@ -138,7 +166,13 @@ pub(super) async fn keep_loaded(context: Arc<IngressContext>, client: kube::Clie
 
 /// Forgets the Secrets that no Ingress names any more, and returns the others.
 fn wanted(context: &IngressContext) -> Vec<(SecretKey, IngressSecretRef)> {
-    let mut named = lock(&context.table).secrets();
+    let table = lock(&context.table);
+    // Restored Secrets stay until a server has listed the Ingresses.
+    if !table.is_synced() {
+        return Vec::new();
+    }
+    let mut named = table.secrets();
+    drop(table);
     named.retain(|(_, used_as), _| {
         context.https_port.is_some() || *used_as != SecretUse::Certificate
     });

@@ -24,6 +24,7 @@ use crate::fixtures::{ingress, list, service, slice, table};
 
 mod annotations;
 mod interim;
+mod restart;
 
 /// An Ingress that sends `a.test` to the Service `web`.
 struct IngressRig {
@@ -58,6 +59,7 @@ impl IngressRig {
             http: Some(plain),
             https: Some(secure),
             config,
+            state_file: None,
         };
         let (scope, guard) = TaskScope::new();
         let context =

@@ -33,10 +33,15 @@ async fn a_subscriber_gets_everything_and_then_the_differences() {
     let dir = tempfile::tempdir().unwrap();
     let (path, restarted) = (dir.path().join("services.json"), ServicesHandle::new(NODE));
     std::fs::write(&path, "{\"services\": [").unwrap();
-    restore(&restarted, &path).await;
+    let file = SavedFile {
+        path,
+        is_sensitive: false,
+    };
+    restore(&restarted, &file).await;
     assert!(!restarted.table().is_usable());
-    save(&handle, &path).await.unwrap();
-    restore(&restarted, &path).await;
+    let snapshot = handle.table().snapshot();
+    file.save(snapshot).await.unwrap();
+    restore(&restarted, &file).await;
     assert_eq!(restarted.routes(), handle.routes());
     assert!(restarted.table().is_usable());
     let for_rules = restarted.subscribe().next().now_or_never();
