@@ -26,6 +26,8 @@ pub mod cluster;
 
 pub mod host;
 
+pub mod haproxy;
+
 pub mod process;
 
 pub mod connect;
