@@ -35,6 +35,8 @@ pub struct ServerList {
 struct KnownServer {
     url: String,
     failure: Option<RecordedServerFailure>,
+    /// Whether the last probe could not connect to it.
+    is_unreachable: bool,
 }
 
 /// Why the client failed over from a server. Cleared by a successful response.
@@ -92,8 +94,9 @@ impl ServerList {
     }
 
     /// Records a failed request and switches to the most preferred server that has not failed, or
-    /// else the one whose failure is oldest. Requests from earlier generations are ignored, so
-    /// concurrent failures cause only one failover. Returns true if the current server changed.
+    /// else the one whose failure is oldest. Unreachable servers come last, so a client that reaches only
+    /// a load balancer stays with it. Requests from earlier generations are ignored, so concurrent
+    /// failures cause only one failover. Returns true if the current server changed.
     pub fn fail_over(&mut self, failed: &CurrentServer, reason: &str) -> bool {
         if *failed != self.current {
             return false;
@@ -106,10 +109,12 @@ impl ServerList {
         if let Some(known) = self.all.iter_mut().find(|known| known.url == failed.url) {
             known.failure = Some(failure);
         }
-        let failed_at =
-            |known: &&KnownServer| known.failure.as_ref().map_or(0, |failure| failure.sequence);
+        let rank = |known: &&KnownServer| {
+            let failed_at = known.failure.as_ref().map_or(0, |failure| failure.sequence);
+            (known.is_unreachable, failed_at)
+        };
         // `min_by_key` returns the first minimum, which is the most preferred.
-        let next = self.all.iter().min_by_key(failed_at);
+        let next = self.all.iter().min_by_key(rank);
         let next = next.map(|known| known.url.clone());
         next.is_some_and(|url| self.switch_to(&url))
     }
@@ -125,6 +130,14 @@ impl ServerList {
     pub fn record_success(&mut self, server: &CurrentServer) {
         if let Some(known) = self.all.iter_mut().find(|known| known.url == server.url) {
             known.failure = None;
+        }
+    }
+
+    /// Records whether a probe could connect to the server. Whoever reports a failure must keep
+    /// probing, because requests no longer try that server while another is reachable.
+    pub fn set_reachable(&mut self, url: &str, is_reachable: bool) {
+        if let Some(known) = self.all.iter_mut().find(|known| known.url == url) {
+            known.is_unreachable = !is_reachable;
         }
     }
 
@@ -173,17 +186,17 @@ impl ServerList {
         urls
     }
 
-    /// Builds entries for these servers, keeping their recorded failures.
+    /// Builds entries for these servers, keeping what is known about them.
     fn build_entries(&self, urls: &[String]) -> Vec<KnownServer> {
-        let failure = |url: &str| {
-            let known = self.all.iter().find(|known| known.url == url);
-            known.and_then(|known| known.failure.clone())
+        let entry = |url: &String| {
+            let known = self.all.iter().find(|known| known.url == *url);
+            known.cloned().unwrap_or_else(|| KnownServer {
+                url: url.clone(),
+                failure: None,
+                is_unreachable: false,
+            })
         };
-        let known = urls.iter().map(|url| KnownServer {
-            url: url.clone(),
-            failure: failure(url),
-        });
-        known.collect()
+        urls.iter().map(entry).collect()
     }
 }
 
@@ -296,6 +309,24 @@ mod tests {
             "{reported:?}"
         );
         assert_eq!(list.failback_target(), Some(order[0].as_str()));
+    }
+
+    #[test]
+    fn a_client_that_reaches_only_a_load_balancer_stays_with_it() {
+        let mut list = ServerList::new("a1", &urls("lb"));
+        let balancer = list.current().clone();
+        list.set_discovered(&urls("s1 s2"));
+        for url in urls("s1 s2") {
+            list.set_reachable(&url, false);
+        }
+        // The marks outlast a change of the list.
+        assert!(list.set_discovered(&urls("s2")));
+        for _ in 0..3 {
+            assert!(!list.fail_over(&balancer, "a server behind it died"));
+        }
+        list.set_reachable("https://s2:1", true);
+        assert!(list.fail_over(&balancer, "gone"));
+        assert_eq!(list.current().url, "https://s2:1");
     }
 
     #[test]

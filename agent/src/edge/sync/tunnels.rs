@@ -3,10 +3,11 @@
 //!
 //! Because the agent opens the tunnels, it can run behind NAT. The agent keeps one idle tunnel open
 //! to every server. A tunnel carries a single request. When that request arrives, the agent opens
-//! the next tunnel (decision 028).
+//! the next tunnel (decision 028). These attempts also show which servers the agent can reach.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -31,8 +32,9 @@ use tokio_rustls::TlsConnector;
 use tower::ServiceExt;
 use tracing::debug;
 
-/// Interval between checks for added or removed servers.
-const SERVER_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// A server counts as unreachable while its TCP handshake takes longer. The agent's requests would
+/// time out too.
+const REACHABLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for opening a tunnel.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,6 +59,12 @@ pub(crate) struct TunnelDialer {
     tls: watch::Receiver<Arc<rustls::ClientConfig>>,
     router: Router,
     slots: Arc<Semaphore>,
+}
+
+/// A server whose reachability the dialer records.
+struct ProbedServer {
+    url: String,
+    list: SharedServerList,
 }
 
 /// The result of an attempt to open a tunnel.
@@ -85,28 +93,33 @@ impl TunnelDialer {
     pub(crate) async fn run(self, servers: SharedServerList) {
         let mut tasks = JoinSet::new();
         let mut running: BTreeMap<String, AbortHandle> = BTreeMap::new();
+        let mut changes = servers.subscribe();
         loop {
+            while tasks.try_join_next().is_some() {}
             let all = servers.all();
             for (_, left) in running.extract_if(.., |server, _| !all.contains(server)) {
                 left.abort();
             }
             for server in all {
                 let tunnels = self.clone();
-                running
-                    .entry(server.clone())
-                    .or_insert_with(|| tasks.spawn(tunnels.run_for_server(server)));
+                running.entry(server.clone()).or_insert_with(|| {
+                    tasks.spawn(tunnels.run_for_server(server, servers.clone()))
+                });
             }
-            sleep(SERVER_POLL_INTERVAL).await;
+            // This holds a sender, so waiting cannot fail.
+            changes.changed().await.ok();
         }
     }
 
     /// Keeps an idle tunnel open to this server.
-    async fn run_for_server(self, server: String) {
+    async fn run_for_server(self, server: String, list: SharedServerList) {
+        let url = server.clone();
+        let probed = ProbedServer { url, list };
         let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
         let mut busy = JoinSet::new();
         while let Ok(permit) = Arc::clone(&self.slots).acquire_owned().await {
             while busy.try_join_next().is_some() {}
-            let attempt = timeout(CONNECT_TIMEOUT, self.open(&server)).await;
+            let attempt = timeout(CONNECT_TIMEOUT, self.open(&probed)).await;
             match attempt.unwrap_or_else(|late| Err(late.into())) {
                 Ok(TunnelDialOutcome::Tunnel(tunnel)) => {
                     let (since, (on_request, was_used)) = (Instant::now(), oneshot::channel());
@@ -139,9 +152,9 @@ impl TunnelDialer {
         }
     }
 
-    async fn open(&self, server: &str) -> io::Result<TunnelDialOutcome> {
-        let host_port = server_host_port(server);
-        let stream = TcpStream::connect(&host_port).await?;
+    async fn open(&self, server: &ProbedServer) -> io::Result<TunnelDialOutcome> {
+        let host_port = server_host_port(&server.url);
+        let stream = server.connect().await?;
         stream.set_nodelay(true)?;
         set_keepalive(&stream)?;
         let connector = TlsConnector::from(Arc::clone(&self.tls.borrow()));
@@ -165,6 +178,29 @@ impl TunnelDialer {
         }
         let tunnel = hyper::upgrade::on(response).await;
         Ok(TunnelDialOutcome::Tunnel(tunnel.map_err(io::Error::other)?))
+    }
+}
+
+impl ProbedServer {
+    /// Connects to the server, and records in the list whether that works.
+    async fn connect(&self) -> io::Result<TcpStream> {
+        let mut connecting = pin!(TcpStream::connect(server_host_port(&self.url)));
+        let connected = match timeout(REACHABLE_TIMEOUT, &mut connecting).await {
+            Ok(connected) => connected,
+            Err(_slow) => {
+                self.list.set_reachable(&self.url, false);
+                connecting.await
+            }
+        };
+        self.list.set_reachable(&self.url, connected.is_ok());
+        connected
+    }
+}
+
+impl Drop for ProbedServer {
+    /// Without further probes, requests must try the server themselves.
+    fn drop(&mut self) {
+        self.list.set_reachable(&self.url, true);
     }
 }
 

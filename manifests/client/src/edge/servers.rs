@@ -71,6 +71,14 @@ impl SharedServerList {
         }
     }
 
+    /// Records the outcome of a probe, as [`ServerList::set_reachable`] does.
+    pub fn set_reachable(&self, url: &str, is_reachable: bool) {
+        self.0.send_if_modified(|list| {
+            list.set_reachable(url, is_reachable);
+            false
+        });
+    }
+
     /// Updates the list with the cluster's current servers.
     pub fn set_discovered(&self, discovered: &[String]) {
         self.0
