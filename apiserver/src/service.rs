@@ -33,6 +33,7 @@ use crate::edge::handlers::health::readiness_failure;
 use crate::edge::live;
 use crate::edge::outages::OutageMeter;
 use crate::edge::pipeline::ApiHandler;
+use crate::edge::transport::agent_client::AgentProxy;
 use crate::edge::transport::in_process_client::InProcessClient;
 use crate::edge::transport::listener::ApiListener;
 use crate::edge::usage_history::{self, UsageHistoryHandle};
@@ -180,8 +181,7 @@ impl Service {
             let identity = boot::identity(&options, &bound).await?;
             let (store, store_service) = boot::store(&options, &mut bound, &identity).await?;
             let vault = Arc::new(boot::vault(&options, &identity.trust.serving, &store)?);
-            let agents =
-                crate::edge::handlers::agent_proxy::AgentProxy::new(identity.tls.client()?);
+            let agents = AgentProxy::new(identity.tls.client()?, &store, &bound.api_address);
             let engine = engine::build(&options, &store, &vault, &agents);
             let (hub, feeder) = WatchHub::new(store.clone(), vault);
             let outages = OutageMeter::open(&options.data_dir.join(boot::STORE_DIR));

@@ -1,5 +1,6 @@
 //! Connections, HTTP/1.1, HTTP/2 and WebSockets, and the encoding of requests and responses.
 
+pub(crate) mod agent_client;
 pub(crate) mod compress;
 pub(crate) mod connection_limits;
 pub(crate) mod deadline_body;

@@ -8,7 +8,7 @@ use store::ReplicatedStore;
 
 use super::Options;
 use crate::bootstrap;
-use crate::edge::handlers::agent_proxy::AgentProxy;
+use crate::edge::transport::agent_client::AgentProxy;
 use crate::engine::ApiEngine;
 
 pub(super) fn build(

@@ -13,29 +13,30 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::rig::{TestApiServer, framework, now_s, raw, task};
 
-/// Serves one request over mutual TLS with `response`. Returns the request line.
-async fn agent(server: &TestApiServer, listener: TcpListener, response: &'static str) -> String {
+/// Serves one request over mutual TLS with `response`. Returns the request line, or `None` if the
+/// server sends no request.
+async fn agent(
+    server: &TestApiServer,
+    listener: &TcpListener,
+    name: &str,
+    response: &'static str,
+) -> Option<String> {
     let ca = server.ca();
     let names = ["stoa-agent".to_owned()];
     let pair = ca
-        .issue(&CertSubject::Agent("a1".into()), &names, now_s())
+        .issue(&CertSubject::Agent(name.into()), &names, now_s())
         .unwrap();
     // Only servers may request logs from an agent.
     let acceptor = TlsAcceptor::from(Arc::new(pki::peer_server(&ca, &pair).unwrap()));
     let (tcp, _) = listener.accept().await.unwrap();
-    let mut tls = acceptor.accept(tcp).await.unwrap();
+    let mut tls = acceptor.accept(tcp).await.ok()?;
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
-        head.push(tls.read_u8().await.unwrap());
+        head.push(tls.read_u8().await.ok()?);
     }
     tls.write_all(response.as_bytes()).await.unwrap();
     tls.shutdown().await.unwrap();
-    String::from_utf8(head)
-        .unwrap()
-        .lines()
-        .next()
-        .unwrap()
-        .to_owned()
+    Some(String::from_utf8(head).ok()?.lines().next()?.to_owned())
 }
 
 pub(crate) const LOG: &str =
@@ -91,14 +92,19 @@ async fn logs_come_from_the_agent() {
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     bind_task(&server, &listener.local_addr().unwrap().to_string()).await;
+    let (line, (code, _)) = tokio::join!(
+        agent(&server, &listener, "a2", HELLO),
+        raw(&admin, "GET", LOG, &[], "")
+    );
+    assert_eq!((line, code), (None, 503), "another agent has the address");
     let (line, (code, text)) = tokio::join!(
-        agent(&server, listener, HELLO),
+        agent(&server, &listener, "a1", HELLO),
         raw(&admin, "GET", LOG, &[], "")
     );
     assert_eq!((code, text), (200, json!("hello\n")));
     let uid = created.metadata.uid.unwrap();
     assert_eq!(
-        line,
+        line.unwrap(),
         format!("GET /v1/tasks/{uid}/0/log?follow=true&tailLines=3 HTTP/1.1")
     );
     server.stop().await;

@@ -15,6 +15,7 @@ use crate::rig::{TIMEOUT, TestApiServer, raw};
 pub(crate) const NOWHERE: &str = "127.0.0.1:1";
 
 const TUNNEL: &str = "/apis/stoa.dev/v1/agents/a1/line";
+const RELAY: &str = "/apis/stoa.dev/v1/agents/a1/relay";
 
 /// A connection, and the last HTTP head received on it.
 pub(crate) struct TestTunnel {
@@ -25,11 +26,19 @@ pub(crate) struct TestTunnel {
 impl TestTunnel {
     /// Requests a tunnel for the agent `a1` and reads the server's response.
     async fn send_request(server: &TestApiServer, subject: CertSubject, headers: &str) -> Self {
+        Self::get(server, subject, (TUNNEL, headers)).await
+    }
+
+    async fn get(
+        server: &TestApiServer,
+        subject: CertSubject,
+        (path, headers): (&str, &str),
+    ) -> Self {
         let mut stream = RawDialer::for_subject(server, &subject)
             .dial()
             .await
             .unwrap();
-        let request = format!("GET {TUNNEL} HTTP/1.1\r\nHost: x\r\n{headers}\r\n");
+        let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\n{headers}\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         stream.flush().await.unwrap();
         let head = String::new();
@@ -127,6 +136,61 @@ async fn requests_go_over_tunnels() {
         send_request()
     );
     server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_server_gets_a_relay_and_an_unused_one_leaves_the_tunnel_idle() {
+    let server = TestApiServer::start().await;
+    create_task(&server).await;
+    bind_task(&server, NOWHERE).await;
+    let peer = || CertSubject::Server("s2".into());
+    let absent = TestTunnel::get(&server, peer(), (RELAY, UPGRADE)).await;
+    assert_eq!(absent.code(), "404", "{}", absent.head);
+    let tunnel = TestTunnel::open(&server).await;
+    let acting =
+        format!("{UPGRADE}Impersonate-User: stoa:server:s2\r\nImpersonate-Group: stoa:servers\r\n");
+    for (subject, headers, code) in [
+        (CertSubject::Agent("a1".into()), UPGRADE, "403"),
+        (CertSubject::Admin, UPGRADE, "403"),
+        (CertSubject::Admin, acting.as_str(), "403"),
+        (peer(), "", "204"),
+        (peer(), UPGRADE, "101"),
+    ] {
+        let name = format!("{subject:?} {headers}");
+        let relay = TestTunnel::get(&server, subject, (RELAY, headers)).await;
+        assert_eq!(relay.code(), code, "{name}: {}", relay.head);
+    }
+    let admin = server.admin().await;
+    let (response, ()) = tokio::join!(raw(&admin, "GET", LOG, &[], ""), tunnel.respond());
+    assert_eq!(response, (200, json!("hello\n")));
+    server.stop().await;
+}
+
+/// As behind a load balancer, the agent has one tunnel at a time, and each ends at another server.
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_at_all_servers_follow_the_agents_tunnel() {
+    let first = TestApiServer::start().await;
+    let servers = [first.joined_by("s2").await, first];
+    create_task(&servers[1]).await;
+    bind_task(&servers[1], NOWHERE).await;
+    let admins = [servers[0].admin().await, servers[1].admin().await];
+    let mut tunnel = TestTunnel::open(&servers[0]).await;
+    for holders in [[0, 0, 0, 0], [0, 1, 0, 1], [1, 1, 1, 0]] {
+        let requests = [0, 1, 0, 1].map(|at| raw(&admins[at], "GET", LOG, &[], ""));
+        let agent = async {
+            for holder in holders {
+                tunnel.respond().await;
+                tunnel = TestTunnel::open(&servers[holder]).await;
+            }
+            tunnel
+        };
+        let responses;
+        (responses, tunnel) = tokio::join!(futures::future::join_all(requests), agent);
+        assert_eq!(responses, vec![(200, json!("hello\n")); 4]);
+    }
+    for server in servers {
+        server.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,13 +7,9 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use http::{HeaderMap, Method, Request};
+use http::{HeaderMap, Method};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 use manifests::kinds::{GROUP, VERSION};
 use objects::body::RawBody as CallBody;
 use objects::object::ResponseObject;
@@ -22,18 +18,14 @@ use objects::status::{GroupResource, StatusError};
 use objects::task_subresources::{self, StreamSubresource};
 use objects::user::User;
 use registry::task_fields::{TaskFields, is_pod_task};
-use rustls::ClientConfig;
-use rustls_pki_types::ServerName;
 use serde_json::Value;
 
-use super::join::AGENT_NAME;
 use super::pod_container;
 use super::resources::RequestInfo;
 use crate::ambient;
 use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall};
 use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
-use crate::edge::transport::tunnels::TunnelRegistry;
 use crate::edge::transport::{response, websocket};
 
 /// Maximum size of an agent's error text that is passed on.
@@ -44,88 +36,6 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// The text format that every version of Prometheus reads.
 pub(super) const METRICS_MEDIA: &str = "text/plain; version=0.0.4; charset=utf-8";
-
-/// Maximum number of tunnels tried for one request. The first may be a stale one, from an agent
-/// that disappeared without closing it and has reconnected.
-const TUNNEL_ATTEMPTS: usize = 2;
-
-/// Sends requests to agents: through a tunnel if the agent has one to this server, otherwise to its
-/// address. Agents of release 59ace76 have no tunnels.
-#[derive(Clone, Debug)]
-pub(crate) struct AgentProxy {
-    pub(crate) tunnels: TunnelRegistry,
-    direct: legacy::Client<HttpsConnector<HttpConnector>, Body>,
-}
-
-impl AgentProxy {
-    /// Connects with the server's certificate. All agents have the same name in theirs.
-    pub(crate) fn new(tls: ClientConfig) -> Self {
-        let name = ServerName::try_from(AGENT_NAME).expect("a constant DNS name is valid");
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_connect_timeout(Some(std::time::Duration::from_secs(5)));
-        tcp.set_keepalive(Some(std::time::Duration::from_secs(30)));
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(tls)
-            .https_only()
-            .with_server_name_resolver(FixedServerNameResolver::new(name))
-            .enable_http1()
-            .wrap_connector(tcp);
-        Self {
-            tunnels: TunnelRegistry::default(),
-            direct: legacy::Client::builder(TokioExecutor::new()).build(connector),
-        }
-    }
-
-    /// Sends a request to an agent. It must be idempotent, because it is retried if a tunnel fails.
-    /// The error is a message for the user.
-    pub(crate) async fn send(
-        &self,
-        agent: &str,
-        address: Option<&str>,
-        (method, path, headers): (&Method, &str, &HeaderMap),
-    ) -> Result<http::Response<Incoming>, String> {
-        let mut failed = None;
-        for _ in 0..TUNNEL_ATTEMPTS {
-            let Some(tunnel) = self.tunnels.client_for(agent) else {
-                break;
-            };
-            match tunnel.send(agent_request(method, path, headers)?).await {
-                Ok(responded) => return Ok(responded),
-                Err(error) => failed = Some(error),
-            }
-        }
-        let dialled = self.dial(address, (method, path, headers)).await;
-        dialled.map_err(|error| match failed {
-            Some(line) => format!("{line}; {error}"),
-            None => error,
-        })
-    }
-
-    async fn dial(
-        &self,
-        address: Option<&str>,
-        (method, path, headers): (&Method, &str, &HeaderMap),
-    ) -> Result<http::Response<Incoming>, String> {
-        let address = address.ok_or("it has not reported an address")?;
-        let request = agent_request(method, &format!("https://{address}{path}"), headers)?;
-        let responded = self.direct.request(request).await;
-        responded.map_err(|error| {
-            let cause = std::error::Error::source(&error).map(ToString::to_string);
-            format!("{address}: {}", cause.unwrap_or_else(|| error.to_string()))
-        })
-    }
-}
-
-fn agent_request(method: &Method, uri: &str, headers: &HeaderMap) -> Result<Request<Body>, String> {
-    let request = Request::builder()
-        .method(method)
-        .uri(uri)
-        .body(Body::empty());
-    let mut request = request.map_err(|error| format!("{uri}: {error}"))?;
-    request.headers_mut().clone_from(headers);
-    Ok(request)
-}
 
 /// Returns the proxied subresource for this path, if there is one.
 pub(crate) fn subresource(resource_path: &ResourcePath) -> Option<&'static StreamSubresource> {

@@ -13,7 +13,7 @@ use objects::params::Params;
 use objects::registry::{ResourceDescriptor, ResourceOrigin};
 use objects::selector::field;
 use objects::status::{GroupResource, StatusError};
-use objects::user::{CONTROLLERS, RequestAttributes, User};
+use objects::user::{RequestAttributes, User};
 
 use super::{
     agent_images, aggregation, exec, explanations, overview, reviews, sandbox_files, stoa_routes,
@@ -113,12 +113,12 @@ pub(crate) struct RequestInfo {
 }
 
 /// Waits for a concurrency permit. The cluster's controllers are exempt: they limit themselves, and
-/// everything depends on them.
+/// everything depends on them. So are servers, which wait here for the tunnels of agents.
 pub(crate) async fn acquire_permit(
     context: &ApiContext,
     user: &User,
 ) -> Result<Option<RequestPermit>, StatusError> {
-    if user.is_in(CONTROLLERS) {
+    if user.is_system() {
         return Ok(None);
     }
     context.requests.acquire(&user.name).await.map(Some)

@@ -38,7 +38,7 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 24] = [
+pub const CLUSTER_ROUTES: [&str; 25] = [
     "transactions",
     "join",
     "jointokens",
@@ -57,6 +57,7 @@ pub const CLUSTER_ROUTES: [&str; 24] = [
     "agents/inventory",
     "agents/token",
     "agents/line",
+    "agents/relay",
     "agents/metrics",
     "agents/images",
     "agents/config",
@@ -198,6 +199,9 @@ async fn handle_cluster_route(
         ("get", "agents", Some(agent), Some("line")) => {
             let agent = agent.to_owned();
             tunnels::handle(context, &agent, info, &request)
+        }
+        ("get", "agents", Some(agent), Some("relay")) => {
+            tunnels::relay::handle(context, agent, &info, request).await
         }
         ("get", "agents", Some(agent), Some("metrics")) => {
             agent_proxy::metrics(context, &info, agent).await

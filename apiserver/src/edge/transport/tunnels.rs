@@ -3,220 +3,260 @@
 //!
 //! Every agent keeps one idle tunnel open. A tunnel carries a single request; the agent then opens
 //! the next one. This avoids head-of-line blocking, and an idle tunnel needs no buffer (decision
-//! 028).
+//! 028). A tunnel that ends at another server is used through `relay.rs`.
+
+pub(crate) mod relay;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::Response;
-use client::edge::dialler;
-use hyper::body::Incoming;
+use http::header;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use manifests::wire::TUNNEL_PROTOCOL;
 use objects::status::StatusError;
 use registry::authorize;
 use tokio::io::AsyncReadExt;
-use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::{Mutex as AsyncMutex, Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::upgrade::ProtocolUpgrade;
 use crate::edge::auth::reauthorizer::ReauthorizationGuard;
 use crate::edge::context::ApiContext;
 use crate::edge::handlers::resources::RequestInfo;
 
-/// Maximum number of requests queued for one agent's tunnels. Each takes a few hundred bytes, and a
-/// new tunnel arrives within milliseconds.
+/// Maximum number of requests that wait for one agent's tunnels. Each takes a few hundred bytes, and
+/// a new tunnel arrives within milliseconds.
 const WAITING_MAX: usize = 4_096;
 
-/// How long an agent may take to start its response. The TCP connection of an agent that
-/// disappeared without closing it stays open for longer.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long a used tunnel stays registered, so that requests wait for the agent's next tunnel. A
-/// quick response arrives before that one is open.
+/// How long an agent may take to replace a used tunnel. A quick response arrives before the next
+/// one is open.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
-type TunnelResponse = http::Response<Incoming>;
+/// How long an idle tunnel may take to reach the request that waits for it.
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// The tunnels of all agents. Clones share them.
+type TunnelStream = TokioIo<Upgraded>;
+
+/// The agents that have a tunnel to this server, or for which a request waits. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct TunnelRegistry(Arc<Mutex<HashMap<Box<str>, Arc<AgentTunnels>>>>);
+pub(crate) struct TunnelRegistry(Arc<Mutex<HashMap<Box<str>, Weak<AgentTunnels>>>>);
 
-/// The request queue of one agent, from which its tunnels take requests.
+/// The tunnels of one agent, and the requests that wait for them.
 #[derive(Debug)]
-struct AgentTunnels {
-    queue: mpsc::Sender<TunnelRequest>,
-    receiver: AsyncMutex<mpsc::Receiver<TunnelRequest>>,
-    /// The number of open tunnels. It changes only while the registry is locked.
-    open: AtomicUsize,
-}
-
-/// A request, and the channel for its response.
-#[derive(Debug)]
-struct TunnelRequest {
-    request: Request,
-    response: oneshot::Sender<Result<TunnelResponse, TunnelRequestError>>,
-}
-
-/// Sends requests to one agent.
-#[derive(Debug)]
-pub(crate) struct TunnelClient(mpsc::Sender<TunnelRequest>);
-
-/// Why a request through a tunnel failed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum TunnelRequestError {
-    /// The agent's request queue is full.
-    #[error("too many requests are queued for it")]
-    Busy,
-    /// The agent's last tunnel closed before it took the request.
-    #[error("its tunnel to this server has closed")]
-    Closed,
-    /// The tunnel failed during the request.
-    #[error("its tunnel to this server failed: {0}")]
-    Failed(hyper::Error),
-    /// The agent did not start its response in time.
-    #[error("its tunnel to this server timed out")]
-    TimedOut,
-}
-
-/// An open tunnel. Dropping it removes it from the registry.
-struct RegisteredTunnel {
-    tunnels: TunnelRegistry,
+pub(crate) struct AgentTunnels {
+    registry: TunnelRegistry,
     name: Box<str>,
+    /// Senders wait in the order of their arrival, and leave nothing behind if they give up.
+    queue: mpsc::Sender<oneshot::Sender<ClaimedTunnel>>,
+    receiver: AsyncMutex<mpsc::Receiver<oneshot::Sender<ClaimedTunnel>>>,
+    waiting: Semaphore,
+    counts: Mutex<TunnelCounts>,
+    /// Held by the one request that searches the other servers.
+    last_search: AsyncMutex<Option<relay::FailedTunnelSearch>>,
+}
+
+#[derive(Debug, Default)]
+struct TunnelCounts {
+    /// Tunnels that are idle, in use, or were used a moment ago.
+    open: usize,
+    idle: usize,
+    /// Until when the agent's next tunnel is expected at this server.
+    replacement_due: Option<Instant>,
+}
+
+/// A tunnel that is reserved for one request. It is idle again if it is dropped unused.
+#[derive(Debug)]
+pub(crate) struct ClaimedTunnel(Option<(TunnelStream, TunnelLease)>);
+
+/// Keeps a used tunnel counted as a connection of this server, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct TunnelLease(oneshot::Sender<TunnelStream>);
+
+/// The agent's request queue is full.
+#[derive(Debug, thiserror::Error)]
+#[error("too many requests are queued for it")]
+pub(crate) struct TunnelQueueFull;
+
+/// An open tunnel.
+struct RegisteredTunnel {
     agent: Arc<AgentTunnels>,
+    /// Whether the agent dialled this server's own address. Through a load balancer, its next
+    /// tunnel can arrive at any server.
+    is_direct: bool,
+    is_idle: bool,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl TunnelRegistry {
-    /// Returns a client for the agent, or `None` if it has no tunnel to this server.
-    pub(crate) fn client_for(&self, agent: &str) -> Option<TunnelClient> {
-        let all = self.lock();
-        all.get(agent)
-            .map(|agent| TunnelClient(agent.queue.clone()))
+    /// Returns true if the agent has a tunnel to this server, idle or not.
+    pub(crate) fn is_connected(&self, agent: &str) -> bool {
+        // Dropping the entry locks the registry, so it must outlive the guard.
+        let found = lock(&self.0).get(agent).and_then(Weak::upgrade);
+        found.is_some_and(|tunnels| tunnels.is_connected())
     }
 
-    fn open(&self, name: &str) -> RegisteredTunnel {
-        let mut all = self.lock();
-        let agent = all.entry(name.into()).or_insert_with(|| {
-            let (queue, receiver) = mpsc::channel(WAITING_MAX);
-            let receiver = AsyncMutex::new(receiver);
-            let open = AtomicUsize::new(0);
-            Arc::new(AgentTunnels {
-                queue,
-                receiver,
-                open,
-            })
-        });
-        agent.open.fetch_add(1, Ordering::Relaxed);
-        RegisteredTunnel {
-            tunnels: self.clone(),
-            name: name.into(),
-            agent: Arc::clone(agent),
+    /// Returns the agent's entry, which exists for as long as anything holds it.
+    pub(crate) fn entry(&self, agent: &str) -> Arc<AgentTunnels> {
+        let mut all = lock(&self.0);
+        if let Some(found) = all.get(agent).and_then(Weak::upgrade) {
+            return found;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Box<str>, Arc<AgentTunnels>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        let (queue, receiver) = mpsc::channel(1);
+        let created = Arc::new(AgentTunnels {
+            registry: self.clone(),
+            name: agent.into(),
+            queue,
+            receiver: AsyncMutex::new(receiver),
+            waiting: Semaphore::new(WAITING_MAX),
+            counts: Mutex::default(),
+            last_search: AsyncMutex::default(),
+        });
+        all.insert(agent.into(), Arc::downgrade(&created));
+        created
     }
 }
 
-impl Drop for RegisteredTunnel {
+impl Drop for AgentTunnels {
     fn drop(&mut self) {
-        let mut all = self.tunnels.lock();
-        if self.agent.open.fetch_sub(1, Ordering::Relaxed) == 1 {
+        let mut all = lock(&self.registry.0);
+        // Another thread may have replaced the entry already.
+        if all.get(&self.name).is_some_and(|it| it.strong_count() == 0) {
             all.remove(&self.name);
         }
     }
 }
 
-impl TunnelClient {
-    /// Sends a request over the next idle tunnel.
+impl AgentTunnels {
+    /// Waits for the next idle tunnel to this server, however long that takes.
     ///
     /// # Errors
-    /// There is no tunnel, the queue is full, or the tunnel fails or times out before the response
-    /// starts.
-    pub(crate) async fn send(self, request: Request) -> Result<TunnelResponse, TunnelRequestError> {
-        let (response, receiver) = oneshot::channel();
-        self.0
-            .try_send(TunnelRequest { request, response })
-            .map_err(|refused| match refused {
-                mpsc::error::TrySendError::Full(_) => TunnelRequestError::Busy,
-                mpsc::error::TrySendError::Closed(_) => TunnelRequestError::Closed,
-            })?;
-        receiver
-            .await
-            .map_err(|_dropped| TunnelRequestError::Closed)?
+    /// Too many requests are waiting.
+    pub(crate) async fn claim(&self) -> Result<ClaimedTunnel, TunnelQueueFull> {
+        let permit = self.waiting.try_acquire();
+        let _permit = permit.map_err(|_none| TunnelQueueFull)?;
+        loop {
+            let (sender, claimed) = oneshot::channel();
+            // This holds the receiver, so the channel is open.
+            self.queue.send(sender).await.ok();
+            if let Ok(tunnel) = claimed.await {
+                return Ok(tunnel);
+            }
+        }
+    }
+
+    /// Completes once no tunnel is idle at this server, or about to arrive at it.
+    pub(crate) async fn none_expected(&self) {
+        while let Some(due) = self.expected_until(Instant::now()) {
+            sleep_until(due).await;
+        }
+    }
+
+    fn expected_until(&self, now: Instant) -> Option<Instant> {
+        let counts = lock(&self.counts);
+        let handover = (counts.idle > 0).then(|| now + HANDOVER_TIMEOUT);
+        handover.or(counts.replacement_due.filter(|due| *due > now))
+    }
+
+    fn is_connected(&self) -> bool {
+        lock(&self.counts).open > 0
+    }
+
+    fn has_idle(&self) -> bool {
+        lock(&self.counts).idle > 0
+    }
+
+    /// Returns the next request that is still waiting.
+    async fn next_request(&self) -> Option<oneshot::Sender<ClaimedTunnel>> {
+        let mut receiver = self.receiver.lock().await;
+        loop {
+            let request = receiver.recv().await?;
+            if !request.is_closed() {
+                return Some(request);
+            }
+        }
+    }
+}
+
+impl ClaimedTunnel {
+    /// Uses up the tunnel.
+    pub(crate) fn into_parts(mut self) -> (TunnelStream, TunnelLease) {
+        self.0.take().expect("only this method and `drop` empty it")
+    }
+}
+
+impl Drop for ClaimedTunnel {
+    fn drop(&mut self) {
+        if let Some((stream, TunnelLease(owner))) = self.0.take() {
+            // At shutdown, the owner is gone and the tunnel closes.
+            owner.send(stream).ok();
+        }
     }
 }
 
 impl RegisteredTunnel {
-    /// Waits for a request, sends it to the agent, and relays the response.
-    async fn serve(
-        &self,
-        tunnel: Upgraded,
-        guard: &ReauthorizationGuard,
-        shutdown: &CancellationToken,
-    ) {
-        let mut tunnel = TokioIo::new(tunnel);
-        let queued = tokio::select! {
-            queued = self.next() => queued,
-            // An agent sends nothing before a request, so this is the end of the connection.
-            _ended = tunnel.read_u8() => None,
-            () = guard.revoked() => None,
-            () = shutdown.cancelled() => None,
+    fn new(agent: Arc<AgentTunnels>, is_direct: bool) -> Self {
+        lock(&agent.counts).open += 1;
+        let mut tunnel = Self {
+            agent,
+            is_direct,
+            is_idle: false,
         };
-        if let Some(queued) = queued {
-            // Boxed, so that idle tunnels stay small.
-            let carried = Box::pin(forward(queued, tunnel.into_inner())).await;
-            if let Err(error) = carried {
-                tracing::debug!(agent = self.name, %error, "tunnel closed");
-            } else {
-                sleep(REPLACEMENT_TIMEOUT).await;
+        tunnel.mark_idle();
+        tunnel
+    }
+
+    /// Offers the tunnel to the waiting requests, until one has used it or it ends.
+    async fn serve(mut self, mut stream: TunnelStream, guard: &ReauthorizationGuard) {
+        loop {
+            let request = tokio::select! {
+                biased;
+                // An agent sends nothing before a request, so this is the end of the connection.
+                _ended = stream.read_u8() => None,
+                () = guard.revoked() => None,
+                request = self.agent.next_request() => request,
+            };
+            let Some(request) = request else { return };
+            self.mark_claimed();
+            let (owner, returned) = oneshot::channel();
+            let claimed = ClaimedTunnel(Some((stream, TunnelLease(owner))));
+            // If the request has just given up, this drops the claim.
+            request.send(claimed).ok();
+            match returned.await {
+                Ok(unused) => stream = unused,
+                Err(_used) => return sleep(REPLACEMENT_TIMEOUT).await,
             }
+            self.mark_idle();
         }
     }
 
-    /// Returns the next request whose caller is still waiting.
-    async fn next(&self) -> Option<TunnelRequest> {
-        let mut next = self.agent.receiver.lock().await;
-        loop {
-            let queued = next.recv().await?;
-            if !queued.response.is_closed() {
-                return Some(queued);
-            }
+    fn mark_idle(&mut self) {
+        self.is_idle = true;
+        lock(&self.agent.counts).idle += 1;
+    }
+
+    fn mark_claimed(&mut self) {
+        self.is_idle = false;
+        let mut counts = lock(&self.agent.counts);
+        counts.idle -= 1;
+        if self.is_direct {
+            counts.replacement_due = Some(Instant::now() + REPLACEMENT_TIMEOUT);
         }
     }
 }
 
-async fn forward(queued: TunnelRequest, tunnel: Upgraded) -> hyper::Result<()> {
-    let TunnelRequest {
-        request,
-        mut response,
-    } = queued;
-    let (mut agent, connection) = match dialler::handshake(Box::new(TokioIo::new(tunnel))).await {
-        Ok(ready) => ready,
-        Err(error) => {
-            response.send(Err(TunnelRequestError::Failed(error))).ok();
-            return Ok(());
-        }
-    };
-    let exchange = async move {
-        tokio::select! {
-            responded = agent.send_request(request) => {
-                response.send(responded.map_err(TunnelRequestError::Failed)).ok();
-            }
-            () = sleep(RESPONSE_TIMEOUT) => {
-                response.send(Err(TunnelRequestError::TimedOut)).ok();
-            }
-            () = response.closed() => {}
-        }
-    };
-    let (ended, ()) = tokio::join!(connection, exchange);
-    ended
+impl Drop for RegisteredTunnel {
+    fn drop(&mut self) {
+        let mut counts = lock(&self.agent.counts);
+        counts.open -= 1;
+        counts.idle -= usize::from(self.is_idle);
+    }
 }
 
 /// Accepts a tunnel from an agent.
@@ -247,9 +287,13 @@ pub(crate) fn handle(
     })?;
     upgrade.enable_keepalive().map_err(StatusError::internal)?;
     let guard = context.reauthorizer.register(info.grant);
-    let (tunnel, shutdown) = (context.agents.tunnels.open(agent), context.shutdown.clone());
+    let dialled = request.headers().get(header::HOST);
+    let is_direct = dialled.is_some_and(|host| *host == context.address);
+    let tunnel = RegisteredTunnel::new(context.agents.tunnels.entry(agent), is_direct);
+    let shutdown = context.shutdown.clone();
     Ok(upgrade.accept(TUNNEL_PROTOCOL, move |upgraded| async move {
-        tunnel.serve(upgraded, &guard, &shutdown).await;
+        let served = tunnel.serve(TokioIo::new(upgraded), &guard);
+        shutdown.run_until_cancelled(served).await;
     }))
 }
 
@@ -262,14 +306,28 @@ mod tests {
     #[test]
     fn concurrently_closed_tunnels_leave_no_registry_entry() {
         let tunnels = TunnelRegistry::default();
+        let open = || RegisteredTunnel::new(tunnels.entry("a1"), true);
         for _ in 0..1_000 {
-            let (one, other) = (tunnels.open("a1"), tunnels.open("a1"));
-            assert!(tunnels.client_for("a1").is_some());
+            let (one, other) = (open(), open());
+            assert!(tunnels.is_connected("a1"));
             thread::scope(|scope| {
                 scope.spawn(|| drop(one));
                 scope.spawn(|| drop(other));
             });
-            assert!(tunnels.client_for("a1").is_none());
+            assert!(lock(&tunnels.0).is_empty());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_direct_tunnel_is_replaced_at_the_same_server() {
+        for (is_direct, expected) in [(true, REPLACEMENT_TIMEOUT), (false, Duration::ZERO)] {
+            let agent = TunnelRegistry::default().entry("a1");
+            let mut tunnel = RegisteredTunnel::new(Arc::clone(&agent), is_direct);
+            let started = Instant::now();
+            assert!(agent.expected_until(started).is_some());
+            tunnel.mark_claimed();
+            agent.none_expected().await;
+            assert_eq!(started.elapsed(), expected);
         }
     }
 }

@@ -21,8 +21,8 @@ use super::write_coalescing::UnbufferedStream;
 
 /// The interval of TCP keepalive probes, which also keep the connection's entry in a NAT's table. The
 /// connection ends after this many lost probes, or when data stays unacknowledged for as long.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
-const KEEPALIVE_PROBES: u32 = 3;
+pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+pub(super) const KEEPALIVE_PROBES: u32 = 3;
 
 /// A client's connection. Only the console's loopback listener has no TLS.
 pub(crate) type ClientStream = Either<TlsStream<TcpStream>, TcpStream>;
@@ -64,17 +64,9 @@ impl ProtocolUpgrade {
 
     /// Turns on keepalive probes, for a protocol that has no pings.
     pub(crate) fn enable_keepalive(&self) -> io::Result<()> {
-        self.connection.stream.with(|stream| {
-            let tcp = match stream {
-                Either::Left(tls) => tls.get_ref().0,
-                Either::Right(tcp) => tcp,
-            };
-            sockopt::set_socket_keepalive(tcp, true)?;
-            sockopt::set_tcp_keepidle(tcp, KEEPALIVE_INTERVAL)?;
-            sockopt::set_tcp_keepintvl(tcp, KEEPALIVE_INTERVAL)?;
-            sockopt::set_tcp_keepcnt(tcp, KEEPALIVE_PROBES)?;
-            let unacknowledged_ms = (KEEPALIVE_INTERVAL * KEEPALIVE_PROBES).as_millis() as u32;
-            Ok(sockopt::set_tcp_user_timeout(tcp, unacknowledged_ms)?)
+        self.connection.stream.with(|stream| match stream {
+            Either::Left(tls) => set_keepalive(tls.get_ref().0),
+            Either::Right(tcp) => set_keepalive(tcp),
         })
     }
 
@@ -108,6 +100,16 @@ impl ProtocolUpgrade {
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         response
     }
+}
+
+/// Turns on keepalive probes.
+pub(super) fn set_keepalive(tcp: &TcpStream) -> io::Result<()> {
+    sockopt::set_socket_keepalive(tcp, true)?;
+    sockopt::set_tcp_keepidle(tcp, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(tcp, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(tcp, KEEPALIVE_PROBES)?;
+    let unacknowledged_ms = (KEEPALIVE_INTERVAL * KEEPALIVE_PROBES).as_millis() as u32;
+    Ok(sockopt::set_tcp_user_timeout(tcp, unacknowledged_ms)?)
 }
 
 /// Returns the comma-separated tokens of a header.

@@ -25,6 +25,10 @@ const INTERVAL_MS: u64 = INTERVAL_S.unsigned_abs() * 1_000;
 /// When in each interval the polls start: late, so that their readings are fresh at its end.
 const POLL_OFFSET_MS: u64 = 7_000;
 
+/// Each server starts up to this much earlier. Behind a load balancer, they would otherwise all wait
+/// for an agent's one tunnel at the same time.
+const POLL_JITTER_MS: u64 = 1_000;
+
 /// The least time between two polls. Each costs the TLS handshake of a new tunnel, so beyond 1,000
 /// agents each is polled less often, and the load stays the same.
 const POLL_SPACING: Duration = Duration::from_millis(10);
@@ -159,8 +163,9 @@ impl<'a> UsageCollector<'a> {
     }
 
     async fn poll_agents(&self) -> Infallible {
+        let jitter_ms = u64::from(ambient::random_u32()) % POLL_JITTER_MS;
         let mut rounds = interval_at(
-            self.instant(POLL_OFFSET_MS),
+            self.instant(POLL_OFFSET_MS - jitter_ms),
             Duration::from_millis(INTERVAL_MS),
         );
         rounds.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -172,8 +177,13 @@ impl<'a> UsageCollector<'a> {
                 .iter()
                 .filter_map(|(key, _)| Some(keys::parse(key)?.name));
             // Only through tunnels, so that the server never dials agents that are gone.
-            let has_tunnel = |name: &&str| self.context.agents.tunnels.client_for(name).is_some();
-            let (reachable, others): (Vec<_>, Vec<_>) = names.partition(has_tunnel);
+            let agents = &self.context.agents;
+            let has_tunnel = |name: &&str| agents.tunnels.is_connected(name);
+            let (mut polled, mut others): (Vec<_>, Vec<_>) = names.partition(has_tunnel);
+            if !agents.relay.peers().is_empty() {
+                // These may have a tunnel to another server.
+                polled.append(&mut others);
+            }
             for name in others {
                 self.cluster.borrow_mut().meter.miss(self.now_ms(), name);
             }
@@ -182,12 +192,16 @@ impl<'a> UsageCollector<'a> {
                 sleep_until(started + POLL_SPACING * index).await;
                 self.poll(name).await;
             };
-            let polls = stream::iter((0_u32..).zip(reachable));
+            let polls = stream::iter((0_u32..).zip(polled));
             polls.for_each_concurrent(POLLS_IN_FLIGHT_MAX, poll).await;
         }
     }
 
     async fn poll(&self, name: &str) {
+        let agents = &self.context.agents;
+        if !agents.tunnels.is_connected(name) && !agents.relay.is_connected(name).await {
+            return self.cluster.borrow_mut().meter.miss(self.now_ms(), name);
+        }
         let response = timeout(usage::AGENT_TIMEOUT, usage::fetch(self.context, name, None)).await;
         let meter = &mut self.cluster.borrow_mut().meter;
         let Ok(Ok(usage)) = response else {

@@ -136,7 +136,7 @@ async fn query_agent(
     fetch(context, name, agent_proxy::str_at(agent, "/status/address")).await
 }
 
-/// Requests an agent's usage through its tunnel, or else at its address.
+/// Requests an agent's usage through a tunnel, or else at its address.
 pub(crate) async fn fetch(
     context: &ApiContext,
     name: &str,

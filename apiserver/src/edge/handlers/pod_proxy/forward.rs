@@ -9,7 +9,8 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 
-use crate::edge::handlers::agent_proxy::{self, AgentProxy};
+use crate::edge::handlers::agent_proxy;
+use crate::edge::transport::agent_client::AgentProxy;
 use crate::engine::service_backends::{PortForwarder, TaskPort};
 
 const BUFFER_BYTES: usize = 32 << 10;
