@@ -60,6 +60,8 @@ mod controller_progress;
 
 mod members;
 
+mod load_balancer;
+
 pub(crate) mod ambient;
 
 mod edge;

@@ -80,6 +80,9 @@ pub struct Options {
     pub peer_listen: SocketAddr,
     /// The `host[:port]` at which others reach this host, if it differs from `listen`.
     pub advertise: Option<String>,
+    /// The `host[:port]` of a load balancer in front of all servers, or `none` to remove it. The
+    /// cluster stores it.
+    pub load_balancer: Option<String>,
     /// What to do with an empty data directory.
     pub bootstrap: ServerBootstrap,
     /// If true, a joining server stays a Raft learner.
@@ -122,6 +125,7 @@ impl Default for Options {
             listen: loopback(7443),
             peer_listen: loopback(7444),
             advertise: None,
+            load_balancer: None,
             bootstrap: ServerBootstrap::Standalone,
             learner: false,
             extra_sans: Vec::new(),
@@ -209,6 +213,7 @@ impl Service {
                 identity.files,
                 identity.tls,
                 identity.saved.as_ref(),
+                bound.load_balancer,
             );
             let listener = ApiListener {
                 tcp: bound.api,

@@ -93,6 +93,10 @@ pub(crate) struct Args {
     /// Address at which others reach this server, if it differs from the listen address
     #[arg(long, env = "STOA_ADVERTISE", value_name = "HOST[:PORT]")]
     advertise: Option<String>,
+    /// Address of a TCP load balancer in front of all servers, for certificates, kubeconfigs and Pods.
+    /// The cluster keeps it until a server starts with another, or with `none`
+    #[arg(long, env = "STOA_LOAD_BALANCER", value_name = "HOST[:PORT]")]
+    load_balancer: Option<String>,
     /// Additional host names or IP addresses for the server's certificate
     #[arg(
         long = "san",
@@ -311,6 +315,7 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
         listen: resolve_address("--listen", &args.listen)?,
         peer_listen: resolve_address("--peer-listen", &args.peer_listen)?,
         advertise: args.advertise.clone(),
+        load_balancer: args.load_balancer.clone(),
         bootstrap: bootstrap(args)?,
         learner: args.learner,
         pod_network: PodNetworkSpec {

@@ -104,6 +104,12 @@ pub fn service_ranges() -> Bytes {
     Bytes::from_static(b"/service-ranges")
 }
 
+/// Returns the key of the address of the load balancer in front of the servers.
+#[must_use]
+pub fn load_balancer() -> Bytes {
+    Bytes::from_static(b"/load-balancer")
+}
+
 /// Returns the key that records that the default StorageClass was created.
 #[must_use]
 pub fn default_class_record() -> Bytes {

@@ -218,26 +218,27 @@ impl<'a> NetworkObjects<'a> {
         Ok(())
     }
 
-    /// Lists these servers as the endpoints of the Service `kubernetes`. A slice has one set of
-    /// ports, so servers on one host need a slice each.
-    pub(crate) fn ensure_api_endpoints(&mut self, servers: &BTreeSet<SocketAddrV4>) {
+    /// Sets the endpoints of the Service `kubernetes`, each with whether it is ready. A slice has one
+    /// set of ports, so servers on one host need a slice each.
+    pub(crate) fn ensure_api_endpoints(&mut self, servers: &BTreeMap<SocketAddrV4, bool>) {
         let (namespace, service) = API_SERVICE;
-        let mut by_port: BTreeMap<u16, Vec<String>> = BTreeMap::new();
-        for server in servers {
+        let mut by_port: BTreeMap<u16, Vec<(String, bool)>> = BTreeMap::new();
+        for (server, is_ready) in servers {
             by_port
                 .entry(server.port())
                 .or_default()
-                .push(server.ip().to_string());
+                .push((server.ip().to_string(), *is_ready));
         }
         let (mut subsets, mut slices) = (Vec::new(), BTreeSet::new());
         for (n, (port, addresses)) in by_port.into_iter().enumerate() {
             let ports = json!([{"name": "https", "port": port, "protocol": "TCP"}]);
-            let each = |one: fn(&String) -> Value| addresses.iter().map(one).collect::<Value>();
-            subsets.push(json!({"addresses": each(|ip| json!({ "ip": ip })), "ports": ports}));
+            subsets.push(endpoints_subset(&addresses, &ports));
+            let endpoint = |(ip, ready)| json!({"addresses": [ip], "conditions": {"ready": ready}});
+            let endpoints: Value = addresses.into_iter().map(endpoint).collect();
             let slice = json!({
                 "metadata": {"labels": {SERVICE_NAME_LABEL: service, MANAGED_BY.0: MANAGED_BY.1}},
                 "addressType": "IPv4", "ports": ports,
-                "endpoints": each(|ip| json!({"addresses": [ip], "conditions": {"ready": true}})),
+                "endpoints": endpoints,
             });
             let name = if n == 0 {
                 service.to_owned()
@@ -293,6 +294,19 @@ impl<'a> NetworkObjects<'a> {
         wanted["kind"] = T::KIND.into();
         (key, wanted)
     }
+}
+
+/// Returns a subset of an Endpoints object, for IP addresses with whether each is ready.
+fn endpoints_subset(addresses: &[(String, bool)], ports: &Value) -> Value {
+    let mut subset = json!({ "ports": ports });
+    for (field, wanted) in [("addresses", true), ("notReadyAddresses", false)] {
+        let found = addresses.iter().filter(|(_, ready)| *ready == wanted);
+        let found: Vec<Value> = found.map(|(ip, _)| json!({ "ip": ip })).collect();
+        if !found.is_empty() {
+            subset[field] = found.into();
+        }
+    }
+    subset
 }
 
 fn api_service_key() -> Bytes {

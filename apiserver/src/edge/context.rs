@@ -34,6 +34,7 @@ use crate::engine::ApiEngine;
 use crate::fair::FairQueueLimits;
 use crate::heartbeats::{Heartbeats, LeaderRequest};
 use crate::hub::WatchHub;
+use crate::load_balancer::LoadBalancerAddress;
 use crate::members;
 use crate::pki::CaSet;
 use crate::rate::RateLimit;
@@ -241,6 +242,12 @@ impl ApiContext {
 
     pub(crate) fn store(&self) -> &ReplicatedStore {
         self.engine.store()
+    }
+
+    /// Returns the `host:port` to hand to clients: the load balancer's, or else this server's.
+    pub(crate) fn client_address(&self) -> String {
+        let balancer = LoadBalancerAddress::stored(self.store());
+        balancer.map_or_else(|| self.address.clone(), |it| it.address)
     }
 
     /// Returns the URLs of all servers, cached for a few seconds. Every heartbeat needs them, and

@@ -13,9 +13,14 @@ use super::{
     CaRotation, CaRotationStage, CertAndKey, CertSubject, ClusterCa, PkiError, SERVERS_EXTENSION,
     TrustState, kubeconfig, with_servers,
 };
+use crate::load_balancer::LoadBalancerAddress;
 
 /// The file that holds the CA rotation in progress. It is removed when the rotation is done.
 const ROTATION_FILE: &str = "succession.json";
+
+/// The file that holds the load balancer's address, for the first certificate after a restart. It is
+/// not in `pki`, which is copied to restored clusters.
+const LOAD_BALANCER_FILE: &str = "load-balancer.json";
 
 /// Where a server keeps its credentials, and the names that they are issued for.
 #[derive(Clone, Debug)]
@@ -30,6 +35,8 @@ pub(crate) struct CredentialFiles {
     pub sans: Vec<String>,
     /// Where clients reach it.
     pub url: String,
+    /// Where clients reach any server.
+    pub load_balancer: Option<LoadBalancerAddress>,
 }
 
 /// Returns the lifetime, in seconds, of the join token that a server writes to its data directory.
@@ -49,24 +56,47 @@ impl CredentialFiles {
     /// # Errors
     /// The cryptography library fails, or a file cannot be written.
     pub(crate) fn renew(&self, trust: &TrustState, now_s: u64) -> Result<CertAndKey, PkiError> {
-        let server = trust.issue_server_cert(&self.name, &self.sans, now_s)?;
+        let server = trust.issue_server_cert(&self.name, &self.server_names(), now_s)?;
         let admin = trust.issuing.issue(&CertSubject::Admin, &[], now_s)?;
         let dir = self.data_dir.join("pki");
         server.save(&dir, "server")?;
         admin.save(&dir, "admin")?;
+        if self.saved_load_balancer()? != self.load_balancer {
+            let text = serde_json::json!(self.load_balancer).to_string();
+            write_secret(&self.data_dir.join(LOAD_BALANCER_FILE), &text)?;
+        }
         // Clients look for the CA next to the certificates, wherever its key is kept. If the key is
         // here too, the file must start with the CA of `ca.key`, which is the older one until the
         // rotation is done.
         let trusted = trust.trusted.iter().map(ClusterCa::certificate_pem);
         let trusted: String = trusted.collect();
         write_secret(&dir.join("ca.crt"), &trusted)?;
-        let config = kubeconfig(&trust.serving.with_bundle(trusted), &admin, &self.url);
+        let balancer = self.load_balancer.as_ref();
+        let url = balancer.map_or_else(|| self.url.clone(), |it| format!("https://{}", it.address));
+        let config = kubeconfig(&trust.serving.with_bundle(trusted), &admin, &url);
         let path = self.data_dir.join("kubeconfig");
         // Keep the other servers that the file lists.
         let servers = servers_of(&read(&path)?.unwrap_or_default());
         let named = with_servers(&config, &servers).filter(|_| !servers.is_empty());
         write_secret(&path, &named.unwrap_or(config))?;
         Ok(server)
+    }
+
+    /// Returns the names in the server's certificate.
+    pub(crate) fn server_names(&self) -> Vec<String> {
+        let balancer = self.load_balancer.iter().map(|it| &it.host);
+        let balancer = balancer.filter(|host| !self.sans.contains(host));
+        self.sans.iter().chain(balancer).cloned().collect()
+    }
+
+    /// Returns the load balancer of the last renewal. A damaged file has none, and the store then
+    /// corrects it.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub(crate) fn saved_load_balancer(&self) -> Result<Option<LoadBalancerAddress>, PkiError> {
+        let text = read(&self.data_dir.join(LOAD_BALANCER_FILE))?;
+        Ok(text.and_then(|text| codec::from_str(&text).ok()))
     }
 
     /// Lists these servers (`https://host:port`) in the administrator's kubeconfig, so that

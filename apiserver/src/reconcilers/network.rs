@@ -1,8 +1,9 @@
 //! Restores the network objects of `bootstrap/network.rs` when they are changed or deleted, and keeps
-//! the endpoints of the Service `kubernetes` in step with the members of the cluster.
+//! the endpoints of the Service `kubernetes` in step with the members of the cluster, or their load
+//! balancer.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
@@ -18,9 +19,13 @@ use super::{ObservedChange, ReconcileFuture, StoreReconciler};
 use crate::ambient;
 use crate::bootstrap::network::{NetworkObjects, other_servers, write_if_changed};
 use crate::engine::ApiEngine;
+use crate::load_balancer::LoadBalancerAddress;
 
 /// How often the host names of servers are resolved again.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How often the load balancer's address is read. It is not an object, so no change is reported.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct NetworkObjectsReconciler;
@@ -54,7 +59,7 @@ impl StoreReconciler for NetworkObjectsReconciler {
 
     fn reconcile<'a>(&'a self, engine: &'a ApiEngine, _all: &'a str) -> ReconcileFuture<'a> {
         async move {
-            let servers = reachable_servers(engine).await?;
+            let servers = api_endpoints(engine).await?;
             let others = other_servers(engine).await?;
             let stamp = (ambient::now(), ambient::seed());
             let plan = |staged: &mut StagedTxn| {
@@ -78,16 +83,38 @@ impl StoreReconciler for NetworkObjectsReconciler {
         let (mut members, mut reach) = (engine.store().servers(), engine.store().reachability());
         async move {
             loop {
+                let balancer = LoadBalancerAddress::stored(engine.store());
+                queue.add(Cow::Borrowed(""));
+                let new_balancer = async {
+                    while LoadBalancerAddress::stored(engine.store()) == balancer {
+                        tokio::time::sleep(POLL_INTERVAL).await;
+                    }
+                };
                 tokio::select! {
+                    () = new_balancer => {}
                     Ok(()) = members.changed() => {}
                     Ok(()) = reach.changed() => {}
                     () = tokio::time::sleep(RESOLVE_INTERVAL) => {}
                 }
-                queue.add(Cow::Borrowed(""));
             }
         }
         .boxed()
     }
+}
+
+/// Returns the endpoints, each with whether it is ready. If there is a load balancer, only that is
+/// ready, because Pods may reach nothing else. The servers stay listed, because agents keep Services
+/// off their ports.
+async fn api_endpoints(engine: &ApiEngine) -> Result<BTreeMap<SocketAddrV4, bool>, StatusError> {
+    let servers = reachable_servers(engine).await?;
+    let balancer = match LoadBalancerAddress::stored(engine.store()) {
+        Some(balancer) => resolve(&balancer.address).await,
+        None => None,
+    };
+    let is_one_host = servers.iter().all(|server| server.ip().is_loopback());
+    let balancer = balancer.filter(|address| is_one_host || !address.ip().is_loopback());
+    let servers = servers.into_iter().map(|one| (one, balancer.is_none()));
+    Ok(servers.chain(balancer.map(|one| (one, true))).collect())
 }
 
 /// Returns the IPv4 addresses of the servers that this one can reach.

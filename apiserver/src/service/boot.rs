@@ -57,13 +57,15 @@ pub(super) async fn identity(
     if let Some(problem) = ca.clock_problem(now_s) {
         tracing::warn!("{problem}");
     }
-    let files = CredentialFiles {
+    let mut files = CredentialFiles {
         name: options.name.clone(),
         data_dir: options.data_dir.clone(),
         keys_dir: pki_dir(options),
         sans: sans(options, bound),
         url: format!("https://{}", bound.api_address),
+        load_balancer: None,
     };
+    files.load_balancer = bound.load_balancer.applied_to(files.saved_load_balancer()?);
     let trust = files.trust(ca)?;
     let (server, is_saved) = match write_credentials(&files, &trust, now_s) {
         Ok(server) => (server, true),
@@ -71,7 +73,7 @@ pub(super) async fn identity(
         Err(error) if error.is_disk_full() => {
             tracing::warn!(%error, "the kubeconfig and join tokens will be renewed once the disk has space");
             (
-                trust.issue_server_cert(&files.name, &files.sans, now_s)?,
+                trust.issue_server_cert(&files.name, &files.server_names(), now_s)?,
                 false,
             )
         }

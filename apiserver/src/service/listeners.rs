@@ -6,6 +6,7 @@ use manifests::names;
 use tokio::net::TcpListener;
 
 use super::{ConsoleOptions, Options, ServerBootstrap, ServerStartError};
+use crate::load_balancer::{LoadBalancerAddress, LoadBalancerFlag};
 
 /// The bound listeners and the advertised addresses.
 pub(super) struct BoundListeners {
@@ -21,6 +22,7 @@ pub(super) struct BoundListeners {
     /// `host:port` for other replicas.
     pub(super) peer_address: String,
     pub(super) host: String,
+    pub(super) load_balancer: LoadBalancerFlag,
 }
 
 pub(super) async fn bind(options: &Options) -> Result<BoundListeners, ServerStartError> {
@@ -35,7 +37,7 @@ pub(super) async fn bind(options: &Options) -> Result<BoundListeners, ServerStar
     let (console, console_options) = bind_console(options.console.clone()).await?;
     let (host, port) = match &options.advertise {
         None => (dialable_host(options.listen.ip()), api_port),
-        Some(text) => parse_advertise(text, api_port)?,
+        Some(text) => parse_host_port("--advertise", text, api_port)?,
     };
     let own = |members: &[(String, String)]| {
         members
@@ -65,6 +67,7 @@ pub(super) async fn bind(options: &Options) -> Result<BoundListeners, ServerStar
         api_address,
         peer_address,
         host,
+        load_balancer: parse_load_balancer(options.load_balancer.as_deref(), api_port)?,
     })
 }
 
@@ -112,10 +115,28 @@ pub(super) fn hostname() -> Option<String> {
     names::dns_subdomain(&name).is_none().then_some(name)
 }
 
+fn parse_load_balancer(
+    text: Option<&str>,
+    port: u16,
+) -> Result<LoadBalancerFlag, ServerStartError> {
+    let text = match text {
+        None => return Ok(LoadBalancerFlag::Absent),
+        Some("none") => return Ok(LoadBalancerFlag::Remove),
+        Some(text) => text,
+    };
+    let (host, port) = parse_host_port("--load-balancer", text, port)?;
+    if port == 0 || host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
+        return Err(ServerStartError::Invalid(format!(
+            "--load-balancer {text:?} cannot be connected to: give the address that clients use"
+        )));
+    }
+    let address = format!("{}:{port}", bracketed(&host));
+    Ok(LoadBalancerFlag::Set(LoadBalancerAddress { host, address }))
+}
+
 /// `host`, `host:port`, `[v6]:port` or a bare v6 address.
-fn parse_advertise(text: &str, port: u16) -> Result<(String, u16), ServerStartError> {
-    let wrong =
-        || ServerStartError::Invalid(format!("--advertise {text:?} is not HOST or HOST:PORT"));
+fn parse_host_port(flag: &str, text: &str, port: u16) -> Result<(String, u16), ServerStartError> {
+    let wrong = || ServerStartError::Invalid(format!("{flag} {text:?} is not HOST or HOST:PORT"));
     if text.parse::<IpAddr>().is_ok() {
         return Ok((text.to_owned(), port));
     }
@@ -158,7 +179,7 @@ mod tests {
             ("https://h", None),
             ("", None),
         ] {
-            let found = parse_advertise(text, 1).ok();
+            let found = parse_host_port("--advertise", text, 1).ok();
             assert_eq!(
                 found,
                 expected.map(|(host, port)| (host.to_owned(), port)),
@@ -166,5 +187,19 @@ mod tests {
             );
         }
         assert_eq!(bracketed("::1"), "[::1]");
+    }
+
+    #[test]
+    fn a_load_balancer_has_an_address_that_can_be_dialled() {
+        let parse = |text| parse_load_balancer(Some(text), 7443).ok();
+        let expected = LoadBalancerAddress {
+            host: "fd00::1".to_owned(),
+            address: "[fd00::1]:7443".to_owned(),
+        };
+        assert_eq!(parse("fd00::1"), Some(LoadBalancerFlag::Set(expected)));
+        assert_eq!(parse("none"), Some(LoadBalancerFlag::Remove));
+        for text in ["", "https://lb:7443", "0.0.0.0", "[::]:7443", "lb:0"] {
+            assert_eq!(parse(text), None, "{text}");
+        }
     }
 }

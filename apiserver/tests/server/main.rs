@@ -21,6 +21,7 @@ mod hostile;
 mod invalid_credentials;
 mod joins;
 mod kinds;
+mod load_balancer;
 mod logs;
 mod permissions;
 mod policies;

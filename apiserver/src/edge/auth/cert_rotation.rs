@@ -2,6 +2,7 @@
 //! before they expire, keeps the kubeconfig's server list current, and takes this server through
 //! the stages of a CA rotation.
 
+mod names;
 mod record;
 
 use std::sync::Arc;
@@ -12,7 +13,6 @@ use log_throttle::LogThrottle;
 use manifests::token::{JoinRole, JoinToken};
 use objects::keys;
 use objects::status::StatusError;
-use registry::service_ranges::{API_SERVICE, ServiceRanges};
 use store::{Txn, TxnOp};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -21,11 +21,13 @@ use tokio::time::Instant;
 use crate::ambient;
 use crate::authn::jws::Signer;
 use crate::edge::context::ApiContext;
+use crate::load_balancer::LoadBalancerFlag;
 use crate::pki::{
     CaRotation, CaRotationProgress, CaRotationStage, CertAndKey, ClusterCa, CredentialFiles,
     PkiError, ReloadableTls, TrustState, lagging_servers, token_lifetime_s,
 };
 
+use names::ServerNames;
 pub(crate) use record::{StoredRotation, read_rotation, server_progress, write_rotation};
 
 /// The polling interval. One pass reads a few keys from memory. After a join token is used, its
@@ -51,6 +53,7 @@ const TOKEN_DELETES_MAX: usize = 1_000;
 pub(crate) struct CertRotator {
     context: Arc<ApiContext>,
     files: CredentialFiles,
+    names: ServerNames,
     tls: ReloadableTls,
     /// The validity period of the server's certificate.
     validity: Option<Validity>,
@@ -76,12 +79,14 @@ impl CertRotator {
         files: CredentialFiles,
         tls: ReloadableTls,
         saved: Option<&CertAndKey>,
+        load_balancer: LoadBalancerFlag,
     ) -> Self {
         let mut servers = context.store().servers();
         // The servers that are already known are not in the kubeconfig yet.
         servers.mark_changed();
         let mut rotator = Self {
             servers,
+            names: ServerNames::new(context.store(), load_balancer),
             context,
             files,
             tls,
@@ -178,16 +183,10 @@ impl CertRotator {
         }
     }
 
-    /// Renews the credentials that expire soon, or lack the address of the Service `kubernetes`.
+    /// Renews the credentials that expire soon, or lack one of the cluster's addresses.
     async fn renew(&mut self, now_s: u64) -> Result<(), PkiError> {
         let trust = self.context.cas.current();
-        let ranges = ServiceRanges::stored(&self.context.store().view());
-        let address = ranges.and_then(|ranges| ranges.cidr.system_address(API_SERVICE));
-        if let Some(name) = address
-            .map(|own| own.to_string())
-            .filter(|name| !self.files.sans.contains(name))
-        {
-            self.files.sans.push(name);
+        if self.names.update(&mut self.files) {
             self.validity = None;
         }
         if is_renewal_due(self.validity, now_s) {

@@ -71,7 +71,7 @@ pub(crate) fn groups(
             headers,
         )
     } else if core {
-        response::value(200, &discovery::core_versions(&context.address))
+        response::value(200, &discovery::core_versions(&context.client_address()))
     } else {
         response::value(200, &group_list(context, extensions))
     };

@@ -237,7 +237,8 @@ fn issue(
 
 /// `/.well-known/openid-configuration`.
 pub(crate) fn discovery(context: &ApiContext) -> Response {
-    let document = context.authenticator.issuer.discovery(&context.address);
+    let address = context.client_address();
+    let document = context.authenticator.issuer.discovery(&address);
     cacheable(response::value(200, &document))
 }
 

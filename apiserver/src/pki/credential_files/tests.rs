@@ -11,6 +11,7 @@ fn files(dir: &tempfile::TempDir) -> CredentialFiles {
         keys_dir: dir.path().join("data/pki"),
         sans: vec!["stoa-server".to_owned()],
         url: "https://h:7443".to_owned(),
+        load_balancer: None,
     }
 }
 

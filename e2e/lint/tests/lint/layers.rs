@@ -116,6 +116,7 @@ const TABLES: &[LayerTable] = &[
                 "cluster_counts",
                 "controller_progress",
                 "members",
+                "load_balancer",
                 "backup",
                 "call",
                 "object_index",
