@@ -1,6 +1,7 @@
 //! Connection settings: kubeconfig lookup, flags that override it, and proxies.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use client::edge::failover::ServerEndpoint;
@@ -13,6 +14,10 @@ use manifests::duration::{Span, SpanError};
 use crate::cluster::ClusterConnection;
 use crate::exit::{CliError, CliResult};
 use crate::kubeconfig::{self, LoadedKubeconfig};
+
+/// Connect timeout for the servers that a kubeconfig lists besides its own. Behind a load balancer,
+/// a firewall may drop the packets to all of them.
+const ALTERNATE_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Flags that select the cluster and the user.
 #[derive(Args, Clone, Debug, Default)]
@@ -101,6 +106,9 @@ impl ConnectionFlags {
         let endpoints = endpoints.into_iter().map(|server| {
             let proxy = proxy.clone().or_else(|| from_env(&server));
             let mut config = config.clone();
+            if self.servers.is_empty() && server != config.cluster_url {
+                config.connect_timeout = Some(ALTERNATE_CONNECT_TIMEOUT);
+            }
             config.cluster_url = server;
             ServerEndpoint { config, proxy }
         });

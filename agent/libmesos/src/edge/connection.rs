@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use super::tls;
@@ -12,6 +13,9 @@ use crate::masters::HTTPS;
 
 /// Connect timeout. A live server accepts within milliseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Connect timeout when testing whether a server can be reached. It delays the first event.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Response timeout. Some servers delay a "busy" response by a few seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -194,6 +198,18 @@ impl Write for MasterConnection {
     }
 }
 
+/// Returns those of the addresses (`ip:port`) that accept a connection.
+pub(super) fn reachable(addresses: Vec<String>) -> Vec<String> {
+    let probe = |address: String| {
+        TcpStream::connect_timeout(&address.parse().ok()?, PROBE_TIMEOUT).ok()?;
+        Some(address)
+    };
+    let start = |address| thread::Builder::new().spawn(move || probe(address)).ok();
+    let probes: Vec<_> = addresses.into_iter().filter_map(start).collect();
+    let found = probes.into_iter().filter_map(|it| it.join().ok().flatten());
+    found.collect()
+}
+
 /// Shuts down a connection, so that a thread blocked on it sees EOF.
 pub(super) fn hang_up(socket: &TcpStream) {
     // The shutdown fails if the peer has already closed the connection, so ignore the error.
@@ -264,5 +280,22 @@ impl SubscriptionStream {
                 .map_err(io::Error::other)?;
             self.records.feed(&bytes);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn only_servers_that_accept_a_connection_are_reachable() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let open = listener.local_addr().unwrap();
+        // A connected socket holds its port, and does not listen on it.
+        let client = TcpStream::connect(open).unwrap();
+        let all = [client.local_addr().unwrap(), open].map(|it| it.to_string());
+        assert_eq!(reachable(all.into()), [open.to_string()]);
     }
 }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::connection::{CallResponse, MasterConnection, SubscriptionStream, hang_up};
+use super::connection::{CallResponse, MasterConnection, SubscriptionStream, hang_up, reachable};
 use super::{detect, system};
 use crate::driver::{CallOutcome, Callback, DriverCall, DriverProtocol, DriverStatus, MesosDriver};
 use crate::masters::{self, MasterLocation, MasterSearch, MasterSearchStep};
@@ -400,6 +400,12 @@ fn advertised_masters(stream: &SubscriptionStream) -> Vec<String> {
         Some(Ok(MasterLocation::Hosts(mut hosts))) => {
             // Skip wildcard addresses, which cannot be connected to.
             hosts.retain(|host| !host.starts_with("0.0.0.0:") && !host.starts_with("[::]:"));
+            let peer = stream.socket().peer_addr().map(|peer| peer.to_string());
+            if peer.is_ok_and(|peer| !hosts.contains(&peer)) {
+                // This may be a load balancer. Connect timeouts at all servers behind it would use up
+                // the failover timeout.
+                hosts = reachable(hosts);
+            }
             let keep_scheme = |host| masters::with_scheme_of(stream.address(), host);
             hosts.into_iter().map(keep_scheme).collect()
         }
