@@ -102,6 +102,21 @@ impl TestCluster {
         self.launch(name, args)
     }
 
+    /// Starts another server with extra flags, which joins through `url`. Use
+    /// [`TestCluster::wait_all_voters`] to wait for it.
+    ///
+    /// # Errors
+    /// Fails if no token can be created, or the process cannot be started.
+    pub async fn add_server(&mut self, name: &str, url: &str, flags: &[&str]) -> TestResult<()> {
+        let create = ["token", "create", "--role=server", "--pki-dir=pki"];
+        let token = self.stoa(&create).await?.ok()?;
+        let server = ServerNode::new(name.to_owned(), self.config.mesos)?;
+        let mut args = server.join_args(&self.root, url, token.trim());
+        args.extend(flags.iter().map(Into::into));
+        self.servers.insert(name.to_owned(), server);
+        self.launch(name, args)
+    }
+
     /// Reads the join token for this role from the first server that has written one.
     fn token(&self, role: &str) -> TestResult<String> {
         let files = self

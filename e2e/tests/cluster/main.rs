@@ -23,6 +23,7 @@ mod formats;
 mod gangs;
 mod isolation;
 mod jobs;
+mod load_balancer;
 mod logs;
 mod lost_agent;
 mod lost_majority;

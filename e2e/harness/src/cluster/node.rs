@@ -26,18 +26,21 @@ pub(super) struct AgentNode {
 pub(super) fn servers(count: usize, mesos: bool) -> TestResult<BTreeMap<String, ServerNode>> {
     let node = |number: usize| {
         let name = format!("s{number}");
-        let node = ServerNode {
-            name: name.clone(),
-            api: host::free_port()?,
-            peer: host::free_port()?,
-            mesos: mesos.then(host::free_port).transpose()?,
-        };
-        Ok((name, node))
+        Ok((name.clone(), ServerNode::new(name, mesos)?))
     };
     (1..=count).map(node).collect()
 }
 
 impl ServerNode {
+    pub(super) fn new(name: String, mesos: bool) -> TestResult<Self> {
+        Ok(Self {
+            name,
+            api: host::free_port()?,
+            peer: host::free_port()?,
+            mesos: mesos.then(host::free_port).transpose()?,
+        })
+    }
+
     pub(super) fn api_address(&self) -> String {
         format!("127.0.0.1:{}", self.api)
     }
