@@ -52,6 +52,7 @@ mod error;
 pub mod faults;
 mod health;
 mod member;
+mod membership_plan;
 
 mod edge;
 

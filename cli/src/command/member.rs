@@ -1,14 +1,16 @@
 //! `stoa member`: manages Raft membership.
 
+mod quorum;
 mod recover;
 
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use crate::cluster::CliRequest;
+use crate::cluster::{CliRequest, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
 use crate::output::{self, Grid, OutputFormat};
+use quorum::VoterCount;
 
 const PATH: &str = "/apis/stoa.dev/v1/members";
 
@@ -22,7 +24,8 @@ pub(crate) struct Args {
 /// The subcommands of `member`.
 #[derive(Debug, Subcommand)]
 enum MemberCommand {
-    /// List the replicas with their roles, addresses and applied indexes
+    /// List the replicas with their roles, addresses and applied indexes, and the failures that
+    /// the cluster still tolerates
     List {
         /// Output format: yaml, json, name or jsonpath=TEMPLATE
         #[arg(short, long, value_name = "FORM")]
@@ -32,7 +35,7 @@ enum MemberCommand {
     },
     /// Promote a learner to voter
     Promote(MemberArgs),
-    /// Remove a replica from the cluster
+    /// Remove a replica from the cluster, unless that would leave no quorum
     Remove(MemberArgs),
     /// Transfer leadership to a replica
     Transfer(MemberArgs),
@@ -102,41 +105,13 @@ async fn list(connect: ConnectionFlags, form: Option<&OutputFormat>) -> CliResul
             .try_for_each(|m| output::line(&cell(&m["name"]))),
         Some(OutputFormat::Wide) | None => {
             output::line(&grid(items).render())?;
-            output::warn(&quorum_warnings(items));
+            let voters = VoterCount::of(&decode::<Vec<_>>(&members["items"])?);
+            // Scripts take every line of standard output for a member.
+            eprintln!("{}", voters.summary());
+            output::warn(&voters.warnings());
             Ok(())
         }
     }
-}
-
-/// Returns warnings about unreachable voters and an even number of voters.
-fn quorum_warnings(members: &[Value]) -> Vec<String> {
-    let voters = members.iter().filter(|member| member["votes"] == true);
-    let voters: Vec<&Value> = voters.collect();
-    let unreachable = voters.iter().filter(|member| member["reachable"] == false);
-    let unreachable: Vec<String> = unreachable.map(|member| cell(&member["name"])).collect();
-    let (all, needed) = (voters.len(), voters.len() / 2 + 1);
-    let reached = all - unreachable.len();
-    let mut notes = Vec::new();
-    if !unreachable.is_empty() {
-        let names = unreachable.join(", ");
-        notes.push(if reached >= needed {
-            format!("the responding server cannot reach {names}")
-        } else {
-            format!(
-                "the responding server cannot reach {names}: it cannot accept writes, because a \
-                 quorum needs {needed} of {all} voters. If they are permanently lost, see `stoa \
-                 member recover --help`"
-            )
-        });
-    }
-    if all > 0 && all % 2 == 0 {
-        notes.push(format!(
-            "{all} voters tolerate no more failures than {}: add another server with `stoa server \
-             --join`",
-            all - 1
-        ));
-    }
-    notes
 }
 
 fn grid(members: &[Value]) -> Grid {
@@ -176,43 +151,5 @@ fn cell(value: &Value) -> String {
         Value::Null => "-".to_owned(),
         Value::String(text) => text.clone(),
         Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn list_warns_about_unreachable_voters_and_quorum() {
-        let member = |name: &str, votes: bool, reachable: bool| json!({"name": name, "votes": votes, "reachable": reachable});
-        let (a, b, c) = (
-            member("a", true, true),
-            member("b", true, false),
-            member("c", true, false),
-        );
-        let learner = member("d", false, false);
-        for (members, expected) in [
-            (vec![a.clone()], vec![]),
-            (vec![a.clone(), learner], vec![]),
-            (
-                vec![a.clone(), a.clone(), b.clone()],
-                vec!["cannot reach b"],
-            ),
-            (
-                vec![a.clone(), b.clone(), c],
-                vec!["cannot reach b, c: it cannot accept writes"],
-            ),
-            (
-                vec![a.clone(), a.clone()],
-                vec!["2 voters tolerate no more failures than 1"],
-            ),
-        ] {
-            let notes = quorum_warnings(&members);
-            assert_eq!(notes.len(), expected.len(), "{notes:?}");
-            for (note, part) in notes.iter().zip(expected) {
-                assert!(note.contains(part), "{note}");
-            }
-        }
     }
 }

@@ -24,6 +24,13 @@ impl LeaderConfirmations {
         *known = (term, sent).max(*known);
     }
 
+    /// Returns true if the follower has accepted an append of this term, sent at `since` or later.
+    pub(crate) fn has_confirmed(&self, follower: NodeId, term: u64, since: Instant) -> bool {
+        let latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = latest.get(&follower);
+        last.is_some_and(|(of, sent)| *of == term && *sent >= since)
+    }
+
     /// Returns true if, in each configuration, the leader and the followers that have accepted an
     /// append of this term, sent at `since` or later, are a majority.
     pub(crate) fn has_quorum(
@@ -32,11 +39,8 @@ impl LeaderConfirmations {
         since: Instant,
         configs: &[BTreeSet<NodeId>],
     ) -> bool {
-        let latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let confirms = |voter: &&NodeId| {
-            let last = latest.get(voter);
-            **voter == leader || last.is_some_and(|(of, sent)| *of == term && *sent >= since)
-        };
+        let confirms =
+            |voter: &&NodeId| **voter == leader || self.has_confirmed(**voter, term, since);
         let mut configs = configs.iter();
         configs.all(|voters| voters.iter().filter(confirms).count() * 2 > voters.len())
     }

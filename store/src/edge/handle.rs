@@ -209,7 +209,7 @@ impl ReplicatedStore {
             .await
     }
 
-    /// Promotes a learner to voter, waiting a while for it to catch up.
+    /// Promotes a learner to voter, waiting up to 2 s for it to catch up.
     pub async fn promote(&self, id: NodeId) -> Result<(), TxnError> {
         self.core
             .request_member_change(MemberChange::Promote(id))
@@ -217,7 +217,8 @@ impl ReplicatedStore {
             .map(drop)
     }
 
-    /// Removes a member permanently. Its id is never reused.
+    /// Removes a member permanently. Its id is never reused. Refused if the other voters would have
+    /// no working majority.
     pub async fn remove(&self, id: NodeId) -> Result<(), TxnError> {
         self.core
             .request_member_change(MemberChange::Remove(id))
@@ -225,7 +226,8 @@ impl ReplicatedStore {
             .map(drop)
     }
 
-    /// Transfers leadership to this voter, and waits until the leader has changed.
+    /// Transfers leadership to this voter, and waits until the leader has changed. Refused if the
+    /// voter is unreachable or behind.
     pub async fn transfer(&self, id: NodeId) -> Result<(), TxnError> {
         self.core
             .request_member_change(MemberChange::Transfer(id))

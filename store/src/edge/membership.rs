@@ -1,4 +1,4 @@
-//! Membership changes, which the leader carries out.
+//! Membership changes, which the leader carries out. `membership_plan.rs` decides which are safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use log_throttle::LogThrottle;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::raft::Precondition;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -18,14 +19,39 @@ use crate::edge::propose::{to_refusal, write};
 use crate::error::TxnError;
 use crate::item::NodeId;
 use crate::member::{NewMember, RaftNode, RaftRole};
-use crate::raft::Types;
+use crate::membership_plan::{
+    MemberHealth, MembershipPlan, MembershipRefusal, ObservedMember, ObservedMembership,
+    QuorumChange,
+};
+use crate::raft::{Membership, Types};
 use crate::wire::{LeaderRefusal, MemberChange};
 
-/// A learner this close to the end of the log can vote without delaying commits.
-const LAG_MAX: u64 = 256;
-const TICK: Duration = Duration::from_millis(100);
+/// How long a change waits for the members to respond and catch up, and for an earlier change. It
+/// is shorter than an attempt in `retry.rs`, so that the caller gets the refusal and no timeout.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Healthy members respond within about this time, and a leader that is stopping waits for it.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+const CONTROLLER_INTERVAL: Duration = Duration::from_millis(200);
 
 type MemberChangeResult = Result<NodeId, LeaderRefusal>;
+
+/// The leader's state when a change was requested.
+#[derive(Clone, Copy, Debug)]
+struct ChangeStart {
+    at: Instant,
+    term: u64,
+    /// Not the end of the log: a leader whose disk has stalled must still be able to hand over.
+    committed: Option<u64>,
+}
+
+/// Why one attempt at a change failed.
+#[derive(Debug)]
+enum ChangeFailure {
+    /// Nothing has changed, and a later attempt may succeed.
+    Early(MembershipRefusal),
+    Final(LeaderRefusal),
+}
 
 impl ReplicaCore {
     /// Carries out the change; refused unless this replica leads.
@@ -33,13 +59,15 @@ impl ReplicaCore {
         if !self.leadership.borrow().is_local {
             return Err(LeaderRefusal::NotLeader);
         }
-        match change {
-            MemberChange::Add(member) => self.add(member).await,
-            MemberChange::Promote(id) => self.promote(id).await,
-            MemberChange::Remove(id) => self.remove(id).await,
-            MemberChange::Transfer(id) => self.transfer(id).await,
-            MemberChange::Announce(id, node) => self.announce(id, node).await,
-        }
+        let (id, change) = match change {
+            MemberChange::Add(member) => return self.add(member).await,
+            MemberChange::Announce(id, node) => return self.announce(id, node).await,
+            MemberChange::Transfer(id) if id == self.id => return Ok(id),
+            MemberChange::Transfer(id) => (id, QuorumChange::Transfer(id)),
+            MemberChange::Promote(id) => (id, QuorumChange::Promote(id)),
+            MemberChange::Remove(id) => (id, QuorumChange::Remove(id)),
+        };
+        self.change_quorum(change).await.map(|()| id)
     }
 
     /// Adds a learner under a new id. Learners with the same name, left over from earlier attempts,
@@ -48,15 +76,11 @@ impl ReplicaCore {
     /// started with the default name does not evict the first.
     async fn add(&self, member: NewMember) -> MemberChangeResult {
         if member.name == self.me.name || self.is_running(&member.name).await {
-            return refuse(
-                "a server of this name is running: choose another --name, or stop that server first if the new one is \
-                 to replace it",
-            );
+            return Err(MembershipRefusal::NameInUse.into());
         }
         let stale = self.learners_named(&member.name);
         if !stale.is_empty() {
-            self.change_members(ChangeMembers::RemoveNodes(stale))
-                .await?;
+            self.change_nodes(ChangeMembers::RemoveNodes(stale)).await?;
         }
         let written = write(&self.raft, &self.stop_cause, Proposal::allocate_node()).await?;
         let id = match written.data {
@@ -68,7 +92,7 @@ impl ReplicaCore {
             peer_addr: member.peer_addr,
             api_addr: member.api_addr,
         };
-        self.change_members(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])))
+        self.change_nodes(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])))
             .await?;
         Ok(id)
     }
@@ -93,105 +117,158 @@ impl ReplicaCore {
         statuses.any(|(status, _)| status.role != RaftRole::Stopped)
     }
 
-    /// Promotes a learner to voter once it has caught up.
-    async fn promote(&self, id: NodeId) -> MemberChangeResult {
-        let membership = self.membership();
-        if membership.get_node(&id).is_none() {
-            return Err(LeaderRefusal::Error(TxnError::UnknownMember(id)));
-        }
-        if membership.voter_ids().any(|voter| voter == id) {
-            return Ok(id);
-        }
-        let deadline = tokio::time::Instant::now() + self.limits.request_timeout * 3 / 4;
-        while !self.is_caught_up(id) {
-            if tokio::time::Instant::now() > deadline {
-                return refuse(
-                    "the learner has not caught up yet: retry when its applied index is near the leader's",
-                );
-            }
-            tokio::time::sleep(TICK).await;
-        }
-        if let Some(old) = self.voter_with_same_name(id) {
-            return self.swap_voter(old, id).await;
-        }
-        self.change_members(ChangeMembers::AddVoterIds(BTreeSet::from([id])))
-            .await
-    }
-
-    /// Replaces the old voter with the new member in one joint change, so that the number of voters
-    /// never drops.
-    async fn swap_voter(&self, old: NodeId, new: NodeId) -> MemberChangeResult {
-        self.change_members(ChangeMembers::Batch(vec![
-            ChangeMembers::AddVoterIds(BTreeSet::from([new])),
-            ChangeMembers::RemoveVoters(BTreeSet::from([old])),
-        ]))
-        .await
-    }
-
-    async fn remove(&self, id: NodeId) -> MemberChangeResult {
-        let membership = self.membership();
-        if membership.get_node(&id).is_none() {
-            return Err(LeaderRefusal::Error(TxnError::UnknownMember(id)));
-        }
-        if membership.voter_ids().any(|voter| voter == id) {
-            if membership.voter_ids().count() == 1 {
-                return refuse("the last voter cannot be removed");
-            }
-            return self
-                .change_members(ChangeMembers::RemoveVoters(BTreeSet::from([id])))
-                .await;
-        }
-        self.change_members(ChangeMembers::RemoveNodes(BTreeSet::from([id])))
-            .await
-    }
-
-    /// Hands leadership over, and waits until another replica leads.
-    async fn transfer(&self, id: NodeId) -> MemberChangeResult {
-        if id == self.id {
-            return Ok(id);
-        }
-        if !self.membership().voter_ids().any(|voter| voter == id) {
-            return refuse("leadership can only go to a voter: see `stoa member list`");
-        }
-        let epoch = self.leadership.borrow().epoch;
-        let triggered = self.raft.trigger().transfer_leader(id).await;
-        triggered.map_err(|fatal| LeaderRefusal::Error(self.stopped_error(&fatal)))?;
-        let mut leadership = self.leadership.clone();
-        let moved = leadership.wait_for(|now| now.epoch > epoch && now.leader.is_some());
-        match tokio::time::timeout(Duration::from_secs(3), moved).await {
-            Ok(Ok(_)) => Ok(id),
-            Ok(Err(_)) | Err(_) => {
-                refuse("the target did not take over in time: is it reachable and caught up?")
-            }
-        }
-    }
-
     async fn announce(&self, id: NodeId, node: RaftNode) -> MemberChangeResult {
         match self.membership().get_node(&id) {
             None => Err(LeaderRefusal::Error(TxnError::UnknownMember(id))),
             Some(known) if *known == node => Ok(id),
             Some(_) => {
-                self.change_members(ChangeMembers::SetNodes(BTreeMap::from([(id, node)])))
-                    .await
+                let change = ChangeMembers::SetNodes(BTreeMap::from([(id, node)]));
+                self.change_nodes(change).await.map(|()| id)
             }
         }
     }
 
-    /// Makes one membership change, waiting for any earlier one to commit, since replicas announce
-    /// their addresses on every start. Removed voters do not stay as learners.
-    async fn change_members(&self, change: ChangeMembers<NodeId, RaftNode>) -> MemberChangeResult {
-        let deadline = tokio::time::Instant::now() + self.limits.request_timeout * 3 / 4;
-        let lock = tokio::time::timeout_at(deadline, self.changing_members.lock());
-        let Ok(_changing) = lock.await else {
-            return refuse("another membership change is in progress: retry when it has committed");
+    /// Makes a change that adds and removes no voter.
+    async fn change_nodes(
+        &self,
+        change: ChangeMembers<NodeId, RaftNode>,
+    ) -> Result<(), LeaderRefusal> {
+        let attempt = |membership| self.commit_change(membership, change.clone());
+        self.retry_change(Instant::now(), attempt).await
+    }
+
+    /// Makes a change as soon as enough members have responded for it to be safe.
+    async fn change_quorum(&self, change: QuorumChange) -> Result<(), LeaderRefusal> {
+        let committed = {
+            let metrics = self.raft.metrics();
+            let now = metrics.borrow_watched();
+            now.cluster_committed.max(now.local_committed)
         };
+        let start = ChangeStart {
+            at: Instant::now(),
+            term: self.leadership.borrow().epoch,
+            committed: committed.map(|at| at.index),
+        };
+        let triggered = self.raft.trigger().heartbeat().await;
+        triggered.map_err(|fatal| LeaderRefusal::Error(self.stopped_error(&fatal)))?;
+        let attempt = |membership| self.try_quorum_change(membership, change, start);
+        self.retry_change(start.at, attempt).await
+    }
+
+    /// Repeats an attempt while it is too early. Each holds the lock, and gets the membership that
+    /// earlier changes have left. The lock is free in between, so that a change that waits for a
+    /// dead member does not block its removal.
+    async fn retry_change<F: Future<Output = Result<(), ChangeFailure>>>(
+        &self,
+        requested: Instant,
+        attempt: impl Fn(Arc<Membership>) -> F,
+    ) -> Result<(), LeaderRefusal> {
+        let deadline = requested + CHANGE_TIMEOUT;
         loop {
-            match self.raft.change_membership(change.clone(), false).await {
-                Ok(_) => return Ok(self.id),
-                Err(error) if is_transient(&error) && tokio::time::Instant::now() < deadline => {
-                    tokio::time::sleep(TICK).await;
-                }
-                Err(error) => return Err(to_refusal(error, &self.stop_cause)),
+            let lock = tokio::time::timeout_at(deadline, self.changing_members.lock());
+            let Ok(changing) = lock.await else {
+                return Err(MembershipRefusal::InProgress.into());
+            };
+            let is_last = Instant::now() >= deadline;
+            match attempt(self.membership()).await {
+                Ok(()) => return Ok(()),
+                Err(ChangeFailure::Final(refusal)) => return Err(refusal),
+                Err(ChangeFailure::Early(refusal)) if is_last => return Err(refusal.into()),
+                Err(ChangeFailure::Early(_)) => drop(changing),
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn try_quorum_change(
+        &self,
+        membership: Arc<Membership>,
+        change: QuorumChange,
+        start: ChangeStart,
+    ) -> Result<(), ChangeFailure> {
+        let leadership = *self.leadership.borrow();
+        if !leadership.is_local || leadership.epoch != start.term {
+            return Err(ChangeFailure::Final(LeaderRefusal::NotLeader));
+        }
+        let change = match self.observe_members(&membership, start).plan(change) {
+            Ok(MembershipPlan::SetVoters(voters)) => ChangeMembers::ReplaceAllVoters(voters),
+            Ok(MembershipPlan::RemoveLearner(id)) => ChangeMembers::RemoveNodes([id].into()),
+            Ok(MembershipPlan::Transfer(id)) => {
+                return self.transfer(id, start).await.map_err(ChangeFailure::Final);
+            }
+            Ok(MembershipPlan::Unchanged) => return Ok(()),
+            Err(refusal) if refusal.depends_on_health() => {
+                return Err(ChangeFailure::Early(refusal));
+            }
+            Err(refusal) => return Err(ChangeFailure::Final(refusal.into())),
+        };
+        self.commit_change(membership, change).await
+    }
+
+    fn observe_members(&self, membership: &Membership, start: ChangeStart) -> ObservedMembership {
+        let observe = |(id, node): (&NodeId, &RaftNode)| {
+            let member = ObservedMember {
+                name: node.name.clone(),
+                health: self.member_health(*id, start),
+            };
+            (*id, member)
+        };
+        ObservedMembership {
+            configs: membership.membership().get_joint_config().clone(),
+            members: membership.nodes().map(observe).collect(),
+        }
+    }
+
+    fn member_health(&self, id: NodeId, start: ChangeStart) -> MemberHealth {
+        if id == self.id {
+            return MemberHealth::CaughtUp;
+        }
+        let has_responded = self.confirmations.has_confirmed(id, start.term, start.at);
+        match has_responded {
+            true if self.matched_index(id) >= start.committed => MemberHealth::CaughtUp,
+            true => MemberHealth::Behind,
+            false if start.at.elapsed() < CHANGE_TIMEOUT => MemberHealth::Awaited,
+            false => MemberHealth::Unreachable,
+        }
+    }
+
+    /// Returns the index up to which the member has stored this leader's log.
+    fn matched_index(&self, id: NodeId) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let matched = metrics.replication.as_ref()?.get(&id)?;
+        matched.map(|at| at.index)
+    }
+
+    /// Commits the change, provided that the membership is still the one that it was planned for.
+    async fn commit_change(
+        &self,
+        planned_for: Arc<Membership>,
+        change: ChangeMembers<NodeId, RaftNode>,
+    ) -> Result<(), ChangeFailure> {
+        let unchanged = Precondition::LastMembershipLogId {
+            last_membership_log_id: *planned_for.log_id(),
+        };
+        let committed = self.raft.change_membership_if(change, false, [unchanged]);
+        committed.await.map(drop).map_err(|error| {
+            if is_transient(&error) {
+                ChangeFailure::Early(MembershipRefusal::InProgress)
+            } else {
+                ChangeFailure::Final(to_refusal(error, &self.stop_cause))
+            }
+        })
+    }
+
+    /// Hands leadership over, and waits until another replica leads.
+    async fn transfer(&self, id: NodeId, start: ChangeStart) -> Result<(), LeaderRefusal> {
+        let triggered = self.raft.trigger().transfer_leader(id).await;
+        triggered.map_err(|fatal| LeaderRefusal::Error(self.stopped_error(&fatal)))?;
+        let mut leadership = self.leadership.clone();
+        let moved = leadership.wait_for(|now| now.epoch > start.term && now.leader.is_some());
+        match tokio::time::timeout(TRANSFER_TIMEOUT, moved).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) | Err(_) => {
+                Err(MembershipRefusal::TransferTimedOut(self.name_of(id)).into())
             }
         }
     }
@@ -206,63 +283,43 @@ impl ReplicaCore {
         named.filter(|id| !voters.contains(id)).collect()
     }
 
-    fn is_caught_up(&self, id: NodeId) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let matched = metrics
-            .replication
-            .as_ref()
-            .and_then(|all| all.get(&id).copied().flatten());
-        matched.is_some_and(|at| at.index + LAG_MAX >= metrics.last_log_index.unwrap_or(0))
-    }
-
-    /// Returns a voter and the caught-up learner with the same name that replaces it.
-    fn replacement(&self) -> Option<(NodeId, NodeId)> {
+    /// Returns the learners that have received data, and have the name of a voter.
+    fn replacements(&self) -> Vec<NodeId> {
         let membership = self.membership();
-        let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
-        let learners = membership.nodes().map(|(id, _)| *id);
+        let names = membership.voter_ids().map(|id| self.name_of(id));
+        let learners = names.flat_map(|name| self.learners_named(&name));
         learners
-            .filter(|id| !voters.contains(id))
-            .filter_map(|id| Some((self.voter_with_same_name(id)?, id)))
-            .find(|(_, new)| self.is_caught_up(*new))
+            .filter(|id| self.matched_index(*id).is_some())
+            .collect()
     }
 
-    /// Returns another voter with the same name as this member.
-    fn voter_with_same_name(&self, id: NodeId) -> Option<NodeId> {
-        let membership = self.membership();
-        let name = |id: &NodeId| membership.get_node(id).map(|node| node.name.as_str());
-        let own = name(&id)?;
-        membership
-            .voter_ids()
-            .find(|voter| *voter != id && name(voter) == Some(own))
-    }
-}
-
-/// The membership controller: on the leader, swaps in each replacement that has caught up.
-pub(crate) async fn run_controller(core: Arc<ReplicaCore>, stop: CancellationToken) {
-    let mut tick = tokio::time::interval(TICK * 2);
-    let mut throttle = LogThrottle::new();
-    while stop.run_until_cancelled(tick.tick()).await.is_some() {
-        if !core.leadership.borrow().is_local {
-            continue;
-        }
-        let Some((old, new)) = core.replacement() else {
-            continue;
+    /// Leaves a joint configuration whose change was interrupted, e.g. by an election. Until then,
+    /// writes need a majority of the former voters too.
+    async fn finish_joint_change(&self) {
+        let Ok(_changing) = self.changing_members.try_lock() else {
+            return;
         };
-        let name = core.name_of(new);
-        match core.swap_voter(old, new).await {
-            Ok(_) => tracing::info!(
+        let membership = self.membership();
+        if membership.membership().get_joint_config().len() > 1 {
+            let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
+            let finished = self.commit_change(membership, no_change).await;
+            tracing::debug!(?finished, "finishing an interrupted membership change");
+        }
+    }
+
+    async fn promote_replacement(&self, id: NodeId, throttle: &mut LogThrottle<NodeId>) {
+        let name = self.name_of(id);
+        match self.change_quorum(QuorumChange::Promote(id)).await {
+            Ok(()) => tracing::info!(
                 name,
-                old,
-                new,
+                id,
                 "a replaced member is a voter again under its new id"
             ),
             Err(refusal) => {
-                if throttle.observe(new, Instant::now().into_std()).is_some() {
+                if throttle.observe(id, Instant::now().into_std()).is_some() {
                     tracing::warn!(
                         name,
-                        old,
-                        new,
+                        id,
                         ?refusal,
                         "cannot promote the replacement member to voter yet; retrying"
                     );
@@ -272,18 +329,37 @@ pub(crate) async fn run_controller(core: Arc<ReplicaCore>, stop: CancellationTok
     }
 }
 
-/// Returns true if the change was merely too early: another is in progress, or the leader was just
-/// elected.
+/// The membership controller: on the leader, finishes interrupted changes, and swaps in each
+/// replacement that has caught up.
+pub(crate) async fn run_controller(core: Arc<ReplicaCore>, stop: CancellationToken) {
+    let mut throttle = LogThrottle::new();
+    let next = || stop.run_until_cancelled(tokio::time::sleep(CONTROLLER_INTERVAL));
+    while next().await.is_some() {
+        if !core.leadership.borrow().is_local {
+            continue;
+        }
+        core.finish_joint_change().await;
+        for id in core.replacements() {
+            core.promote_replacement(id, &mut throttle).await;
+        }
+    }
+}
+
+/// Returns true if the change was merely too early: another is in progress or has just committed, or
+/// the leader was just elected.
 fn is_transient(error: &RaftError<Types, ClientWriteError<Types>>) -> bool {
     use ChangeMembershipError::{InProgress, UncommittedLeaderLog};
     matches!(
         error,
-        RaftError::APIError(ClientWriteError::ChangeMembershipError(
-            InProgress(_) | UncommittedLeaderLog(_)
-        ))
+        RaftError::APIError(
+            ClientWriteError::ChangeMembershipError(InProgress(_) | UncommittedLeaderLog(_))
+                | ClientWriteError::PreconditionFailed(_)
+        )
     )
 }
 
-fn refuse(reason: &str) -> MemberChangeResult {
-    Err(LeaderRefusal::Error(TxnError::Membership(reason.into())))
+impl From<MembershipRefusal> for LeaderRefusal {
+    fn from(refusal: MembershipRefusal) -> Self {
+        Self::Error(refusal.into())
+    }
 }

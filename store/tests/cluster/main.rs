@@ -5,6 +5,7 @@ mod alarm;
 mod backup;
 mod handover;
 mod membership;
+mod quorum;
 mod recover;
 mod silence;
 mod support;

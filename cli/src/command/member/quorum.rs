@@ -1,0 +1,131 @@
+//! What `member list` says about the quorum.
+
+use serde::Deserialize;
+
+/// The fields of a listed member that matter for the quorum.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct MemberVote {
+    name: String,
+    role: String,
+    votes: bool,
+    reachable: bool,
+}
+
+/// The voters, as the responding server sees them.
+#[derive(Debug)]
+pub(super) struct VoterCount {
+    all: usize,
+    /// The names of those that are unreachable or have stopped.
+    failed: Vec<String>,
+}
+
+impl VoterCount {
+    pub(super) fn of(members: &[MemberVote]) -> Self {
+        let voters = members.iter().filter(|member| member.votes);
+        let has_failed = |member: &&MemberVote| !member.reachable || member.role == "Stopped";
+        let failed = voters.clone().filter(has_failed);
+        Self {
+            all: voters.count(),
+            failed: failed.map(|member| member.name.clone()).collect(),
+        }
+    }
+
+    /// Says how many more voters may fail before the writes stop.
+    pub(super) fn summary(&self) -> String {
+        format!(
+            "failures tolerated: {} ({} of {} voters work, and a quorum needs {})",
+            self.working().saturating_sub(self.needed()),
+            self.working(),
+            self.all,
+            self.needed()
+        )
+    }
+
+    /// Returns warnings about unreachable voters and an even number of voters.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let all = self.all;
+        let mut warnings = Vec::new();
+        if !self.failed.is_empty() {
+            let names = self.failed.join(", ");
+            let needed = self.needed();
+            warnings.push(if self.working() >= needed {
+                format!("the responding server cannot reach {names}")
+            } else {
+                format!(
+                    "the responding server cannot reach {names}: it cannot accept writes, because \
+                     a quorum needs {needed} of {all} voters. If they are permanently lost, see \
+                     `stoa member recover --help`"
+                )
+            });
+        }
+        if all > 0 && all.is_multiple_of(2) {
+            warnings.push(format!(
+                "{all} voters tolerate no more failures than {}: add another server with `stoa \
+                 server --join`",
+                all - 1
+            ));
+        }
+        warnings
+    }
+
+    fn working(&self) -> usize {
+        self.all - self.failed.len()
+    }
+
+    fn needed(&self) -> usize {
+        self.all / 2 + 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Counts the members `a`, `b` and so on. Those after a `/` are learners.
+    fn count(roles: &str) -> VoterCount {
+        let (voters, learners) = roles.split_once('/').unwrap_or((roles, ""));
+        let voters = voters.split_whitespace().map(|role| (role, true));
+        let learners = learners.split_whitespace().map(|role| (role, false));
+        let member = |(name, (role, votes)): (char, (&str, bool))| MemberVote {
+            name: name.into(),
+            role: role.into(),
+            votes,
+            reachable: role != "Unreachable",
+        };
+        let members: Vec<_> = ('a'..).zip(voters.chain(learners)).map(member).collect();
+        VoterCount::of(&members)
+    }
+
+    #[test]
+    fn list_shows_the_tolerated_failures_and_warns() {
+        for (roles, tolerated, expected) in [
+            ("Leader", 0, None),
+            ("Leader / Unreachable", 0, None),
+            ("Leader Follower Follower / Learner Learner", 1, None),
+            ("Leader Follower Follower Follower Follower", 2, None),
+            ("Leader Follower Unreachable", 0, Some("cannot reach c")),
+            ("Leader Stopped Follower", 0, Some("cannot reach b")),
+            (
+                "Follower Unreachable Unreachable",
+                0,
+                Some("cannot reach b, c: it cannot accept writes"),
+            ),
+            (
+                "Leader Follower",
+                0,
+                Some("2 voters tolerate no more failures than 1"),
+            ),
+        ] {
+            let voters = count(roles);
+            let start = format!("failures tolerated: {tolerated} (");
+            assert!(voters.summary().starts_with(&start), "{roles}");
+            let warnings = voters.warnings();
+            assert_eq!(warnings.len(), expected.iter().count(), "{warnings:?}");
+            assert!(
+                expected.is_none_or(|it| warnings[0].contains(it)),
+                "{roles}"
+            );
+        }
+    }
+}
