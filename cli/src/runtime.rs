@@ -1,5 +1,8 @@
 //! What long-running commands share: logging, signals and the limit on open files.
 
+mod repeat_filter;
+mod repeats;
+
 use std::future::Future;
 
 use clap::{Args, ValueEnum};
@@ -8,9 +11,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::exit::{CliError, CliResult};
 use crate::systemd::JournalWriter;
+use repeat_filter::RepeatFilter;
 
 /// Exit code after a second Ctrl-C: 128 + SIGINT, as in shells.
 const EXIT_SIGINT: i32 = 130;
@@ -64,14 +70,19 @@ impl Logging {
             journal.map_or_else(|| BoxMakeWriter::new(std::io::stderr), BoxMakeWriter::new);
         // Reporting a failed write would panic if standard error is a file on a full disk.
         let log = tracing_subscriber::fmt()
-            .with_env_filter(filter)
+            .with_env_filter(repeat_filter::allow_summaries(filter))
             .log_internal_errors(false)
             .with_writer(writer);
+        let repeats = RepeatFilter::default();
+        spawn(repeats.clone().log_summaries());
         match self.log_format {
             // The journal has its own timestamps.
-            LogFormatArg::Text if journal.is_some() => log.with_ansi(false).without_time().init(),
-            LogFormatArg::Text => log.with_ansi(false).init(),
-            LogFormatArg::Json => log.json().init(),
+            LogFormatArg::Text if journal.is_some() => {
+                let log = log.with_ansi(false).without_time();
+                log.finish().with(repeats).init();
+            }
+            LogFormatArg::Text => log.with_ansi(false).finish().with(repeats).init(),
+            LogFormatArg::Json => log.json().finish().with(repeats).init(),
         }
         Ok(())
     }

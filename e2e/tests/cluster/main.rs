@@ -30,6 +30,7 @@ mod lost_majority;
 mod overview;
 mod pods;
 mod quickstart;
+mod quorum;
 mod reservation;
 mod restart;
 mod restored;
