@@ -21,9 +21,22 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 /// Fails if the file is missing or invalid.
 pub async fn from_kubeconfig(path: &Path) -> TestResult<Client> {
-    let kubeconfig = Kubeconfig::read_from(path)
-        .map_err(|e| TestError::from(e).context(&format!("reading {}", path.display())))?;
+    from_parsed(read_kubeconfig(path)?).await
+}
+
+/// Like [`from_kubeconfig`], for the server at this URL.
+pub(crate) async fn at_url(path: &Path, url: &str) -> TestResult<Client> {
+    let mut kubeconfig = read_kubeconfig(path)?;
+    let clusters = kubeconfig.clusters.iter_mut();
+    for cluster in clusters.filter_map(|named| named.cluster.as_mut()) {
+        cluster.server = Some(url.to_owned());
+    }
     from_parsed(kubeconfig).await
+}
+
+fn read_kubeconfig(path: &Path) -> TestResult<Kubeconfig> {
+    Kubeconfig::read_from(path)
+        .map_err(|e| TestError::from(e).context(&format!("reading {}", path.display())))
 }
 
 /// Creates a client that uses this certificate and key instead of the administrator's.

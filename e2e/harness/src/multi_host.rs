@@ -25,6 +25,7 @@ use std::path::PathBuf;
 
 use crate::Measurement;
 use crate::TestResult;
+use crate::command::is_installed;
 use crate::fault_test::TestReport;
 use crate::measurement::{PerfTarget, milliseconds};
 use cluster::MultiHostCluster;
@@ -71,6 +72,9 @@ pub enum MultiHostScenario {
     /// Under HTTP and DNS load, restart each of three agents, and silence a host and a name server; needs
     /// a static busybox
     Traffic,
+    /// Five servers behind HAProxy and six agents in three zones: ten minutes without servers, every
+    /// server replaced, every agent restarted, and a zone lost; needs haproxy and a static busybox
+    Outage,
 }
 
 /// Options of the multi-host scenarios.
@@ -86,6 +90,8 @@ pub struct Options {
     pub rollouts: u32,
     /// The resources to use up in the scenario `neighbours`. Empty means all.
     pub resources: Vec<SharedResource>,
+    /// Whether to shorten the outage and the timeouts in the scenario `outage`.
+    pub short: bool,
 }
 
 impl MultiHostScenario {
@@ -94,7 +100,8 @@ impl MultiHostScenario {
     pub fn skip_reason(self, options: &Options) -> Option<&'static str> {
         match self {
             Self::Upgrade if options.old.is_none() => Some("needs an older binary: pass --old"),
-            Self::Services | Self::Shutdown | Self::Neighbours | Self::Traffic
+            Self::Outage if !is_installed("haproxy") => Some("needs haproxy"),
+            Self::Services | Self::Shutdown | Self::Neighbours | Self::Traffic | Self::Outage
                 if !services::has_web_server() =>
             {
                 Some("needs a static busybox")
@@ -104,6 +111,7 @@ impl MultiHostScenario {
             | Self::Shutdown
             | Self::Neighbours
             | Self::Traffic
+            | Self::Outage
             | Self::Rolling
             | Self::Upgrade
             | Self::LostServer
@@ -135,6 +143,7 @@ impl MultiHostScenario {
             Self::Services => Box::pin(services::run(options)).await,
             Self::Neighbours => Box::pin(services::neighbours::run(options)).await,
             Self::Traffic => Box::pin(services::failures::run(options)).await,
+            Self::Outage => Box::pin(services::outage::run(options)).await,
             Self::Shutdown => Box::pin(services::shutdown::run(options)).await,
         }
     }

@@ -1,4 +1,4 @@
-//! `stoa-e2e machines`: runs the multi-host scenarios on five simulated hosts and prints the result
+//! `stoa-e2e machines`: runs the multi-host scenarios on simulated hosts and prints the result
 //! of each.
 
 use std::path::PathBuf;
@@ -30,6 +30,9 @@ pub(crate) struct Args {
     /// Resources to use up in the scenario `neighbours` [default: all]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "RESOURCE")]
     resources: Vec<SharedResource>,
+    /// Shorten the outage and the timeouts in the scenario `outage`.
+    #[arg(long)]
+    short: bool,
     /// Keep the files of the simulated hosts.
     #[arg(long)]
     keep: bool,
@@ -82,6 +85,7 @@ impl Args {
             keep: self.keep,
             rollouts: self.rollouts,
             resources: self.resources.clone(),
+            short: self.short,
         })
     }
 }

@@ -38,6 +38,7 @@ pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
         keep: args.keep,
         rollouts: 0,
         resources: Vec::new(),
+        short: false,
     };
     let dist = args.dist.as_deref().map(scenarios::resolve_binary);
     let (dist, image) = (dist.transpose()?, args.image.as_deref());

@@ -20,7 +20,7 @@ const CUT: Duration = Duration::from_secs(120);
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 const HOME: ClusterSettings = ClusterSettings {
-    agent_timeout: "15s",
+    agent_timeout: Some("15s"),
     resources: "cpus=1;mem=1Gi",
     ..ClusterSettings::DEFAULT
 };

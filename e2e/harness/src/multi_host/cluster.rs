@@ -1,6 +1,6 @@
-//! The multi-host cluster: servers `s1` to `s3` on hosts `m1` to `m3`, and agents `a4` and `a5` on
-//! `m4` and `m5`. Nodes are started with the commands of `docs/operate/operations.md`, and faults
-//! are injected by node name.
+//! The multi-host cluster: by default, servers `s1` to `s3` on hosts `m1` to `m3`, and agents `a4`
+//! and `a5` on `m4` and `m5`. Nodes are started with the commands of `docs/operate/operations.md`,
+//! and faults are injected by node name.
 
 mod command_lines;
 mod network;
@@ -27,12 +27,10 @@ pub(super) use settings::ClusterSettings;
 /// The pool and the framework of all tasks here.
 pub(super) const TENANT: &str = "people";
 
-const HOSTS: [&str; 5] = ["m1", "m2", "m3", "m4", "m5"];
-
-/// The servers.
+/// The default servers.
 pub(super) const SERVERS: [&str; 3] = ["s1", "s2", "s3"];
 
-/// The agents.
+/// The default agents.
 pub(super) const AGENTS: [&str; 2] = ["a4", "a5"];
 
 /// A server or an agent, running or not.
@@ -43,7 +41,7 @@ struct MultiHostNode {
     args: Vec<String>,
 }
 
-/// A cluster on five simulated hosts. If dropped without [`MultiHostCluster::finish`], it keeps its
+/// A cluster on simulated hosts. If dropped without [`MultiHostCluster::finish`], it keeps its
 /// files and prints the tails of its logs.
 #[derive(Debug)]
 pub(super) struct MultiHostCluster {
@@ -79,7 +77,7 @@ impl MultiHostCluster {
         stoa: &Path,
         settings: ClusterSettings,
     ) -> TestResult<Self> {
-        let net = Arc::new(TestNetwork::create(&HOSTS.map(str::to_owned))?);
+        let net = Arc::new(TestNetwork::create(&Vec::from_iter(settings.host_names()))?);
         Self::create_hosts(options, stoa, settings, (net, ""))?
             .bring_up()
             .await
@@ -93,8 +91,9 @@ impl MultiHostCluster {
         options: &Options,
         [first, second]: [ClusterSettings; 2],
     ) -> TestResult<[Self; 2]> {
-        let names = ["", "b"].map(|site| HOSTS.map(|host| format!("{site}{host}")));
-        let net = Arc::new(TestNetwork::create(&names.concat())?);
+        let second_hosts = second.host_names().map(|host| format!("b{host}"));
+        let names: Vec<String> = first.host_names().chain(second_hosts).collect();
+        let net = Arc::new(TestNetwork::create(&names)?);
         let start = |settings, site| {
             Self::create_hosts(options, &options.stoa, settings, (Arc::clone(&net), site))
         };
@@ -107,14 +106,14 @@ impl MultiHostCluster {
     async fn bring_up(self) -> TestResult<Self> {
         let (started, settings, mut cluster) = (Instant::now(), self.settings, self);
         cluster.create_ca().await?;
-        for server in SERVERS {
+        for server in settings.servers {
             let args = cluster.initial_member_args(server)?;
             cluster.launch(server, args)?;
         }
-        for server in SERVERS {
+        for server in settings.servers {
             cluster.wait_server_ready(server).await?;
         }
-        for agent in AGENTS {
+        for agent in settings.agents {
             if let Some(size) = settings.agent_disk {
                 let dir = cluster.root.join(host_of(agent));
                 let dir = dir.display();
@@ -140,7 +139,7 @@ impl MultiHostCluster {
             .prefix("stoa-hosts-")
             .tempdir()?
             .keep();
-        for dir in HOSTS.into_iter().chain(["logs", "runs"]) {
+        for dir in settings.host_names().chain(["logs".into(), "runs".into()]) {
             std::fs::create_dir_all(root.join(dir))?;
         }
         Ok(Self {
@@ -166,7 +165,7 @@ impl MultiHostCluster {
         self.wait_server_ready(first).await?;
         self.stop(first).await?;
         let made = self.data_dir(first).join("pki");
-        for server in SERVERS {
+        for server in self.settings.servers {
             let pki = self.pki_dir(server);
             std::fs::create_dir_all(&pki)?;
             for file in ["ca.crt", "ca.key"] {
@@ -307,7 +306,7 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails if it is still running or `other` has no join token.
     pub(super) fn join(&mut self, name: &str, other: &str) -> TestResult<()> {
-        let args = self.join_args(name, other)?;
+        let args = self.join_args(name, &self.url(other)?, &self.token(other, "server")?)?;
         self.launch(name, args)
     }
 
@@ -350,7 +349,7 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails if its kubeconfig is missing or invalid.
     pub(super) async fn client(&self, server: &str) -> TestResult<Client> {
-        connect::from_kubeconfig(&self.kubeconfig(server)).await
+        connect::at_url(&self.kubeconfig(server), &self.url(server)?).await
     }
 
     /// Runs `stoa` as the administrator and returns its stdout. Offline commands work without a
@@ -401,10 +400,8 @@ impl Drop for MultiHostCluster {
             self.print_logs();
         }
         if self.passed && !self.keep {
-            for agent in AGENTS
-                .into_iter()
-                .filter(|_| self.settings.agent_disk.is_some())
-            {
+            let agents = self.settings.agents.iter();
+            for agent in agents.filter(|_| self.settings.agent_disk.is_some()) {
                 drop(run_tool(&format!(
                     "umount -l {}",
                     self.root.join(host_of(agent)).display()

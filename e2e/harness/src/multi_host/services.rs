@@ -9,6 +9,7 @@ mod deployment;
 mod endpoint;
 pub(super) mod failures;
 pub(super) mod neighbours;
+pub(super) mod outage;
 mod policies;
 mod reachability;
 pub(super) mod shutdown;
@@ -33,7 +34,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 const SETTINGS: ClusterSettings = ClusterSettings {
     // The default. With a short timeout, a busy host would lose an agent and its endpoints.
-    agent_timeout: "75s",
+    agent_timeout: None,
     agent_flags: &["--ingress-http=0.0.0.0:80"],
     ..ClusterSettings::DEFAULT
 };
@@ -124,12 +125,17 @@ fn all_clients(
 
 /// Starts the clients once each has had a response from its target.
 async fn start_traffic(clients: Vec<(NetworkEndpoint, SocketAddrV4)>) -> TestResult<HttpTraffic> {
-    for (client, target) in &clients {
+    wait_for_responses(&clients).await?;
+    Ok(HttpTraffic::start(clients))
+}
+
+async fn wait_for_responses(clients: &[(NetworkEndpoint, SocketAddrV4)]) -> TestResult<()> {
+    for (client, target) in clients {
         let what = format!("the first response from {target}");
         wait::until(&what, STEP_TIMEOUT, async || {
             client.enter(|| traffic::request(client, *target))
         })
         .await?;
     }
-    Ok(HttpTraffic::start(clients))
+    Ok(())
 }

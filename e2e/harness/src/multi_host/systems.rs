@@ -124,7 +124,7 @@ impl InstalledSystem {
     async fn deploy(&self, options: &Options, examples: &[&str]) -> TestResult<MultiHostCluster> {
         // With this flag, SIGTERM to an agent is like a shutdown of its host.
         let settings = ClusterSettings {
-            agent_timeout: AGENT_TIMEOUT,
+            agent_timeout: Some(AGENT_TIMEOUT),
             agent_flags: &["--kill-tasks-on-exit"],
             ..ClusterSettings::DEFAULT
         };

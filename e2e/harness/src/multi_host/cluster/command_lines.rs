@@ -2,11 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{MultiHostCluster, SERVERS, host_of};
+use super::{MultiHostCluster, host_of};
 use crate::{TestError, TestResult};
-
-/// Several heartbeats must fit in the timeout.
-const HEARTBEAT_INTERVAL: &str = "1s";
 
 impl MultiHostCluster {
     /// Returns a node's data directory, `/var/lib/stoa` in the guide.
@@ -24,7 +21,7 @@ impl MultiHostCluster {
     }
 
     /// Returns `host:port` for the node's host.
-    fn address(&self, name: &str, port: u16) -> TestResult<String> {
+    pub(in crate::multi_host) fn address(&self, name: &str, port: u16) -> TestResult<String> {
         Ok(format!(
             "{}:{port}",
             self.net.ip_address(&self.network_name(name))?
@@ -34,7 +31,7 @@ impl MultiHostCluster {
     /// Returns the value of `--initial-cluster`.
     pub(in crate::multi_host) fn initial_cluster(&self) -> TestResult<String> {
         let mut members = Vec::new();
-        for name in SERVERS {
+        for name in self.settings.servers {
             members.push(format!("{name}={}", self.address(name, 7444)?));
         }
         Ok(members.join(","))
@@ -47,12 +44,14 @@ impl MultiHostCluster {
             ("--data-dir", path_string(&self.data_dir(name))),
             ("--listen", self.address(name, 7443)?),
             ("--peer-listen", self.address(name, 7444)?),
-            ("--agent-timeout", self.settings.agent_timeout.to_owned()),
         ];
-        Ok(subcommand_args("server", args, self.settings.server_flags))
+        let mut args = subcommand_args("server", args, self.settings.server_flags);
+        let timeout = self.settings.agent_timeout;
+        args.extend(timeout.map(|time| format!("--agent-timeout={time}")));
+        Ok(args)
     }
 
-    /// Returns the arguments for one of three initial servers.
+    /// Returns the arguments for one of the initial servers.
     pub(super) fn initial_member_args(&self, name: &str) -> TestResult<Vec<String>> {
         let mut args = self.standalone_args(name)?;
         args.extend(["--pki-dir".to_owned(), path_string(&self.pki_dir(name))]);
@@ -60,26 +59,41 @@ impl MultiHostCluster {
         Ok(args)
     }
 
-    /// Returns the arguments for joining the cluster of `other`.
-    pub(super) fn join_args(&self, name: &str, other: &str) -> TestResult<Vec<String>> {
+    /// Returns the arguments for joining the cluster at this URL.
+    pub(in crate::multi_host) fn join_args(
+        &self,
+        name: &str,
+        url: &str,
+        token: &str,
+    ) -> TestResult<Vec<String>> {
         let mut args = self.standalone_args(name)?;
-        args.extend(["--join".to_owned(), self.url(other)?]);
-        args.extend(["--token".to_owned(), self.token(other, "server")?]);
+        args.extend(["--join", url, "--token", token].map(str::to_owned));
         Ok(args)
     }
 
     /// Returns the arguments for an agent that knows all servers.
     pub(super) fn agent_args(&self, name: &str) -> TestResult<Vec<String>> {
+        self.agent_args_at(name, self.urls()?)
+    }
+
+    /// Returns the arguments for an agent that knows only these URLs.
+    pub(in crate::multi_host) fn agent_args_at(
+        &self,
+        name: &str,
+        urls: String,
+    ) -> TestResult<Vec<String>> {
         let args = [
             ("--name", name.to_owned()),
             ("--data-dir", path_string(&self.data_dir(name))),
-            ("--server", self.urls()?),
+            ("--server", urls),
             ("--token", self.token("s1", "agent")?),
             ("--listen", self.address(name, 5051)?),
             ("--resources", self.settings.resources.to_owned()),
-            ("--heartbeat", HEARTBEAT_INTERVAL.to_owned()),
         ];
-        Ok(subcommand_args("agent", args, self.settings.agent_flags))
+        let mut args = subcommand_args("agent", args, self.settings.agent_flags);
+        let heartbeat = self.settings.heartbeat;
+        args.extend(heartbeat.map(|time| format!("--heartbeat={time}")));
+        Ok(args)
     }
 
     /// Returns the flags with which `stoa` reaches any running server as the administrator.
@@ -91,16 +105,16 @@ impl MultiHostCluster {
     }
 
     fn urls(&self) -> TestResult<String> {
-        let urls = SERVERS.into_iter().map(|server| self.url(server));
+        let urls = self.settings.servers.iter().map(|server| self.url(server));
         Ok(urls.collect::<TestResult<Vec<_>>>()?.join(","))
     }
 
-    fn url(&self, server: &str) -> TestResult<String> {
+    pub(super) fn url(&self, server: &str) -> TestResult<String> {
         Ok(format!("https://{}", self.address(server, 7443)?))
     }
 
     /// Returns this server's current join token.
-    fn token(&self, server: &str, role: &str) -> TestResult<String> {
+    pub(super) fn token(&self, server: &str, role: &str) -> TestResult<String> {
         let file = self.data_dir(server).join("tokens").join(role);
         let token = std::fs::read_to_string(&file);
         let token = token.map_err(|e| TestError::from(e).context(&path_string(&file)))?;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::{HOSTS, MultiHostCluster, host_of};
+use super::{MultiHostCluster, host_of};
 use crate::TestResult;
 use crate::nemesis::TestNetwork;
 
@@ -41,10 +41,12 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails if the network cannot be reconfigured.
     pub(in crate::multi_host) fn cut_off(&self, other: &Self) -> TestResult<()> {
-        for (own, far) in HOSTS.iter().flat_map(|own| HOSTS.map(|far| (own, far))) {
-            let (own, far) = (self.network_name(own), other.network_name(far));
-            self.net.drop_traffic(&own, &far)?;
-            self.net.drop_traffic(&far, &own)?;
+        for own in self.settings.host_names() {
+            for far in other.settings.host_names() {
+                let (own, far) = (self.network_name(&own), other.network_name(&far));
+                self.net.drop_traffic(&own, &far)?;
+                self.net.drop_traffic(&far, &own)?;
+            }
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use kube::{Api, Client, ResourceExt};
 use manifests::kinds::{Agent, AgentPhase, Constraint, ConstraintOperator, Task};
 use manifests::lifecycle::TaskState;
 
-use super::{AGENTS, MultiHostCluster, SERVERS, TENANT};
+use super::{MultiHostCluster, SERVERS, TENANT};
 use crate::{TestError, TestResult, connect, error, members, objects, wait};
 
 /// Timeout for each wait. It allows for debug binaries on a host that is also compiling.
@@ -23,7 +23,7 @@ impl MultiHostCluster {
     /// Fails if no server is ready now.
     pub(in crate::multi_host) async fn any_ready_server(&self) -> TestResult<(String, Client)> {
         let mut reasons = Vec::new();
-        for name in SERVERS {
+        for name in self.nodes.keys().filter(|name| name.starts_with('s')) {
             if !self.is_running(name) {
                 continue;
             }
@@ -60,7 +60,7 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails if an agent exits, or on timeout.
     pub(in crate::multi_host) async fn wait_agents_ready(&mut self) -> TestResult<()> {
-        for name in AGENTS {
+        for name in self.settings.agents {
             let what = format!("agent {name} to be Ready");
             wait::until(&what, READY_TIMEOUT, async || {
                 self.node_mut(name)?.process.ensure_alive()?;
@@ -106,7 +106,7 @@ impl MultiHostCluster {
     pub(in crate::multi_host) async fn wait_converged(&self) -> TestResult<(u64, String)> {
         wait::until("the servers to agree", READY_TIMEOUT, async || {
             let (_, client) = self.any_ready_server().await?;
-            members::agreed_state(&client, SERVERS.len()).await
+            members::agreed_state(&client, self.settings.servers.len()).await
         })
         .await
     }

@@ -71,8 +71,12 @@ pub(super) fn manifest(api_version: &str, kind: &str, name: &str, spec: &Value) 
 
 pub(super) async fn apply(cluster: &MultiHostCluster, objects: &[Value]) -> TestResult<()> {
     let documents: Vec<_> = objects.iter().map(Value::to_string).collect();
+    apply_text(cluster, &documents.join("\n---\n")).await
+}
+
+pub(super) async fn apply_text(cluster: &MultiHostCluster, manifests: &str) -> TestResult<()> {
     let path = cluster.shared_path("manifests.yaml");
-    std::fs::write(&path, documents.join("\n---\n"))?;
+    std::fs::write(&path, manifests)?;
     let args = ["apply", "-f", &path.display().to_string()];
     cluster.stoa(&args).await.map(drop)
 }

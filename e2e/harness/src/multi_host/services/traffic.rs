@@ -45,7 +45,11 @@ impl HttpTraffic {
     /// Starts clients that call `request` with the numbers from 0.
     pub(super) fn start_with(
         clients: Vec<(NetworkEndpoint, SocketAddrV4)>,
-        request: fn(&NetworkEndpoint, SocketAddrV4, u64) -> TestResult<()>,
+        request: impl Fn(&NetworkEndpoint, SocketAddrV4, u64) -> TestResult<()>
+        + Clone
+        + Send
+        + Sync
+        + 'static,
     ) -> Self {
         let shared = Arc::new(TrafficState {
             counts: clients.iter().map(|_| AtomicU64::new(0)).collect(),
@@ -53,6 +57,7 @@ impl HttpTraffic {
         });
         let start = |(index, (client, target)): (usize, (NetworkEndpoint, SocketAddrV4))| {
             let shared = Arc::clone(&shared);
+            let request = request.clone();
             thread::spawn(move || {
                 let ended = client.enter(|| {
                     while !shared.is_stopped.load(Ordering::Relaxed) {
