@@ -10,7 +10,7 @@ use crate::cluster::{CliRequest, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
 use crate::output::{self, Grid, OutputFormat};
-use quorum::VoterCount;
+use quorum::{MemberVote, VoterCount};
 
 const PATH: &str = "/apis/stoa.dev/v1/members";
 
@@ -105,10 +105,14 @@ async fn list(connect: ConnectionFlags, form: Option<&OutputFormat>) -> CliResul
             .try_for_each(|m| output::line(&cell(&m["name"]))),
         Some(OutputFormat::Wide) | None => {
             output::line(&grid(items).render())?;
-            let voters = VoterCount::of(&decode::<Vec<_>>(&members["items"])?);
+            let members: Vec<MemberVote> = decode(&members["items"])?;
+            let voters = VoterCount::of(&members);
             // Scripts take every line of standard output for a member.
             eprintln!("{}", voters.summary());
             output::warn(&voters.warnings());
+            output::warn(&Vec::from_iter(
+                members.iter().filter_map(MemberVote::warning),
+            ));
             Ok(())
         }
     }

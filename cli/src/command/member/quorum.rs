@@ -10,6 +10,18 @@ pub(super) struct MemberVote {
     role: String,
     votes: bool,
     reachable: bool,
+    problems: Vec<String>,
+}
+
+impl MemberVote {
+    /// Says why the member should not lead.
+    pub(super) fn warning(&self) -> Option<String> {
+        let name = &self.name;
+        let problems = self.problems.join(", ");
+        (!problems.is_empty()).then(|| {
+            format!("{name} is unhealthy: {problems}. Its log and its /readyz have the details")
+        })
+    }
 }
 
 /// The voters, as the responding server sees them.
@@ -92,9 +104,19 @@ mod tests {
             role: role.into(),
             votes,
             reachable: role != "Unreachable",
+            problems: Vec::new(),
         };
         let members: Vec<_> = ('a'..).zip(voters.chain(learners)).map(member).collect();
         VoterCount::of(&members)
+    }
+
+    #[test]
+    fn list_names_the_problems_of_a_member() {
+        let listed = serde_json::json!([{"name": "a"}, {"name": "b", "problems": ["ClockSkewed"]}]);
+        let members: Vec<MemberVote> = serde_json::from_value(listed).unwrap();
+        assert_eq!(members[0].warning(), None);
+        let warning = members[1].warning().unwrap();
+        assert!(warning.starts_with("b is unhealthy: ClockSkewed"));
     }
 
     #[test]
