@@ -62,7 +62,7 @@ pub(crate) enum LeaderRequest {
 
 /// The heartbeats received during one leadership epoch.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Heartbeats {
+pub struct Heartbeats {
     epoch: u64,
     since_ms: u64,
     /// When the table was last updated or read.
@@ -90,7 +90,7 @@ impl Heartbeats {
     /// older heartbeats are stale. It also clears it after a partition within one epoch, so that
     /// agents are not penalized for heartbeats that could not be received. `now_ms` comes from any
     /// monotonic clock.
-    pub(crate) fn reset_if_stale(&mut self, epoch: u64, now_ms: u64) {
+    pub fn reset_if_stale(&mut self, epoch: u64, now_ms: u64) {
         if self.epoch != epoch || now_ms.saturating_sub(self.used_ms) > GAP_MS_MAX {
             *self = Self {
                 epoch,
@@ -103,7 +103,7 @@ impl Heartbeats {
 
     /// Records a heartbeat. Returns false, and records nothing, if it is late or comes from a copy
     /// of the process. A refused copy never increments its serial, so it stays behind.
-    pub(crate) fn record(
+    pub fn record(
         &mut self,
         agent: &str,
         boot_id: &str,
@@ -186,7 +186,7 @@ impl Heartbeats {
 
     /// The time since each agent's last heartbeat.
     #[must_use]
-    pub(crate) fn ages(&self, now_ms: u64) -> HeartbeatAges {
+    pub fn ages(&self, now_ms: u64) -> HeartbeatAges {
         let items = self.last.iter().map(|(agent, last)| HeartbeatAge {
             agent: agent.clone(),
             age_ms: now_ms.saturating_sub(last.at_ms),

@@ -54,6 +54,8 @@ mod hub;
 
 mod heartbeats;
 
+mod leader_contact;
+
 mod cluster_counts;
 
 mod controller_progress;
@@ -78,6 +80,8 @@ pub use edge::handlers::console::ConsoleFileFn;
 pub use edge::handlers::explanations::{ExplanationRequest, ExplanationSource};
 pub use edge::handlers::mesos_access::MesosAccessFn;
 pub use edge::handlers::stoa_routes::CLUSTER_ROUTES;
+pub use heartbeats::Heartbeats;
+pub use leader_contact::LeaderContact;
 pub use memory_server::MemoryApiServer;
 pub use registry::apply_order;
 pub use registry::service_ranges::{ClusterIpRange, NodePortRange, ServiceRangeFlags};

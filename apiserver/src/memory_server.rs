@@ -1,7 +1,7 @@
 //! `MemoryApiServer`: the real verbs and admission over a store in memory, for simulations.
 //!
-//! A transaction is planned and committed in one step. There is no authorization, and no webhook
-//! is called.
+//! A transaction is planned and committed in one step. There is no authorization. Webhooks are not
+//! called: they all allow a write, or they all fail.
 
 use std::sync::Arc;
 
@@ -13,7 +13,9 @@ use objects::params::Params;
 use objects::registry::ResourceRegistry;
 use objects::status::StatusError;
 use objects::user::User;
+use registry::admission::review::AdmissionResponse;
 use registry::admission::snapshot::AdmissionSnapshot;
+use registry::admission::webhook_calls::{WebhookCalls, WebhookResult};
 use registry::authorize::Authorizer;
 use registry::staged_txn::StagedTxn;
 use registry::verbs::transaction;
@@ -27,11 +29,13 @@ use crate::engine::results::committed_results;
 use crate::engine::write::{WriteJob, WriteRequest};
 
 /// One API server with its store, which is empty at first. Clones share the compiled schemas, so cloning is cheap, but no
-/// clone may change a definition or an admission policy.
+/// clone may change a definition, a webhook or an admission policy.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryApiServer {
     /// The leadership epoch that guards are compared with.
     pub epoch: u64,
+    /// Whether the calls of admission webhooks fail.
+    pub are_webhooks_down: bool,
     store: MemoryStore,
     registry: Arc<Derived<ResourceRegistry>>,
     admission: Arc<Derived<AdmissionSnapshot>>,
@@ -70,9 +74,15 @@ impl MemoryApiServer {
             transaction::run(staged, &parsed, context)
         };
         let (job, vault) = (WriteJob::new(&request, &plan), Arc::default());
-        let (staged, results) =
-            ApiEngine::plan_with(&job, view, (registry, admission), authorizer, &vault);
-        let results = results?;
+        let (staged, results) = loop {
+            let derived = (Arc::clone(&registry), Arc::clone(&admission));
+            match ApiEngine::plan_with(&job, view.clone(), derived, authorizer.clone(), &vault) {
+                (_, Err(failure)) if failure.is_webhook_pending() => {
+                    self.complete_calls(&job.webhook_calls);
+                }
+                (staged, results) => break (staged, results?),
+            }
+        };
         let commit = staged.commit(0, now.as_millisecond().unsigned_abs())?;
         match self.store.apply(self.epoch, &commit.txn) {
             (
@@ -89,6 +99,19 @@ impl MemoryApiServer {
             }
             // Nothing that the plan has read can have changed.
             (TxnOutcome::Refused { guard, .. }, _) => Err(epoch_ended(guard)),
+        }
+    }
+
+    fn complete_calls(&self, calls: &WebhookCalls) {
+        for call in calls.take_pending() {
+            let result = match self.are_webhooks_down {
+                true => WebhookResult::Failed("connection refused".to_owned()),
+                false => WebhookResult::Responded(AdmissionResponse {
+                    allowed: true,
+                    ..AdmissionResponse::default()
+                }),
+            };
+            calls.record(call.key, result);
         }
     }
 }

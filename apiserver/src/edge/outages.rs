@@ -12,12 +12,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use manifests::kinds::GROUP;
-use manifests::kinds::recovery::{OUTAGE_MIN_MS, RECOVERY_STATE_NAME, RecoveryState};
+use manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryState};
 use manifests::wire::ServerOutage;
 use objects::{keys, object};
 use store::ReplicatedStore;
 
 use crate::ambient;
+use crate::leader_contact::LeaderContact;
 
 /// It is in the store's directory, so that it does not outlive a restore.
 const FILE_NAME: &str = "leader-seen";
@@ -31,57 +32,12 @@ pub(crate) struct OutageMeter {
     contact: Arc<Mutex<LeaderContact>>,
 }
 
-#[derive(Debug, Default)]
-struct LeaderContact {
-    /// When a leader last worked.
-    seen_ms: Option<u64>,
-    /// The last gap in that. Only the leader of the epoch in which it ended reports it: for any other
-    /// server, it may have been its own downtime.
-    gap: Option<ContactGap>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct ContactGap {
-    epoch: u64,
-    from_ms: Option<u64>,
-    until_ms: u64,
-}
-
-impl LeaderContact {
-    fn record(&mut self, epoch: u64, now_ms: u64) {
-        self.gap = self.latest_gap(epoch, now_ms);
-        self.seen_ms = Some(now_ms);
-    }
-
-    fn latest_gap(&self, epoch: u64, now_ms: u64) -> Option<ContactGap> {
-        let is_recent = |seen_ms: u64| now_ms.saturating_sub(seen_ms) <= OUTAGE_MIN_MS;
-        if self.seen_ms.is_some_and(is_recent) {
-            return self.gap.filter(|gap| gap.epoch == epoch);
-        }
-        Some(ContactGap {
-            epoch,
-            from_ms: self.seen_ms,
-            until_ms: now_ms,
-        })
-    }
-
-    fn outage(&self, epoch: u64, now_ms: u64) -> Option<ServerOutage> {
-        self.latest_gap(epoch, now_ms).map(|gap| ServerOutage {
-            ended_ago_ms: now_ms.saturating_sub(gap.until_ms),
-            lasted_ms: gap.from_ms.map(|from_ms| gap.until_ms - from_ms),
-        })
-    }
-}
-
 impl OutageMeter {
     /// Continues from the server's last run. Without its file, the start of the outage is unknown.
     pub(crate) fn open(store_dir: &Path) -> Self {
         let path = store_dir.join(FILE_NAME);
         let text = std::fs::read_to_string(&path).unwrap_or_default();
-        let contact = LeaderContact {
-            seen_ms: text.trim().parse().ok(),
-            gap: None,
-        };
+        let contact = LeaderContact::new(text.trim().parse().ok());
         Self {
             path,
             contact: Arc::new(Mutex::new(contact)),
@@ -139,30 +95,4 @@ fn save(path: &Path, now_ms: u64) -> std::io::Result<()> {
 
 fn now_ms() -> u64 {
     u64::try_from(ambient::now().as_millisecond()).unwrap_or(0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_leader_that_ends_a_gap_reports_it() {
-        let mut contact = LeaderContact::default();
-        assert_eq!(contact.outage(1, 1_000).unwrap().lasted_ms, None);
-        contact.record(1, 1_000);
-        assert_eq!(contact.outage(2, 3_000), None, "an ordinary election");
-        assert_eq!(contact.outage(2, 61_000).unwrap().lasted_ms, Some(60_000));
-        contact.record(2, 61_000);
-        contact.record(2, 62_000);
-        let expected = ServerOutage {
-            ended_ago_ms: 2_000,
-            lasted_ms: Some(60_000),
-        };
-        assert_eq!(contact.outage(2, 63_000), Some(expected));
-        assert_eq!(
-            contact.outage(3, 63_000),
-            None,
-            "this server was only a follower then"
-        );
-    }
 }

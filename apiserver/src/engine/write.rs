@@ -76,7 +76,7 @@ pub(super) enum ReplanReason {
 pub(crate) struct WriteJob<'a> {
     pub(super) request: &'a WriteRequest<'a>,
     pub(super) plan: &'a WritePlanner<'a>,
-    webhook_calls: WebhookCalls,
+    pub(crate) webhook_calls: WebhookCalls,
     /// The reasons for which it has been planned again so far.
     replans: Vec<ReplanReason>,
 }

@@ -13,6 +13,7 @@ use crate::host::SimulatedHost;
 use crate::scenario::{ScenarioKind, VERSION_LABEL, WORKLOAD};
 use crate::server::{SimulatedServer, StoredChange};
 use crate::transport::ApiClient;
+use crate::world::CommitChecker;
 use claims::ClaimOwnerLedger;
 use jobs::JobLedger;
 use rollout::RolloutBounds;
@@ -44,7 +45,7 @@ struct PodTransition {
 
 #[derive(Debug)]
 pub(crate) struct InvariantChecker {
-    kind: ScenarioKind,
+    pub kind: ScenarioKind,
     /// The Pods that exist, by uid.
     pods: BTreeMap<String, PodFacts>,
     /// `None` until the workload has first been complete.
@@ -53,15 +54,15 @@ pub(crate) struct InvariantChecker {
     claims: ClaimOwnerLedger,
 }
 
-fn text(value: &Value) -> String {
+pub(crate) fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-fn number(value: &Value) -> usize {
+pub(crate) fn number(value: &Value) -> usize {
     value.as_u64().unwrap_or(0) as usize
 }
 
-fn has_condition(object: &Value, type_: &str) -> bool {
+pub(crate) fn has_condition(object: &Value, type_: &str) -> bool {
     let mut all = object["status"]["conditions"]
         .as_array()
         .into_iter()
@@ -69,7 +70,7 @@ fn has_condition(object: &Value, type_: &str) -> bool {
     all.any(|condition| condition["type"] == type_ && condition["status"] == "True")
 }
 
-fn ensure(holds: bool, violation: impl FnOnce() -> String) -> Result<(), String> {
+pub(crate) fn ensure(holds: bool, violation: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(violation()) }
 }
 
@@ -97,27 +98,15 @@ impl PodFacts {
     }
 }
 
-impl InvariantChecker {
-    pub(crate) fn new(kind: ScenarioKind) -> Self {
-        Self {
-            kind,
-            pods: BTreeMap::new(),
-            rollout: None,
-            jobs: JobLedger::default(),
-            claims: ClaimOwnerLedger::default(),
-        }
-    }
+/// No name of a Pod has two processes. Only a StatefulSet uses a name again.
+pub(crate) fn check_processes(hosts: &[SimulatedHost]) -> Result<(), String> {
+    let mut names = BTreeSet::new();
+    let mut running = hosts.iter().flat_map(SimulatedHost::running_pods);
+    running.try_for_each(|name| ensure(names.insert(name), || format!("{name} runs twice")))
+}
 
-    /// No name of a Pod has two processes. Only a StatefulSet uses a name again.
-    pub(crate) fn check_processes(hosts: &[SimulatedHost]) -> Result<(), String> {
-        let mut names = BTreeSet::new();
-        let mut running = hosts.iter().flat_map(SimulatedHost::running);
-        running
-            .try_for_each(|(_, name)| ensure(names.insert(name), || format!("{name} runs twice")))
-    }
-
-    /// Checks the state after a transaction of this client.
-    pub(crate) fn check_commit(
+impl CommitChecker for InvariantChecker {
+    fn check_commit(
         &mut self,
         client: ApiClient,
         changes: &[StoredChange],
@@ -140,6 +129,18 @@ impl InvariantChecker {
                 bounds.check(&self.pods)
             }
             None => Ok(()),
+        }
+    }
+}
+
+impl InvariantChecker {
+    pub(crate) fn new(kind: ScenarioKind) -> Self {
+        Self {
+            kind,
+            pods: BTreeMap::new(),
+            rollout: None,
+            jobs: JobLedger::default(),
+            claims: ClaimOwnerLedger::default(),
         }
     }
 

@@ -8,16 +8,17 @@ use agent::task::{
     RunExit, RunId, RunNote, Started, StatusReport, TaskManager, TaskManagerSettings,
 };
 use client::ListWatchUpdate;
-use manifests::bundle::{Transaction, TransactionOperation, TransactionVerb};
+use manifests::bundle::Transaction;
 use serde_json::json;
 
-use crate::server::{AGENT_NAMES, StoredObject, operation};
+use crate::server::{StoredObject, status_patch};
 use crate::transport::{
-    ApiClient, SimulatedMessage, SimulatedNetwork, TransactionResponse, timestamp,
+    ApiClient, ClockOffset, NEVER_MS, SimulatedMessage, SimulatedNetwork, TransactionResponse,
+    timestamp,
 };
 
-/// The label of a Pod that says what its process does: `serve`, `hang` (it never becomes ready) or
-/// `work` (it exits).
+/// The label of a Pod or Task that says what its process does: `serve`, `hang` (it never becomes ready),
+/// `work` (it soon succeeds or fails) or `batch` (it succeeds within half a minute).
 pub(crate) const BEHAVIOR_LABEL: &str = "behavior";
 
 /// The name of every Pod's only container.
@@ -34,15 +35,18 @@ pub(crate) enum ProcessEvent {
 
 #[derive(Debug)]
 struct ModelledProcess {
-    pod: String,
+    name: String,
     behavior: String,
+    is_pod: bool,
     /// Set while the process runs.
     started_ms: Option<u64>,
 }
 
 #[derive(Debug)]
 pub(crate) struct SimulatedHost {
+    pub name: String,
     index: usize,
+    pub clock: ClockOffset,
     manager: TaskManager,
     /// The runs that the agent has seen, and that have not ended.
     processes: BTreeMap<RunId, ModelledProcess>,
@@ -53,6 +57,12 @@ pub(crate) struct SimulatedHost {
     last_request: u64,
     /// Until then, no message passes between this agent and the server.
     pub cut_off_until_ms: u64,
+    /// Whether the host has failed: it is off, or it alone is cut off.
+    pub is_lost: bool,
+    pub is_off: bool,
+    pub next_heartbeat_ms: u64,
+    /// The processes that got a signal, or whose host was switched off.
+    pub interrupted: Vec<String>,
 }
 
 fn microseconds(ms: u64) -> i64 {
@@ -60,12 +70,14 @@ fn microseconds(ms: u64) -> i64 {
 }
 
 impl SimulatedHost {
-    pub(crate) fn start(index: usize, network: &mut SimulatedNetwork) -> Self {
+    pub(crate) fn start(index: usize, name: &str, network: &mut SimulatedNetwork) -> Self {
         network.relist((ApiClient::Agent(index), "tasks"));
         Self {
+            name: name.to_owned(),
             index,
+            clock: ClockOffset::default(),
             manager: TaskManager::new(TaskManagerSettings {
-                agent: AGENT_NAMES[index].to_owned(),
+                agent: name.to_owned(),
                 sandboxes: "/sandboxes".into(),
                 pids_max: 100,
                 retention_ms: 1_000,
@@ -76,18 +88,49 @@ impl SimulatedHost {
             reports: BTreeMap::new(),
             last_request: 0,
             cut_off_until_ms: 0,
+            is_lost: false,
+            is_off: false,
+            next_heartbeat_ms: network.now_ms,
+            interrupted: Vec::new(),
         }
     }
 
-    /// Returns the runs whose process is alive, each with the name of its Pod.
+    /// Returns the runs whose process is alive, each with the name of its task.
     pub(crate) fn running(&self) -> impl Iterator<Item = (&RunId, &str)> {
         let alive = self.processes.iter();
         let alive = alive.filter(|(_, process)| process.started_ms.is_some());
-        alive.map(|(id, process)| (id, process.pod.as_str()))
+        alive.map(|(id, process)| (id, process.name.as_str()))
+    }
+
+    /// Returns the names of the Pods whose process is alive.
+    pub(crate) fn running_pods(&self) -> impl Iterator<Item = &str> {
+        let pods = self.running().filter(|(id, _)| self.processes[*id].is_pod);
+        pods.map(|(_, name)| name)
+    }
+
+    /// Returns from when messages pass between this agent and a server that is up.
+    pub(crate) const fn connected_from_ms(&self) -> u64 {
+        match self.is_lost || self.is_off {
+            true => NEVER_MS,
+            false => self.cut_off_until_ms,
+        }
+    }
+
+    /// Ends the agent and all processes permanently.
+    pub(crate) fn switch_off(&mut self) {
+        let names: Vec<_> = self.running().map(|(_, name)| name.to_owned()).collect();
+        self.interrupted.extend(names);
+        self.processes.clear();
+        self.is_off = true;
+    }
+
+    fn now_ms(&self, network: &SimulatedNetwork) -> u64 {
+        self.clock.local_ms(network.now_ms)
     }
 
     pub(crate) fn next_ms(&self) -> Option<u64> {
-        self.manager.wake_ms()
+        let wake_ms = self.manager.wake_ms().filter(|_| !self.is_off)?;
+        Some(self.clock.true_ms(wake_ms))
     }
 
     pub(crate) fn on_update(
@@ -105,8 +148,9 @@ impl SimulatedHost {
                 let behavior = object.value()["metadata"]["labels"][BEHAVIOR_LABEL].as_str();
                 if self.manager.run(&task.id).is_none() {
                     let process = ModelledProcess {
-                        pod: object.name.clone(),
+                        name: object.name.clone(),
                         behavior: behavior.unwrap_or_default().to_owned(),
+                        is_pod: false,
                         started_ms: None,
                     };
                     self.processes.insert(task.id.clone(), process);
@@ -159,19 +203,13 @@ impl SimulatedHost {
         if self.next_ms().is_some_and(|at_ms| at_ms <= network.now_ms) {
             self.handle(Event::Tick, network);
         }
-        for report in self
-            .manager
-            .take_reports(network.now_ms)
-            .unwrap_or_default()
-        {
+        let reports = self.manager.take_reports(self.now_ms(network));
+        for report in reports.unwrap_or_default() {
             let version = report.version.to_string();
             let metadata = json!({ "uid": report.id.uid(), "resourceVersion": version });
             let patch = json!({ "metadata": metadata, "status": report.status });
             let target = ("stoa.dev/v1", "tasks", report.name.as_str());
-            let write = TransactionOperation {
-                subresource: Some("status".to_owned()),
-                ..operation(TransactionVerb::Patch, target, patch)
-            };
+            let write = status_patch(target, patch);
             self.last_request += 1;
             let transaction = Transaction::new(Vec::new(), vec![write]);
             network.submit(ApiClient::Agent(self.index), self.last_request, transaction);
@@ -186,47 +224,64 @@ impl SimulatedHost {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "the other effects concern files, or tasks without a Pod"
+        reason = "the other effects concern files"
     )]
     fn handle(&mut self, event: Event, network: &mut SimulatedNetwork) {
-        for effect in self.manager.handle(event, network.now_ms) {
+        for effect in self.manager.handle(event, self.now_ms(network)) {
             match effect {
                 Effect::Checkpoint(id, _) => {
                     self.after(20, ProcessEvent::Checkpointed(id), network)
                 }
-                Effect::ManageContainers(id) => self.after(80, ProcessEvent::Prepared(id), network),
+                Effect::Fetch(id) => self.after(80, ProcessEvent::Prepared(id), network),
+                Effect::ManageContainers(id) => {
+                    self.processes
+                        .entry(id.clone())
+                        .and_modify(|it| it.is_pod = true);
+                    self.after(80, ProcessEvent::Prepared(id), network);
+                }
                 Effect::Spawn(id) => self.spawn(id, network),
                 Effect::Abort(id, _, cause) => self.end(id, cause, network),
                 Effect::Terminate(id, _) => {
                     // A process may handle the signal, and may take longer than its grace period.
                     let code = if network.chance(0.2) { 0 } else { 143 };
-                    self.after(3_000, ProcessEvent::Exit(id, code), network);
+                    self.signal(id, 3_000, code, network);
                 }
-                Effect::Destroy(id) => self.after(2, ProcessEvent::Exit(id, 137), network),
+                Effect::Destroy(id) => self.signal(id, 2, 137, network),
                 _ => {}
             }
         }
     }
 
+    fn signal(&mut self, id: RunId, within_ms: u64, code: i32, network: &mut SimulatedNetwork) {
+        let process = self.processes.get(&id).filter(|it| it.started_ms.is_some());
+        self.interrupted.extend(process.map(|it| it.name.clone()));
+        self.after(within_ms, ProcessEvent::Exit(id, code), network);
+    }
+
     fn spawn(&mut self, id: RunId, network: &mut SimulatedNetwork) {
+        let now_ms = self.now_ms(network);
         let process = self
             .processes
             .get_mut(&id)
             .expect("a run starts at most once");
-        process.started_ms = Some(network.now_ms);
+        process.started_ms = Some(now_ms);
         let next = match &*process.behavior {
-            "serve" => Some(ProcessEvent::Ready(id.clone(), true)),
-            "work" => Some(ProcessEvent::Exit(id.clone(), network.chance(0.25).into())),
+            "serve" => Some((2_500, ProcessEvent::Ready(id.clone(), true))),
+            "work" => Some((
+                2_500,
+                ProcessEvent::Exit(id.clone(), network.chance(0.25).into()),
+            )),
+            "batch" => Some((30_000, ProcessEvent::Exit(id.clone(), 0))),
             _ => None,
         };
-        if let Some(event) = next {
-            self.after(2_500, event, network);
+        if let Some((within_ms, event)) = next {
+            self.after(within_ms, event, network);
         }
         self.report_container(&id, false, None, network);
         let started = Started {
             pid: 1,
             ticks: 0,
-            at_us: microseconds(network.now_ms),
+            at_us: microseconds(now_ms),
         };
         self.handle(Event::Run(id, RunEvent::Started(started)), network);
     }
@@ -256,7 +311,7 @@ impl SimulatedHost {
 
     fn end(&mut self, id: RunId, cause: ExitCause, network: &mut SimulatedNetwork) {
         let started_ms = self.processes.remove(&id).and_then(|it| it.started_ms);
-        let now_us = microseconds(network.now_ms);
+        let now_us = microseconds(self.now_ms(network));
         let exit = RunExit::new(cause, started_ms.map(microseconds), now_us);
         self.handle(Event::Run(id, RunEvent::Ended(exit)), network);
     }
@@ -269,8 +324,12 @@ impl SimulatedHost {
         exit_code: Option<i32>,
         network: &mut SimulatedNetwork,
     ) {
+        if !self.processes[id].is_pod {
+            return;
+        }
         let started_ms = self.processes[id].started_ms.unwrap_or_default();
-        let [started, now] = [started_ms, network.now_ms].map(|ms| timestamp(ms / 1_000 * 1_000));
+        let now_ms = self.now_ms(network);
+        let [started, now] = [started_ms, now_ms].map(|ms| timestamp(ms / 1_000 * 1_000));
         let (started, now) = (started.to_string(), now.to_string());
         let state = match exit_code {
             Some(code) => json!({ "terminated": { "exitCode": code, "finishedAt": now } }),
@@ -281,11 +340,11 @@ impl SimulatedHost {
             ready: Some(Readiness {
                 is_ready,
                 reason: None,
-                since_us: microseconds(network.now_ms),
+                since_us: microseconds(now_ms),
             }),
             containers: vec![serde_json::from_value(container).expect("the fields are valid")],
             pod_since_us: Some(microseconds(started_ms)),
-            ..ContainersReport::default()
+            address: Some([10, 0, self.index as u8, (started_ms % 250 + 1) as u8].into()),
         };
         let note = RunNote::Containers(Arc::new(report));
         self.handle(Event::Note(id.clone(), note), network);

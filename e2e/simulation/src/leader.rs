@@ -9,17 +9,20 @@ use controllers::event::Event;
 use controllers::model::ResourceType;
 use controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
 use manifests::bundle::{Transaction, TransactionGuard};
-use manifests::wire::{HeartbeatAge, HeartbeatAges};
+use manifests::wire::HeartbeatAges;
 use serde_json::Value;
 use workloads::{WATCHED_KINDS, WorkloadCore};
 
-use crate::server::{AGENT_NAMES, SimulatedServer, StoredObject};
-use crate::transport::{ApiClient, SimulatedNetwork, TransactionResponse, WatchId};
+use crate::server::{SimulatedServer, StoredObject};
+use crate::transport::{
+    ApiClient, ClockOffset, SimulatedNetwork, TransactionResponse, WatchId, timestamp,
+};
 
-/// Short, so that a partition of half a minute makes an agent unreachable.
-const AGENT_TIMEOUT_MS: u64 = 10_000;
+/// The interval at which the controllers fetch the ages of the heartbeats.
+const POLL_INTERVAL_MS: u64 = 1_000;
 
-const HEARTBEAT_INTERVAL_MS: u64 = 2_000;
+/// The requests of each run of the controllers have their own range of ids.
+const REQUESTS_PER_RUN: u64 = 1 << 32;
 
 /// The kinds whose metadata the garbage collector watches.
 static COLLECTED: LazyLock<Vec<Arc<ResourceType>>> = LazyLock::new(|| {
@@ -44,26 +47,29 @@ static COLLECTED: LazyLock<Vec<Arc<ResourceType>>> = LazyLock::new(|| {
 #[derive(Debug)]
 pub(crate) struct LeaderControllers {
     epoch: u64,
-    since_ms: u64,
+    /// The number of this run. An epoch has several if its leader loses its majority in between.
+    run: u64,
+    clock: ClockOffset,
     controllers: ControllerCore,
     workloads: WorkloadCore,
     /// When the allocator's core, and that of the workloads, must take a step.
     wake_ms: [Option<u64>; 2],
-    next_heartbeat_ms: u64,
-    /// When each agent was last heard from.
-    heard_ms: [Option<u64>; AGENT_NAMES.len()],
+    next_poll_ms: u64,
+    watches_tasks: bool,
 }
 
 impl LeaderControllers {
     /// Starts the controllers with empty caches.
-    pub(crate) fn start(epoch: u64, network: &mut SimulatedNetwork) -> Self {
-        let mut controllers = ControllerCore::new(CoreSettings {
-            epoch,
-            run: epoch,
-            agent_timeout_ms: AGENT_TIMEOUT_MS,
-            offer_timeout_ms: 60_000,
-        });
-        controllers.handle(Event::ResourceTypes(COLLECTED.clone()), network.now_ms);
+    pub(crate) fn start(
+        settings: CoreSettings,
+        clock: ClockOffset,
+        network: &mut SimulatedNetwork,
+    ) -> Self {
+        let CoreSettings { epoch, run, .. } = settings;
+        let mut controllers = ControllerCore::new(settings);
+        controllers.require_heartbeat_reports();
+        let now_ms = clock.local_ms(network.now_ms);
+        controllers.handle(Event::ResourceTypes(COLLECTED.clone()), now_ms);
         for resource in RESOURCE_TYPES.iter().chain(COLLECTED.iter()) {
             network.relist((ApiClient::Controllers(epoch), &resource.plural));
         }
@@ -73,12 +79,13 @@ impl LeaderControllers {
         }
         Self {
             epoch,
-            since_ms: network.now_ms,
+            run,
+            clock,
             controllers,
             workloads,
             wake_ms: [None; 2],
-            next_heartbeat_ms: network.now_ms,
-            heard_ms: [None; AGENT_NAMES.len()],
+            next_poll_ms: network.now_ms,
+            watches_tasks: false,
         }
     }
 
@@ -88,11 +95,11 @@ impl LeaderControllers {
 
     pub(crate) fn next_ms(&self) -> u64 {
         let wakes = self.wake_ms.into_iter().flatten();
-        wakes.fold(self.next_heartbeat_ms, u64::min)
+        wakes.fold(self.next_poll_ms, u64::min)
     }
 
     fn handle(&mut self, event: Event, now_ms: u64) {
-        self.controllers.handle(event, now_ms);
+        self.controllers.handle(event, self.clock.local_ms(now_ms));
         self.wake_ms[0] = Some(now_ms);
     }
 
@@ -137,10 +144,15 @@ impl LeaderControllers {
         response: TransactionResponse,
         network: &SimulatedNetwork,
     ) {
+        if id / REQUESTS_PER_RUN != self.run {
+            return;
+        }
+        let id = id % REQUESTS_PER_RUN;
         if client == ApiClient::Workloads(self.epoch) {
+            let now = timestamp(self.clock.local_ms(network.now_ms));
             let written = |result: &_| manifests::codec::from_value(result).unwrap_or_default();
             let response = response.map(|results| results.iter().map(written).collect());
-            self.workloads.on_response(id, response, network.now());
+            self.workloads.on_response(id, response, now);
             self.wake_ms[1] = Some(network.now_ms);
         } else if client == ApiClient::Controllers(self.epoch) {
             let response = match response {
@@ -155,52 +167,37 @@ impl LeaderControllers {
         }
     }
 
-    /// Takes the steps that are due. `is_reachable` says whether an agent's heartbeats arrive.
+    /// Takes the steps that are due. `poll` returns the ages of the heartbeats.
     pub(crate) fn step(
         &mut self,
         server: &SimulatedServer,
         network: &mut SimulatedNetwork,
-        is_reachable: impl Fn(usize) -> bool,
+        poll: impl FnOnce() -> HeartbeatAges,
     ) {
-        let now_ms = network.now_ms;
-        if self.next_heartbeat_ms <= now_ms {
-            self.next_heartbeat_ms = now_ms + HEARTBEAT_INTERVAL_MS;
-            let heartbeats = self.heartbeats(now_ms, is_reachable);
-            self.handle(Event::Heartbeats(heartbeats), now_ms);
+        let (now_ms, clock) = (network.now_ms, self.clock);
+        let later = |local_ms| clock.true_ms(local_ms).max(now_ms + 1);
+        if self.next_poll_ms <= now_ms {
+            self.next_poll_ms = now_ms + POLL_INTERVAL_MS;
+            self.handle(Event::Heartbeats(poll()), now_ms);
         }
         if self.wake_ms[0].is_some_and(|at_ms| at_ms <= now_ms) {
-            let step = self.controllers.step(now_ms);
-            self.wake_ms[0] = step.wake_ms.map(|at_ms| at_ms.max(now_ms + 1));
+            let step = self.controllers.step(clock.local_ms(now_ms));
+            self.wake_ms[0] = step.wake_ms.map(later);
             for effect in step.effects {
                 self.perform(effect, server, network);
             }
         }
         if self.wake_ms[1].is_some_and(|at_ms| at_ms <= now_ms) {
-            let step = self.workloads.step(network.now());
-            let wake_ms = step.wake_at.map(|at| at.as_millisecond().unsigned_abs());
-            self.wake_ms[1] = wake_ms.map(|at_ms| at_ms.max(now_ms + 1));
-            for (id, transaction) in step.transactions {
-                network.submit(ApiClient::Workloads(self.epoch), id, transaction);
+            let client = ApiClient::Workloads(self.epoch);
+            if self.workloads.needs("tasks") && !std::mem::replace(&mut self.watches_tasks, true) {
+                network.relist((client, "tasks"));
             }
-        }
-    }
-
-    fn heartbeats(&mut self, now_ms: u64, is_reachable: impl Fn(usize) -> bool) -> HeartbeatAges {
-        let agents = self.heard_ms.iter_mut().enumerate();
-        let items = agents.filter_map(|(index, heard_ms)| {
-            *heard_ms = is_reachable(index).then_some(now_ms).or(*heard_ms);
-            Some(HeartbeatAge {
-                agent: AGENT_NAMES[index].to_owned(),
-                age_ms: now_ms - (*heard_ms)?,
-                boot_id: "boot".to_owned(),
-            })
-        });
-        HeartbeatAges {
-            epoch: self.epoch,
-            leading_ms: now_ms - self.since_ms,
-            cluster: String::new(),
-            outage: None,
-            items: items.collect(),
+            let step = self.workloads.step(timestamp(clock.local_ms(now_ms)));
+            let wake_ms = step.wake_at.map(|at| at.as_millisecond().unsigned_abs());
+            self.wake_ms[1] = wake_ms.map(later);
+            for (id, transaction) in step.transactions {
+                network.submit(client, self.run * REQUESTS_PER_RUN + id, transaction);
+            }
         }
     }
 
@@ -215,6 +212,7 @@ impl LeaderControllers {
                 let guards = vec![TransactionGuard::Epoch(self.epoch)];
                 let operations = operations.iter().map(|one| one.to_json()).collect();
                 let transaction = Transaction::new(guards, operations);
+                let id = self.run * REQUESTS_PER_RUN + id;
                 network.submit(ApiClient::Controllers(self.epoch), id, transaction);
             }
             Effect::VerifyOwners(owners) => {

@@ -5,7 +5,8 @@
 //! Only processes and transport are modelled. The crate reads no clock and does no I/O, so a seed
 //! always gives the same run.
 //!
-//! Start reading at `world.rs`. `scenario.rs` is what the user does, and `checks.rs` what must hold.
+//! Start reading at `world.rs`. Two campaigns run in it: `workload_campaign.rs` changes one workload
+//! (`scenario.rs`, `checks.rs`), and `outage_campaign.rs` takes the servers away from a whole cluster.
 //! [`allocator`] is a second simulation, of the allocator alone, which scripts drive.
 //!
 //! Its own tests run a few seeds, and show that each check finds a violation.
@@ -20,17 +21,27 @@ mod transport;
 
 mod server;
 
+mod replicas;
+
 mod leader;
 
 mod host;
 
+mod provider;
+
+mod workload_campaign;
+
 mod scenario;
 
 mod checks;
+
+mod outage_campaign;
 
 pub mod allocator;
 
 #[cfg(test)]
 mod tests;
 
-pub use world::{SeedSummary, run_seed};
+pub use outage_campaign::run_outage_seed;
+pub use workload_campaign::run_seed;
+pub use world::SeedSummary;

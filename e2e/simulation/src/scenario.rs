@@ -8,6 +8,8 @@ use crate::host::{BEHAVIOR_LABEL, CONTAINER};
 use crate::server::{SimulatedServer, operation};
 use crate::transport::SimulatedNetwork;
 
+pub(crate) const AGENT_NAMES: [&str; 3] = ["a0", "a1", "a2"];
+
 /// The name of the workload.
 pub(crate) const WORKLOAD: &str = "w";
 

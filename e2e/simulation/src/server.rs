@@ -1,13 +1,13 @@
 //! The API server as its clients see it: transactions, lists, and the changes for watches.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use apiserver::MemoryApiServer;
 use client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::storage::{LOCAL_CLASS, LOCAL_DRIVER, VOLUME_NAMESPACE};
+use manifests::storage::{LOCAL_CLASS, LOCAL_DRIVER};
 use objects::status::StatusError;
 use objects::user::{AGENTS, MASTERS, User};
 use objects::{keys, object};
@@ -19,7 +19,10 @@ use crate::transport::{ApiClient, START_MS, SentTransaction, TransactionResponse
 
 pub(crate) const NAMESPACE: &str = "default";
 
-pub(crate) const AGENT_NAMES: [&str; 3] = ["a0", "a1", "a2"];
+const SYSTEM_NAMESPACE: &str = "kube-system";
+
+/// The label `app` of the webhook's own objects, which it does not intercept.
+pub(crate) const WEBHOOK: &str = "webhook";
 
 /// One version of an object.
 #[derive(Debug)]
@@ -41,6 +44,8 @@ pub(crate) struct StoredChange {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SimulatedServer {
     pub api: MemoryApiServer,
+    /// The name of each [`ApiClient::Agent`].
+    pub agent_names: Vec<String>,
     /// The latest objects, by resource and key.
     objects: BTreeMap<String, BTreeMap<bytes::Bytes, Arc<StoredObject>>>,
     /// The results of the applied transactions, which a repeated request gets again.
@@ -67,14 +72,6 @@ impl StoredObject {
     pub(crate) fn decode<'a, T: Deserialize<'a>>(&'a self) -> T {
         serde_json::from_str(&self.json).expect("a stored object has the type of its kind")
     }
-
-    /// Whether the client's watch of this object's resource selects it.
-    pub(crate) fn is_selected_by(&self, client: ApiClient) -> bool {
-        let ApiClient::Agent(index) = client else {
-            return true;
-        };
-        self.value()["spec"]["agent"] == AGENT_NAMES[index]
-    }
 }
 
 /// Returns a write of an object in the namespace. The server ignores that for a cluster-scoped kind.
@@ -94,6 +91,52 @@ pub(crate) fn operation(
         verb,
         body,
     }
+}
+
+/// Returns a patch of an object's status.
+pub(crate) fn status_patch(target: (&str, &str, &str), patch: Value) -> TransactionOperation {
+    TransactionOperation {
+        subresource: Some("status".to_owned()),
+        ..operation(TransactionVerb::Patch, target, patch)
+    }
+}
+
+/// Returns the write of a server's Lease.
+pub(crate) fn lease(name: &str, spec: &Value) -> TransactionOperation {
+    let version = "coordination.k8s.io/v1";
+    let metadata = json!({ "name": name });
+    let lease =
+        json!({ "apiVersion": version, "kind": "Lease", "metadata": metadata, "spec": spec });
+    let mut write = operation(TransactionVerb::Apply, (version, "leases", name), lease);
+    write.target.namespace = Some(SYSTEM_NAMESPACE.to_owned());
+    write
+}
+
+/// Returns the write with which an agent reports its host.
+pub(crate) fn registration(name: &str) -> TransactionOperation {
+    let resources = json!({ "cpus": "8", "mem": "8Gi", "disk": "100Gi" });
+    let status = json!({ "status": {
+        "capacity": resources, "allocatable": resources, "address": "192.0.2.1:5051",
+        "bootId": "boot",
+        "abilities": ["Images", "Mounts", "NamespaceUser", "Pods", "PersistentVolumes"],
+    }});
+    status_patch(("stoa.dev/v1", "agents", name), status)
+}
+
+/// Returns a fail-closed webhook for all kinds.
+fn webhook_configuration() -> TransactionOperation {
+    let all = ["*"];
+    let is_other = json!({ "key": "app", "operator": "NotIn", "values": [WEBHOOK] });
+    let webhook = json!({
+        "name": "policy.example.com", "clientConfig": { "url": "https://policy.example.com" },
+        "rules": [{ "operations": all, "apiGroups": all, "apiVersions": all, "resources": all }],
+        "objectSelector": { "matchExpressions": [is_other] },
+        "failurePolicy": "Fail", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+    });
+    let group = "admissionregistration.k8s.io/v1";
+    let object = json!({ "metadata": { "name": WEBHOOK }, "webhooks": [webhook] });
+    let target = (group, "validatingwebhookconfigurations", "");
+    operation(TransactionVerb::Create, target, object)
 }
 
 /// Returns the writes that define Stoa's kinds.
@@ -120,16 +163,17 @@ impl StoredChange {
 }
 
 impl SimulatedServer {
-    /// Returns a cluster with its agents. All seeds share the work of creating it.
-    pub(crate) fn new() -> Self {
-        static INITIAL: LazyLock<SimulatedServer> = LazyLock::new(SimulatedServer::bootstrap);
-        INITIAL.clone()
+    /// Returns a cluster without agents. All seeds share the work of creating it.
+    pub(crate) fn new(has_webhook: bool) -> Self {
+        static INITIAL: [OnceLock<SimulatedServer>; 2] = [const { OnceLock::new() }; 2];
+        let initial =
+            INITIAL[usize::from(has_webhook)].get_or_init(|| Self::bootstrap(has_webhook));
+        initial.clone()
     }
 
-    fn bootstrap() -> Self {
+    fn bootstrap(has_webhook: bool) -> Self {
         let mut server = Self::default();
-        server.api.epoch = 1;
-        let namespaces = [NAMESPACE, VOLUME_NAMESPACE].map(|name| {
+        let namespaces = [NAMESPACE, SYSTEM_NAMESPACE].map(|name| {
             let namespace = json!({ "metadata": { "name": name } });
             operation(TransactionVerb::Create, ("v1", "namespaces", ""), namespace)
         });
@@ -139,31 +183,16 @@ impl SimulatedServer {
             ("storage.k8s.io/v1", "storageclasses", ""),
             class,
         );
-        let resources = json!({ "cpus": "8", "mem": "8Gi", "disk": "100Gi" });
-        let registration = AGENT_NAMES.into_iter().flat_map(|name| {
-            let target = ("stoa.dev/v1", "agents", name);
-            let agent = json!({ "metadata": { "name": name }, "spec": {} });
-            let status = json!({ "status": {
-                "capacity": resources, "allocatable": resources, "address": "192.0.2.1:5051",
-                "bootId": "boot",
-                "abilities": ["Images", "Mounts", "NamespaceUser", "Pods", "PersistentVolumes"],
-            }});
-            let status = TransactionOperation {
-                subresource: Some("status".to_owned()),
-                ..operation(TransactionVerb::Patch, target, status)
-            };
-            [operation(TransactionVerb::Create, target, agent), status]
-        });
-        let first = definitions().chain(namespaces).chain([class]).collect();
-        for (id, operations) in [(0, first), (1, registration.collect())] {
-            let request = SentTransaction {
-                client: ApiClient::Controllers(0),
-                id,
-                transaction: Transaction::new(Vec::new(), operations),
-            };
-            let (response, _) = server.serve(&request, timestamp(START_MS));
-            response.expect("the first objects are valid");
-        }
+        let operations = definitions().chain(namespaces).chain([class]);
+        let operations = operations.chain(has_webhook.then(webhook_configuration));
+        let request = SentTransaction {
+            client: ApiClient::Controllers(0),
+            id: 0,
+            transaction: Transaction::new(Vec::new(), operations.collect()),
+        };
+        let (response, _) = server.serve(&request, timestamp(START_MS));
+        response.expect("the first objects are valid");
+        server.applied.clear();
         server
     }
 
@@ -182,10 +211,12 @@ impl SimulatedServer {
             return (Ok(vec![Value::Null; operations.len()]), Vec::new());
         }
         let user = match request.client {
-            ApiClient::User => User::new("admin", MASTERS),
-            ApiClient::Controllers(_) | ApiClient::Workloads(_) => User::controllers(),
+            ApiClient::User | ApiClient::Provisioner => User::new("admin", MASTERS),
+            ApiClient::Controllers(_) | ApiClient::Workloads(_) | ApiClient::MesosMaster => {
+                User::controllers()
+            }
             ApiClient::Agent(index) => {
-                User::new(&format!("stoa:agent:{}", AGENT_NAMES[index]), AGENTS)
+                User::new(&format!("stoa:agent:{}", self.agent_names[index]), AGENTS)
             }
         };
         self.requests += 1;
@@ -228,12 +259,21 @@ impl SimulatedServer {
         found.map(|object| object.value())
     }
 
+    /// Whether the client's watch of this object's resource selects it.
+    pub(crate) fn selects(&self, client: ApiClient, object: &StoredObject) -> bool {
+        let spec = || &object.value()["spec"];
+        if let ApiClient::Agent(index) = client {
+            return spec()["agent"] == *self.agent_names[index];
+        }
+        client != ApiClient::Provisioner || object.plural != "agents" || spec()["group"].is_object()
+    }
+
     pub(crate) fn list(
         &self,
         client: ApiClient,
         plural: &str,
     ) -> Vec<ListWatchUpdate<Arc<StoredObject>>> {
-        let selected = self.all(plural).filter(|it| it.is_selected_by(client));
+        let selected = self.all(plural).filter(|it| self.selects(client, it));
         let items = selected.cloned().map(ListWatchUpdate::Item);
         let end = ListWatchUpdate::Synced(self.api.revision().to_string());
         let list = [ListWatchUpdate::Reset].into_iter().chain(items);

@@ -3,11 +3,12 @@
 use manifests::bundle::{TransactionOperation, TransactionVerb};
 use serde_json::{Value, json};
 
+use crate::checks::InvariantChecker;
 use crate::run_seed;
 use crate::scenario::WORKLOAD;
 use crate::server::operation;
-use crate::transport::ApiClient;
-use crate::world::SimulatedWorld;
+use crate::transport::{ApiClient, NEVER_MS};
+use crate::world::{SeedSummary, SimulatedWorld};
 
 /// The seeds of a Deployment, a StatefulSet without and with claims, and a Job.
 const DEPLOYMENT: u64 = 0;
@@ -16,9 +17,9 @@ const STATEFUL_SET_WITH_CLAIMS: u64 = 6;
 const JOB: u64 = 2;
 
 /// Returns a world without faults whose workload has been created.
-fn started(seed: u64) -> SimulatedWorld {
-    let mut world = SimulatedWorld::new(seed, false);
-    world.create_workload().unwrap();
+fn started(seed: u64) -> SimulatedWorld<InvariantChecker> {
+    let mut world = SimulatedWorld::for_workload(seed, false).unwrap();
+    world.create_workload(seed).unwrap();
     if seed == DEPLOYMENT {
         let (target, scale) = (
             ("apps/v1", "deployments", WORKLOAD),
@@ -36,10 +37,9 @@ fn delete_pod(name: &str, options: Value) -> TransactionOperation {
     operation(TransactionVerb::Delete, ("v1", "pods", name), options)
 }
 
-/// `STOA_SEEDS=FROM..TO` runs other seeds, and traces a single one.
-#[test]
-fn seeds_keep_every_promise() {
-    let seeds = std::env::var("STOA_SEEDS").unwrap_or("0..8".to_owned());
+/// Runs these seeds, or those of `STOA_SEEDS=FROM..TO`. A single one is traced.
+pub(crate) fn check_seeds(default: &str, run_seed: fn(u64, bool) -> Result<SeedSummary, String>) {
+    let seeds = std::env::var("STOA_SEEDS").unwrap_or(default.to_owned());
     let (from, to) = seeds.split_once("..").unwrap();
     let seeds = from.parse::<u64>().unwrap()..to.parse().unwrap();
     let is_traced = seeds.end - seeds.start == 1;
@@ -49,6 +49,11 @@ fn seeds_keep_every_promise() {
     });
     let failures: Vec<_> = failures.collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn seeds_keep_every_promise() {
+    check_seeds("0..8", run_seed);
 }
 
 #[test]
@@ -80,7 +85,7 @@ fn a_forced_deletion_on_a_silent_agent_runs_a_name_twice() {
     let mut world = started(STATEFUL_SET);
     let mut hosts = world.hosts.iter();
     let index = hosts.position(|host| host.running().any(|(_, name)| name == "w-0"));
-    world.cut_off(index.unwrap(), 600_000);
+    world.cut_off(index.unwrap(), NEVER_MS);
     world.advance(60_000).unwrap();
     let deletion = delete_pod("w-0", json!({ "gracePeriodSeconds": 0 }));
     world.write(ApiClient::User, deletion).unwrap();

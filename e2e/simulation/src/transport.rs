@@ -16,6 +16,9 @@ use crate::server::StoredObject;
 /// 2030-01-01T00:00:00Z.
 pub(crate) const START_MS: u64 = 1_893_456_000_000;
 
+/// The end of a fault that lasts until further notice.
+pub(crate) const NEVER_MS: u64 = u64::MAX;
+
 /// How long a client waits for a response before it sends its request again.
 const RETRY_MS: u64 = 1_000;
 
@@ -26,6 +29,9 @@ pub(crate) enum ApiClient {
     Controllers(u64),
     Workloads(u64),
     Agent(usize),
+    Provisioner,
+    /// The server that holds the stream of the Mesos scheduler.
+    MesosMaster,
 }
 
 /// One client's watch of one resource.
@@ -86,7 +92,21 @@ pub(crate) struct SimulatedNetwork {
 }
 
 pub(crate) fn timestamp(ms: u64) -> Timestamp {
-    Timestamp::from_millisecond(ms.cast_signed()).expect("a simulation lasts minutes")
+    Timestamp::from_millisecond(ms.cast_signed()).expect("a simulation lasts hours")
+}
+
+/// The difference between a host's clock and the true time, in milliseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ClockOffset(pub i64);
+
+impl ClockOffset {
+    pub(crate) const fn local_ms(self, true_ms: u64) -> u64 {
+        true_ms.saturating_add_signed(self.0)
+    }
+
+    pub(crate) const fn true_ms(self, local_ms: u64) -> u64 {
+        local_ms.saturating_add_signed(-self.0)
+    }
 }
 
 impl SimulatedNetwork {
@@ -99,10 +119,6 @@ impl SimulatedNetwork {
             sequence: 0,
             watches: BTreeMap::new(),
         }
-    }
-
-    pub(crate) fn now(&self) -> Timestamp {
-        timestamp(self.now_ms)
     }
 
     pub(crate) fn draw(&mut self, range: Range<u64>) -> u64 {
@@ -119,6 +135,16 @@ impl SimulatedNetwork {
     pub(crate) fn choose<T: Clone>(&mut self, all: &[T]) -> Option<T> {
         all.get(self.draw(0..all.len().max(1) as u64) as usize)
             .cloned()
+    }
+
+    /// Picks an item of a list that is not empty.
+    pub(crate) fn one_of<T: Clone>(&mut self, all: &[T]) -> T {
+        self.choose(all).expect("the list is not empty")
+    }
+
+    /// Returns an offset of at most `most_ms` in either direction.
+    pub(crate) fn clock_offset(&mut self, most_ms: u64) -> ClockOffset {
+        ClockOffset(self.draw(0..2 * most_ms + 1).cast_signed() - most_ms.cast_signed())
     }
 
     fn is_faulty(&mut self) -> bool {
@@ -190,6 +216,14 @@ impl SimulatedNetwork {
         self.watches.remove(&watch);
         let delay_ms = self.delay_ms();
         self.schedule(delay_ms, SimulatedMessage::List(watch));
+    }
+
+    /// Cuts all watches of a client.
+    pub(crate) fn relist_all(&mut self, client: ApiClient) {
+        let watches = self.watches.keys().filter(|(own, _)| *own == client);
+        for watch in watches.copied().collect::<Vec<_>>() {
+            self.relist(watch);
+        }
     }
 
     pub(crate) fn disconnect(&mut self, client: ApiClient) {

@@ -1,25 +1,23 @@
-//! One seed: a phase with changes and faults, then a phase without, which must converge.
+//! `SimulatedWorld`: the servers, the hosts and the network between them, in virtual time.
+
+use std::sync::Arc;
 
 use client::ListWatchUpdate;
-use manifests::bundle::{Transaction, TransactionOperation};
+use manifests::bundle::{Transaction, TransactionOperation, TransactionVerb};
+use serde_json::{Value, json};
 
-use crate::checks::InvariantChecker;
-use crate::host::{ProcessEvent, SimulatedHost};
-use crate::leader::LeaderControllers;
-use crate::scenario::ScenarioKind;
-use crate::server::{AGENT_NAMES, SimulatedServer};
+use crate::checks::check_processes;
+use crate::host::SimulatedHost;
+use crate::provider::{HostChange, SimulatedProvider};
+use crate::replicas::{ServerFault, SimulatedReplicas};
+use crate::server::{SimulatedServer, StoredChange, StoredObject, lease, operation, registration};
 use crate::transport::{
-    ApiClient, START_MS, SentTransaction, SimulatedMessage, SimulatedNetwork, TransactionResponse,
+    ApiClient, NEVER_MS, START_MS, SentTransaction, SimulatedMessage, SimulatedNetwork,
+    TransactionResponse, WatchId, timestamp,
 };
 
-/// The number of changes and faults in a seed.
-const ACTIONS: usize = 10;
-
-/// How long a seed may take to converge. The backoffs of a Job add up to several minutes.
-const CONVERGENCE_MS: u64 = 1_800_000;
-
-/// How long the final state must last.
-const STABLE_MS: u64 = 20_000;
+/// The longest backoff of an agent's requests and watches.
+const BACKOFF_MAX_MS: u64 = 5_000;
 
 /// More transactions than this mean that the controllers write without end.
 const TRANSACTIONS_MAX: u64 = 20_000;
@@ -37,183 +35,189 @@ pub struct SeedSummary {
     pub trace: Vec<String>,
 }
 
-/// Runs one seed.
-///
-/// # Errors
-/// The check that failed, after the trace if `is_traced` is set.
-pub fn run_seed(seed: u64, is_traced: bool) -> Result<SeedSummary, String> {
-    let mut world = SimulatedWorld::new(seed, is_traced);
-    match world.run() {
-        Ok(()) => Ok(world.summary),
-        Err(violation) => {
-            let line = format!("{:?} at {}: {violation}", world.kind, world.time());
-            world.summary.trace.push(line);
-            Err(world.summary.trace.join("\n"))
-        }
-    }
+/// Judges the state after each transaction.
+pub(crate) trait CommitChecker {
+    fn check_commit(
+        &mut self,
+        client: ApiClient,
+        changes: &[StoredChange],
+        server: &SimulatedServer,
+    ) -> Result<(), String>;
 }
 
 #[derive(Debug)]
-pub(crate) struct SimulatedWorld {
-    seed: u64,
-    kind: ScenarioKind,
+pub(crate) struct SimulatedWorld<C> {
     pub network: SimulatedNetwork,
     pub server: SimulatedServer,
-    leader: LeaderControllers,
+    pub replicas: SimulatedReplicas,
     pub hosts: Vec<SimulatedHost>,
-    pub checker: InvariantChecker,
+    pub provider: Option<SimulatedProvider>,
+    pub checker: C,
     summary: SeedSummary,
     is_traced: bool,
 }
 
-impl SimulatedWorld {
-    pub(crate) fn new(seed: u64, is_traced: bool) -> Self {
-        let (mut network, server) = (SimulatedNetwork::new(seed), SimulatedServer::new());
-        let hosts = (0..AGENT_NAMES.len()).map(|index| SimulatedHost::start(index, &mut network));
+impl<C: CommitChecker> SimulatedWorld<C> {
+    pub(crate) fn new(
+        network: SimulatedNetwork,
+        server: SimulatedServer,
+        replicas: SimulatedReplicas,
+        checker: C,
+        is_traced: bool,
+    ) -> Self {
         Self {
-            seed,
-            kind: ScenarioKind::of(seed),
-            hosts: hosts.collect(),
-            leader: LeaderControllers::start(server.api.epoch, &mut network),
-            checker: InvariantChecker::new(ScenarioKind::of(seed)),
-            summary: SeedSummary::default(),
             network,
             server,
+            replicas,
+            hosts: Vec::new(),
+            provider: None,
+            checker,
+            summary: SeedSummary::default(),
             is_traced,
         }
     }
 
-    fn run(&mut self) -> Result<(), String> {
-        self.create_workload()?;
-        self.network.fault_rate = self.network.choose(&[0.02, 0.1, 0.25]).unwrap_or(0.0);
-        for _ in 0..ACTIONS {
-            let longest_ms = self.network.choose(&[100, 3_000, 15_000]).unwrap_or(1);
-            let delay_ms = self.network.draw(0..longest_ms);
-            self.advance(delay_ms)?;
-            self.act()?;
+    /// Returns the summary, or else the violations after the trace.
+    pub(crate) fn finish(
+        mut self,
+        violations: impl IntoIterator<Item = String>,
+    ) -> Result<SeedSummary, String> {
+        let violations: Vec<_> = violations.into_iter().collect();
+        if !violations.is_empty() {
+            return Err([self.summary.trace, violations].concat().join("\n"));
         }
-        self.network.fault_rate = 0.0;
-        if let Some(repair) = self.kind.repair(&self.server) {
-            self.write(ApiClient::User, repair)?;
-        }
-        self.converge()?;
         self.summary.revision = self.server.api.revision();
         self.summary.epoch = self.server.api.epoch;
-        Ok(())
+        Ok(self.summary)
     }
 
-    pub(crate) fn create_workload(&mut self) -> Result<(), String> {
-        let creation = self.kind.create(self.seed, &mut self.network);
-        self.write(ApiClient::User, creation)?;
-        // A service is running by then, and a Job has hardly begun.
-        self.advance(if self.kind.is_batch() { 10 } else { 15_000 })
+    /// Starts a host that belongs to no group.
+    pub(crate) fn add_agent(&mut self, name: &str, attributes: &Value) -> Result<(), String> {
+        let agent = json!({ "metadata": { "name": name }, "spec": { "attributes": attributes } });
+        let target = ("stoa.dev/v1", "agents", name);
+        let create = operation(TransactionVerb::Create, target, agent);
+        self.transact(ApiClient::Controllers(0), vec![create, registration(name)])
+            .map(|_| self.start_host(name))
     }
 
-    /// Changes the workload, or injects a fault.
-    fn act(&mut self) -> Result<(), String> {
-        if self.network.are_workloads_idle() {
-            self.checker.on_idle(&self.server);
-        }
-        let index = self.network.draw(0..AGENT_NAMES.len() as u64) as usize;
-        match self.network.draw(0..10) {
-            0 | 1 => self.change_leader(),
-            2 => {
-                let length_ms = self.network.draw(1_000..40_000);
-                self.cut_off(index, length_ms);
+    fn start_host(&mut self, name: &str) {
+        let host = SimulatedHost::start(self.hosts.len(), name, &mut self.network);
+        self.server.agent_names.push(name.to_owned());
+        self.hosts.push(host);
+    }
+
+    /// Leaves the cluster without controllers for this long. The requests of the old ones that are
+    /// on their way still arrive.
+    pub(crate) fn stop_servers(&mut self, length_ms: u64, fault: ServerFault) {
+        self.trace(|| format!("no leader for {length_ms} ms: {fault:?}"));
+        self.replicas.stop(length_ms, fault, &mut self.network);
+        if self.replicas.is_down(self.network.now_ms) {
+            let agents = (0..self.hosts.len()).map(ApiClient::Agent);
+            for client in agents.chain([ApiClient::Provisioner]) {
+                self.network.relist_all(client);
             }
-            3 => self.disturb_process(index),
-            _ => {
-                if let Some(change) = self.kind.change(&self.server, &mut self.network) {
-                    self.write(ApiClient::User, change)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// The requests of the old leader that are on their way still arrive.
-    fn change_leader(&mut self) {
-        self.trace(|| "the leader changes".to_owned());
-        for client in self.leader.clients() {
-            self.network.disconnect(client);
-        }
-        self.server.api.epoch += 1;
-        self.leader = LeaderControllers::start(self.server.api.epoch, &mut self.network);
-    }
-
-    pub(crate) fn cut_off(&mut self, index: usize, length_ms: u64) {
-        self.trace(|| format!("{} is cut off for {length_ms} ms", AGENT_NAMES[index]));
-        self.hosts[index].cut_off_until_ms = self.network.now_ms + length_ms;
-        self.network.relist((ApiClient::Agent(index), "tasks"));
-    }
-
-    /// Ends a process, or makes it unready for a while.
-    fn disturb_process(&mut self, index: usize) {
-        let runs: Vec<_> = self.hosts[index]
-            .running()
-            .map(|(id, _)| id.clone())
-            .collect();
-        let Some(id) = self.network.choose(&runs) else {
-            return;
-        };
-        let events = match self.network.draw(0..10_000) {
-            0..5_000 => vec![(0, ProcessEvent::Exit(id, 137))],
-            length_ms => vec![
-                (0, ProcessEvent::Ready(id.clone(), false)),
-                (length_ms, ProcessEvent::Ready(id, true)),
-            ],
-        };
-        for (after_ms, event) in events {
-            let message = SimulatedMessage::Process(index, event);
-            self.network.schedule(after_ms, message);
         }
     }
 
-    fn converge(&mut self) -> Result<(), String> {
-        let deadline_ms = self.network.now_ms + CONVERGENCE_MS;
-        let mut stable_ms = 0;
-        while stable_ms < STABLE_MS {
-            self.advance(STABLE_MS / 4)?;
-            stable_ms = match self.checker.check_converged(&self.server, &self.hosts) {
-                Ok(()) => stable_ms + STABLE_MS / 4,
-                Err(_) if self.network.now_ms < deadline_ms => 0,
-                Err(reason) => return Err(format!("it does not converge: {reason}")),
-            };
-        }
-        Ok(())
+    pub(crate) fn cut_off(&mut self, index: usize, until_ms: u64) {
+        let name = self.hosts[index].name.clone();
+        self.trace(|| format!("{name} is cut off"));
+        self.hosts[index].cut_off_until_ms = until_ms;
+        self.network.relist_all(ApiClient::Agent(index));
     }
 
     /// Delivers messages and fires timers until this much time has passed.
     pub(crate) fn advance(&mut self, length_ms: u64) -> Result<(), String> {
         let until_ms = self.network.now_ms + length_ms;
         loop {
+            let now_ms = self.network.now_ms;
+            self.start_leader()?;
             while let Some(message) = self.network.receive() {
                 self.deliver(message)?;
             }
-            let (hosts, now_ms) = (&mut self.hosts, self.network.now_ms);
-            hosts.iter_mut().for_each(|it| it.step(&mut self.network));
-            let is_reachable = |index: usize| hosts[index].cut_off_until_ms <= now_ms;
-            self.leader
-                .step(&self.server, &mut self.network, is_reachable);
-            InvariantChecker::check_processes(hosts)?;
+            self.step_provider()?;
+            for host in self.hosts.iter_mut().filter(|host| !host.is_off) {
+                host.step(&mut self.network);
+            }
+            self.replicas
+                .step(&self.server, &mut self.hosts, &mut self.network);
+            check_processes(&self.hosts)?;
             if now_ms >= until_ms {
                 return Ok(());
             }
-            let timers = hosts.iter().filter_map(SimulatedHost::next_ms);
+            let timers = self.hosts.iter().filter_map(SimulatedHost::next_ms);
             let timers = timers.chain(self.network.next_ms());
-            let next_ms = timers.fold(self.leader.next_ms(), u64::min);
+            let timers = timers.chain(self.provider.as_ref().and_then(|it| it.next_ms(now_ms)));
+            let next_ms = timers.fold(self.replicas.next_ms(now_ms), u64::min);
             self.network.now_ms = next_ms.clamp(now_ms + 1, until_ms);
         }
     }
 
+    /// A leader runs its controllers once it has written their Lease.
+    fn start_leader(&mut self) -> Result<(), String> {
+        let Some(epoch) = self
+            .replicas
+            .elect(self.server.api.epoch, &mut self.network)
+        else {
+            return Ok(());
+        };
+        self.server.api.epoch = epoch;
+        let fence = lease("stoa-controllers", &json!({}));
+        if self.transact(ApiClient::Controllers(epoch), vec![fence])? {
+            self.trace(|| format!("the controllers of epoch {epoch} start"));
+            self.replicas.start_controllers(epoch, &mut self.network);
+        }
+        Ok(())
+    }
+
+    fn step_provider(&mut self) -> Result<(), String> {
+        let is_up = !self.replicas.is_down(self.network.now_ms);
+        let provider = self.provider.as_mut();
+        let changes = provider.map(|it| it.step(is_up, &mut self.network));
+        for change in changes.unwrap_or_default() {
+            self.trace(|| format!("{change:?}"));
+            match change {
+                HostChange::Joins(name) => {
+                    self.start_host(&name);
+                    let client = ApiClient::Agent(self.hosts.len() - 1);
+                    self.write(client, registration(&name))?;
+                }
+                HostChange::Stops(name) => {
+                    let host = self.hosts.iter_mut().find(|host| host.name == name);
+                    host.map(SimulatedHost::switch_off);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns how long a message must wait before its next attempt, if it cannot pass now.
+    fn blocked_ms(&mut self, client: ApiClient) -> Option<u64> {
+        let now_ms = self.network.now_ms;
+        let servers_ms = self.replicas.down_until_ms.saturating_sub(now_ms);
+        let link_ms = match client {
+            ApiClient::Agent(index) => self.hosts[index].connected_from_ms(),
+            ApiClient::Provisioner if self.provider.as_ref()?.is_cut_off => NEVER_MS,
+            ApiClient::Provisioner => 0,
+            ApiClient::User
+            | ApiClient::Controllers(_)
+            | ApiClient::Workloads(_)
+            | ApiClient::MesosMaster => return (servers_ms > 0).then_some(servers_ms),
+        };
+        let is_blocked = servers_ms > 0 || link_ms > now_ms;
+        is_blocked.then(|| servers_ms + self.network.draw(1..BACKOFF_MAX_MS))
+    }
+
     fn deliver(&mut self, message: SimulatedMessage) -> Result<(), String> {
-        let (now_ms, network) = (self.network.now_ms, &mut self.network);
-        if let Some(ApiClient::Agent(index)) = message.remote_client()
-            && let wait_ms @ 1.. = self.hosts[index].cut_off_until_ms.saturating_sub(now_ms)
-        {
-            network.schedule(wait_ms, message);
+        let client = message.remote_client();
+        if matches!(client, Some(ApiClient::Agent(index)) if self.hosts[index].is_off) {
             return Ok(());
         }
+        if let Some(wait_ms) = client.and_then(|client| self.blocked_ms(client)) {
+            self.network.schedule(wait_ms, message);
+            return Ok(());
+        }
+        let (network, leader) = (&mut self.network, self.replicas.controllers.as_mut());
         match message {
             SimulatedMessage::Request(request, is_heard) => {
                 let response = self.serve(&request)?;
@@ -224,30 +228,44 @@ impl SimulatedWorld {
             SimulatedMessage::Response(ApiClient::Agent(index), id, response) => {
                 self.hosts[index].on_response(id, response, network);
             }
+            SimulatedMessage::Response(ApiClient::Provisioner, id, response) => {
+                if let Some(provider) = &mut self.provider {
+                    provider.on_response(id, response, network.now_ms);
+                }
+            }
             SimulatedMessage::Response(client, id, response) => {
-                self.leader.on_response((client, id), response, network);
+                if let Some(leader) = leader {
+                    leader.on_response((client, id), response, network);
+                }
             }
             SimulatedMessage::List(watch @ (client, plural)) => {
-                let is_agent = matches!(client, ApiClient::Agent(_));
-                if is_agent || self.leader.clients().contains(&client) {
+                let is_remote = matches!(client, ApiClient::Agent(_) | ApiClient::Provisioner);
+                if is_remote || leader.is_some_and(|it| it.clients().contains(&client)) {
                     network.connect(watch, self.server.list(client, plural));
                 }
             }
-            SimulatedMessage::Updates(watch, number, _) if !network.is_connected(watch, number) => {
-            }
-            SimulatedMessage::Updates((ApiClient::Agent(index), _), _, updates) => {
-                for update in &updates {
-                    self.hosts[index].on_update(update, network);
+            SimulatedMessage::Updates(watch, number, updates) => {
+                if network.is_connected(watch, number) {
+                    updates.iter().for_each(|it| self.on_update(watch, it));
                 }
             }
-            SimulatedMessage::Updates(watch, _, updates) => {
-                for update in &updates {
-                    self.leader.on_update(watch, update, now_ms);
-                }
-            }
+            SimulatedMessage::Process(index, _) if self.hosts[index].is_off => {}
             SimulatedMessage::Process(index, event) => self.hosts[index].on_process(event, network),
         }
         Ok(())
+    }
+
+    fn on_update(&mut self, watch: WatchId, update: &ListWatchUpdate<Arc<StoredObject>>) {
+        let now_ms = self.network.now_ms;
+        if let (ApiClient::Agent(index), _) = watch {
+            self.hosts[index].on_update(update, &mut self.network);
+        } else if let ((ApiClient::Provisioner, plural), Some(provider)) =
+            (watch, &mut self.provider)
+        {
+            provider.on_update(plural, update, now_ms);
+        } else if let Some(leader) = &mut self.replicas.controllers {
+            leader.on_update(watch, update, now_ms);
+        }
     }
 
     /// Applies a write at once. Its object may be gone, but nothing else may be wrong with it.
@@ -256,16 +274,27 @@ impl SimulatedWorld {
         client: ApiClient,
         write: TransactionOperation,
     ) -> Result<(), String> {
+        self.transact(client, vec![write]).map(drop)
+    }
+
+    /// Like [`Self::write`], for several writes. Returns whether they were applied.
+    pub(crate) fn transact(
+        &mut self,
+        client: ApiClient,
+        writes: Vec<TransactionOperation>,
+    ) -> Result<bool, String> {
         let request = SentTransaction {
             client,
             id: u64::MAX - self.summary.transactions,
-            transaction: Transaction::new(Vec::new(), vec![write]),
+            transaction: Transaction::new(Vec::new(), writes),
         };
-        self.serve(&request).map(drop)
+        self.serve(&request).map(|response| response.is_ok())
     }
 
     fn serve(&mut self, request: &SentTransaction) -> Result<TransactionResponse, String> {
-        let (response, changes) = self.server.serve(request, self.network.now());
+        let clock = self.replicas.clock_for(request.client, &mut self.network);
+        let now = timestamp(clock.local_ms(self.network.now_ms));
+        let (response, changes) = self.server.serve(request, now);
         self.summary.transactions += 1;
         self.trace(|| describe(request, &response, changes.len()));
         // The server validates a write before it checks the epoch, and a deposed leader's is stale.
@@ -276,6 +305,7 @@ impl SimulatedWorld {
         if let Err(status) = &response
             && !is_deposed
             && !matches!(status.code, 404 | 409)
+            && !(self.server.api.are_webhooks_down && matches!(status.code, 403 | 500))
         {
             return Err(format!(
                 "a write of {:?} is invalid: {status}",
@@ -288,23 +318,23 @@ impl SimulatedWorld {
         self.checker
             .check_commit(request.client, &changes, &self.server)?;
         for change in changes {
-            let object = std::sync::Arc::clone(&change.object);
+            let object = Arc::clone(&change.object);
             let update = match change.is_removal {
                 true => ListWatchUpdate::Deleted(change.object),
                 false => ListWatchUpdate::Item(change.object),
             };
-            let selects = |client| object.is_selected_by(client);
+            let selects = |client| self.server.selects(client, &object);
             self.network.broadcast(&object.plural, &update, selects);
         }
         Ok(response)
     }
 
-    fn time(&self) -> String {
+    pub(crate) fn time(&self) -> String {
         let elapsed_ms = self.network.now_ms - START_MS;
         format!("{}.{:03} s", elapsed_ms / 1_000, elapsed_ms % 1_000)
     }
 
-    fn trace(&mut self, line: impl FnOnce() -> String) {
+    pub(crate) fn trace(&mut self, line: impl FnOnce() -> String) {
         if self.is_traced {
             let line = format!("{} {}", self.time(), line());
             self.summary.trace.push(line);

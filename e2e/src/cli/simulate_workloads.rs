@@ -17,6 +17,9 @@ pub(crate) struct Args {
     /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = 1)]
     threads: usize,
+    /// Run the campaign of outages: lost servers, partitions, lost zones, dead webhooks and skewed clocks.
+    #[arg(long)]
+    outages: bool,
     /// Print every request and fault of a seed that fails.
     #[arg(long)]
     trace: bool,
@@ -31,9 +34,11 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
         Ok(count) => (0, count),
         Err(_) => parse_range(&args.seeds)?,
     };
-    let run_seed = match args.trace {
-        true => violation::<true>,
-        false => violation::<false>,
+    let run_seed = match (args.outages, args.trace) {
+        (false, false) => violation::<false, false>,
+        (false, true) => violation::<false, true>,
+        (true, false) => violation::<true, false>,
+        (true, true) => violation::<true, true>,
     };
     let Some((seed, message)) = first_failure(from, to, args.threads.max(1), run_seed) else {
         println!("{} seeds passed every check", to - from);
@@ -41,11 +46,16 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
     };
     println!("seed {seed} FAILED: {message}");
     let next = seed + 1;
-    println!("to reproduce: stoa-e2e simulate-workloads --seeds {seed}..{next} --trace");
+    let outages = if args.outages { " --outages" } else { "" };
+    println!("to reproduce: stoa-e2e simulate-workloads{outages} --seeds {seed}..{next} --trace");
     Ok(ExitCode::FAILURE)
 }
 
-fn violation<const IS_TRACED: bool>(seed: u64) -> Option<String> {
-    let checked = catch_unwind(|| simulation::run_seed(seed, IS_TRACED).err());
+fn violation<const HAS_OUTAGES: bool, const IS_TRACED: bool>(seed: u64) -> Option<String> {
+    let run_seed = match HAS_OUTAGES {
+        true => simulation::run_outage_seed,
+        false => simulation::run_seed,
+    };
+    let checked = catch_unwind(|| run_seed(seed, IS_TRACED).err());
     checked.unwrap_or_else(|_| Some("it panicked".to_owned()))
 }

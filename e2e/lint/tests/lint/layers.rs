@@ -113,6 +113,7 @@ const TABLES: &[LayerTable] = &[
                 "rate",
                 "fair",
                 "heartbeats",
+                "leader_contact",
                 "cluster_counts",
                 "controller_progress",
                 "members",

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::{PodFacts, PodTransition, ensure, number};
-use crate::scenario::{ScenarioKind, VERSION_LABEL};
-use crate::server::AGENT_NAMES;
+use crate::scenario::{AGENT_NAMES, ScenarioKind, VERSION_LABEL};
 use crate::transport::ApiClient;
 
 /// The bounds on a workload's Pods, from a moment at which it was complete. The controllers may act

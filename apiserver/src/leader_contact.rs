@@ -1,0 +1,85 @@
+//! `LeaderContact`: finds the outages in the times at which a server has seen a working leader.
+
+use manifests::kinds::recovery::OUTAGE_MIN_MS;
+use manifests::wire::ServerOutage;
+
+/// When one server last knew of a working leader, by its own clock.
+#[derive(Debug, Default)]
+pub struct LeaderContact {
+    /// When a leader last worked.
+    seen_ms: Option<u64>,
+    /// The last gap in that. Only the leader of the epoch in which it ended reports it: for any other
+    /// server, it may have been its own downtime.
+    gap: Option<ContactGap>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ContactGap {
+    epoch: u64,
+    from_ms: Option<u64>,
+    until_ms: u64,
+}
+
+impl LeaderContact {
+    /// Starts with the time that the server's last run has saved.
+    #[must_use]
+    pub fn new(seen_ms: Option<u64>) -> Self {
+        Self {
+            seen_ms,
+            ..Self::default()
+        }
+    }
+
+    /// Notes that the leader of this epoch works.
+    pub fn record(&mut self, epoch: u64, now_ms: u64) {
+        self.gap = self.latest_gap(epoch, now_ms);
+        self.seen_ms = Some(now_ms);
+    }
+
+    fn latest_gap(&self, epoch: u64, now_ms: u64) -> Option<ContactGap> {
+        let is_recent = |seen_ms: u64| now_ms.saturating_sub(seen_ms) <= OUTAGE_MIN_MS;
+        if self.seen_ms.is_some_and(is_recent) {
+            return self.gap.filter(|gap| gap.epoch == epoch);
+        }
+        Some(ContactGap {
+            epoch,
+            from_ms: self.seen_ms,
+            until_ms: now_ms,
+        })
+    }
+
+    /// Returns the outage that the leader of this epoch has ended.
+    #[must_use]
+    pub fn outage(&self, epoch: u64, now_ms: u64) -> Option<ServerOutage> {
+        self.latest_gap(epoch, now_ms).map(|gap| ServerOutage {
+            ended_ago_ms: now_ms.saturating_sub(gap.until_ms),
+            lasted_ms: gap.from_ms.map(|from_ms| gap.until_ms - from_ms),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_leader_that_ends_a_gap_reports_it() {
+        let mut contact = LeaderContact::default();
+        assert_eq!(contact.outage(1, 1_000).unwrap().lasted_ms, None);
+        contact.record(1, 1_000);
+        assert_eq!(contact.outage(2, 3_000), None, "an ordinary election");
+        assert_eq!(contact.outage(2, 61_000).unwrap().lasted_ms, Some(60_000));
+        contact.record(2, 61_000);
+        contact.record(2, 62_000);
+        let expected = ServerOutage {
+            ended_ago_ms: 2_000,
+            lasted_ms: Some(60_000),
+        };
+        assert_eq!(contact.outage(2, 63_000), Some(expected));
+        assert_eq!(
+            contact.outage(3, 63_000),
+            None,
+            "this server was only a follower then"
+        );
+    }
+}
