@@ -13,7 +13,7 @@ use crate::cache::{CachedObject, ObjectChange, WATCHED_KINDS, WorkloadCache};
 use crate::controller::{SyncContext, SyncLane, WorkloadController};
 use crate::object::parse_revision;
 use crate::recorder::WorkloadRecorder;
-use crate::recovery::RecoveryView;
+use crate::recovery::{RecoveryFreshness, RecoveryView};
 use crate::sync_queue::{SentWrite, SyncKey, SyncQueue};
 
 /// Most plans of a lane that are being written at once. The API server's other clients then keep
@@ -66,6 +66,7 @@ pub struct WorkloadCore {
     queue: SyncQueue,
     /// The keys that wait for the end of a hold.
     held: BTreeSet<SyncKey>,
+    freshness: RecoveryFreshness,
     recorder: WorkloadRecorder,
     in_flight: BTreeMap<u64, SentPlan>,
     last_id: u64,
@@ -104,6 +105,7 @@ impl WorkloadCore {
             needs_tasks: false,
             queue: SyncQueue::new(lanes),
             held: BTreeSet::new(),
+            freshness: RecoveryFreshness::default(),
             recorder: WorkloadRecorder::default(),
             in_flight: BTreeMap::new(),
             last_id: 0,
@@ -151,14 +153,23 @@ impl WorkloadCore {
             if let ObjectChange::RecoveryState(state) = &change
                 && state.differs(|state| state.status.as_ref().map(|it| (it.epoch, &it.outages)))
             {
-                for key in std::mem::take(&mut self.held) {
-                    self.queue.mark(key);
+                if !self.listing.contains(plural)
+                    && state.differs(|it| it.status.as_ref().map(|it| it.epoch))
+                {
+                    self.freshness.confirm();
                 }
+                self.release_held();
             }
             for (index, controller) in self.controllers.iter_mut().enumerate() {
                 controller.observe(&change, &self.cache, &mut keys);
                 keys.drain(..).for_each(|key| self.queue.mark((index, key)));
             }
+        }
+    }
+
+    fn release_held(&mut self) {
+        for key in std::mem::take(&mut self.held) {
+            self.queue.mark(key);
         }
     }
 
@@ -195,6 +206,9 @@ impl WorkloadCore {
         if !self.is_synced() {
             return step;
         }
+        if self.freshness.advance(now) {
+            self.release_held();
+        }
         self.queue.release(&self.cache, &self.revisions, now);
         let mut can_go_on = false;
         for lane in [SyncLane::Exempt, SyncLane::Admitted] {
@@ -212,7 +226,12 @@ impl WorkloadCore {
             let transaction = Transaction::new(guards, operations);
             step.transactions.push((self.last_id, transaction));
         }
-        step.wake_at = can_go_on.then_some(now).or(self.queue.next_timer());
+        let timers = [
+            can_go_on.then_some(now),
+            self.queue.next_timer(),
+            self.freshness.next_step(),
+        ];
+        step.wake_at = timers.into_iter().flatten().min();
         step
     }
 
@@ -226,7 +245,10 @@ impl WorkloadCore {
         let context = SyncContext {
             cache: &self.cache,
             now,
-            recovery: RecoveryView::new(&self.cache, self.epoch),
+            recovery: RecoveryView::new(
+                &self.cache,
+                self.freshness.is_fresh().then_some(self.epoch),
+            ),
             creates_max,
             failure,
             random: &self.random,

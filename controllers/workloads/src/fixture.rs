@@ -101,7 +101,7 @@ impl<C: WorkloadController> ControllerFixture<C> {
         let context = SyncContext {
             cache: &self.cache,
             now: self.now,
-            recovery: RecoveryView::new(&self.cache, 1),
+            recovery: RecoveryView::new(&self.cache, Some(1)),
             creates_max: BATCH_MAX,
             failure: self.failure.as_ref(),
             random: &self.random,

@@ -3,21 +3,70 @@
 use std::cell::Cell;
 
 use jiff::{SignedDuration, Timestamp};
-use manifests::kinds::recovery::{HoldScope, RECOVERY_STATE_NAME, RecoveryStatus};
+use manifests::kinds::recovery::{HoldScope, OUTAGE_MIN_MS, RECOVERY_STATE_NAME, RecoveryStatus};
 
 use crate::cache::WorkloadCache;
 use crate::object::NamespacedName;
+
+/// A longer gap between two steps may have been an outage. It is also the time that the controllers
+/// beside the allocator get to store one.
+const GAP_MAX: SignedDuration = SignedDuration::from_millis(OUTAGE_MIN_MS.cast_signed());
+
+/// Whether the stored recovery state can be trusted yet.
+///
+/// Its epoch does not show that. A leader that was frozen, or that lost its majority and regained it,
+/// has the same epoch after the outage.
+#[derive(Debug, Default)]
+pub(crate) struct RecoveryFreshness {
+    last_step: Option<Timestamp>,
+    stale_until: Option<Timestamp>,
+    is_confirmed: bool,
+}
+
+impl RecoveryFreshness {
+    /// Notes that a new leader's first status has arrived. It includes any outage before its term.
+    pub(crate) const fn confirm(&mut self) {
+        self.is_confirmed = true;
+    }
+
+    /// Call this before each step. Returns true if the state has just become fresh.
+    pub(crate) fn advance(&mut self, now: Timestamp) -> bool {
+        let is_confirmed = std::mem::take(&mut self.is_confirmed);
+        let has_gap = match self.last_step.replace(now) {
+            Some(last) => now.duration_since(last).abs() > GAP_MAX,
+            None => !is_confirmed,
+        };
+        if has_gap {
+            self.stale_until = now.checked_add(GAP_MAX).ok();
+            return false;
+        }
+        let ended = self
+            .stale_until
+            .take_if(|until| is_confirmed || *until <= now);
+        ended.is_some()
+    }
+
+    pub(crate) const fn is_fresh(&self) -> bool {
+        self.stale_until.is_none()
+    }
+
+    /// Returns the latest time of the next step. Without regular steps, a gap would go unnoticed.
+    pub(crate) fn next_step(&self) -> Option<Timestamp> {
+        self.last_step?.checked_add(GAP_MAX / 2).ok()
+    }
+}
 
 /// Reads the stored recovery state, and remembers whether it has held anything.
 #[derive(Debug)]
 pub(crate) struct RecoveryView<'a> {
     cache: &'a WorkloadCache,
-    epoch: u64,
+    /// The epoch of a current status. `None` if no status can be trusted yet.
+    epoch: Option<u64>,
     has_held: Cell<bool>,
 }
 
 impl<'a> RecoveryView<'a> {
-    pub(crate) const fn new(cache: &'a WorkloadCache, epoch: u64) -> Self {
+    pub(crate) const fn new(cache: &'a WorkloadCache, epoch: Option<u64>) -> Self {
         Self {
             cache,
             epoch,
@@ -29,7 +78,7 @@ impl<'a> RecoveryView<'a> {
     /// status, because an outage may precede it.
     pub(crate) fn is_held(&self) -> bool {
         let holds = |status: &RecoveryStatus| {
-            status.epoch != self.epoch || status.held_by(HoldScope::Cluster).is_some()
+            Some(status.epoch) != self.epoch || status.held_by(HoldScope::Cluster).is_some()
         };
         self.has_held.set(self.status().is_some_and(holds));
         self.has_held.get()
@@ -46,10 +95,13 @@ impl<'a> RecoveryView<'a> {
         let since_ms = u64::try_from(since.as_millisecond()).unwrap_or(0);
         let duration_ms = u64::try_from(duration.as_millis()).ok()?;
         let at_ms = status.deadline_ms(HoldScope::Cluster, since_ms, duration_ms)?;
+        // An outage that a wrong clock has recorded may be shortened later.
+        self.has_held
+            .set(at_ms > since_ms.saturating_add(duration_ms));
         Timestamp::from_millisecond(at_ms.try_into().ok()?).ok()
     }
 
-    /// Whether the key must be reconciled again when the hold ends.
+    /// Whether the key must be reconciled again when the recovery state changes.
     pub(crate) fn has_held(&self) -> bool {
         self.has_held.get()
     }
@@ -57,5 +109,29 @@ impl<'a> RecoveryView<'a> {
     fn status(&self) -> Option<&'a RecoveryStatus> {
         let key = NamespacedName::new("", RECOVERY_STATE_NAME);
         self.cache.recovery_states.get(&key)?.status.as_ref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_is_stale_after_a_start_and_after_a_gap() {
+        let mut freshness = RecoveryFreshness::default();
+        let mut is_fresh_at = |second| {
+            freshness.advance(Timestamp::from_second(second).unwrap());
+            freshness.is_fresh()
+        };
+        let seen = [0, 3, 5, 7, 60, 63, 65].map(&mut is_fresh_at);
+        assert_eq!(seen, [false, false, true, true, false, false, true]);
+    }
+
+    #[test]
+    fn the_first_status_of_a_new_leader_ends_the_wait() {
+        let mut freshness = RecoveryFreshness::default();
+        assert!(!freshness.advance(Timestamp::UNIX_EPOCH));
+        freshness.confirm();
+        assert!(freshness.advance(Timestamp::UNIX_EPOCH) && freshness.is_fresh());
     }
 }
