@@ -3,11 +3,17 @@
 use manifests::kinds::recovery::OUTAGE_MIN_MS;
 use manifests::wire::ServerOutage;
 
+/// For how long later leaders report a gap that began and ended in one epoch. The leader of that epoch
+/// may fail before it has stored the gap, although its status already has its epoch.
+const UNSTORED_MAX_MS: u64 = 30_000;
+
 /// When one server last knew of a working leader, by its own clock.
 #[derive(Debug, Default)]
 pub struct LeaderContact {
     /// When a leader last worked.
     seen_ms: Option<u64>,
+    /// That leader's epoch, unless this server has restarted since.
+    seen_epoch: Option<u64>,
     /// The last gap in that. Only the leader of the epoch in which it ended reports it: for any other
     /// server, it may have been its own downtime.
     gap: Option<ContactGap>,
@@ -18,6 +24,7 @@ struct ContactGap {
     epoch: u64,
     from_ms: Option<u64>,
     until_ms: u64,
+    is_within_epoch: bool,
 }
 
 impl LeaderContact {
@@ -34,17 +41,25 @@ impl LeaderContact {
     pub fn record(&mut self, epoch: u64, now_ms: u64) {
         self.gap = self.latest_gap(epoch, now_ms);
         self.seen_ms = Some(now_ms);
+        self.seen_epoch = Some(epoch);
     }
 
     fn latest_gap(&self, epoch: u64, now_ms: u64) -> Option<ContactGap> {
-        let is_recent = |seen_ms: u64| now_ms.saturating_sub(seen_ms) <= OUTAGE_MIN_MS;
+        let is_recent = |seen_ms: u64| now_ms.abs_diff(seen_ms) <= OUTAGE_MIN_MS;
         if self.seen_ms.is_some_and(is_recent) {
-            return self.gap.filter(|gap| gap.epoch == epoch);
+            let may_be_unstored = |gap: &ContactGap| {
+                gap.is_within_epoch && now_ms.saturating_sub(gap.until_ms) <= UNSTORED_MAX_MS
+            };
+            return self
+                .gap
+                .filter(|gap| gap.epoch == epoch || may_be_unstored(gap));
         }
         Some(ContactGap {
             epoch,
-            from_ms: self.seen_ms,
+            // After the clock was set back, the length is unknown.
+            from_ms: self.seen_ms.filter(|seen_ms| *seen_ms < now_ms),
             until_ms: now_ms,
+            is_within_epoch: self.seen_epoch == Some(epoch),
         })
     }
 
@@ -81,5 +96,21 @@ mod tests {
             None,
             "this server was only a follower then"
         );
+    }
+
+    #[test]
+    fn a_clock_that_was_set_back_hides_no_outage() {
+        let contact = LeaderContact::new(Some(7_200_000));
+        assert_eq!(contact.outage(2, 60_000).unwrap().lasted_ms, None);
+    }
+
+    #[test]
+    fn a_gap_within_an_epoch_outlives_its_leader() {
+        let mut contact = LeaderContact::default();
+        contact.record(1, 1_000);
+        contact.record(1, 61_000);
+        assert_eq!(contact.outage(2, 62_000).unwrap().lasted_ms, Some(60_000));
+        (62..100).for_each(|second| contact.record(1, second * 1_000));
+        assert_eq!(contact.outage(2, 100_000), None);
     }
 }
