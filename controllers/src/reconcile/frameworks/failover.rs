@@ -1,6 +1,8 @@
 //! Failover timeout: decides what happens to a framework whose scheduler is disconnected, and
 //! builds the status write.
 
+use std::ops::Range;
+
 use manifests::codec;
 use manifests::condition::{self, Condition};
 use manifests::kinds::Connection;
@@ -82,39 +84,40 @@ pub(super) fn decide(
         // could.
         None => framework.meta.created_ms,
     };
-    let timeout_ms = framework
-        .failover_ms
-        .max(reconnect_backoff_ms(recovery, since_ms));
+    let timeout_ms = framework.failover_ms;
     let Some(deadline_ms) = recovery.deadline_ms(HoldScope::Cluster, since_ms, timeout_ms) else {
         return FailoverAction::Wait(None);
     };
-    let at_ms = deadline_ms.max(seen.at_ms.saturating_add(RECONNECT_GRACE_MS));
+    let at_ms = deadline_ms
+        .max(latest_reconnect_ms(recovery, since_ms).unwrap_or(0))
+        .max(seen.at_ms.saturating_add(RECONNECT_GRACE_MS));
     wait_until(at_ms, now_ms, FailoverAction::Terminate)
 }
 
-/// Returns how long a scheduler may take to reconnect if an outage disconnected it. Its backoff
-/// doubles, so it waits about as long as the outage has lasted.
-fn reconnect_backoff_ms(recovery: &RecoveryStatus, disconnected_ms: u64) -> u64 {
+/// Returns by when a scheduler reconnects if an outage has disconnected it. Its backoff doubles, so it
+/// waits about as long as the outage has lasted. An outage that starts during that wait continues the
+/// first one.
+fn latest_reconnect_ms(recovery: &RecoveryStatus, disconnected_ms: u64) -> Option<u64> {
     // A new leader notices the disconnect only when the Lease of the stream's server expires.
     let margin_ms = 2 * RECONNECT_GRACE_MS;
-    let outages = recovery
-        .outages
-        .iter()
-        .filter(|one| one.cause.affects(HoldScope::Cluster));
-    let lengths = outages
-        .map(|outage| outage.range_ms())
-        .filter(|range| {
-            range.start <= disconnected_ms + margin_ms && disconnected_ms <= range.end + margin_ms
-        })
-        .map(|range| {
-            range
-                .end
-                .saturating_sub(range.start)
-                .min(RECONNECT_BACKOFF_MAX_MS)
-        });
-    lengths
-        .max()
-        .map_or(0, |length_ms| length_ms + RECONNECT_GRACE_MS)
+    let reconnect_ms = |outage: &Range<u64>| {
+        let backoff_ms = outage.end.saturating_sub(outage.start);
+        outage.end + backoff_ms.min(RECONNECT_BACKOFF_MAX_MS) + margin_ms
+    };
+    let mut joined: Vec<Range<u64>> = Vec::new();
+    let outages = recovery.outages.iter();
+    for outage in outages.filter(|one| one.cause.affects(HoldScope::Cluster)) {
+        let range = outage.range_ms();
+        match joined.last_mut() {
+            Some(last) if range.start <= reconnect_ms(last) => last.end = last.end.max(range.end),
+            Some(_) | None => joined.push(range),
+        }
+    }
+    let is_cause = |outage: &&Range<u64>| {
+        outage.start <= disconnected_ms + margin_ms && disconnected_ms <= outage.end + margin_ms
+    };
+    let causes = joined.iter().filter(is_cause);
+    causes.map(reconnect_ms).max()
 }
 
 fn wait_until(at_ms: u64, now_ms: u64, then: FailoverAction) -> FailoverAction {
@@ -291,7 +294,7 @@ mod tests {
         let recovery = serde_json::from_value(json!({ "outages": [outage] })).unwrap();
         for (failover, away_ms, left_ms) in [
             // The outage disconnected the scheduler, whose backoff is long by now.
-            ("0s", 100_000, 70_000),
+            ("0s", 100_000, 80_000),
             ("0s", 10_000, 80_000),
             ("10m", 100_000, 580_000),
             // It was away before, and keeps the rest of its timeout.
@@ -311,6 +314,21 @@ mod tests {
                 "{failover} {away_ms}"
             );
         }
+    }
+
+    #[test]
+    fn the_backoff_of_a_scheduler_grows_through_outages_in_a_row() {
+        let reconnect_s = |periods: &[(u64, u64)]| {
+            let time = |second: u64| ops::format_micro_time(second * 1_000);
+            let outages = periods.iter().map(|(from, until)| {
+                json!({ "cause": "NoLeader", "from": time(*from), "until": time(*until) })
+            });
+            let status = json!({ "outages": outages.collect::<Vec<_>>() });
+            latest_reconnect_ms(&serde_json::from_value(status).unwrap(), 100_000).unwrap() / 1_000
+        };
+        assert_eq!(reconnect_s(&[(100, 160)]), 240);
+        assert_eq!(reconnect_s(&[(100, 160), (220, 230)]), 380);
+        assert_eq!(reconnect_s(&[(100, 160), (250, 260)]), 240);
     }
 
     #[test]
