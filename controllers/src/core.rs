@@ -173,7 +173,7 @@ impl ControllerCore {
         self.push(writes);
         if !std::mem::replace(&mut self.synced, true) {
             self.allocator.freed = true;
-            self.agent_groups.idle_since_ms = self.recovery.load(&mut self.cache);
+            self.agent_groups.idle_since_ms = self.recovery.load(&mut self.cache, now_ms);
         }
         self.apply_heartbeats(now_ms);
         self.restore_gate.update(&self.cache, now_ms);

@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::kinds::AgentPhase;
 use manifests::kinds::recovery::{
-    HoldScope, OUTAGE_MIN_MS, OutageCause, RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec,
+    HoldScope, OUTAGE_MIN_MS, RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec,
     RecoveryStatus, unix_ms,
 };
 use manifests::wire::HeartbeatAges;
@@ -41,8 +41,7 @@ pub(crate) fn silent_after_ms(agent_timeout_ms: u64) -> u64 {
 /// Whether Mesos frameworks are not notified of unreachable agents. The loss of a cluster's only
 /// agent is reported, because no task can be replaced then.
 pub(crate) fn withholds_losses(cache: &ObjectCache) -> bool {
-    cache.recovery.held_by(HoldScope::Cluster) == Some(OutageCause::MassPartition)
-        && cache.agents.len() > 1
+    cache.recovery.held_by(HoldScope::Cluster).is_some() && cache.agents.len() > 1
 }
 
 /// Derives the recovery state from the reports of heartbeats.
@@ -52,6 +51,8 @@ pub(crate) struct RecoveryTracker {
     agent_timeout_ms: u64,
     /// The Ready agents that have sent no heartbeat to this leader.
     unheard: BTreeSet<ObjectName>,
+    /// By when this leader has heard from every agent that can reach it.
+    listened_ms: Option<u64>,
     needs_census: bool,
     /// Whether the status may differ from the stored one.
     needs_write: bool,
@@ -68,12 +69,13 @@ impl RecoveryTracker {
     }
 
     /// Continues from the last leader's status. Returns since when agents have been idle.
-    pub(crate) fn load(&self, cache: &mut ObjectCache) -> BTreeMap<ObjectName, u64> {
+    pub(crate) fn load(&self, cache: &mut ObjectCache, now_ms: u64) -> BTreeMap<ObjectName, u64> {
         let status = stored(cache).and_then(|state| state.object.status.clone());
         cache.recovery = RecoveryStatus {
             epoch: self.epoch,
             ..status.unwrap_or_default()
         };
+        hold::end_future_times(&mut cache.recovery, now_ms);
         let idle = std::mem::take(&mut cache.recovery.idle_since).into_iter();
         idle.filter_map(|(name, since)| {
             Some((cache.agents.get(&*name)?.name.clone(), unix_ms(&since)))
@@ -100,6 +102,9 @@ impl RecoveryTracker {
         let cause_before = cache.recovery.held_by(HoldScope::LostHosts);
         let outages_before = cache.recovery.outages.clone();
         if let Some(report) = report {
+            let leading_since_ms = now_ms.saturating_sub(report.leading_ms);
+            self.listened_ms
+                .get_or_insert(leading_since_ms + silent_after_ms(self.agent_timeout_ms));
             self.record_silence(cache, report, now_ms);
             let is_new_cluster = || {
                 let mut agents = cache.agents.iter();
@@ -112,7 +117,14 @@ impl RecoveryTracker {
             }
         }
         let census = AgentCensus::take(cache, &self.unheard, self.agent_timeout_ms, now_ms);
-        hold::advance(&mut cache.recovery, census, self.agent_timeout_ms, now_ms);
+        let listened_ms = self.listened_ms.unwrap_or(0);
+        hold::advance(
+            &mut cache.recovery,
+            census,
+            self.agent_timeout_ms,
+            listened_ms,
+            now_ms,
+        );
         self.needs_write = true;
         let cause = cache.recovery.held_by(HoldScope::LostHosts);
         match cause {

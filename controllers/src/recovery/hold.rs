@@ -54,11 +54,13 @@ pub(super) fn record_server_outage(status: &mut RecoveryStatus, outage: ServerOu
     hold.changed_at = micro_time(until_ms);
 }
 
-/// Starts, changes or ends the hold.
+/// Starts, changes or ends the hold. It does not time out before `listened_ms`: until then, a new leader
+/// cannot know whether a further agent has returned.
 pub(super) fn advance(
     status: &mut RecoveryStatus,
     census: AgentCensus,
     agent_timeout_ms: u64,
+    listened_ms: u64,
     now_ms: u64,
 ) {
     let mut hold = match status.hold.take() {
@@ -81,7 +83,7 @@ pub(super) fn advance(
     let wait_ms = changed_ms
         .saturating_sub(since_ms)
         .clamp(agent_timeout_ms, wait_max_ms);
-    let ends_ms = changed_ms.saturating_add(wait_ms);
+    let ends_ms = changed_ms.saturating_add(wait_ms).max(listened_ms);
     let is_settled = now_ms.saturating_sub(changed_ms) >= PARTITION_SETTLED_MS;
     let next = match census.is_mass_partition {
         true if is_settled && census.has_reachable => Some(OutageCause::MostAgentsLost),
@@ -96,6 +98,25 @@ pub(super) fn advance(
         ends_at: (!census.is_mass_partition).then(|| micro_time(ends_ms)),
         ..hold
     });
+}
+
+/// Moves the times that a clock far ahead has stored to the present. An outage that ends next year
+/// would pause every deadline until then.
+pub(super) fn end_future_times(status: &mut RecoveryStatus, now_ms: u64) {
+    let periods = status.outages.iter_mut();
+    let periods = periods.flat_map(|one| one.from.iter_mut().chain([&mut one.until]));
+    let hold = status.hold.iter_mut();
+    let hold = hold.flat_map(|one| [&mut one.since, &mut one.changed_at]);
+    let agents = status
+        .silent_since
+        .values_mut()
+        .chain(status.idle_since.values_mut());
+    for time in periods.chain(hold).chain(agents) {
+        if unix_ms(time) > now_ms + OUTAGE_MIN_MS {
+            *time = micro_time(now_ms);
+        }
+    }
+    status.outages.sort_by_key(|one| one.range_ms().start);
 }
 
 /// The first census sets the number of missing agents.
@@ -124,4 +145,43 @@ fn add_period(
     let until = micro_time(until_ms);
     outages.push(OutagePeriod { cause, from, until });
     outages.sort_by_key(|one| one.range_ms().start);
+}
+
+#[cfg(test)]
+mod tests {
+    use manifests::kinds::recovery::HoldScope;
+
+    use super::*;
+
+    #[test]
+    fn a_hold_does_not_time_out_before_a_new_leader_has_heard_the_agents() {
+        let mut hold = new_hold(OutageCause::AwaitingAgents, 0);
+        hold.missing_agents = 2;
+        let mut status = RecoveryStatus {
+            hold: Some(hold),
+            ..RecoveryStatus::default()
+        };
+        // The number of missing agents, and whether the hold lasts.
+        for (now_ms, missing, expected) in
+            [(76_000, 5, true), (79_000, 1, true), (158_000, 1, false)]
+        {
+            let census = AgentCensus {
+                missing,
+                ..AgentCensus::default()
+            };
+            advance(&mut status, census, 75_000, 82_000, now_ms);
+            assert_eq!(status.hold.is_some(), expected, "{now_ms}");
+        }
+    }
+
+    #[test]
+    fn an_outage_in_the_future_pauses_nothing() {
+        let mut status = RecoveryStatus::default();
+        add_period(&mut status, OutageCause::NoLeader, Some(10_000), 7_200_000);
+        end_future_times(&mut status, 20_000);
+        assert_eq!(
+            status.deadline_ms(HoldScope::Cluster, 20_000, 5),
+            Some(20_005)
+        );
+    }
 }

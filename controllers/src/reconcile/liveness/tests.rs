@@ -138,3 +138,26 @@ fn the_timeout_continues_under_a_new_leader() {
         assert_eq!(has_timed_out, expected, "{leading_ms} {now_ms}");
     }
 }
+
+#[test]
+fn frameworks_are_not_notified_while_agents_return_after_an_outage() {
+    let mut cache = ObjectCache::default();
+    for name in ["n1", "n2"] {
+        let mut agent = kinds::Agent::new(name, AgentSpec::default());
+        agent.status.get_or_insert_default().phase = AgentPhase::Ready;
+        let listed = ListWatchEvent::Item(Box::new(agent));
+        cache.apply(WatchedEvent::Agent(listed), 0);
+    }
+    let at = ops::format_micro_time(0);
+    let hold =
+        json!({ "cause": "AwaitingAgents", "since": at, "changedAt": at, "missingAgents": 1 });
+    cache.recovery.hold = serde_json::from_value(hold).unwrap();
+    let heartbeats = HeartbeatAges {
+        leading_ms: 6_000,
+        ..HeartbeatAges::default()
+    };
+    let mut liveness = AgentLivenessReconciler::new(5_000);
+    liveness.apply_heartbeats(&cache, &heartbeats, 6_000);
+    let status = &liveness.transitions.writes[0].operations[0].body["status"];
+    assert_eq!(status["conditions"][1]["type"], FRAMEWORKS_NOTIFIED);
+}

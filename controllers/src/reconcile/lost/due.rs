@@ -129,7 +129,8 @@ pub(in crate::reconcile) fn unreachable_message(
         at_ms.map(ops::format_time),
     ) {
         _ if task.mesos.is_some() && is_withheld(agent) => {
-            "its framework is not notified yet, because most agents are unreachable".to_owned()
+            "its framework is not notified yet, because the cluster recovers from an outage"
+                .to_owned()
         }
         (Some(cause), _) => format!("nothing is replaced for now, because {}", cause.describe()),
         (None, Some(at)) if task.pod.is_some() => format!("the Pod is deleted at {at}"),

@@ -72,7 +72,7 @@ pub(in crate::reconcile) fn withheld_condition(now_ms: u64) -> Condition {
     Condition {
         kind: FRAMEWORKS_NOTIFIED.to_owned(),
         status: "False".to_owned(),
-        reason: Some("MassPartition".to_owned()),
+        reason: Some("Recovering".to_owned()),
         message: Some("Mesos frameworks would replace tasks that may still be running".to_owned()),
         last_transition_time: Some(ops::condition_time(now_ms)),
     }

@@ -157,7 +157,7 @@ fn nothing_moves_while_most_agents_are_silent() {
     };
     assert_eq!(
         reasons(&sim),
-        json!(["HeartbeatLost", "MassPartition", "MostAgentsSilent"])
+        json!(["HeartbeatLost", "Recovering", "MostAgentsSilent"])
     );
     play(&mut sim, "beat n2\npass 21000");
     assert_eq!(reasons(&sim), json!(["HeartbeatLost"]));
