@@ -1,7 +1,7 @@
 //! The first promise: an outage ends no task, deletes no volume and stops no busy host.
 //!
 //! It holds for every host that has not failed, also if others have. A process may end only as its
-//! user has asked: by a Job's deadline, or by the next run of a CronJob.
+//! user has requested: by a Job's deadline, or by the next run of a CronJob.
 
 use std::collections::{BTreeMap, BTreeSet};
 
