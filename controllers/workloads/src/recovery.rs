@@ -80,8 +80,9 @@ impl<'a> RecoveryView<'a> {
         let holds = |status: &RecoveryStatus| {
             Some(status.epoch) != self.epoch || status.held_by(HoldScope::Cluster).is_some()
         };
-        self.has_held.set(self.status().is_some_and(holds));
-        self.has_held.get()
+        let is_held = self.status().is_some_and(holds);
+        self.has_held.update(|before| before || is_held);
+        is_held
     }
 
     /// Returns when the cluster will have observed for `duration` after `since`, or `None` during a hold.
@@ -96,8 +97,8 @@ impl<'a> RecoveryView<'a> {
         let duration_ms = u64::try_from(duration.as_millis()).ok()?;
         let at_ms = status.deadline_ms(HoldScope::Cluster, since_ms, duration_ms)?;
         // An outage that a wrong clock has recorded may be shortened later.
-        self.has_held
-            .set(at_ms > since_ms.saturating_add(duration_ms));
+        let is_postponed = at_ms > since_ms.saturating_add(duration_ms);
+        self.has_held.update(|before| before || is_postponed);
         Timestamp::from_millisecond(at_ms.try_into().ok()?).ok()
     }
 
