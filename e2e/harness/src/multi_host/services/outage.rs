@@ -185,15 +185,15 @@ impl OutageScenario {
         for new in NEW_SERVERS {
             let old = servers.remove(0);
             self.power_off(old).await?;
-            // A join is not retried, so it must not be sent to the dead server.
+            // A join is not retried, so it must not be sent to the dead server. This also adds the
+            // previous new one, because HAProxy ignores a reload that closely follows another.
             self.balancer.set_servers(&self.cluster, &servers).await?;
             self.remove_member(old).await?;
             self.join(new).await?;
             self.cluster.wait_all_voters(NEW_SERVERS.len()).await?;
             servers.push(new);
-            self.balancer.set_servers(&self.cluster, &servers).await?;
         }
-        Ok(())
+        self.balancer.set_servers(&self.cluster, &servers).await
     }
 
     /// Retries, because the server may have been the leader.
