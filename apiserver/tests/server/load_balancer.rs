@@ -1,8 +1,11 @@
 //! `--load-balancer`: the cluster keeps the address, and its servers hand it out.
 
+use apiserver::ServerBootstrap;
 use kube::config::Kubeconfig;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::rig::{TIMEOUT, TestApiServer, raw, wait_until};
 
@@ -64,4 +67,29 @@ async fn the_address_outlives_its_flag_until_it_is_removed() {
     wait_for_endpoint(&server, "127.0.0.1").await;
     assert_eq!(kubeconfig_url(&server), server.handle.url());
     server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_joins_although_the_first_backend_is_dead() {
+    let first = TestApiServer::start().await;
+    let backend = first.handle.address();
+    let balancer = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let bootstrap = ServerBootstrap::Join {
+        url: format!("https://{}", balancer.local_addr().unwrap()),
+        token: first.handle.server_token(),
+    };
+    tokio::spawn(async move {
+        drop(balancer.accept().await);
+        let (mut client, _) = balancer.accept().await?;
+        copy_bidirectional(&mut client, &mut TcpStream::connect(backend).await?).await
+    });
+    let second = TestApiServer::with_options(tempfile::tempdir().unwrap(), |options| {
+        options.name = "s2".to_owned();
+        options.bootstrap = bootstrap;
+    })
+    .await;
+    let leader = second.handle.leadership().borrow().leader.clone();
+    assert_eq!(leader.as_deref(), Some("s1"));
+    second.stop().await;
+    first.stop().await;
 }

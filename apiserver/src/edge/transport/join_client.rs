@@ -8,9 +8,14 @@ use std::time::Duration;
 use client::JoinError;
 use http::Uri;
 use manifests::wire::{JoinRequest, JoinResponse};
+use tokio::time::{Instant, sleep};
 
 /// How long to wait for the leader to add the member. An election may delay it.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a failure is retried. A load balancer needs a few seconds to notice a dead server.
+const RETRY_DURATION: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Why a server cannot join.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +63,15 @@ pub(crate) async fn join_cluster(
     if !parsed.is_ok_and(|uri| uri.scheme_str() == Some("https") && uri.host().is_some()) {
         return Err(ServerJoinError::Url(url.to_owned()));
     }
-    let joined = client::join(url, token, request, JOIN_TIMEOUT).await;
+    let started = Instant::now();
+    let joined = loop {
+        match client::join(url, token, request, JOIN_TIMEOUT).await {
+            Err(error) if error.is_transient() && started.elapsed() < RETRY_DURATION => {
+                sleep(RETRY_DELAY).await;
+            }
+            outcome => break outcome,
+        }
+    };
     joined.map_err(|error| match error {
         JoinError::Token(error) => ServerJoinError::Token(error),
         JoinError::Role(_) | JoinError::Tls(_) => ServerJoinError::Unsent(error),
