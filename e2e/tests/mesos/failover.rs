@@ -39,7 +39,7 @@ pub(crate) fn loses_no_updates() {
 
         // The scheduler dies and resubscribes through another server.
         let other = cluster.mesos_address(&others[0])?;
-        let mut framework = framework.resubscribe(&other).await?;
+        let mut framework = resubscribe_beside_a_dead_webhook(&cluster, &framework, &other).await?;
         let offer = framework.offer_within(OFFER_TIMEOUT).await?;
         assert!(offer.is_some(), "no offer came within {OFFER_TIMEOUT:?}");
         assert_eq!(framework.next_update("two").await?["uuid"], missed["uuid"]);
@@ -64,6 +64,31 @@ pub(crate) fn loses_no_updates() {
         cluster.finish();
         Ok(())
     });
+}
+
+/// A known framework can return while a webhook is down, and a new one is told why it cannot subscribe.
+async fn resubscribe_beside_a_dead_webhook(
+    cluster: &TestCluster,
+    framework: &TestScheduler,
+    address: &str,
+) -> TestResult<TestScheduler> {
+    let webhook = json!({
+        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
+        "metadata": {"name": "dead"},
+        "webhooks": [{
+            "name": "dead.example.com", "admissionReviewVersions": ["v1"], "sideEffects": "None",
+            "clientConfig": {"service": {"namespace": "default", "name": "gone"}},
+            "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["frameworks"]}],
+        }],
+    });
+    let webhook = webhook.to_string();
+    let applied = cluster.stoa_with_stdin(&["apply", "-f", "-"], &webhook);
+    applied.await?.ok()?;
+    let info = scheduler::framework_info("new", 0.0);
+    let refused = TestScheduler::start(address, MesosWireFormat::Json, info).await;
+    let why = format!("{:?}", refused.map(|framework| framework.subscribed));
+    assert!(why.contains("dead.example.com"), "{why}");
+    framework.resubscribe(address).await
 }
 
 /// A server stores the acknowledgements that it has received before the next one sends updates.

@@ -54,7 +54,11 @@ impl From<kube::Error> for SubscribeError {
         match status_code(&error) {
             // Many clients give up after an ERROR event, so transient failures must not produce
             // one.
-            0 | 409 | 429 | 500..=599 => Self::Unavailable(error.to_string()),
+            // For a 503, they expect the text of Mesos.
+            503 => Self::Unavailable("No leader elected".to_owned()),
+            0 | 409 | 429 | 500..=599 => {
+                Self::Unavailable(client::ApiRequestError::from(error).to_string())
+            }
             403 => Self::Rejected(format!(
                 "Not authorized to use the framework's roles: {error}"
             )),
@@ -103,9 +107,9 @@ pub(super) async fn subscribe(
             error_stream(&reason, format, &stream)
         }
         Err(SubscribeError::Unavailable(reason)) => {
-            tracing::debug!(reason, "cannot subscribe a framework right now");
+            tracing::warn!(reason, "cannot subscribe a framework right now");
             tokio::time::sleep(FAILURE_DELAY).await;
-            mesos_listener::text(StatusCode::SERVICE_UNAVAILABLE, "No leader elected")
+            mesos_listener::text(StatusCode::SERVICE_UNAVAILABLE, reason)
         }
     }
 }
@@ -157,8 +161,15 @@ async fn register(
             }
             Some(mut known) => {
                 check_resubscribe(&known, info)?;
-                known.spec = framework::spec(info, &options, Some(&known.spec), revived);
-                frameworks
+                let spec = framework::spec(info, &options, Some(&known.spec), revived);
+                // Webhooks do not see the server's updates. One that is down must not keep a
+                // scheduler away until its failover timeout ends its tasks.
+                let writer = match framework::is_same_registration(&known.spec, &spec) {
+                    true => &context.client,
+                    false => &caller.client,
+                };
+                known.spec = spec;
+                Api::namespaced(writer.clone(), &caller.namespace)
                     .replace(&name, &PostParams::default(), &known)
                     .await
             }

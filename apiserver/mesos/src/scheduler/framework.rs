@@ -170,6 +170,16 @@ pub(crate) fn spec(
     }
 }
 
+/// Returns true if the specs differ at most in whether and how much the framework wants offers now.
+pub(crate) fn is_same_registration(before: &FrameworkSpec, now: &FrameworkSpec) -> bool {
+    let registration = |spec: &FrameworkSpec| {
+        let mut spec = spec.clone();
+        let demand = spec.demand.take().unwrap_or_default();
+        (spec, demand.constraints, demand.pool_minimums)
+    };
+    registration(before) == registration(now)
+}
+
 /// Applies SUPPRESS or REVIVE to these roles. An empty list means all roles.
 pub(crate) fn revive_or_suppress(
     spec: &mut FrameworkSpec,
