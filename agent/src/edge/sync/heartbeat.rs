@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::{Api, Backoff, RequestRouting, SharedServerList, error_chain, random_u64};
+use client::{
+    Api, Backoff, FailureStatus, RequestRouting, SharedServerList, error_chain, random_u64,
+};
 use http::Request;
 use log_throttle::LogThrottle;
 use manifests::kinds::Agent;
@@ -286,8 +288,13 @@ impl HeartbeatLoop {
     /// Logs a failed heartbeat or registration, with throttling. No other part of the agent logs
     /// that no server is reachable.
     fn on_failure(&mut self, error: &kube::Error) {
-        let is_refused = matches!(error, kube::Error::Api(status) if status.code < 500);
-        let error = error_chain(error);
+        let (is_refused, error) = if let kube::Error::Api(status) = error {
+            let failure = FailureStatus::from(kube::core::Status::clone(status));
+            let is_of_webhook = failure.code == 500 && failure.is_dynamic_admission;
+            (failure.code < 500 || is_of_webhook, failure.to_string())
+        } else {
+            (false, error_chain(error))
+        };
         self.set_state(HeartbeatState::Failed(error.clone()));
         self.is_locked_out |= CA_MISMATCHES.iter().any(|text| error.contains(text));
         let cause = (is_refused, self.is_locked_out);
