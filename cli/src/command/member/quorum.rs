@@ -30,6 +30,8 @@ pub(super) struct VoterCount {
     all: usize,
     /// The names of those that are unreachable or have stopped.
     failed: Vec<String>,
+    /// Those that respond and can store writes.
+    working: usize,
 }
 
 impl VoterCount {
@@ -37,7 +39,10 @@ impl VoterCount {
         let voters = members.iter().filter(|member| member.votes);
         let has_failed = |member: &&MemberVote| !member.reachable || member.role == "Stopped";
         let failed = voters.clone().filter(has_failed);
+        let is_of_disk = |problem: &String| matches!(&**problem, "DiskFull" | "DiskStalled");
+        let works = |it: &&MemberVote| !has_failed(it) && !it.problems.iter().any(is_of_disk);
         Self {
+            working: voters.clone().filter(works).count(),
             all: voters.count(),
             failed: failed.map(|member| member.name.clone()).collect(),
         }
@@ -47,8 +52,8 @@ impl VoterCount {
     pub(super) fn summary(&self) -> String {
         format!(
             "failures tolerated: {} ({} of {} voters work, and a quorum needs {})",
-            self.working().saturating_sub(self.needed()),
-            self.working(),
+            self.working.saturating_sub(self.needed()),
+            self.working,
             self.all,
             self.needed()
         )
@@ -61,7 +66,7 @@ impl VoterCount {
         if !self.failed.is_empty() {
             let names = self.failed.join(", ");
             let needed = self.needed();
-            warnings.push(if self.working() >= needed {
+            warnings.push(if all - self.failed.len() >= needed {
                 format!("the responding server cannot reach {names}")
             } else {
                 format!(
@@ -79,10 +84,6 @@ impl VoterCount {
             ));
         }
         warnings
-    }
-
-    fn working(&self) -> usize {
-        self.all - self.failed.len()
     }
 
     fn needed(&self) -> usize {
@@ -112,11 +113,16 @@ mod tests {
 
     #[test]
     fn list_names_the_problems_of_a_member() {
-        let listed = serde_json::json!([{"name": "a"}, {"name": "b", "problems": ["ClockSkewed"]}]);
+        let listed = serde_json::json!([
+            {"name": "a", "votes": true, "reachable": true},
+            {"name": "b", "votes": true, "reachable": true, "problems": ["ClockSkewed"]},
+            {"name": "c", "votes": true, "reachable": true, "problems": ["DiskFull"]},
+        ]);
         let members: Vec<MemberVote> = serde_json::from_value(listed).unwrap();
         assert_eq!(members[0].warning(), None);
         let warning = members[1].warning().unwrap();
         assert!(warning.starts_with("b is unhealthy: ClockSkewed"));
+        assert_eq!(VoterCount::of(&members).working, 2);
     }
 
     #[test]
