@@ -4,9 +4,10 @@ mod quorum;
 mod recover;
 
 use clap::Subcommand;
+use client::ApiRequestError;
 use serde_json::{Value, json};
 
-use crate::cluster::{CliRequest, decode};
+use crate::cluster::{CliRequest, decode, without_hint};
 use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
 use crate::output::{self, Grid, OutputFormat};
@@ -85,8 +86,12 @@ async fn send_and_report(
     done: &str,
 ) -> CliResult {
     let cluster = member.connect.clone().or(outer).cluster().await?;
-    cluster.fetch(request).await?;
-    output::line(&format!("member/{} {done}", member.name))
+    match cluster.send(request).await {
+        Ok(_) => output::line(&format!("member/{} {done}", member.name)),
+        // The leader has refused the change, and its message says what to do.
+        Err(ApiRequestError::Status(status)) if status.code == 409 => Err(without_hint(&status)),
+        Err(error) => Err(cluster.to_cli_error(error)),
+    }
 }
 
 async fn list(connect: ConnectionFlags, form: Option<&OutputFormat>) -> CliResult {

@@ -23,6 +23,7 @@ fn a_removal_that_would_destroy_the_quorum_is_refused() {
         let refused = refused.expect_failure()?;
         let advice = format!("`stoa member remove {dead}`");
         assert!(refused.contains(&advice), "{refused}");
+        assert!(!refused.contains("modified concurrently"), "{refused}");
         objects::create_pool(&cluster.client(&living).await?, "after", 1.0).await?;
         check_list(&cluster, 3, "failures tolerated: 0").await?;
 
