@@ -3,6 +3,7 @@
 //! It lists each kind once. Other requests are limited by [`PROBLEMS_MAX`], and by `network.rs`.
 
 mod network;
+mod servers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +18,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use self::network::add_network;
+use self::servers::add_servers;
 use super::diagnose::Diagnosis;
 use super::read::{self, ReadResult};
 use crate::explain::first_names;
@@ -112,6 +114,9 @@ pub async fn list_problems(
             .await?;
     }
     add_hosts(client, &mut groups, resource.is_some()).await?;
+    if resource.is_none() {
+        add_servers(client, &mut groups).await;
+    }
     let forbidden = Vec::from_iter(lister.forbidden.into_keys()).join(", ");
     unchecked.extend(
         (!forbidden.is_empty()).then(|| format!("{forbidden}: no permission to list them")),
