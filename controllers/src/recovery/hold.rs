@@ -73,7 +73,9 @@ pub(super) fn advance(
     };
     // An agent that comes and goes, or that a new leader has not heard yet, prolongs nothing.
     let has_grown = census.is_mass_partition && census.silent > hold.missing_agents;
-    if census.missing < hold.missing_agents || has_grown {
+    // The first agent to return may be one that is not counted as missing.
+    let has_started_to_heal = hold.ends_at.is_none() && !census.is_mass_partition;
+    if census.missing < hold.missing_agents || has_grown || has_started_to_heal {
         hold.missing_agents = census.missing;
         hold.changed_at = micro_time(now_ms);
     }
@@ -152,6 +154,20 @@ mod tests {
     use manifests::kinds::recovery::HoldScope;
 
     use super::*;
+
+    #[test]
+    fn the_wait_starts_when_a_partition_ends_although_no_fewer_agents_are_missing() {
+        let mut status = RecoveryStatus::default();
+        for (now_ms, is_mass_partition) in [(10_000, true), (500_000, false)] {
+            let census = AgentCensus {
+                is_mass_partition,
+                missing: 3,
+                ..AgentCensus::default()
+            };
+            advance(&mut status, census, 75_000, 0, now_ms);
+        }
+        assert_eq!(status.hold.unwrap().ends_at, Some(micro_time(800_000)));
+    }
 
     #[test]
     fn a_hold_does_not_time_out_before_a_new_leader_has_heard_the_agents() {
