@@ -70,7 +70,7 @@ impl ClusterLayout {
 
     /// Whether a single agent that is back still leaves a mass partition.
     pub(super) fn is_flat(&self) -> bool {
-        self.zones.chars().all(|zone| zone == '-')
+        !self.has_group && self.zones.chars().all(|zone| zone == '-')
     }
 
     /// Returns the writes that create the users' objects. Each kind is in some of the seeds.

@@ -80,6 +80,10 @@ impl SimulatedScheduler {
         {
             return Ok(());
         }
+        // The leader has missed a renewal, and the server ends the stream.
+        if framework.is_some_and(|it| it["status"]["connection"]["connected"] == false) {
+            self.lose_server(now_ms);
+        }
         if self.closes_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
             self.renewal_ms = None;
             record_connection(world, false)?;
