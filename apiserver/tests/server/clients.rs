@@ -285,8 +285,11 @@ async fn health_discovery_and_documents() {
         "store-applied",
         "store-agreement",
         "store-log-space",
+        "store-disk",
+        "clock",
         "store-caught-up",
         "system-objects",
+        "controllers",
         "shutdown",
     ];
     let expected = lines.map(|name| format!("[+]{name} ok\n")).concat();
