@@ -178,9 +178,6 @@ impl OutageRun {
             self.is_noticed |= is_down || self.partition_ms.is_some_and(is_watched);
             let is_blind = is_down || self.is_noticed && self.partition_ms.is_some();
             self.world.server.api.are_webhooks_down = self.is_webhook_down();
-            if let Some(scheduler) = &mut self.scheduler {
-                scheduler.step(&mut self.world)?;
-            }
             let next_ms = match self.world.replicas.is_down(now_ms) {
                 true => self.world.replicas.down_until_ms,
                 false => now_ms + 1_000,
@@ -188,6 +185,9 @@ impl OutageRun {
             let step_ms = next_ms.min(until_ms) - now_ms;
             self.world.checker.pass(step_ms, is_blind);
             self.world.advance(step_ms)?;
+            if let Some(scheduler) = &mut self.scheduler {
+                scheduler.step(&mut self.world)?;
+            }
             let world = &mut self.world;
             world.checker.check_hosts(&mut world.hosts, &world.server);
         }
@@ -218,7 +218,7 @@ impl OutageRun {
                 break;
             }
             if has_elections && round % 4 == 0 {
-                self.world.stop_servers(200, ServerFault::NewEpoch);
+                self.world.stop_servers(0, ServerFault::NewEpoch);
             }
         }
         Ok(())
