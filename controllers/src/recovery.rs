@@ -53,6 +53,9 @@ pub(crate) struct RecoveryTracker {
     unheard: BTreeSet<ObjectName>,
     /// By when this leader has heard from every agent that can reach it.
     listened_ms: Option<u64>,
+    /// Whether no agent had been Ready at the first report. The time before that was no outage, although
+    /// every later report repeats it as one.
+    is_new_cluster: Option<bool>,
     needs_census: bool,
     /// Whether the status may differ from the stored one.
     needs_write: bool,
@@ -106,12 +109,12 @@ impl RecoveryTracker {
             self.listened_ms
                 .get_or_insert(leading_since_ms + silent_after_ms(self.agent_timeout_ms));
             self.record_silence(cache, report, now_ms);
-            let is_new_cluster = || {
+            let is_new_cluster = *self.is_new_cluster.get_or_insert_with(|| {
                 let mut agents = cache.agents.iter();
                 agents.all(|agent| agent.phase == AgentPhase::Registering)
-            };
+            });
             if let Some(outage) = report.outage
-                && (outage.lasted_ms.is_some() || !is_new_cluster())
+                && (outage.lasted_ms.is_some() || !is_new_cluster)
             {
                 hold::record_server_outage(&mut cache.recovery, outage, now_ms);
             }
