@@ -5,6 +5,7 @@
 //! leader, the workload controllers and the users. `docs/develop/deadlines.md` lists what obeys it.
 
 mod census;
+mod heartbeat_interval;
 mod hold;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,12 +22,13 @@ use manifests::wire::HeartbeatAges;
 use serde_json::json;
 
 use self::census::AgentCensus;
+use self::heartbeat_interval::HeartbeatInterval;
 use crate::effect::{QueuedWrite, WriteTag};
 use crate::model::{Cacheable, ObjectKey, ObjectName, RawObject};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 use crate::ops;
 
-/// Two intervals between an agent's heartbeats.
+/// Two default intervals between an agent's heartbeats.
 const SILENT_AFTER_MS: u64 = 8_000;
 
 /// The most agents whose silence or idle time is stored. A new leader times the others again.
@@ -51,6 +53,8 @@ pub(crate) struct RecoveryTracker {
     agent_timeout_ms: u64,
     /// The Ready agents that have sent no heartbeat to this leader.
     unheard: BTreeSet<ObjectName>,
+    /// Of the other Ready agents.
+    intervals: HashMap<ObjectName, HeartbeatInterval>,
     /// By when this leader has heard from every agent that can reach it.
     listened_ms: Option<u64>,
     /// Whether no agent had been Ready at the first report. The time before that was no outage, although
@@ -142,6 +146,7 @@ impl RecoveryTracker {
         let ages = report.items.iter().map(|item| (&*item.agent, item.age_ms));
         let ages: HashMap<&str, u64> = ages.collect();
         let mut known = std::mem::take(&mut cache.recovery.silent_since);
+        let intervals = std::mem::take(&mut self.intervals);
         self.unheard.clear();
         for agent in cache
             .agents
@@ -150,7 +155,14 @@ impl RecoveryTracker {
         {
             let age_ms = ages.get(&*agent.name).copied();
             let silence_ms = age_ms.unwrap_or(report.leading_ms);
-            let is_silent = silence_ms > silent_after_ms(self.agent_timeout_ms);
+            let mut interval = intervals.get(&agent.name).copied().unwrap_or_default();
+            if let Some(age_ms) = age_ms {
+                interval.observe(age_ms, report.leading_ms);
+                self.intervals.insert(agent.name.clone(), interval);
+            }
+            // Agents with a long interval would otherwise look like a partition before each heartbeat.
+            let usual_ms = SILENT_AFTER_MS.max(2 * interval.interval_ms());
+            let is_silent = silence_ms > usual_ms.min(self.agent_timeout_ms);
             if age_ms.is_none() {
                 self.unheard.insert(agent.name.clone());
             } else if !is_silent {
