@@ -117,12 +117,17 @@ async fn every_write_is_guarded_by_the_epoch_and_the_lease_of_the_run() {
         TransactionGuard::Exists(lease, Some(VERSION.to_owned())),
     ];
     let mut awaited = vec!["frameworks", "events"];
-    while !awaited.is_empty() {
-        let transaction = next().await;
-        let written = &transaction.operations[0].target.resource;
-        assert_eq!(transaction.guards, guards, "{written}");
-        awaited.retain(|resource| resource != written);
-    }
+    let all_written = async {
+        while !awaited.is_empty() {
+            let transaction = next().await;
+            assert_eq!(transaction.guards, guards, "{transaction:?}");
+            for operation in &transaction.operations {
+                awaited.retain(|resource| *resource != operation.target.resource);
+            }
+        }
+    };
+    let outcome = tokio::time::timeout(Duration::from_secs(20), all_written).await;
+    assert!(outcome.is_ok(), "not written: {awaited:?}");
     shutdown.cancel();
     assert_eq!(service.await.unwrap(), Ok(()));
 }
