@@ -66,7 +66,9 @@ impl AgentCensus {
                 recovery.after_outages_ms(HoldScope::LostHosts, since_ms, INCIDENT_WINDOW_MS);
             if ends_ms >= held_ms.unwrap_or(now_ms) && !is_spare(cache, agent) {
                 zones.entry(zone(agent)).or_default().silent += 1;
-                census.silent += u32::from(since_ms >= outage_ms);
+                // An agent that had not timed out before the outage is not known to be lost.
+                census.silent +=
+                    u32::from(agent.phase == AgentPhase::Ready || since_ms >= outage_ms);
             }
         }
         census.missing += census.silent;

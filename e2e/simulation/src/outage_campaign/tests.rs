@@ -24,6 +24,11 @@ fn outages_keep_both_promises() {
 }
 
 #[test]
+fn agents_that_fell_silent_just_before_an_outage_are_awaited() {
+    check_seeds("501..502", run_outage_seed);
+}
+
+#[test]
 fn a_seed_always_gives_the_same_outages() {
     assert_eq!(run_outage_seed(1, true), run_outage_seed(1, true));
 }
