@@ -38,8 +38,8 @@ pub(crate) fn loses_no_updates() {
         let missed = framework.next_update("two").await?;
 
         // The scheduler dies and resubscribes through another server.
-        let other = cluster.mesos_address(&others[0])?;
-        let mut framework = resubscribe_beside_a_dead_webhook(&cluster, &framework, &other).await?;
+        let mut framework =
+            resubscribe_beside_a_dead_webhook(&cluster, &framework, &others[0]).await?;
         let offer = framework.offer_within(OFFER_TIMEOUT).await?;
         assert!(offer.is_some(), "no offer came within {OFFER_TIMEOUT:?}");
         assert_eq!(framework.next_update("two").await?["uuid"], missed["uuid"]);
@@ -66,12 +66,13 @@ pub(crate) fn loses_no_updates() {
     });
 }
 
-/// A known framework can return while a webhook is down, and a new one is told why it cannot subscribe.
+/// A known framework can return while a webhook is down, and a new one cannot subscribe.
 async fn resubscribe_beside_a_dead_webhook(
     cluster: &TestCluster,
     framework: &TestScheduler,
-    address: &str,
+    server: &str,
 ) -> TestResult<TestScheduler> {
+    let address = &cluster.mesos_address(server)?;
     let webhook = json!({
         "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
         "metadata": {"name": "dead"},
@@ -87,7 +88,10 @@ async fn resubscribe_beside_a_dead_webhook(
     let info = scheduler::framework_info("new", 0.0);
     let refused = TestScheduler::start(address, MesosWireFormat::Json, info).await;
     let why = format!("{:?}", refused.map(|framework| framework.subscribed));
-    assert!(why.contains("dead.example.com"), "{why}");
+    assert!(why.contains("status: 503"), "{why}");
+    let log = std::fs::read_to_string(cluster.root().join(format!("logs/{server}.log")))?;
+    let is_reason = |line: &str| line.contains("subscribe") && line.contains("dead.example.com");
+    assert!(log.lines().any(is_reason), "{log}");
     framework.resubscribe(address).await
 }
 
