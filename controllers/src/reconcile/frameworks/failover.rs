@@ -128,7 +128,8 @@ fn wait_until(at_ms: u64, now_ms: u64, then: FailoverAction) -> FailoverAction {
     }
 }
 
-/// Returns the disconnect time, or `None` if it is missing or in the future.
+/// Returns the disconnect time, or `None` if it is missing or of a wrong clock. The leader then stores
+/// its own, because the next leader can only trust the status.
 fn disconnected_since(
     connection: &Connection,
     seen: ConnectionObservation,
@@ -137,7 +138,8 @@ fn disconnected_since(
     let since = connection.since.as_ref()?;
     let since_ms = u64::try_from(since.0.as_millisecond()).ok()?;
     let was_before = since_ms <= now_ms.saturating_add(RECONNECT_GRACE_MS);
-    was_before.then_some(if seen.changed { seen.at_ms } else { since_ms })
+    let is_too_old = seen.changed && since_ms.saturating_add(RECONNECT_GRACE_MS) < seen.at_ms;
+    (was_before && !is_too_old).then_some(if seen.changed { seen.at_ms } else { since_ms })
 }
 
 /// Returns the status write for the action. The write has a resourceVersion precondition, so it
@@ -333,20 +335,23 @@ mod tests {
 
     #[test]
     fn observed_disconnect_is_timed_by_the_leaders_clock() {
-        let slow = connection(false, 900_000);
-        let framework = framework(true, "60s", &slow);
         let seen = ConnectionObservation {
             changed: true,
             ..listed(9_000)
         };
-        let outcome = decide(
-            &framework,
-            &ServerLeases::default(),
-            &RecoveryStatus::default(),
-            seen,
-            NOW,
-        );
-        assert_eq!(outcome, FailoverAction::Wait(Some(NOW + 51_000)));
+        for (away_ms, expected) in [
+            (14_000, FailoverAction::Wait(Some(NOW + 51_000))),
+            (900_000, FailoverAction::Disconnect),
+        ] {
+            let outcome = decide(
+                &framework(true, "60s", &connection(false, away_ms)),
+                &ServerLeases::default(),
+                &RecoveryStatus::default(),
+                seen,
+                NOW,
+            );
+            assert_eq!(outcome, expected);
+        }
     }
 
     #[test]
