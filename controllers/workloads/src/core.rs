@@ -255,6 +255,9 @@ impl WorkloadCore {
         };
         let controller = &mut self.controllers[key.0];
         let mut plan = controller.reconcile(&key.1, &context);
+        if let Some(state) = context.recovery.relied_on() {
+            plan.require(state);
+        }
         if context.recovery.has_held() {
             self.held.insert(key.clone());
         }

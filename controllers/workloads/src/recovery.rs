@@ -3,7 +3,9 @@
 use std::cell::Cell;
 
 use jiff::{SignedDuration, Timestamp};
-use manifests::kinds::recovery::{HoldScope, OUTAGE_MIN_MS, RECOVERY_STATE_NAME, RecoveryStatus};
+use manifests::kinds::recovery::{
+    HoldScope, OUTAGE_MIN_MS, RECOVERY_STATE_NAME, RecoveryState, RecoveryStatus,
+};
 
 use crate::cache::WorkloadCache;
 use crate::object::NamespacedName;
@@ -63,6 +65,7 @@ pub(crate) struct RecoveryView<'a> {
     /// The epoch of a current status. `None` if no status can be trusted yet.
     epoch: Option<u64>,
     has_held: Cell<bool>,
+    was_read: Cell<bool>,
 }
 
 impl<'a> RecoveryView<'a> {
@@ -71,6 +74,7 @@ impl<'a> RecoveryView<'a> {
             cache,
             epoch,
             has_held: Cell::new(false),
+            was_read: Cell::new(false),
         }
     }
 
@@ -107,9 +111,20 @@ impl<'a> RecoveryView<'a> {
         self.has_held.get()
     }
 
+    /// Returns the state if a decision rests on it. The plan must fail if it has changed, because the
+    /// cache may not show a new hold yet.
+    pub(crate) fn relied_on(&self) -> Option<&'a RecoveryState> {
+        self.state().filter(|_| self.was_read.get())
+    }
+
     fn status(&self) -> Option<&'a RecoveryStatus> {
+        self.was_read.set(true);
+        self.state()?.status.as_ref()
+    }
+
+    fn state(&self) -> Option<&'a RecoveryState> {
         let key = NamespacedName::new("", RECOVERY_STATE_NAME);
-        self.cache.recovery_states.get(&key)?.status.as_ref()
+        self.cache.recovery_states.get(&key)
     }
 }
 

@@ -29,6 +29,11 @@ fn agents_that_fell_silent_just_before_an_outage_are_awaited() {
 }
 
 #[test]
+fn a_job_does_not_fail_on_a_stale_recovery_state() {
+    check_seeds("4644..4645", run_outage_seed);
+}
+
+#[test]
 fn a_seed_always_gives_the_same_outages() {
     assert_eq!(run_outage_seed(1, true), run_outage_seed(1, true));
 }
