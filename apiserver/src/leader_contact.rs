@@ -46,18 +46,18 @@ impl LeaderContact {
 
     fn latest_gap(&self, epoch: u64, now_ms: u64) -> Option<ContactGap> {
         let is_recent = |seen_ms: u64| now_ms.abs_diff(seen_ms) <= OUTAGE_MIN_MS;
+        let unstored = self.gap.filter(|gap| {
+            gap.is_within_epoch && now_ms.saturating_sub(gap.until_ms) <= UNSTORED_MAX_MS
+        });
         if self.seen_ms.is_some_and(is_recent) {
-            let may_be_unstored = |gap: &ContactGap| {
-                gap.is_within_epoch && now_ms.saturating_sub(gap.until_ms) <= UNSTORED_MAX_MS
-            };
-            return self
-                .gap
-                .filter(|gap| gap.epoch == epoch || may_be_unstored(gap));
+            return self.gap.filter(|gap| gap.epoch == epoch).or(unstored);
         }
+        // A gap that may not be stored yet must not be forgotten for the next one.
+        let from_ms = unstored.map_or(self.seen_ms, |gap| gap.from_ms);
         Some(ContactGap {
             epoch,
             // After the clock was set back, the length is unknown.
-            from_ms: self.seen_ms.filter(|seen_ms| *seen_ms < now_ms),
+            from_ms: from_ms.filter(|from_ms| *from_ms < now_ms),
             until_ms: now_ms,
             is_within_epoch: self.seen_epoch == Some(epoch),
         })
@@ -102,6 +102,14 @@ mod tests {
     fn a_clock_that_was_set_back_hides_no_outage() {
         let contact = LeaderContact::new(Some(7_200_000));
         assert_eq!(contact.outage(2, 60_000).unwrap().lasted_ms, None);
+    }
+
+    #[test]
+    fn a_gap_that_may_not_be_stored_is_part_of_the_next() {
+        let mut contact = LeaderContact::default();
+        contact.record(1, 1_000);
+        contact.record(1, 61_000);
+        assert_eq!(contact.outage(2, 68_000).unwrap().lasted_ms, Some(67_000));
     }
 
     #[test]
