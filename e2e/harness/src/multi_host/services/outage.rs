@@ -252,7 +252,7 @@ impl OutageScenario {
         report.violations("failed requests", &load.take_failures().await?);
         let restarts = self.workloads.take_restarts(&self.balancer).await?;
         report.violations("restarted tasks", &restarts);
-        report.violations("Mesos updates but RUNNING", &self.framework.take_changes());
+        report.violations("unexpected Mesos updates", &self.framework.take_changes());
         Ok(())
     }
 
@@ -281,7 +281,7 @@ impl OutageScenario {
         let load = IngressLoad::start(&self.cluster, &others).await?;
         report.violations("failed requests after that", &load.take_failures().await?);
         self.framework.wait_for_reconciliation().await?;
-        report.violations("Mesos updates but RUNNING", &self.framework.take_changes());
+        report.violations("unexpected Mesos updates", &self.framework.take_changes());
         Ok(())
     }
 
