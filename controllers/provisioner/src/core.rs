@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::host::{HostPermits, HostRecord};
+use crate::host::{HostPermits, HostRecord, UNKNOWN_HOST_GRACE_MS};
 use crate::lease::GroupLease;
 use crate::message::{LentHost, ProvisionAction, ProvisionEvent};
 
@@ -33,7 +33,8 @@ pub struct Provisioner {
     next_list_ms: u64,
     /// False until the lender has been listed, and while that fails.
     is_provider_usable: bool,
-    orphans: Vec<String>,
+    /// The hosts at the lender that have no Agent, each with the time from which it may be stopped.
+    orphans: BTreeMap<String, u64>,
     is_shutting_down: bool,
 }
 
@@ -47,7 +48,7 @@ impl Provisioner {
             listing: None,
             next_list_ms: 0,
             is_provider_usable: !settings.has_lender,
-            orphans: Vec::new(),
+            orphans: BTreeMap::new(),
             is_shutting_down: false,
             settings,
         }
@@ -73,7 +74,9 @@ impl Provisioner {
             ProvisionEvent::Agent(name, Some(agent)) if !self.hosts.contains_key(&name) => {
                 self.hosts.insert(name, HostRecord::new(agent));
             }
-            ProvisionEvent::Agent(name, agent) => self.update(&name, |host| host.observe(agent)),
+            ProvisionEvent::Agent(name, agent) => {
+                self.update(&name, |host| host.on_watched(&name, agent, now_ms))
+            }
             ProvisionEvent::AgentWritten(name, agent) => {
                 self.update(&name, |host| host.on_written(agent, now_ms))
             }
@@ -103,6 +106,10 @@ impl Provisioner {
         self.orphans = listed
             .into_keys()
             .filter(|name| !self.hosts.contains_key(name))
+            .map(|name| {
+                let due_ms = self.orphans.get(&name).copied();
+                (name, due_ms.unwrap_or(now_ms + UNKNOWN_HOST_GRACE_MS))
+            })
             .collect();
     }
 
@@ -131,7 +138,10 @@ impl Provisioner {
             );
         }
         self.hosts.retain(|_, host| !host.is_finished());
-        actions.extend(self.orphans.drain(..).map(ProvisionAction::StopOrphan));
+        self.orphans
+            .retain(|name, _| is_holder && !self.hosts.contains_key(name));
+        let due = self.orphans.extract_if(.., |_, due_ms| *due_ms <= now_ms);
+        actions.extend(due.map(|(name, _)| ProvisionAction::StopOrphan(name)));
         if self.list_ms(now_ms).is_some_and(|at_ms| at_ms <= now_ms) {
             let expected = self.hosts.iter().filter(|(_, host)| host.should_exist());
             self.listing = Some(expected.map(|(name, _)| name.clone()).collect());

@@ -14,6 +14,9 @@ use crate::message::{LentHost, ProvisionAction};
 /// Delay after a failed write.
 const WRITE_RETRY_MS: u64 = 200;
 
+/// How long a host without an Agent has to reach a restored cluster before it is stopped.
+pub(crate) const UNKNOWN_HOST_GRACE_MS: u64 = 300_000;
+
 /// What runs for a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HostCommand {
@@ -93,16 +96,40 @@ impl HostRecord {
         }
     }
 
+    /// Takes a version of the Agent from the watch.
+    pub(crate) fn on_watched(&mut self, name: &str, agent: Option<Box<Agent>>, now_ms: u64) {
+        match agent {
+            // After a restore from an older snapshot, it is gone without having been deleted. A host
+            // that has joined may have data, and the server recreates its Agent when it returns.
+            None if !self.is_deleted() && self.is_registered() => {
+                tracing::warn!(
+                    agent = name,
+                    "the Agent is gone without a deletion, as after a restore; its host is not stopped"
+                );
+                self.is_unrecorded = false;
+                self.agent = None;
+            }
+            None if !self.is_deleted() => {
+                self.is_unrecorded |= self.may_have_host();
+                self.next_stop_ms = now_ms + UNKNOWN_HOST_GRACE_MS;
+                self.agent = None;
+            }
+            Some(agent) if self.agent.is_none() => {
+                self.next_stop_ms = now_ms;
+                self.agent = Some(agent);
+            }
+            Some(_) | None => self.observe(agent),
+        }
+    }
+
     /// Takes a newer version of the Agent. One that is gone stays so.
-    pub(crate) fn observe(&mut self, agent: Option<Box<Agent>>) {
+    fn observe(&mut self, agent: Option<Box<Agent>>) {
         let is_newer = |known: &Agent| {
             agent
                 .as_ref()
                 .is_none_or(|new| version(&known.metadata) < version(&new.metadata))
         };
         if self.agent.as_deref().is_some_and(is_newer) {
-            // After a restore from an older snapshot, it is gone without having been deleted.
-            self.is_unrecorded |= agent.is_none() && !self.is_deleted() && self.may_have_host();
             self.agent = agent;
         }
     }
@@ -255,7 +282,8 @@ impl HostRecord {
             Some(HostCommand::Starting) if !is_wanted || !permits.is_holder => {
                 (HostCommand::Aborting, ProvisionAction::Abort(name()))
             }
-            Some(HostCommand::Detached) if !is_wanted => {
+            // The command may be the host itself.
+            Some(HostCommand::Detached) if !is_wanted && self.may_have_host() => {
                 (HostCommand::Aborting, ProvisionAction::Abort(name()))
             }
             None if self.needs_stop(permits) && permits.may_stop && self.next_stop_ms <= now_ms => {
