@@ -176,7 +176,7 @@ impl ControllerCore {
             self.agent_groups.idle_since_ms = self.recovery.load(&mut self.cache, now_ms);
         }
         self.apply_heartbeats(now_ms);
-        self.restore_gate.update(&self.cache, now_ms);
+        self.restore_gate.update(&mut self.cache, now_ms);
 
         self.allocate(now_ms);
         let mut step = self.run_reconcilers(now_ms);
@@ -197,7 +197,7 @@ impl ControllerCore {
 
     /// Adds and removes the agents of groups. After a restore, it is not known yet what runs on them.
     fn scale_groups(&mut self, now_ms: u64) {
-        if self.restore_gate.until_ms().is_some() {
+        if self.restore_gate.is_closed() {
             return;
         }
         let waiting = (&self.queue, &self.preemptor);
@@ -238,9 +238,7 @@ impl ControllerCore {
     /// bindings or offers are queued for writing. Work that arrives meanwhile joins the next round.
     fn may_place(&self) -> bool {
         let is_free = |lane| self.outbox.has_capacity(lane);
-        self.restore_gate.until_ms().is_none()
-            && is_free(WriteLane::Offer)
-            && is_free(WriteLane::Bind)
+        !self.restore_gate.is_closed() && is_free(WriteLane::Offer) && is_free(WriteLane::Bind)
     }
 
     /// Runs every reconciler and queues its writes.
@@ -292,7 +290,10 @@ impl ControllerCore {
             self.placeholder_explainer.next_ms(&self.queue),
             self.recorder.next_ms(),
             RecoveryTracker::next_ms(&self.cache),
-            self.restore_gate.until_ms().or(self.agent_groups.next_ms()),
+            self.restore_gate.until_ms(),
+            self.agent_groups
+                .next_ms()
+                .filter(|_| !self.restore_gate.is_closed()),
         ];
         times.into_iter().flatten().min()
     }

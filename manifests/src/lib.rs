@@ -53,6 +53,10 @@ pub mod storage;
 
 pub mod csi;
 
+pub mod workload;
+
+pub mod restore;
+
 pub mod ingress;
 
 pub mod mesos_dns;

@@ -178,9 +178,9 @@ pub struct HeartbeatAck {
 /// Maximum number of runs in one [`AgentInventory`].
 pub const INVENTORY_RUNS_MAX: usize = 256;
 
-/// Body of `POST /apis/stoa.dev/v1/agents/NAME/inventory`: an agent's runs. The cluster may not
-/// know them all, for example after a restore from a snapshot.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Body of `POST /apis/stoa.dev/v1/agents/NAME/inventory`: an agent's runs and volumes. The cluster
+/// may not know them all, for example after a restore from a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AgentInventory {
     /// The cluster id that the agent expects, in decimal. A cluster with a different id rejects the
@@ -189,13 +189,16 @@ pub struct AgentInventory {
     /// At most [`INVENTORY_RUNS_MAX`] runs: the latest run of each task.
     #[serde(default)]
     pub runs: Vec<KnownRun>,
-    /// True for the last batch, which completes the inventory.
+    /// The volumes, which count towards that limit and precede all runs. Agents up to 0.2.0 leave this unset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<Vec<crate::restore::KnownVolume>>,
+    /// True for the last batch. The agent sends it once the cluster has the statuses of its runs.
     #[serde(default)]
     pub is_last: bool,
 }
 
 /// A run that an agent reports.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KnownRun {
     /// Namespace of the task.
@@ -221,6 +224,12 @@ pub struct KnownRun {
     /// True if it runs on revocable CPUs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub revocable: bool,
+    /// Its ports, with the numbers that it was given.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<k8s_openapi::api::core::v1::ContainerPort>,
+    /// Set if it runs a workload's Pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<crate::restore::KnownPod>,
 }
 
 /// The response to an [`AgentInventory`].

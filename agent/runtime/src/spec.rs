@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use manifests::kinds::{PodSettings, RestartPolicy, Task, TaskStatus, Uri};
 use manifests::resources::{DISK, ResourceList, Resources};
+use manifests::restore::PodOrigin;
 use serde::{Deserialize, Serialize};
 
 pub use self::mesos_run::HostAccount;
@@ -95,6 +96,9 @@ pub struct RunSpec {
     /// Set for a Mesos task or executor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesos: Option<MesosRun>,
+    /// Set for a workload's Pod, unless a release up to 0.2.0 wrote the checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<PodOrigin>,
 }
 
 /// The unprivileged user of a task's namespace. The agent fills in the fields when it prepares the run.
@@ -357,6 +361,7 @@ impl RunSpec {
             name: task.metadata.name.clone().unwrap_or_default(),
             reservation: task.spec.reservation.clone(),
             pool: task.spec.pool.clone(),
+            origin: PodOrigin::of(task),
             ..Self::default()
         }
     }

@@ -29,7 +29,7 @@ use runtime::edge::files::disk_space::measure;
 use runtime::edge::keyed_mutex::KeyedMutex;
 use runtime::edge::process::downtime;
 use runtime::{ExitCause, RunId, RunSpec, StartBlocker};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -39,6 +39,7 @@ use super::device_plugins::DevicePlugins;
 use super::gpu::{GpuAllocator, GpuSearchPaths};
 use super::service_network::ServiceNetwork;
 use super::sync::address::AddressTracker;
+use super::sync::inventory::InventoryUploader;
 use super::volume::{LazyClient, VolumeManager};
 use crate::task::Event;
 use network::NetworkOptions;
@@ -270,14 +271,14 @@ impl RunPreparer {
     pub(crate) async fn sync(
         self: Arc<Self>,
         (client, agent): (kube::Client, String),
-        cluster: watch::Receiver<String>,
+        inventory: Arc<InventoryUploader>,
         csi_timeout: Duration,
     ) {
         let (volumes, csi) = (self.volumes.persistent.clone(), self.volumes.csi.clone());
         let (api, plugins) = (|| (client.clone(), agent.clone()), &self.device_plugins);
         let mut tasks = JoinSet::new();
-        tasks.spawn(volumes.run(client.clone(), agent.clone(), cluster.clone()));
-        tasks.spawn(csi.run(api(), cluster, csi_timeout));
+        tasks.spawn(volumes.run(client.clone(), agent.clone(), inventory.clone()));
+        tasks.spawn(csi.run(api(), inventory.subscribe_synced(), csi_timeout));
         tasks.spawn(plugins.clone().run(client, agent));
         tasks.join_all().await;
     }

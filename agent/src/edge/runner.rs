@@ -53,6 +53,7 @@ use super::sync::tls::AgentTlsConfigs;
 use super::sync::tunnels::TunnelDialer;
 use super::sync::watch::TaskSubscribers;
 use super::sync::{heartbeat, report, saved_servers, watch};
+use super::volume::known_volumes;
 use super::volume::{self, LazyClient};
 use super::{http, lifecycle};
 use crate::options::Options;
@@ -351,11 +352,14 @@ impl Service {
         let own = (&*self.options.name, &*self.address);
         let mesos_api = MesosAgentApi::new(host, objects, direct.clone(), own);
         let period_ms = self.options.heartbeat_ms;
-        let inventory = Arc::new(InventoryUploader::open(
-            self.data_dir.root(),
+        let inventory = InventoryUploader::open(
+            self.data_dir.clone(),
+            known_volumes,
             agent.clone(),
             run_queries,
-        ));
+        );
+        let inventory = Arc::new(inventory);
+        tasks.spawn(inventory.clone().complete_uploads(client.clone()));
         let (name, tls) = (agent.name.clone(), tls_configs.client_config());
         let dialer = TunnelDialer::new(name, tls, router.clone(), http::CONNECTIONS_MAX);
         let tls = tls_configs.server_config();
@@ -380,10 +384,14 @@ impl Service {
             executors: executor_events.clone(),
             networks: preparer.networks.clone(),
         };
-        let (name, synced) = (self.options.name, inventory.subscribe_synced());
+        let name = self.options.name;
         tasks.spawn(preparer.networks.clone().join(client.clone(), name.clone()));
         let api = (client.clone(), name.clone());
-        tasks.spawn(preparer.clone().sync(api, synced, self.options.csi_timeout));
+        tasks.spawn(
+            preparer
+                .clone()
+                .sync(api, inventory.clone(), self.options.csi_timeout),
+        );
         let own = (name, self.instance);
         tasks.spawn(watch::run(client.clone(), own, subscribers, inventory));
         let writer = executor::write_statuses(client.clone(), executor_outbox, executor_events);

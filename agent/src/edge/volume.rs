@@ -45,7 +45,7 @@ pub(crate) use self::config_client::LazyClient;
 use self::config_client::{ConfigClient, TaskConfigSnapshot};
 use self::csi::CsiVolumes;
 pub(crate) use self::empty_dir::PATH as TOOLS_PATH;
-pub(crate) use self::persistent::{PersistentOwner, PersistentVolumes};
+pub(crate) use self::persistent::{PersistentOwner, PersistentVolumes, known_volumes};
 use self::provisioner::{MeasuredVolume, VolumeProvisioner};
 pub(crate) use self::volume_dirs::not_enforced;
 use crate::task::{Event, RunFailure};

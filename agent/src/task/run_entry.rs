@@ -2,6 +2,7 @@
 
 use manifests::kinds::{RestartPolicy, TaskStatus};
 use manifests::lifecycle::TaskState;
+use manifests::restore::PodOrigin;
 use runtime::{DEFAULT_GRACE_MS, RunId, RunSpec, StopReason};
 use serde_json::Value;
 
@@ -170,6 +171,9 @@ impl RunEntry {
             // The checkpoint was lost in a power failure. A report only needs the task's name.
             self.spec = RunSpec::empty(&observed.task);
         }
+        if self.spec.origin.is_none() {
+            self.spec.origin = PodOrigin::of(&observed.task);
+        }
         self.grace_ms = observed.grace_ms;
         self.is_foreign = false;
         self.stored = Some(StoredStatus {
@@ -187,6 +191,15 @@ impl RunEntry {
         self.is_foreign = true;
         (self.stored, self.reported) = (None, None);
         (self.backoff, self.failures) = (None, 0);
+    }
+
+    /// Whether the servers have yet to store a status of this run that the agent has, or is about to have.
+    pub(super) const fn has_unsent_status(&self) -> bool {
+        let is_aborting = matches!(self.run, RunState::Aborting { .. });
+        let is_retried = self.backoff.is_some() && self.detail_due_ms.is_some();
+        !self.is_abandoned
+            && self.reported.is_none()
+            && (self.is_dirty || is_aborting || is_retried)
     }
 
     /// Records that the servers stored a report, which gave the task this resourceVersion.

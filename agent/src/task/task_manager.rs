@@ -127,6 +127,8 @@ pub struct TaskManager {
     /// Runs that may have something to report.
     dirty: VecDeque<RunId>,
     in_flight: bool,
+    /// Whether the inventory was taken after the last list of tasks.
+    awaits_list: bool,
     /// During a burst of launches, no batch of reports is sent before this time.
     next_batch_ms: u64,
     /// Whether the agent is shutting down, so that nothing new is started.
@@ -146,6 +148,7 @@ impl TaskManager {
             executors: DefaultExecutors::default(),
             dirty: VecDeque::new(),
             in_flight: false,
+            awaits_list: false,
             next_batch_ms: 0,
             is_shutting_down: false,
         }

@@ -3,8 +3,9 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::condition::{self, Condition};
-use manifests::kinds::{VolumeObject, VolumePhase, VolumeStatus};
+use manifests::kinds::{VolumeObject, VolumePhase, VolumeSpec, VolumeStatus};
 use manifests::resources::Milli;
+use manifests::restore::KnownVolume;
 use serde::{Deserialize, Serialize};
 
 /// The conditions that a Volume has only while they are true. A controller copies them to its claim.
@@ -12,7 +13,7 @@ const FAILED: &str = "FileSystemFailed";
 const NOT_RESERVED: &str = "SpaceNotReserved";
 
 /// The `volume.json` in a volume's directory.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct PersistentRecord {
     /// `namespace/name` of the Volume, for an operator who finds a directory without its object.
@@ -20,6 +21,30 @@ pub(crate) struct PersistentRecord {
     /// The size that tasks can use.
     pub(crate) bytes: u64,
     pub(crate) backing: PersistentBacking,
+    /// The Volume with its claim, for a restore. Releases up to 0.2.0 did not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) object: Option<Box<VolumeObject>>,
+}
+
+impl PersistentRecord {
+    /// Returns the entry of the inventory. `uid` is the name of the volume's directory.
+    pub(crate) fn into_known(self, uid: &str) -> Option<KnownVolume> {
+        let mut object = match self.object {
+            Some(object) => *object,
+            None => {
+                let (namespace, name) = self.volume.split_once('/')?;
+                let mut object = VolumeObject::new(name, VolumeSpec::default());
+                object.metadata.namespace = Some(namespace.to_owned());
+                mesos::names::DEFAULT_POOL.clone_into(&mut object.spec.pool);
+                object
+            }
+        };
+        object.metadata.uid = Some(uid.to_owned());
+        Some(KnownVolume {
+            object,
+            bytes: self.bytes,
+        })
+    }
 }
 
 /// What holds a volume's data.
@@ -41,7 +66,7 @@ pub(crate) enum PersistentBacking {
 }
 
 /// What the agent finds on disk for a Volume.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum PersistentDiskState {
     Absent,
     /// The directory exists, but lacks the data or a valid record.
@@ -244,6 +269,7 @@ mod tests {
             volume: "default/v".to_owned(),
             bytes,
             backing: PersistentBacking::Directory { reason },
+            object: None,
         })
     }
 

@@ -98,6 +98,12 @@ pub fn workload_author(uid: &str) -> Bytes {
     format!("/workload-authors/{uid}").into()
 }
 
+/// Returns the key that names the PersistentVolume which a restore has found for this claim.
+#[must_use]
+pub fn restored_claim(namespace: &str, name: &str) -> Bytes {
+    format!("/restored-claims/{namespace}:{name}").into()
+}
+
 /// Returns the key of the ranges of cluster IPs and node ports.
 #[must_use]
 pub fn service_ranges() -> Bytes {

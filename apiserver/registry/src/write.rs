@@ -158,6 +158,9 @@ pub struct WriteContext<'a> {
     pub now: Timestamp,
     /// Generates uids and names.
     pub ids: IdSequence,
+    /// Set while an object is recreated from an agent's inventory. It gets this uid, and no quota
+    /// refuses it, because it already uses its resources.
+    pub adopted_uid: Option<String>,
     /// Number of tasks and groups that this request has queued so far.
     pub queued_count: i64,
     /// The gangs of the tasks that this request has launched so far, each with one of its offers.
@@ -193,6 +196,7 @@ impl<'a> WriteContext<'a> {
             authorizer,
             now,
             ids: IdSequence::new(seed),
+            adopted_uid: None,
             queued_count: 0,
             launched_gangs: BTreeMap::new(),
             agent_attributes: OnceLock::new(),

@@ -6,8 +6,11 @@ use std::time::Duration;
 
 use log_throttle::LogThrottle;
 use manifests::kinds::pod_network::PodNetworkSpec;
+use objects::status::StatusError;
 use registry::read::ReadRevision;
 use registry::staged_txn::StagedTxn;
+use registry::verbs::inventory::restore;
+use registry::write::WriteContext;
 use store::ClockAgreement;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -18,6 +21,7 @@ use crate::bootstrap::network::{NetworkObjects, write_if_changed};
 use crate::edge::context::ApiContext;
 use crate::edge::controller_health::{ControllerHealth, ControllerMonitor};
 use crate::engine::ApiEngine;
+use crate::engine::write::WriteRequest;
 use crate::pki::TrustState;
 use crate::reconcilers::StoreReconcilers;
 
@@ -145,12 +149,7 @@ impl LeadershipPublisher {
         }
         let mut failure_log = LogThrottle::new();
         loop {
-            let done = ensure_system_objects(&self.engine, ambient::now(), ambient::seed()).await;
-            let done = match done {
-                Ok(()) => super::pod_network::ensure(&self.engine, &self.pod_network).await,
-                Err(failure) => Err(failure),
-            };
-            match done {
+            match self.ensure_objects().await {
                 Ok(()) => break,
                 Err(failure) => {
                     if failure_log.observe((), Instant::now().into_std()).is_some() {
@@ -166,6 +165,18 @@ impl LeadershipPublisher {
         if let Err(failure) = resealed {
             tracing::warn!(%failure, "not all Secrets are encrypted with the newest key");
         }
+    }
+
+    async fn ensure_objects(&self) -> Result<(), StatusError> {
+        ensure_system_objects(&self.engine, ambient::now(), ambient::seed()).await?;
+        super::pod_network::ensure(&self.engine, &self.pod_network).await?;
+        let cluster = self.engine.store().cluster_id().to_string();
+        let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
+            restore::ensure_recorded(staged, context, &cluster);
+            Ok(Vec::new())
+        };
+        let request = WriteRequest::internal(ambient::now(), ambient::seed());
+        self.engine.write(&request, &plan).await.map(drop)
     }
 
     fn publish(&self, epoch: u64, local: bool, leader: Option<String>) {

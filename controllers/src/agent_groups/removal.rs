@@ -192,10 +192,14 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
 
     /// Whether the agent has a task other than a daemon, a volume, or capacity that a Reservation or
     /// a waiting task holds. If it is unreachable, only stopping its host ends the tasks that should stop.
+    /// After a restore, it may have any of these until it has reported.
     fn has_work(&self, agent: &CachedAgent) -> bool {
         let is_lost = agent.phase == AgentPhase::Unreachable;
         let mut holds = self.allocator.ledger.account(&agent.name).holds().iter();
-        self.occupied.contains(&*agent.name)
+        let recovery = &self.cache.recovery;
+        recovery.lacks_inventory(agent.cluster.as_deref(), agent.meta.created_ms)
+            || agent.member.as_ref().is_some_and(|host| host.is_held)
+            || self.occupied.contains(&*agent.name)
             || holds.any(|(key, held)| !key.namespace.is_empty() || held.pool.is_empty())
             || self
                 .cache

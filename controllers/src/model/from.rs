@@ -270,6 +270,7 @@ impl Cacheable for CachedAgent {
             member: kind.spec.group.map(|origin| {
                 Box::new(GroupHost {
                     group: origin.name.into(),
+                    is_held: manifests::restore::is_held(&kind.metadata),
                     resources: exact_resources(&origin.resources),
                     provisioning: status.provisioning,
                 })

@@ -284,6 +284,8 @@ pub struct CachedAgent {
 pub struct GroupHost {
     /// The group.
     pub group: ObjectName,
+    /// Whether a restore has found something on it, about which no operator has decided.
+    pub is_held: bool,
     /// The resources of the template that it was requested with.
     pub resources: Resources,
     /// What the provisioner reports. `None` until one has taken the request.

@@ -4,6 +4,7 @@
 
 mod conditions;
 mod expansion;
+mod restored;
 
 use std::collections::BTreeMap;
 
@@ -60,7 +61,8 @@ impl Reconciler for ClaimReconciler {
                 let text = format!("the claim is bound to the PersistentVolume {name}");
                 let bound = last_message.map(|_| event(claim, "Bound", text));
                 result.records.extend(bound);
-                expansion::operations(cache, claim, now_ms)
+                restored::record_claim(cache, name)
+                    .unwrap_or_else(|| expansion::operations(cache, claim, now_ms))
             } else if let Some(operations) = self.bind(cache, claim) {
                 operations
             } else {
@@ -68,6 +70,11 @@ impl Reconciler for ClaimReconciler {
                 self.unbound.insert(key, event.message.clone());
                 let is_new = last_message.as_ref() != Some(&event.message);
                 result.records.extend(is_new.then_some(event));
+                result.records.extend(
+                    is_new
+                        .then(|| restored::empty_volume_event(cache, claim))
+                        .flatten(),
+                );
                 continue;
             };
             if !operations.is_empty() {

@@ -1,90 +1,97 @@
 //! `RestoreGate`: suspends placement after a restore from backup. The restored state is older than
 //! the agents' state, so a task that is pending in the backup may already be running on an agent.
-//! No task is placed until every ready agent has reported its runs, or `--agent-timeout` expires.
+//! No task is placed until every agent has sent its inventory, or `--agent-timeout` expires.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use manifests::explain::{Cause, Explanation, Refused};
 use manifests::kinds::AgentPhase;
+use manifests::kinds::recovery::{HoldScope, RestoreProgress, unix_ms};
 use manifests::wire::HeartbeatAges;
 
 use crate::model::{CachedAgent, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::ops;
+use crate::recovery::silent_after_ms;
 
 /// Maximum agents named in an explanation.
 const EXAMPLES_MAX: usize = 3;
 
-/// Suspends placement after a restore, and tracks the agents that have not reported their runs to
-/// the restored cluster.
-#[derive(Debug)]
+/// Advances `cache.recovery.restore`, which the server has set before the controllers started.
+#[derive(Debug, Default)]
 pub(crate) struct RestoreGate {
     timeout_ms: u64,
-    /// The id of the cluster that these controllers manage. `None` until the server reports it, and
-    /// empty if the server has no id.
-    cluster: Option<String>,
-    /// The time at which placement resumes even if some agents have not reported. `None` before the
-    /// first call of `update`.
+    has_heartbeat: bool,
+    is_closed: bool,
+    /// When placement resumes if nothing changes. `None` until an agent has reached the cluster.
     until_ms: Option<u64>,
     /// The agents that placement waits for.
     awaited: Vec<ObjectName>,
-    /// Whether placement has resumed. This leader never suspends it again.
-    has_resumed: bool,
 }
 
 impl RestoreGate {
     /// Creates a gate that waits for at most the agent timeout.
     #[must_use]
-    pub(crate) const fn new(timeout_ms: u64) -> Self {
+    pub(crate) fn new(timeout_ms: u64) -> Self {
         Self {
             timeout_ms,
-            cluster: None,
-            until_ms: None,
-            awaited: Vec::new(),
-            has_resumed: false,
+            ..Self::default()
         }
     }
 
-    /// Records the cluster id from a heartbeat report.
-    pub(crate) fn observe_heartbeats(&mut self, heartbeats: &HeartbeatAges) {
-        self.cluster
-            .get_or_insert_with(|| heartbeats.cluster.clone());
+    pub(crate) const fn observe_heartbeats(&mut self, heartbeats: &HeartbeatAges) {
+        self.has_heartbeat = !heartbeats.items.is_empty();
     }
 
     /// Updates the set of agents that placement waits for. The cache must already have listed every
     /// kind.
-    pub(crate) fn update(&mut self, cache: &ObjectCache, now_ms: u64) {
-        if self.has_resumed {
+    pub(crate) fn update(&mut self, cache: &mut ObjectCache, now_ms: u64) {
+        let recovery = &cache.recovery;
+        let Some(mut restore) = recovery
+            .restore
+            .clone()
+            .filter(|it| it.resumed_at.is_none())
+        else {
             return;
-        }
-        let until_ms = now_ms.saturating_add(self.timeout_ms);
-        let until_ms = *self.until_ms.get_or_insert(until_ms);
-        let awaited = cache.agents.iter().filter(|agent| self.awaits(agent));
-        self.awaited = awaited.map(|agent| agent.name.clone()).collect();
-        self.has_resumed = self.awaited.is_empty() || now_ms >= until_ms;
-    }
-
-    /// Whether placement must wait for the agent, because the agent last reported its runs under a
-    /// different cluster id. While the current cluster id is unknown, the ids are assumed to
-    /// differ.
-    fn awaits(&self, agent: &CachedAgent) -> bool {
-        let (Some(reported_to), AgentPhase::Ready) = (&agent.cluster, agent.phase) else {
-            return false;
         };
-        match &self.cluster {
-            Some(cluster) => !cluster.is_empty() && cluster != reported_to,
-            None => true,
+        let now = MicroTime(ops::timestamp(now_ms));
+        let unreported = cache
+            .agents
+            .iter()
+            .filter(|it| it.cluster != recovery.cluster);
+        let awaited = unreported.filter(|agent| may_report(agent, &restore));
+        self.awaited = awaited.map(|agent| agent.name.clone()).collect();
+        // The servers may run for long before the agents can reach them.
+        if self.has_heartbeat || self.awaited.is_empty() {
+            restore.first_heartbeat_at.get_or_insert(now.clone());
         }
+        // Agents that the snapshot does not know get the time to register.
+        let wait_ms = match self.awaited.is_empty() {
+            true => silent_after_ms(self.timeout_ms),
+            false => self.timeout_ms,
+        };
+        let since_ms = restore.first_heartbeat_at.as_ref().map(unix_ms);
+        self.until_ms =
+            since_ms.map(|ms| recovery.after_outages_ms(HoldScope::Heartbeats, ms, wait_ms));
+        self.is_closed = self.until_ms.take_if(|ms| *ms <= now_ms).is_none();
+        restore.resumed_at = (!self.is_closed).then_some(now);
+        cache.recovery.restore = Some(restore);
     }
 
-    /// Returns the latest time at which placement resumes, or `None` if placement is not suspended.
+    /// Whether placement is suspended.
+    pub(crate) const fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    /// Returns when placement resumes, if it is suspended and that time is known.
     #[must_use]
-    pub(crate) fn until_ms(&self) -> Option<u64> {
-        self.until_ms.filter(|_| !self.has_resumed)
+    pub(crate) const fn until_ms(&self) -> Option<u64> {
+        self.until_ms
     }
 
     /// Returns why placement is suspended, or `None` if it is not.
     #[must_use]
     pub(crate) fn obstacle(&self) -> Option<Explanation> {
-        let until_ms = self.until_ms()?;
+        self.is_closed.then_some(())?;
         let examples: Vec<String> = self
             .awaited
             .iter()
@@ -96,7 +103,13 @@ impl RestoreGate {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        let names = examples.join(", ");
+        let names = match examples.is_empty() {
+            true => "an agent that is newer than the snapshot".to_owned(),
+            false => examples.join(", "),
+        };
+        let until = self
+            .until_ms
+            .map(|ms| format!(", until {}", ops::format_time(ms)));
         let detail = format!(
             "the cluster was restored, and it may already be running on {names}{more}: no report \
              of the runs there yet"
@@ -109,13 +122,19 @@ impl RestoreGate {
         };
         Some(Explanation {
             summary: detail,
-            waits_for: Some(format!(
-                "their reports, until {} at the latest",
-                ops::format_time(until_ms)
-            )),
+            waits_for: Some(format!("their reports{}", until.unwrap_or_default())),
             refusals: vec![refused],
             ..Explanation::default()
         })
+    }
+}
+
+/// Whether the agent's host was up when the snapshot was taken, or has been since.
+fn may_report(agent: &CachedAgent, restore: &RestoreProgress) -> bool {
+    match agent.phase {
+        AgentPhase::Ready => true,
+        AgentPhase::Registering => agent.boot_id.is_some(),
+        AgentPhase::Unreachable => agent.since_ms > unix_ms(&restore.at),
     }
 }
 
@@ -143,57 +162,59 @@ mod tests {
                 0,
             );
         }
+        cache.recovery.cluster = Some("2".to_owned());
+        cache.recovery.restore = Some(RestoreProgress {
+            at: MicroTime(ops::timestamp(0)),
+            first_heartbeat_at: None,
+            resumed_at: None,
+        });
         cache
     }
 
-    fn heartbeats(cluster: &str) -> HeartbeatAges {
-        HeartbeatAges {
-            cluster: cluster.to_owned(),
-            ..HeartbeatAges::default()
+    fn heard_gate() -> RestoreGate {
+        RestoreGate {
+            has_heartbeat: true,
+            ..RestoreGate::new(75_000)
         }
     }
 
     #[test]
     fn only_ready_agents_of_another_cluster_are_awaited() {
         use AgentPhase::{Ready, Registering, Unreachable};
-        let table: [(&[Known], Option<&str>, bool); 9] = [
-            (&[], None, false),
-            (&[(Ready, None)], None, false),
-            (&[(Ready, Some("1"))], None, true),
-            (&[(Ready, Some("1"))], Some(""), false),
-            (&[(Ready, Some("1"))], Some("1"), false),
-            (&[(Ready, Some("1"))], Some("2"), true),
-            (&[(Unreachable, Some("1"))], Some("2"), false),
-            (&[(Registering, None)], Some("2"), false),
-            (&[(Ready, Some("2")), (Ready, Some("1"))], Some("2"), true),
+        let table: [(&[Known], u64); 7] = [
+            (&[], 8_000),
+            (&[(Ready, None)], 75_000),
+            (&[(Ready, Some("2"))], 8_000),
+            (&[(Ready, Some("1"))], 75_000),
+            (&[(Unreachable, Some("1"))], 8_000),
+            (&[(Registering, None)], 8_000),
+            (&[(Ready, Some("2")), (Ready, Some("1"))], 75_000),
         ];
-        for (agents, cluster, waits) in table {
-            let mut restored = RestoreGate::new(5_000);
-            if let Some(cluster) = cluster {
-                restored.observe_heartbeats(&heartbeats(cluster));
-            }
-            restored.update(&cache(agents), 1_000);
-            assert_eq!(
-                restored.obstacle().is_some(),
-                waits,
-                "{agents:?} {cluster:?}"
-            );
+        for (agents, until_ms) in table {
+            let mut gate = heard_gate();
+            gate.update(&mut cache(agents), 0);
+            assert_eq!(gate.until_ms(), Some(until_ms), "{agents:?}");
         }
     }
 
     #[test]
     fn gate_times_out_and_never_suspends_again() {
-        let strange = cache(&[(AgentPhase::Ready, Some("1"))]);
-        let mut restored = RestoreGate::new(5_000);
-        restored.observe_heartbeats(&heartbeats("2"));
-        restored.update(&strange, 1_000);
-        let reason = restored.obstacle().unwrap();
+        let mut cache = cache(&[(AgentPhase::Ready, Some("1"))]);
+        let mut unheard = RestoreGate::new(75_000);
+        unheard.update(&mut cache, 0);
+        let reason = unheard.obstacle().unwrap();
         assert!(reason.summary.contains("n0"), "{reason:?}");
-        restored.update(&strange, 5_999);
-        assert_eq!(restored.until_ms(), Some(6_000));
-        restored.update(&strange, 6_000);
-        assert_eq!(restored.obstacle(), None);
-        restored.update(&strange, 7_000);
-        assert_eq!(restored.until_ms(), None);
+        // Each step has a new leader.
+        for (now_ms, is_closed) in [
+            (100_000, true),
+            (174_999, true),
+            (175_000, false),
+            (176_000, false),
+        ] {
+            let mut gate = heard_gate();
+            gate.update(&mut cache, now_ms);
+            assert_eq!(gate.is_closed(), is_closed, "{now_ms}");
+            assert_eq!(cache.recovery.awaits_inventories(), is_closed);
+        }
     }
 }

@@ -8,10 +8,12 @@ use client::transaction::WrittenObject;
 use client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
 use manifests::bundle::{Transaction, TransactionGuard};
+use manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryStatus};
 
 use crate::cache::{CachedObject, ObjectChange, WATCHED_KINDS, WorkloadCache};
 use crate::controller::{SyncContext, SyncLane, WorkloadController};
-use crate::object::parse_revision;
+use crate::object::{NamespacedName, parse_revision};
+use crate::plan::WritePlan;
 use crate::recorder::WorkloadRecorder;
 use crate::recovery::{RecoveryFreshness, RecoveryView};
 use crate::sync_queue::{SentWrite, SyncKey, SyncQueue};
@@ -23,10 +25,9 @@ const PLANS_IN_FLIGHT_MAX: usize = 16;
 /// Most reconciliations of a lane in one step, so that the edge reads its watches in between.
 const SYNCS_PER_STEP_MAX: usize = 256;
 
-/// Returns every controller.
-fn controllers() -> Vec<Box<dyn WorkloadController>> {
+/// Returns the controllers of workloads. After a restore, they wait until it is known which Pods exist.
+fn pod_owners() -> Vec<Box<dyn WorkloadController>> {
     vec![
-        Box::new(crate::peer_sets::PeerSetController::default()),
         // Workloads that keep Pods running.
         Box::new(crate::replica_set::ReplicaSetController),
         Box::new(crate::replica_set::ReplicationManager),
@@ -37,6 +38,13 @@ fn controllers() -> Vec<Box<dyn WorkloadController>> {
         Box::new(crate::job::JobController),
         Box::new(crate::job::UntrackedPodController),
         Box::new(crate::cron_job::CronJobController),
+    ]
+}
+
+/// Returns all other controllers.
+fn other_controllers() -> Vec<Box<dyn WorkloadController>> {
+    vec![
+        Box::new(crate::peer_sets::PeerSetController::default()),
         // Pods and their nodes.
         Box::new(crate::node_pods::NodePodsController::default()),
         Box::new(crate::finished_pods::FinishedPodCollector::default()),
@@ -58,6 +66,10 @@ pub struct WorkloadCore {
     epoch: u64,
     cache: WorkloadCache,
     controllers: Vec<Box<dyn WorkloadController>>,
+    /// The number of [`pod_owners`], which come first.
+    owner_count: usize,
+    /// Whether the cache has shown a restore that waits for inventories.
+    has_seen_restore: bool,
     /// For each resource that has been listed, the revision that its cache has reached.
     revisions: BTreeMap<&'static str, u64>,
     /// The resources whose list is incomplete. Nothing is reconciled meanwhile.
@@ -94,12 +106,16 @@ impl WorkloadCore {
     /// Starts with an empty cache. `seed` decides the generated names.
     #[must_use]
     pub fn new(epoch: u64, seed: u64) -> Self {
-        let controllers = controllers();
+        let mut controllers = pod_owners();
+        let owner_count = controllers.len();
+        controllers.extend(other_controllers());
         let lanes = controllers.iter().map(|it| it.lane()).collect();
         let mut core = Self {
             epoch,
             cache: WorkloadCache::default(),
             controllers,
+            owner_count,
+            has_seen_restore: false,
             revisions: BTreeMap::new(),
             listing: WATCHED_KINDS.iter().map(|kind| kind.plural).collect(),
             needs_tasks: false,
@@ -160,11 +176,28 @@ impl WorkloadCore {
                 }
                 self.release_held();
             }
+            if let ObjectChange::RecoveryState(_) = &change {
+                self.has_seen_restore |= self.awaits_inventories();
+            }
             for (index, controller) in self.controllers.iter_mut().enumerate() {
                 controller.observe(&change, &self.cache, &mut keys);
                 keys.drain(..).for_each(|key| self.queue.mark((index, key)));
             }
         }
+    }
+
+    fn awaits_inventories(&self) -> bool {
+        let key = NamespacedName::new("", RECOVERY_STATE_NAME);
+        let state = self.cache.recovery_states.get(&key);
+        let status = state.and_then(|state| state.status.as_ref());
+        status.is_some_and(RecoveryStatus::awaits_inventories)
+    }
+
+    /// Whether the edge must replace this core, because the wait after a restore has ended. Only new
+    /// lists are sure to show all that the agents have reported.
+    #[must_use]
+    pub fn needs_restart(&self) -> bool {
+        self.has_seen_restore && !self.awaits_inventories()
     }
 
     fn release_held(&mut self) {
@@ -254,7 +287,10 @@ impl WorkloadCore {
             random: &self.random,
         };
         let controller = &mut self.controllers[key.0];
-        let mut plan = controller.reconcile(&key.1, &context);
+        let mut plan = match self.has_seen_restore && key.0 < self.owner_count {
+            true => WritePlan::default(),
+            false => controller.reconcile(&key.1, &context),
+        };
         if let Some(state) = context.recovery.relied_on() {
             plan.require(state);
         }

@@ -9,17 +9,15 @@ use cron::{ClockChange, Schedule, ScheduleError};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::bundle::TransactionVerb;
+use manifests::workload::{SCHEDULED_KEY, scheduled_job};
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::job::{final_condition, is_finished};
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
-
-/// The annotation of a Job that holds its scheduled time. A Job that a user started lacks it.
-const SCHEDULED_KEY: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 /// More missed runs than this get Kubernetes' reason `TooManyMissedTimes`.
 const MISSED_MAX: usize = 100;
@@ -262,24 +260,9 @@ fn new_job(cron_job: &CronJob, schedule: &Schedule, zone: &TimeZone, due: Timest
         Some(..60) => due.as_second(),
         Some(_) | None => due.as_second() / 60,
     };
-    let template = cron_job.spec.job_template.clone();
-    let metadata = template.metadata.unwrap_or_default();
     let scheduled = match zone.to_offset(due) {
         offset if offset.is_zero() => due.to_string(),
         offset => due.display_with_offset(offset).to_string(),
     };
-    let mut annotations = metadata.annotations.unwrap_or_default();
-    annotations.insert(SCHEDULED_KEY.to_owned(), scheduled);
-    Job {
-        metadata: ObjectMeta {
-            name: Some(format!("{}-{number}", cron_job.name())),
-            namespace: cron_job.metadata.namespace.clone(),
-            labels: metadata.labels,
-            annotations: Some(annotations),
-            owner_references: Some(vec![cron_job.as_controller()]),
-            ..ObjectMeta::default()
-        },
-        spec: template.spec,
-        status: None,
-    }
+    scheduled_job(cron_job, number, scheduled)
 }

@@ -119,7 +119,7 @@ impl<'a> DaemonSetSync<'a> {
         };
         let (history, plan) = RevisionHistory::sync(set, &source, context)?;
         let mut template = spec.template.clone();
-        placement::add_tolerations(template.spec.get_or_insert_default());
+        manifests::workload::add_daemon_tolerations(template.spec.get_or_insert_default());
         let labels = template
             .metadata
             .get_or_insert_default()

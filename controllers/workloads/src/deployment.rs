@@ -10,11 +10,12 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet, ReplicaSetSpec};
+use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::bundle::TransactionVerb;
 use manifests::selector::matches_labels;
+use manifests::workload::{HASH_LABEL, replica_set};
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
@@ -26,8 +27,6 @@ use crate::plan::WritePlan;
 use crate::replicas::{self, nonzero};
 use sizes::{RolloutLimits, RolloutSizes};
 use status::StatusWriter;
-
-const HASH_LABEL: &str = "pod-template-hash";
 
 /// Of the 253 characters of a name, the hash takes 11.
 const NAME_PREFIX_MAX: usize = 242;
@@ -196,38 +195,14 @@ impl DeploymentSync<'_> {
             .and_then(|status| status.collision_count);
         let source = (&self.spec.template, collisions.unwrap_or(0));
         let name = TemplateName::unused(deployment, NAME_PREFIX_MAX, source, store);
-        let (mut template, mut selector) = (self.spec.template.clone(), self.spec.selector.clone());
-        for labels in [
-            &mut template.metadata.get_or_insert_default().labels,
-            &mut selector.match_labels,
-        ] {
-            labels
-                .get_or_insert_default()
-                .insert(HASH_LABEL.to_owned(), name.hash.clone());
-        }
         let mut notes =
             annotations::for_current(deployment, &ReplicaSet::default(), self.next_revision());
         notes.extend(annotations::for_size(self.limits));
         self.write_revision(plan, notes.get(annotations::REVISION).map(String::as_str));
-        let metadata = ObjectMeta {
-            name: Some(name.name.clone()),
-            namespace: Some(deployment.namespace().to_owned()),
-            labels: template.metadata.as_ref().and_then(|it| it.labels.clone()),
-            annotations: Some(notes),
-            owner_references: Some(vec![deployment.as_controller()]),
-            ..ObjectMeta::default()
-        };
-        let spec = Some(ReplicaSetSpec {
-            replicas: nonzero(size).or(Some(0)),
-            min_ready_seconds: self.spec.min_ready_seconds,
-            selector,
-            template: Some(template),
-        });
-        plan.create(&ReplicaSet {
-            metadata,
-            spec,
-            status: None,
-        });
+        let mut set = replica_set(deployment, name.name.clone(), &name.hash);
+        set.metadata.annotations = Some(notes);
+        set.spec.get_or_insert_default().replicas = nonzero(size).or(Some(0));
+        plan.create(&set);
         self.record_scaling(plan, &name.name, 0, size);
         name
     }

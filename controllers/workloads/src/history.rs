@@ -15,7 +15,7 @@ use crate::plan::WritePlan;
 use crate::replicas;
 
 /// The label of a Pod that identifies its revision.
-pub(crate) const REVISION_LABEL: &str = "controller-revision-hash";
+pub(crate) const REVISION_LABEL: &str = manifests::workload::REVISION_LABEL;
 
 /// The name of a StatefulSet's revision is a label value. Of its 63 characters, the hash takes 11.
 const NAME_PREFIX_MAX: usize = 52;

@@ -86,14 +86,7 @@ pub(crate) trait ApiObject: Resource<DynamicType = ()> + Debug + Sized {
 
     /// Returns the owner reference that this object's children get.
     fn as_controller(&self) -> OwnerReference {
-        OwnerReference {
-            api_version: Self::api_version(&()).into_owned(),
-            kind: Self::kind(&()).into_owned(),
-            name: self.name().to_owned(),
-            uid: self.uid().to_owned(),
-            controller: Some(true),
-            block_owner_deletion: Some(true),
-        }
+        manifests::workload::controller_reference(self)
     }
 
     fn reference(&self) -> ObjectReference {

@@ -1,8 +1,8 @@
 //! What every controller needs to know about a Pod, and how it makes one.
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::api::core::v1::{Pod, PodCondition};
+pub(crate) use manifests::workload::pod_from_template as from_template;
 
 use crate::object::ApiObject;
 
@@ -46,27 +46,4 @@ pub(crate) fn ready_since(pod: &Pod) -> Option<Timestamp> {
 /// Returns the name of the Pod's node.
 pub(crate) fn node_name(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref()
-}
-
-/// Returns a new Pod of `owner`.
-pub(crate) fn from_template(
-    owner: &impl ApiObject,
-    template: &PodTemplateSpec,
-    name: String,
-) -> Pod {
-    let metadata = template.metadata.clone().unwrap_or_default();
-    Pod {
-        metadata: ObjectMeta {
-            name: Some(name),
-            generate_name: Some(format!("{}-", owner.name())),
-            namespace: Some(owner.namespace().to_owned()),
-            labels: metadata.labels,
-            annotations: metadata.annotations,
-            finalizers: metadata.finalizers,
-            owner_references: Some(vec![owner.as_controller()]),
-            ..ObjectMeta::default()
-        },
-        spec: template.spec.clone(),
-        status: None,
-    }
 }

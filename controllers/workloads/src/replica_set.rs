@@ -12,11 +12,12 @@ use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStat
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
 use manifests::codec;
+use manifests::restore::RECOUNT_ANNOTATION;
 use manifests::selector::{matches_labels, selector_of};
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
-use crate::controller::{SyncContext, WorkloadController};
+use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
 use crate::ownership::queue_owners;
 use crate::plan::WritePlan;
@@ -76,6 +77,9 @@ impl WorkloadController for ReplicaSetController {
 
     fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
         let plan = context.cache.replica_sets.get(key).and_then(|set| {
+            if set.annotation(RECOUNT_ANNOTATION).is_some() {
+                return Some(recount(set, context));
+            }
             let spec = set.spec.as_ref()?;
             let wanted = ReplicatedPods {
                 replicas: spec.replicas,
@@ -131,6 +135,23 @@ impl WorkloadController for ReplicationManager {
             });
         plan.unwrap_or_default()
     }
+}
+
+/// After a restore, makes the number of a ReplicaSet's Pods its size. Its Deployment then goes on from
+/// what really runs, within the limits of its strategy. The snapshot's Pods that are long gone are deleted.
+fn recount(set: &ReplicaSet, context: &SyncContext<'_>) -> WritePlan {
+    let owned = context.cache.pods.controlled_by(set.namespace(), set.uid());
+    let owned = owned.filter(|pod| !pod.is_terminating());
+    let (ended, active): (Vec<_>, Vec<_>) = owned.partition(|pod| pods::is_finished(pod));
+    let spec = json!({ "replicas": active.len() });
+    let metadata = json!({ "annotations": { RECOUNT_ANNOTATION: null } });
+    let mut plan = WritePlan::default();
+    plan.patch(set, json!({ "metadata": metadata, "spec": spec }));
+    ended
+        .into_iter()
+        .take(BATCH_MAX)
+        .for_each(|pod| plan.delete(pod));
+    plan
 }
 
 fn set_selector(set: &ReplicaSet) -> LabelSelector {

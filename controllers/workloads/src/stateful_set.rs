@@ -16,6 +16,7 @@ use k8s_openapi::api::apps::v1::{
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::selector::matches_labels;
+use manifests::workload::{POD_INDEX_LABEL, POD_NAME_LABEL, set_ordinal};
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
@@ -28,10 +29,6 @@ use crate::replicas::{
     self, PercentRounding, PodAvailability, PodBatch, ReplacementBackoff, nonzero,
 };
 use crate::{claims, pods};
-
-const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
-
-const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
 /// Short, because the higher ordinals may be waiting for this one.
 const REPLACEMENT_DELAY_MAX: SignedDuration = SignedDuration::from_secs(10);
@@ -324,31 +321,18 @@ impl<'a> StatefulSetSync<'a> {
             _ => (self.history.name.as_str(), &self.spec.template),
         };
         let mut pod = pods::from_template(self.set, template, name.to_owned());
-        let labels = [
-            (NAME_LABEL, name.to_owned()),
-            (INDEX_LABEL, ordinal.to_string()),
-            (REVISION_LABEL, revision.to_owned()),
-        ];
-        pod.metadata
-            .labels
-            .get_or_insert_default()
-            .extend(labels.map(|(key, value)| (key.to_owned(), value)));
-        let spec = pod.spec.get_or_insert_default();
-        self.add_claim_volumes(name, spec);
-        spec.hostname = Some(name.to_owned());
-        spec.subdomain = self
-            .spec
-            .service_name
-            .clone()
-            .filter(|name| !name.is_empty());
+        let labels = pod.metadata.labels.get_or_insert_default();
+        labels.insert(REVISION_LABEL.to_owned(), revision.to_owned());
+        set_ordinal(&mut pod, self.spec, ordinal);
         pod
     }
 
     /// Gives adopted Pods the labels by which Services select single members.
     fn restore_labels(&self, plan: &mut WritePlan) {
-        let lacks_name = |(_, pod): &(&i64, &&Pod)| pod.label(NAME_LABEL) != Some(pod.name());
+        let lacks_name = |(_, pod): &(&i64, &&Pod)| pod.label(POD_NAME_LABEL) != Some(pod.name());
         for (ordinal, pod) in self.pods.iter().filter(lacks_name).take(BATCH_MAX) {
-            let labels = json!({ NAME_LABEL: pod.name(), INDEX_LABEL: ordinal.to_string() });
+            let labels =
+                json!({ POD_NAME_LABEL: pod.name(), POD_INDEX_LABEL: ordinal.to_string() });
             plan.patch(*pod, json!({ "metadata": { "labels": labels } }));
         }
     }

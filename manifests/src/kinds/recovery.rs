@@ -55,6 +55,26 @@ pub struct RecoveryStatus {
     /// Since when each idle agent of an AgentGroup has had no work.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub idle_since: BTreeMap<String, MicroTime>,
+    /// The id of the cluster. A leader that finds another id here knows of a restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
+    /// Set if the cluster was restored from a snapshot, or recovered from one server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreProgress>,
+}
+
+/// How far the cluster has come since its latest restore.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RestoreProgress {
+    /// When its first leader started.
+    pub at: MicroTime,
+    /// When the first agent reached it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_heartbeat_at: Option<MicroTime>,
+    /// When placement and the workloads resumed. Until then, they wait for the agents' inventories.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resumed_at: Option<MicroTime>,
 }
 
 /// An outage that has not ended.
@@ -147,6 +167,21 @@ impl OutagePeriod {
 }
 
 impl RecoveryStatus {
+    /// Whether placement and the workloads wait for the agents' inventories after a restore.
+    #[must_use]
+    pub fn awaits_inventories(&self) -> bool {
+        let restore = self.restore.as_ref();
+        restore.is_some_and(|restore| restore.resumed_at.is_none())
+    }
+
+    /// Whether an Agent is from the snapshot, and has not reported what it has got since.
+    /// `reported_to` is its `status.cluster`.
+    #[must_use]
+    pub fn lacks_inventory(&self, reported_to: Option<&str>, created_ms: u64) -> bool {
+        let is_older = |restore: &RestoreProgress| created_ms < unix_ms(&restore.at);
+        reported_to != self.cluster.as_deref() && self.restore.as_ref().is_some_and(is_older)
+    }
+
     /// Returns why the actions of a scope are held, if they are.
     #[must_use]
     pub fn held_by(&self, scope: HoldScope) -> Option<OutageCause> {

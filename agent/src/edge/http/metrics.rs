@@ -184,14 +184,7 @@ fn add_service_rules(page: &mut AgentMetricsText, stats: ServiceTableStats) {
 async fn list_runs(run_queries: &mpsc::Sender<RunListQuery>) -> Option<Vec<KnownRun>> {
     let (reply, runs) = oneshot::channel();
     let query = async {
-        let for_new_cluster = false;
-        run_queries
-            .send(RunListQuery {
-                for_new_cluster,
-                reply,
-            })
-            .await
-            .ok()?;
+        run_queries.send(RunListQuery::Runs(reply)).await.ok()?;
         runs.await.ok()
     };
     tokio::time::timeout(LIST_RUNS_TIMEOUT, query)
@@ -268,9 +261,10 @@ mod tests {
             known(true, None),
         ];
         tokio::spawn(async move {
-            let requested = requested.recv().await.unwrap();
-            assert!(!requested.for_new_cluster, "the agent goes on as before");
-            requested.reply.send(runs).unwrap();
+            let Some(RunListQuery::Runs(reply)) = requested.recv().await else {
+                panic!("the agent must go on as before");
+            };
+            reply.send(runs).unwrap();
         });
         let request = Request::get("/metrics").body(Body::empty()).unwrap();
         let response = router.oneshot(request).await.unwrap();

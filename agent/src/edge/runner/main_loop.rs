@@ -39,10 +39,7 @@ pub(super) async fn run_main_loop(
         let mut burst = Vec::new();
         tokio::select! {
             count = inbox.recv_many(&mut burst, BURST_MAX) => if count == 0 { return false },
-            Some(query) = query.recv() => {
-                let known = if query.for_new_cluster { core.inventory() } else { core.known_runs() };
-                let _gone = query.reply.send(known);
-            }
+            Some(query) = query.recv() => query.reply(&mut core),
             () = clock::sleep_until(core.wake_ms()) => burst.push(Event::Tick),
             plan = &mut begun, if stop_by_ms.is_none() => {
                 runner.shut_down();

@@ -1,35 +1,54 @@
-//! Uploads the list of the agent's runs (the inventory) when the cluster's identity changes.
+//! Uploads the agent's runs and volumes (the inventory) when the cluster's identity changes.
 //!
 //! After a restore from a backup, the servers have older state. Without the upload, the agent would
-//! stop every run that the servers do not list.
+//! stop every run that the servers do not list, and shrink every volume that has grown.
 
 use std::collections::VecDeque;
 use std::fs;
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Instant;
 
 use client::{Backoff, error_chain};
 use http::Request;
 use log_throttle::LogThrottle;
-use manifests::wire::{self, INVENTORY_RUNS_MAX, InventoryAck, KnownRun};
+use manifests::restore::KnownVolume;
+use manifests::wire::{AgentInventory, INVENTORY_RUNS_MAX, InventoryAck, KnownRun};
+use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::files::write_atomic;
-use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tracing::{debug, info, warn};
 
 use super::heartbeat::{self, HEARTBEAT_TIMEOUT_MAX};
 use super::register::AgentRegistration;
+use crate::task::TaskManager;
 
-/// A request to the main loop for the list of runs.
+/// A request to the main loop about its runs, with the reply channel.
 #[derive(Debug)]
-pub(crate) struct RunListQuery {
-    /// True if the list is for a cluster with a new identity. The agent then reports no task status
-    /// until it has received that cluster's task list.
-    pub(crate) for_new_cluster: bool,
-    /// The reply channel.
-    pub(crate) reply: oneshot::Sender<Vec<KnownRun>>,
+pub(crate) enum RunListQuery {
+    Runs(oneshot::Sender<Vec<KnownRun>>),
+    /// The runs, for a cluster with a new identity. The agent then reports no task status until it has
+    /// received that cluster's task list.
+    Inventory(oneshot::Sender<Vec<KnownRun>>),
+    /// Whether that cluster has all statuses.
+    IsReported(oneshot::Sender<bool>),
 }
+
+impl RunListQuery {
+    /// Sends the reply, unless the requester has gone.
+    pub(crate) fn reply(self, manager: &mut TaskManager) {
+        match self {
+            Self::Runs(reply) => _ = reply.send(manager.known_runs()),
+            Self::Inventory(reply) => _ = reply.send(manager.inventory()),
+            Self::IsReported(reply) => _ = reply.send(manager.has_reported_inventory()),
+        }
+    }
+}
+
+/// Lists the volumes in this data directory.
+pub(crate) type VolumeLister = fn(&AgentDataDir) -> io::Result<Vec<KnownVolume>>;
 
 /// Maximum retry backoff.
 const BACKOFF_MAX_MS: u64 = 2_000;
@@ -39,6 +58,10 @@ const BACKOFF_MAX_MS: u64 = 2_000;
 pub(crate) struct InventoryUploader {
     registration: AgentRegistration,
     run_queries: mpsc::Sender<RunListQuery>,
+    data_dir: Arc<AgentDataDir>,
+    list_volumes: VolumeLister,
+    /// Notified when an upload lacks only its last batch.
+    uploaded: Notify,
     /// The file that stores the identity of the last cluster that received the inventory, so that a
     /// restarted agent does not repeat the upload.
     file: PathBuf,
@@ -51,11 +74,12 @@ pub(crate) struct InventoryUploader {
 impl InventoryUploader {
     /// Creates the uploader, which keeps its state in the agent's data directory.
     pub(crate) fn open(
-        data_dir: &Path,
+        data_dir: Arc<AgentDataDir>,
+        list_volumes: VolumeLister,
         registration: AgentRegistration,
         run_queries: mpsc::Sender<RunListQuery>,
     ) -> Self {
-        let file = data_dir.join("cluster");
+        let file = data_dir.root().join("cluster");
         let synced = fs::read_to_string(&file).unwrap_or_else(|error| {
             if error.kind() != ErrorKind::NotFound {
                 warn!(path = %file.display(), %error, "cannot read the last synced cluster identity; uploading the run inventory again");
@@ -65,6 +89,9 @@ impl InventoryUploader {
         Self {
             registration,
             run_queries,
+            data_dir,
+            list_volumes,
+            uploaded: Notify::new(),
             file,
             synced: watch::Sender::new(synced.trim().to_owned()),
             upload_lock: Mutex::new(LogThrottle::new()),
@@ -120,25 +147,25 @@ impl InventoryUploader {
     }
 
     async fn upload_all(&self, client: &kube::Client, cluster: &str) -> kube::Result<()> {
-        let (reply, runs) = oneshot::channel();
-        // There is no reply if the agent is shutting down.
-        let query = RunListQuery {
-            for_new_cluster: true,
-            reply,
-        };
-        if self.run_queries.send(query).await.is_err() {
+        let data_dir = Arc::clone(&self.data_dir);
+        let list_volumes = self.list_volumes;
+        let volumes = spawn_blocking(move || list_volumes(&data_dir)).await;
+        let volumes = volumes.map_err(io::Error::other).flatten();
+        let volumes = volumes.map_err(|error| kube::Error::Service(error.into()))?;
+        let Some(runs) = self.query(RunListQuery::Inventory).await else {
             return Ok(());
+        };
+        // One at a time, because a Volume's annotations can be large.
+        for volume in &volumes {
+            let mut batch = empty_batch(cluster);
+            batch.volumes = Some(vec![volume.clone()]);
+            self.send(client, &batch).await?;
         }
-        let Ok(runs) = runs.await else {
-            return Ok(());
-        };
-        // An empty inventory is uploaded too.
-        let mut parts: VecDeque<&[KnownRun]> = match runs.is_empty() {
-            true => VecDeque::from([runs.as_slice()]),
-            false => runs.chunks(INVENTORY_RUNS_MAX).collect(),
-        };
+        let mut parts: VecDeque<&[KnownRun]> = runs.chunks(INVENTORY_RUNS_MAX).collect();
         while let Some(part) = parts.pop_front() {
-            match self.send(client, cluster, part, parts.is_empty()).await {
+            let mut batch = empty_batch(cluster);
+            batch.runs = part.to_vec();
+            match self.send(client, &batch).await {
                 // The cluster recreates the tasks of uploaded runs, and those tasks may be too
                 // large for one transaction. Split the batch and retry.
                 Err(kube::Error::Api(status)) if status.code == 413 && part.len() > 1 => {
@@ -149,14 +176,55 @@ impl InventoryUploader {
                 sent => sent?,
             }
         }
-        info!(cluster, runs = runs.len(), "uploaded the run inventory");
-        self.persist(cluster).await;
+        info!(
+            cluster,
+            runs = runs.len(),
+            volumes = volumes.len(),
+            "uploaded the inventory"
+        );
         self.synced.send_replace(cluster.to_owned());
+        self.uploaded.notify_one();
         Ok(())
     }
 
+    /// Returns `None` if the agent is shutting down.
+    async fn query<T>(&self, query: fn(oneshot::Sender<T>) -> RunListQuery) -> Option<T> {
+        let (reply, response) = oneshot::channel();
+        self.run_queries.send(query(reply)).await.ok()?;
+        response.await.ok()
+    }
+
+    /// Runs forever. Sends the last batch of each upload once the cluster has the statuses of all
+    /// runs: until then, it takes Pods for ready that are long gone.
+    pub(crate) async fn complete_uploads(self: Arc<Self>, client: kube::Client) {
+        loop {
+            self.uploaded.notified().await;
+            let mut backoff = Backoff::exponential(20, BACKOFF_MAX_MS);
+            while !self.try_complete(&client).await {
+                backoff.sleep().await;
+            }
+        }
+    }
+
+    async fn try_complete(&self, client: &kube::Client) -> bool {
+        let _no_upload = self.upload_lock.lock().await;
+        let mut batch = empty_batch(&self.synced.borrow());
+        batch.is_last = true;
+        if self.query(RunListQuery::IsReported).await != Some(true) {
+            return false;
+        }
+        let sent = self.send(client, &batch).await;
+        match &sent {
+            Ok(()) => self.persist(&batch.cluster).await,
+            Err(error) => {
+                debug!(error = %error_chain(error), "cannot complete the inventory; retrying")
+            }
+        }
+        sent.is_ok()
+    }
+
     /// Waits until the current cluster has the agent's run inventory. Call this before acting on a
-    /// task list, because the agent stops runs that are missing from the list.
+    /// list of tasks or Volumes, which may be a snapshot's.
     pub(crate) async fn ensure_uploaded(&self, client: &kube::Client) {
         let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
         loop {
@@ -176,18 +244,8 @@ impl InventoryUploader {
         }
     }
 
-    async fn send(
-        &self,
-        client: &kube::Client,
-        cluster: &str,
-        runs: &[KnownRun],
-        is_last: bool,
-    ) -> kube::Result<()> {
-        let body = serde_json::to_vec(&wire::AgentInventory {
-            cluster: cluster.to_owned(),
-            runs: runs.to_vec(),
-            is_last,
-        });
+    async fn send(&self, client: &kube::Client, batch: &AgentInventory) -> kube::Result<()> {
+        let body = serde_json::to_vec(batch);
         let path = format!(
             "/apis/stoa.dev/v1/agents/{}/inventory",
             self.registration.name
@@ -209,10 +267,17 @@ impl InventoryUploader {
     }
 }
 
+fn empty_batch(cluster: &str) -> AgentInventory {
+    AgentInventory {
+        cluster: cluster.to_owned(),
+        volumes: Some(Vec::new()),
+        ..AgentInventory::default()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-    use std::sync::Arc;
 
     use manifests::resources::Resources;
 
@@ -242,7 +307,9 @@ mod tests {
                 ingress_listeners: Vec::new(),
             };
             let (run_queries, _requested) = mpsc::channel(1);
-            let inventory = InventoryUploader::open(data_dir.path(), registration, run_queries);
+            let opened = Arc::new(AgentDataDir::open(data_dir.path()).unwrap());
+            let inventory =
+                InventoryUploader::open(opened, |_| Ok(Vec::new()), registration, run_queries);
             inventory.reconcile_synced(output);
             let now = inventory.subscribe_synced().borrow().clone();
             assert_eq!(now, reported, "{remembered:?} {output:?}");

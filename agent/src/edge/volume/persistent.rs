@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use manifests::kinds::VolumeObject;
+use manifests::restore::KnownVolume;
 use manifests::storage::VOLUME_NAMESPACE;
 use runtime::container_spec::RunContainers;
 use runtime::disk_space::DiskThreshold;
@@ -142,7 +143,7 @@ impl PersistentVolumes {
     ) -> Result<BTreeMap<String, PathBuf>, String> {
         let mut locked = Vec::new();
         for one in wanted {
-            let dir = self.lock_if_free(id, &one.object);
+            let dir = self.lock_if_free(id, task, &one.object);
             locked.push(dir.map_err(|reason| describe(&one.object, &reason))?);
         }
         let mut paths = BTreeMap::new();
@@ -161,7 +162,12 @@ impl PersistentVolumes {
     }
 
     /// Locks a volume's directory, or returns why the run must wait.
-    fn lock_if_free(&self, id: &RunId, volume: &VolumeObject) -> Result<PersistentDir, String> {
+    fn lock_if_free(
+        &self,
+        id: &RunId,
+        task: &str,
+        volume: &VolumeObject,
+    ) -> Result<PersistentDir, String> {
         // A repair holds the lock, possibly for minutes.
         if let Some(reason) = wait_reason(volume, &[]) {
             return Err(reason);
@@ -173,6 +179,10 @@ impl PersistentVolumes {
         let mut others = users.map_err(unreadable)?.unwrap_or_default();
         others.remove(id);
         let others: Vec<String> = others.into_values().map(|user| user.task).collect();
+        // After a restore or a forced deletion, a Pod's predecessor may still be stopping.
+        if others.iter().any(|other| other == task) {
+            return Err(format!("an earlier run of {task:?} still uses"));
+        }
         match wait_reason(volume, &others) {
             Some(reason) => Err(reason),
             None => dir.ok_or_else(|| "has no directory on this agent".to_owned()),
@@ -275,13 +285,27 @@ impl PersistentVolumes {
         Ok(self.data_dir.persistent_volumes().join(uid))
     }
 
-    /// Lists the directories of all volumes, also of those that are being created or deleted.
     fn directories(&self) -> io::Result<Vec<PathBuf>> {
-        match fs::read_dir(self.data_dir.persistent_volumes()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            entries => entries?.map(|entry| Ok(entry?.path())).collect(),
-        }
+        directories(&self.data_dir)
     }
+}
+
+/// Lists the directories of all volumes, also of those that are being created or deleted.
+fn directories(data_dir: &AgentDataDir) -> io::Result<Vec<PathBuf>> {
+    match fs::read_dir(data_dir.persistent_volumes()) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries?.map(|entry| Ok(entry?.path())).collect(),
+    }
+}
+
+/// Returns the volumes for the agent's inventory.
+pub(crate) fn known_volumes(data_dir: &AgentDataDir) -> io::Result<Vec<KnownVolume>> {
+    let complete = directories(data_dir)?
+        .into_iter()
+        .filter(|path| path.extension().is_none());
+    let known = complete
+        .filter_map(|path| directory::read_record(&path)?.into_known(path.file_name()?.to_str()?));
+    Ok(known.collect())
 }
 
 /// Looks up a run's Volumes. They are sorted by name, which is the order of locking.
@@ -328,7 +352,7 @@ fn take(
     wanted: &WantedVolume,
     min_free: DiskThreshold,
 ) -> io::Result<PathBuf> {
-    let disk = dir.state()?;
+    let disk = dir.state_with(&wanted.object)?;
     let PersistentDiskState::Present(record) = &disk else {
         return Err(io::Error::other("its directory is incomplete"));
     };

@@ -27,6 +27,7 @@ impl TaskManager {
             self.on_observed(observed, now_ms, effects);
         }
         self.executors.on_synced();
+        self.awaits_list = false;
     }
 
     pub(super) fn on_observed(

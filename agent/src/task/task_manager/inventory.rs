@@ -1,8 +1,11 @@
 //! The inventory of runs that the agent sends to a restored cluster. Such a cluster's state is
 //! older than the agent's.
 
+use k8s_openapi::api::core::v1::Container;
+use manifests::restore::{KnownPod, with_reported_fields};
 use manifests::wire::KnownRun;
 use runtime::RunId;
+use runtime::container_spec::ContainerRole;
 
 use super::TaskManager;
 use crate::task::run::RunState;
@@ -12,11 +15,18 @@ impl TaskManager {
     /// Returns the latest run of each task, for a cluster that this agent has not reported to yet.
     /// Also forgets all stored statuses, so that nothing is reported until the new cluster has
     /// listed its tasks.
-    pub(crate) fn inventory(&mut self) -> Vec<KnownRun> {
+    pub fn inventory(&mut self) -> Vec<KnownRun> {
+        self.awaits_list = true;
         self.runs
             .values_mut()
             .for_each(RunEntry::reset_for_new_cluster);
         self.known_runs()
+    }
+
+    /// Whether the cluster that got the inventory has the true status of each task that it lists.
+    #[must_use]
+    pub fn has_reported_inventory(&self) -> bool {
+        !self.awaits_list && !self.in_flight && !self.runs.values().any(RunEntry::has_unsent_status)
     }
 
     /// Returns the latest run of each task.
@@ -55,7 +65,30 @@ fn known_run(id: &RunId, entry: &RunEntry) -> KnownRun {
         reservation: entry.spec.reservation.clone(),
         pool: entry.spec.pool.clone(),
         revocable: entry.spec.limits.is_idle,
+        ports: entry
+            .spec
+            .container_spec
+            .iter()
+            .flat_map(|run| run.ports.clone())
+            .collect(),
+        pod: known_pod(entry),
     }
+}
+
+fn known_pod(entry: &RunEntry) -> Option<KnownPod> {
+    let run = entry.spec.container_spec.as_ref()?;
+    let containers = |roles: &[ContainerRole]| {
+        let own = run.containers.iter().filter(|it| roles.contains(&it.role));
+        own.map(|it| with_reported_fields(Container::default(), &it.spec))
+            .collect()
+    };
+    Some(KnownPod {
+        origin: entry.spec.origin.clone()?,
+        uid: run.pod.as_ref()?.uid.clone(),
+        is_abandoned: entry.is_abandoned,
+        init_containers: containers(&[ContainerRole::Init, ContainerRole::Sidecar]),
+        containers: containers(&[ContainerRole::Main]),
+    })
 }
 
 fn started_us(run: &RunState) -> Option<i64> {

@@ -78,10 +78,10 @@ impl TaskManager {
                         self.apply(&id, RunEvent::Acknowledged, now_ms, effects);
                     }
                 }
-                ReportResponse::Stale | ReportResponse::Refused { .. } => {
+                // Only the watch ends a run. A restored cluster lacks its task until it has the inventory.
+                ReportResponse::Stale | ReportResponse::Gone | ReportResponse::Refused { .. } => {
                     entry.on_failed(report.version, state, now_ms);
                 }
-                ReportResponse::Gone => self.abandon(&id, now_ms, effects),
             }
         }
     }

@@ -105,3 +105,14 @@ fn an_earlier_attempt_replaces_one_that_was_not_adopted() {
         "terminate 2 by 4000, checkpoint 1"
     );
 }
+
+#[test]
+fn an_inventory_is_complete_once_the_statuses_are_stored() {
+    let mut fixture = ManagerFixture::running();
+    fixture.inventory();
+    assert!(!fixture.manager.has_reported_inventory());
+    fixture.synced(vec![observed_task(0, 9, "Staging", &json!({}))]);
+    assert!(!fixture.manager.has_reported_inventory());
+    fixture.report(14);
+    assert!(fixture.manager.has_reported_inventory());
+}

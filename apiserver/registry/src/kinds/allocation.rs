@@ -1,6 +1,8 @@
 //! Agent, Offer, Reservation, Volume and ResourcePool. Their schemas have most of their rules.
 
-use manifests::kinds::{GROUP, ResourcePoolSpec, VOLUME_FINALIZER};
+use manifests::kinds::{GROUP, ResourcePoolSpec, VOLUME_FINALIZER, VolumePhase};
+use manifests::restore::CLAIM_ANNOTATION;
+use manifests::storage::VOLUME_NAMESPACE;
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusCause;
 use objects::{keys, metadata};
@@ -50,6 +52,9 @@ pub(super) const VOLUME: ResourceStrategy = ResourceStrategy {
         if change.old.is_none() {
             // The finalizer keeps the object until the agent has deleted the data.
             metadata::ensure_finalizer(object.json_mut(), VOLUME_FINALIZER);
+            if is_copy_of_claims_volume(object) {
+                object.json_mut()["status"] = json!({"phase": VolumePhase::Lost});
+            }
         }
         Ok(())
     },
@@ -71,6 +76,17 @@ pub(super) const POOL: ResourceStrategy = ResourceStrategy {
     },
     ..ResourceStrategy::new((GROUP, "resourcepools"))
 };
+
+/// Whether a new Volume is a claim's, which only the server creates. A backup tool has then restored the
+/// object without its data, and the agent must not create it empty.
+fn is_copy_of_claims_volume(volume: &Value) -> bool {
+    // A release up to 0.2.0 did not write the annotation.
+    let uid = metadata::text(volume, "name").strip_prefix("pvc-");
+    metadata::text(volume, "namespace") == VOLUME_NAMESPACE
+        && volume["spec"]["csi"].is_null()
+        && (volume["metadata"]["annotations"][CLAIM_ANNOTATION].is_string()
+            || uid.is_some_and(|uid| uid.split('-').map(str::len).eq([8, 4, 4, 4, 12])))
+}
 
 /// Rejects a change to `spec.mesos`. A CEL rule cannot do this, because it does not see fields that
 /// have no schema.

@@ -76,6 +76,18 @@ pub(crate) fn check_agent(request: &mut AdmissionAttributes<'_>) -> Result<(), S
     Err(request.forbidden(&text))
 }
 
+/// Checks that an agent leaves `status.cluster` alone. By resetting it, an agent could have further
+/// Pods and volumes adopted long after a restore.
+pub(crate) fn check_cluster(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let before = &request.old.unwrap_or_default()["status"]["cluster"];
+    match request.context.user.is_in(AGENTS) && *before != request.object["status"]["cluster"] {
+        true => {
+            Err(request.forbidden("an agent sets status.cluster only by sending its inventory"))
+        }
+        false => Ok(()),
+    }
+}
+
 /// Checks that an Agent stays in its group, whose provisioner alone can stop its host.
 ///
 /// # Errors

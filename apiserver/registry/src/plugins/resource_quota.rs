@@ -20,7 +20,7 @@ pub(crate) fn fill_status(request: &mut AdmissionAttributes<'_>) -> Result<(), S
 /// Charges a namespaced object, including one that controllers create for a user.
 pub(crate) fn charge(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let resource = &request.write.resource;
-    if !resource.namespaced || !request.is_enforced() {
+    if !resource.namespaced || !request.is_enforced() || request.context.adopted_uid.is_some() {
         return Ok(());
     }
     let change = QuotaChange {
@@ -50,6 +50,7 @@ pub(crate) fn charge_pod_task(request: &mut AdmissionAttributes<'_>) -> Result<(
         request.object.decoded.task_spec.as_ref(),
         request.namespace(),
     );
+    let spec = spec.filter(|_| request.context.adopted_uid.is_none());
     let Some(spec) = spec.filter(|_| quota::applies_to(request.staged, namespace)) else {
         return Ok(());
     };

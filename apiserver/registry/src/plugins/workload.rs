@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use manifests::codec;
 use manifests::kinds::Author;
 use manifests::storage::STATEFUL_SET_ANNOTATION;
+use manifests::workload::REVISION_LABEL;
 use objects::body::BodyMediaType;
 use objects::status::StatusError;
 use objects::user::User;
@@ -47,9 +48,6 @@ const WORKLOADS: [(&str, &str, &str, &str); 7] = [
 ];
 
 const REVISIONS: (&str, &str) = ("apps", "controllerrevisions");
-
-/// The label in which a StatefulSet's Pod names the ControllerRevision that it was made from.
-const REVISION_LABEL: &str = "controller-revision-hash";
 
 #[derive(Debug, Deserialize)]
 struct AuthorRecord {

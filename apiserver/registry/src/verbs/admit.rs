@@ -107,6 +107,7 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[FRAMEWORKS], Object, framework::check_tolerations),
     step(&[TASKS], Object, pod::protect_task),
     step(&[AGENTS], Object, agent::check_agent),
+    step(&[AGENTS], All, agent::check_cluster),
     step(&[AGENTS], Object, agent::check_group),
     step(&[AGENTS], All, agent::warn_of_labels),
     step(&[VOLUMES], All, agent::check_volume),
@@ -290,7 +291,7 @@ fn validate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
 }
 
 #[cfg(test)]
-mod fixture;
+pub(super) mod fixture;
 #[cfg(test)]
 mod guard_table;
 #[cfg(test)]

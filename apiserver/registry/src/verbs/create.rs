@@ -135,7 +135,10 @@ fn set_system_metadata(
         let name = context.ids.name(&base);
         metadata::map_mut(object).insert("name".into(), name.into());
     }
-    let uid = context.ids.uid();
+    let uid = context
+        .adopted_uid
+        .clone()
+        .unwrap_or_else(|| context.ids.uid());
     let map = metadata::map_mut(object);
     for field in [
         "resourceVersion",

@@ -10,7 +10,9 @@ pub mod pod_block;
 
 pub mod node;
 
-mod claim;
+pub(super) mod claim;
+
+pub(super) mod restored_claim;
 
 pub(crate) mod claim_binding;
 
@@ -81,7 +83,7 @@ pub fn complete(
             None => node::sync(staged, context, &name, &mut removed)?,
         }
     }
-    claim_binding::provision_selected(staged, context);
+    claim_binding::bind_written(staged, context);
     claim::sync(staged, context, &mut removed)?;
     for result in &mut results {
         if let ResultBody::Stored(key) = &result.body
@@ -131,7 +133,11 @@ pub(super) fn primary_of(
 }
 
 /// Returns the metadata of an object that the server creates.
-fn new_metadata(context: &mut WriteContext<'_>, namespace: Option<&str>, name: &str) -> ObjectMeta {
+pub(super) fn new_metadata(
+    context: &mut WriteContext<'_>,
+    namespace: Option<&str>,
+    name: &str,
+) -> ObjectMeta {
     ObjectMeta {
         namespace: namespace.map(str::to_owned),
         name: Some(name.to_owned()),
@@ -142,12 +148,12 @@ fn new_metadata(context: &mut WriteContext<'_>, namespace: Option<&str>, name: &
     }
 }
 
-fn read<T: DeserializeOwned>(staged: &mut StagedTxn, key: &Bytes) -> Option<T> {
+pub(super) fn read<T: DeserializeOwned>(staged: &mut StagedTxn, key: &Bytes) -> Option<T> {
     codec::from_value::<T>(&*staged.read(key)?).ok()
 }
 
 /// Plans to store an object, unless it is stored like this already.
-fn put(staged: &mut StagedTxn, key: &Bytes, object: &impl Serialize) {
+pub(super) fn put(staged: &mut StagedTxn, key: &Bytes, object: &impl Serialize) {
     let object = serde_json::to_value(object).expect("a typed object is plain data");
     if staged.read(key).is_none_or(|stored| *stored != object) {
         staged.put(key, object);

@@ -1,5 +1,5 @@
-//! `POST /apis/stoa.dev/v1/agents/NAME/inventory`: an agent reports its runs to a cluster that may
-//! have been restored from a snapshot.
+//! `POST /apis/stoa.dev/v1/agents/NAME/inventory`: an agent reports its runs and volumes to a cluster
+//! that may have been restored from a snapshot.
 
 use axum::extract::Request;
 use axum::response::Response;
@@ -34,8 +34,9 @@ pub(crate) async fn handle(
         );
         return Err(StatusError::conflict_text(text));
     }
-    if reported.runs.len() > INVENTORY_RUNS_MAX {
-        let text = format!("an inventory batch may contain at most {INVENTORY_RUNS_MAX} runs");
+    if reported.runs.len() + reported.volumes.iter().flatten().count() > INVENTORY_RUNS_MAX {
+        let text =
+            format!("an inventory batch may contain at most {INVENTORY_RUNS_MAX} runs and volumes");
         return Err(StatusError::too_large(text));
     }
     // A lagging follower would miss tasks that exist.

@@ -2,25 +2,14 @@
 //! Pod that does not fit waits for its node.
 
 use k8s_openapi::api::core::v1::{
-    Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, PodTemplateSpec,
-    Taint, Toleration,
+    Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodTemplateSpec, Taint,
 };
-use manifests::selector::{matches_node, node_label, required_node_terms, tolerates};
+use manifests::selector::{required_node_terms, tolerates};
+use manifests::workload::selects_node;
 
-use crate::object::ApiObject;
 use crate::pods;
 
 const NAME_FIELD: &str = "metadata.name";
-
-/// The conditions of a node that do not keep a daemon away, and the effects of their taints.
-const TOLERATED: [(&str, &str); 6] = [
-    ("not-ready", "NoExecute"),
-    ("unreachable", "NoExecute"),
-    ("disk-pressure", "NoSchedule"),
-    ("memory-pressure", "NoSchedule"),
-    ("pid-pressure", "NoSchedule"),
-    ("unschedulable", "NoSchedule"),
-];
 
 /// What a node means for a daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +26,11 @@ pub(super) fn taints(node: &Node) -> &[Taint] {
 }
 
 pub(super) fn fit(template: &PodTemplateSpec, node: &Node) -> DaemonFit {
-    let Some(spec) = template.spec.as_ref().filter(|spec| selects(spec, node)) else {
+    let Some(spec) = template
+        .spec
+        .as_ref()
+        .filter(|spec| selects_node(spec, node))
+    else {
         return DaemonFit::Leaves;
     };
     let is_repelled = |effect: &str| {
@@ -48,23 +41,6 @@ pub(super) fn fit(template: &PodTemplateSpec, node: &Node) -> DaemonFit {
         (true, _) => DaemonFit::Leaves,
         (false, true) => DaemonFit::Stays,
         (false, false) => DaemonFit::Runs,
-    }
-}
-
-/// Adds the tolerations that every daemon has, and lifts a time limit from those that it had.
-pub(super) fn add_tolerations(spec: &mut PodSpec) {
-    let network =
-        (spec.host_network == Some(true)).then_some(("network-unavailable", "NoSchedule"));
-    let all = spec.tolerations.get_or_insert_default();
-    for (condition, effect) in TOLERATED.into_iter().chain(network) {
-        let added = Toleration {
-            key: Some(format!("node.kubernetes.io/{condition}")),
-            operator: Some("Exists".to_owned()),
-            effect: Some(effect.to_owned()),
-            ..Toleration::default()
-        };
-        all.retain(|own| (&own.key, &own.effect) != (&added.key, &added.effect));
-        all.push(added);
     }
 }
 
@@ -96,22 +72,9 @@ pub(super) fn pinned(mut pod: Pod, node: &str) -> Pod {
 /// Returns the node that a Pod is bound or pinned to.
 pub(super) fn target_node(pod: &Pod) -> Option<&str> {
     pods::node_name(pod).or_else(|| {
-        let terms = required_terms(pod.spec.as_ref()?)?;
+        let terms = required_node_terms(pod.spec.as_ref()?.affinity.as_ref()?)?;
         let mut fields = terms.iter().flat_map(|term| &term.match_fields).flatten();
         let name = fields.find(|field| field.key == NAME_FIELD && field.operator == "In")?;
         Some(name.values.as_ref()?.first()?)
     })
-}
-
-fn required_terms(spec: &PodSpec) -> Option<&[NodeSelectorTerm]> {
-    required_node_terms(spec.affinity.as_ref()?)
-}
-
-fn selects(spec: &PodSpec, node: &Node) -> bool {
-    let (name, labels) = (node.name(), node.labels());
-    let mut required_labels = spec.node_selector.iter().flatten();
-    let matches = |term| matches_node(term, name, labels);
-    spec.node_name.as_ref().is_none_or(|own| own == name)
-        && required_labels.all(|(key, value)| node_label(name, labels, key) == Some(value))
-        && required_terms(spec).is_none_or(|terms| terms.iter().any(matches))
 }

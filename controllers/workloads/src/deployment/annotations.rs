@@ -14,12 +14,13 @@ const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 
 const REVISION_HISTORY_BYTES_MAX: usize = 2_000;
 
-const NOT_COPIED: [&str; 5] = [
+const NOT_COPIED: [&str; 6] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     REVISION_HISTORY,
     DESIRED_REPLICAS,
     MAX_REPLICAS,
+    manifests::restore::RECOUNT_ANNOTATION,
 ];
 
 /// Annotations to add or replace.

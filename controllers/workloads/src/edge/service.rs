@@ -57,7 +57,7 @@ pub fn run(
         let (inbox, mut inputs) = mpsc::channel(INBOX_CAPACITY);
         let (mut tasks, mut watched, mut batch) = (JoinSet::new(), BTreeSet::new(), Vec::new());
         tasks.spawn(super::autoscaler::run(client.clone(), epoch));
-        loop {
+        while !core.needs_restart() {
             for kind in WATCHED_KINDS {
                 if core.needs(kind.plural) && watched.insert(kind.plural) {
                     tasks.spawn(watch(client.clone(), kind, inbox.clone()));
@@ -89,6 +89,8 @@ pub fn run(
                 }
             }
         }
+        drop((core, tasks, inputs));
+        run(client, epoch, on_step, shutdown).await
     })
 }
 

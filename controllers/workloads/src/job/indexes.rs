@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::object::ApiObject;
 
 /// The annotation and the label that hold a Pod's index.
-pub(super) const INDEX_KEY: &str = "batch.kubernetes.io/job-completion-index";
+pub(super) const INDEX_KEY: &str = manifests::workload::COMPLETION_INDEX_KEY;
 
 /// Returns a number that the Pod has as an annotation.
 pub(super) fn annotated_number(pod: &Pod, key: &str) -> Option<i32> {

@@ -1,19 +1,18 @@
 //! Builds the Pods of a Job: their finalizer, their index and their gang.
 
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use manifests::kinds::PodGang;
+use manifests::workload::set_completion_index;
 
 use super::backoff::{FAILURES_KEY, IGNORED_KEY};
 use super::failure_policy::{FailureAction, failure_action};
-use super::indexes::{INDEX_KEY, annotated_number};
+use super::indexes::annotated_number;
 use super::progress::JobProgress;
 use super::tracking::{FINALIZER, is_tracked};
 use crate::controller::SyncContext;
 use crate::object::ApiObject;
 use crate::pods;
-
-const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
 /// The longest prefix of a generated name.
 const PREFIX_MAX: usize = 58;
@@ -36,7 +35,7 @@ pub(super) fn new_pod(
         finalizers.push(FINALIZER.to_owned());
     }
     if let Some(index) = index {
-        set_index(&mut pod, job, index);
+        set_completion_index(&mut pod, job, index);
         set_failure_counts(&mut pod, progress, index);
     }
     if let Some(size) = gang_size {
@@ -49,32 +48,6 @@ pub(super) fn new_pod(
 fn annotate(pod: &mut Pod, key: &str, value: String) {
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.insert(key.to_owned(), value);
-}
-
-fn set_index(pod: &mut Pod, job: &Job, index: i32) {
-    annotate(pod, INDEX_KEY, index.to_string());
-    let labels = pod.metadata.labels.get_or_insert_default();
-    labels.insert(INDEX_KEY.to_owned(), index.to_string());
-    let spec = pod.spec.get_or_insert_default();
-    spec.hostname = Some(format!("{}-{index}", job.name()));
-    let variable = EnvVar {
-        name: INDEX_VARIABLE.to_owned(),
-        value: None,
-        value_from: Some(EnvVarSource {
-            field_ref: Some(ObjectFieldSelector {
-                api_version: None,
-                field_path: format!("metadata.labels['{INDEX_KEY}']"),
-            }),
-            ..EnvVarSource::default()
-        }),
-    };
-    let init = spec.init_containers.iter_mut().flatten();
-    for container in spec.containers.iter_mut().chain(init) {
-        let env = container.env.get_or_insert_default();
-        if env.iter().all(|own| own.name != INDEX_VARIABLE) {
-            env.push(variable.clone());
-        }
-    }
 }
 
 /// Passes the failures of an index on from its last Pod.

@@ -10,7 +10,7 @@ use crate::controller::{SyncContext, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
 
-pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+pub(super) const FINALIZER: &str = manifests::workload::JOB_FINALIZER;
 
 /// Whether the Pod has yet to be counted.
 pub(super) fn is_tracked(pod: &Pod) -> bool {

@@ -6,12 +6,11 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{
-    PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
-};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use manifests::bundle::TransactionVerb;
 use manifests::storage::STATEFUL_SET_ANNOTATION;
+use manifests::workload::claim_name;
 use serde_json::json;
 
 use super::StatefulSetSync;
@@ -32,7 +31,7 @@ impl<'a> StatefulSetSync<'a> {
     ) -> impl Iterator<Item = (&'a PersistentVolumeClaim, NamespacedName)> {
         let templates = self.spec.volume_claim_templates.iter().flatten();
         templates.map(move |template| {
-            let name = format!("{}-{pod}", template.name());
+            let name = claim_name(template, pod);
             (template, NamespacedName::new(self.set.namespace(), &name))
         })
     }
@@ -96,23 +95,6 @@ impl<'a> StatefulSetSync<'a> {
         let missing = self.missing_claims(pod.name());
         if !missing.is_empty() && batch.take_creates(missing.len()) {
             missing.iter().for_each(|claim| batch.add("claim", claim));
-        }
-    }
-
-    /// Adds a volume for each claim. It replaces a volume of the same name in the Pod's template.
-    pub(super) fn add_claim_volumes(&self, pod: &str, spec: &mut PodSpec) {
-        for (template, key) in self.claim_keys(pod) {
-            let volume = Volume {
-                name: template.name().to_owned(),
-                persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
-                    claim_name: key.name,
-                    read_only: None,
-                }),
-                ..Volume::default()
-            };
-            let volumes = spec.volumes.get_or_insert_default();
-            volumes.retain(|other| other.name != volume.name);
-            volumes.insert(0, volume);
         }
     }
 

@@ -247,7 +247,8 @@ const TABLES: &[LayerTable] = &[
         "agent/src/edge",
         &[
             &["event_writer", "kubelet_dirs", "standby", "device_records"],
-            &["sync", "probe", "volume", "gpu", "pressure"],
+            &["sync"],
+            &["probe", "volume", "gpu", "pressure"],
             &["service_network", "device_plugins"],
             &["http", "executor", "prepare"],
             &["streaming", "lifecycle"],

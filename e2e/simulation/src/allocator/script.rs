@@ -32,6 +32,7 @@
 //! | `beat a,b`, `silence a,b` | these agents sent a heartbeat just now, or ten seconds ago; all other Ready agents just now |
 //! | `pass MS` | advances time |
 //! | `leader EPOCH` | a new leader takes over |
+//! | `restored ID` | records a restore as the cluster ID, which the next leader finds |
 //! | `show tasks`, `offers`, `shares`, `why`, `events` | prints a view |
 //! | `show details name=` | prints the whole explanation of one task |
 //! | `show status kind= name= fields=a,b` | prints fields of one object's status |
@@ -175,19 +176,32 @@ fn command(
         "silence" => ScenarioCommand::Heartbeats(names(name), SILENCE_MS),
         "pass" => ScenarioCommand::AdvanceTime(parse_number(name)?),
         "leader" => ScenarioCommand::NewLeader(parse_number(name)?),
+        "restored" => restored(name),
         "show" => ScenarioCommand::Show(view(name, from)?),
         _unknown => {
             return Err(ScenarioProblem::UnknownWord {
                 word: word.to_owned(),
                 known: "pool, agent, agentgroup, provision, framework, task, group, reservation, volume, budget, namespace, delete, \
                         run, finish, fail, killed, accept, decline, connect, disconnect, end, renew, beat, \
-                        silence, pass, leader, show"
+                        silence, pass, leader, restored, show"
                     .to_owned(),
             });
         }
     };
     fields.finish()?;
     Ok(command)
+}
+
+fn restored(cluster: &str) -> ScenarioCommand {
+    let status = json!({ "cluster": cluster, "restore": { "at": ops::format_micro_time(0) } });
+    let state = json!({
+        "apiVersion": "stoa.dev/v1", "kind": "RecoveryState", "metadata": { "name": "cluster" },
+        "spec": {}, "status": status,
+    });
+    ScenarioCommand::Write {
+        resource: "recoverystates",
+        objects: vec![state],
+    }
 }
 
 fn names(list: &str) -> Vec<String> {

@@ -410,6 +410,8 @@ fn after_a_restore_nothing_is_placed_before_the_agents_report_their_runs() {
     check(
         "pool p
          agent n1 cpus=4 cluster=0
+         restored 1
+         leader 2
          framework f pool=p
          framework e pool=p external
          beat n1
@@ -418,6 +420,7 @@ fn after_a_restore_nothing_is_placed_before_the_agents_report_their_runs() {
          show tasks
          show offers
          agent n1 cpus=4 cluster=1
+         pass 4000
          show tasks",
         "t Pending -
          t Staging n1",
@@ -429,6 +432,8 @@ fn an_agent_that_reports_nothing_after_a_restore_is_not_awaited_forever() {
     check(
         "pool p
          agent n1 cpus=4 cluster=0
+         restored 1
+         leader 2
          framework f pool=p
          beat n1
          task t framework=f cpus=1

@@ -14,12 +14,14 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use manifests::codec;
+use manifests::kinds::VolumeObject;
+use manifests::restore::volume_record;
 use runtime::RunId;
 use runtime::disk_space::DiskThreshold;
 use runtime::edge::files::data_dir::remove_tree;
 use runtime::edge::files::{sync_dir, write_atomic};
 use serde::{Deserialize, Serialize};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::allocation::allocated_bytes;
 use super::filesystem::VolumeImage;
@@ -108,6 +110,23 @@ impl PersistentDir {
         } else {
             PersistentDiskState::Damaged
         })
+    }
+
+    /// Like [`Self::state`], after bringing the record up to date with the Volume. A full disk must not
+    /// make the volume unusable, so a failed write is left to the next call.
+    pub(super) fn state_with(&self, volume: &VolumeObject) -> io::Result<PersistentDiskState> {
+        let mut state = self.state()?;
+        let object = Some(Box::new(volume_record(volume)));
+        if let PersistentDiskState::Present(record) = &mut state
+            && record.object != object
+        {
+            record.object = object;
+            if let Err(error) = write_atomic(&self.path.join(RECORD), &serde_json::to_vec(record)?)
+            {
+                warn!(volume = record.volume, %error, "cannot update the volume's record");
+            }
+        }
+        Ok(state)
     }
 
     pub(super) fn users(&self) -> io::Result<BTreeMap<RunId, PersistentUser>> {
@@ -209,9 +228,14 @@ pub(super) fn has_user(path: &Path, id: &RunId) -> bool {
     user_file(path, id).exists()
 }
 
+/// Returns the record of the volume at `path`. Needs no lock.
+pub(super) fn read_record(path: &Path) -> Option<PersistentRecord> {
+    codec::from_slice(&fs::read(path.join(RECORD)).ok()?).ok()
+}
+
 /// Returns what the volume at `path` takes on the host, up to its size. Needs no lock.
 pub(super) fn charged_bytes(path: &Path) -> Option<u64> {
-    let record: PersistentRecord = codec::from_slice(&fs::read(path.join(RECORD)).ok()?).ok()?;
+    let record = read_record(path)?;
     Some(match allocated_bytes(&path.join("image")) {
         Ok(bytes) => bytes.min(image_size(record.bytes)),
         Err(_) => disk_usage(path, record.bytes).min(record.bytes),
@@ -225,6 +249,7 @@ pub(super) fn initial_record(volume: String, bytes: u64) -> PersistentRecord {
         volume,
         bytes,
         backing: PersistentBacking::Directory { reason },
+        object: None,
     }
 }
 

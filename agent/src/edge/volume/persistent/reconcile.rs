@@ -6,21 +6,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::Api;
-use client::{Backoff, ObjectWatcher, error_chain};
+use client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use manifests::kinds::{VOLUME_FINALIZER, VolumeObject, VolumePhase, VolumeStatus};
+use manifests::restore::volume_record;
 use runtime::edge::kernel::host;
 use serde_json::json;
-use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 use super::directory::{self, CREATION, DELETION, PersistentDir};
 use super::{PersistentVolumes, allocation};
+use crate::edge::sync::inventory::InventoryUploader;
 use crate::volume::persistent::{
     PersistentDiskState, PersistentHealth, PersistentStep, failure_message, image_size, next_step,
     observed_status, size_text,
@@ -45,22 +46,18 @@ pub(in crate::edge::volume) enum VolumeReport {
 }
 
 impl PersistentVolumes {
-    /// Runs forever. `cluster` changes when the cluster was restored from a snapshot.
+    /// Runs forever.
     pub(crate) async fn run(
         self: Arc<Self>,
         client: kube::Client,
         agent: String,
-        cluster: watch::Receiver<String>,
+        inventory: Arc<InventoryUploader>,
     ) {
-        tokio::join!(self.watch(&client, &agent, cluster), self.sync(&client));
+        tokio::join!(self.watch(&client, &agent, &inventory), self.sync(&client));
     }
 
-    async fn watch(
-        &self,
-        client: &kube::Client,
-        agent: &str,
-        mut cluster: watch::Receiver<String>,
-    ) {
+    async fn watch(&self, client: &kube::Client, agent: &str, inventory: &InventoryUploader) {
+        let mut cluster = inventory.subscribe_synced();
         let own = format!("spec.agent={agent}");
         let backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
         let mut watcher = ObjectWatcher::selected(client, None, &own, backoff);
@@ -68,10 +65,17 @@ impl PersistentVolumes {
             |volume: &VolumeObject| volume.spec.csi.is_none().then(|| volume.clone().into());
         loop {
             tokio::select! {
+                biased;
                 Ok(()) = cluster.changed() => watcher.relist(),
                 // An object that is gone never causes a deletion: the cluster may have been restored
                 // from a snapshot that is older than the volume.
                 update = watcher.next_retrying() => {
+                    if let ListWatchUpdate::Synced(_) = update {
+                        inventory.ensure_uploaded(client).await;
+                        if cluster.has_changed().unwrap_or(false) {
+                            continue;
+                        }
+                    }
                     self.objects.send_if_modified(|all| !all.apply(&update, local).is_empty());
                 }
             }
@@ -145,7 +149,7 @@ impl PersistentVolumes {
         let path = self.path(volume)?;
         let dir = PersistentDir::lock(&path)?;
         let (disk, users) = match &dir {
-            Some(dir) => (dir.state()?, self.live_users(dir)?),
+            Some(dir) => (dir.state_with(volume)?, self.live_users(dir)?),
             None => (PersistentDiskState::Absent, Default::default()),
         };
         let users: Vec<String> = users.into_values().map(|user| user.task).collect();
@@ -157,7 +161,7 @@ impl PersistentVolumes {
         let failed = |verb: &str, error: io::Error| format!("cannot {verb}: {error}");
         let problem = match (next_step(volume, &disk, &users), &dir, &disk) {
             (PersistentStep::Create(bytes), ..) => {
-                let created = self.create(&path, name, bytes);
+                let created = self.create(volume, name, bytes);
                 created.err().map(|error| failed("create it", error))
             }
             (PersistentStep::Resize(bytes), Some(dir), PersistentDiskState::Present(record))
@@ -194,12 +198,14 @@ impl PersistentVolumes {
         Ok(VolumeReport::Status(Box::new(status)))
     }
 
-    fn create(&self, path: &Path, name: String, bytes: u64) -> io::Result<()> {
+    fn create(&self, volume: &VolumeObject, name: String, bytes: u64) -> io::Result<()> {
+        let path = &self.path(volume)?;
         if host::features().has_loop_mounts() {
             allocation::check_space(self.data_dir.root(), image_size(bytes), self.min_free)?;
         }
         info!(volume = name, bytes, "creating a persistent volume");
         let mut record = directory::initial_record(name, bytes);
+        record.object = Some(Box::new(volume_record(volume)));
         CREATION.iter().try_for_each(|step| step(path, &mut record))
     }
 }

@@ -21,15 +21,16 @@ use crate::write::{ObjectWrite, WriteAction, WriteContext};
 const NAMESPACE: &str = "n";
 
 /// Returns an object with the name `x`.
-pub(super) fn object(kind: &str, spec: Value) -> Value {
+pub(crate) fn object(kind: &str, spec: Value) -> Value {
     let mut object = json!({"kind": kind, "metadata": {"name": "x"}});
     object["spec"] = spec;
     object
 }
 
-pub(super) fn object_write(action: WriteAction, subresource: &str, body: &Value) -> ObjectWrite {
+pub(crate) fn object_write(action: WriteAction, subresource: &str, body: &Value) -> ObjectWrite {
     let resource = testing::resource(body["kind"].as_str().unwrap());
-    let namespace = resource.namespaced.then_some(NAMESPACE);
+    let own = body["metadata"]["namespace"].as_str();
+    let namespace = resource.namespaced.then(|| own.unwrap_or(NAMESPACE));
     let mut body = body.clone();
     body["apiVersion"] = resource.api_version().into();
     ObjectWrite {
@@ -41,18 +42,24 @@ pub(super) fn object_write(action: WriteAction, subresource: &str, body: &Value)
 }
 
 /// A cluster with one namespace. A write returns its warnings, or the message of its rejection.
-pub(super) struct AdmissionFixture {
-    pub(super) user: User,
+#[derive(Clone)]
+pub(crate) struct AdmissionFixture {
+    pub(crate) user: User,
+    pub(crate) now: Timestamp,
     store: MemoryStore,
 }
 
 impl AdmissionFixture {
     /// The result of a write that waits for a webhook.
-    pub(super) const WEBHOOK_CALLED: &str = "a webhook is called";
+    pub(crate) const WEBHOOK_CALLED: &str = "a webhook is called";
 
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let (user, store) = (User::new("ann", MASTERS), MemoryStore::default());
-        let mut fixture = Self { user, store };
+        let mut fixture = Self {
+            user,
+            now: Timestamp::UNIX_EPOCH,
+            store,
+        };
         let class =
             json!({"kind": "RuntimeClass", "metadata": {"name": "process"}, "handler": "process"});
         for one in [
@@ -64,7 +71,7 @@ impl AdmissionFixture {
         fixture
     }
 
-    pub(super) fn enforce_baseline(&mut self, uri_hosts: &str) {
+    pub(crate) fn enforce_baseline(&mut self, uri_hosts: &str) {
         let metadata = json!({
             "name": NAMESPACE, "annotations": {"stoa.dev/uri-hosts": uri_hosts},
             "labels": {"pod-security.kubernetes.io/enforce": "baseline"},
@@ -73,12 +80,12 @@ impl AdmissionFixture {
             .unwrap();
     }
 
-    pub(super) fn create(&mut self, object: &Value) -> Result<Vec<String>, String> {
+    pub(crate) fn create(&mut self, object: &Value) -> Result<Vec<String>, String> {
         self.write(WriteAction::Create, "", object)
     }
 
     /// Sends a merge patch, which has the object's kind and name.
-    pub(super) fn patch(
+    pub(crate) fn patch(
         &mut self,
         subresource: &str,
         patch: &Value,
@@ -91,7 +98,7 @@ impl AdmissionFixture {
     }
 
     /// Creates an object, and then the tasks of a group as the controllers do.
-    pub(super) fn create_with_members(&mut self, created: &Value) -> Result<(), String> {
+    pub(crate) fn create_with_members(&mut self, created: &Value) -> Result<(), String> {
         self.create(created)?;
         for group in self.list("TaskGroup") {
             self.user = User::controllers();
@@ -105,7 +112,7 @@ impl AdmissionFixture {
         Ok(())
     }
 
-    pub(super) fn list(&self, kind: &str) -> Vec<Value> {
+    pub(crate) fn list(&self, kind: &str) -> Vec<Value> {
         let resource = testing::resource(kind);
         let prefix = keys::resource_prefix(&resource.group, &resource.plural);
         let items = self.store.view().prefix(&prefix);
@@ -123,7 +130,7 @@ impl AdmissionFixture {
     }
 
     /// Creates the objects in one transaction.
-    pub(super) fn create_all(&mut self, objects: &[Value]) -> Result<Vec<String>, String> {
+    pub(crate) fn create_all(&mut self, objects: &[Value]) -> Result<Vec<String>, String> {
         let writes = objects
             .iter()
             .map(|one| object_write(WriteAction::Create, "", one));
@@ -135,13 +142,13 @@ impl AdmissionFixture {
     }
 
     /// Plans with a function that returns warnings, and commits.
-    pub(super) fn plan(
+    pub(crate) fn plan(
         &mut self,
         run: impl FnOnce(&mut StagedTxn, &mut WriteContext<'_>) -> Result<Vec<String>, StatusError>,
     ) -> Result<Vec<String>, String> {
         let view = self.store.view().clone();
         let snapshot = Derived::<AdmissionSnapshot>::default().at(&view);
-        let (calls, now) = (WebhookCalls::default(), Timestamp::UNIX_EPOCH);
+        let (calls, now) = (WebhookCalls::default(), self.now);
         let seed = view.revision().into();
         let mut context = WriteContext::new(&self.user, Authorizer::open(), &REGISTRY, now, seed);
         context.admission.snapshot = Some(&snapshot);

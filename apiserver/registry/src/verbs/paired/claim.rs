@@ -11,6 +11,7 @@ use kube::ResourceExt;
 use manifests::codec;
 use manifests::csi::PROVISIONER_ANNOTATIONS;
 use manifests::kinds::{GROUP, VolumeObject, VolumePhase};
+use manifests::restore::{self, CLAIM_ANNOTATION, ClaimRecord};
 use manifests::storage::{
     self, BIND_COMPLETED_ANNOTATION, LOCAL_DRIVER, PERSISTENT_VOLUME_FINALIZER,
     PROVISIONED_BY_ANNOTATION, VOLUME_NAMESPACE,
@@ -26,15 +27,15 @@ use crate::write::WriteContext;
 pub(super) const CLAIMS: &str = "persistentvolumeclaims";
 pub(super) const PERSISTENT_VOLUMES: &str = "persistentvolumes";
 
-pub(super) fn claim_key(namespace: &str, name: &str) -> Bytes {
+pub(crate) fn claim_key(namespace: &str, name: &str) -> Bytes {
     keys::object("", CLAIMS, Some(namespace), name)
 }
 
-pub(super) fn persistent_volume_key(name: &str) -> Bytes {
+pub(crate) fn persistent_volume_key(name: &str) -> Bytes {
     keys::object("", PERSISTENT_VOLUMES, None, name)
 }
 
-pub(super) fn volume_key(name: &str) -> Bytes {
+pub(crate) fn volume_key(name: &str) -> Bytes {
     keys::object(GROUP, "volumes", Some(VOLUME_NAMESPACE), name)
 }
 
@@ -94,7 +95,7 @@ fn claim_of_deleted_data(staged: &mut StagedTxn, name: &str) -> Option<String> {
     (volume.status?.phase? == "Bound").then_some(claim)
 }
 
-fn has_data(volume: &VolumeObject) -> bool {
+pub(crate) fn has_data(volume: &VolumeObject) -> bool {
     let phase = volume.status.as_ref().map(|status| status.phase);
     volume.metadata.deletion_timestamp.is_none() && phase != Some(VolumePhase::Lost)
 }
@@ -107,7 +108,7 @@ fn stored<T: DeserializeOwned>(staged: &StagedTxn, key: &Bytes) -> Option<T> {
     .ok()
 }
 
-fn claim_key_of(volume: &PersistentVolume) -> Option<Bytes> {
+pub(super) fn claim_key_of(volume: &PersistentVolume) -> Option<Bytes> {
     let to = storage::claim_ref(volume)?;
     Some(claim_key(to.namespace.as_ref()?, to.name.as_ref()?))
 }
@@ -116,6 +117,7 @@ fn sync_claim(staged: &mut StagedTxn, key: &Bytes) -> Option<()> {
     let mut claim: PersistentVolumeClaim = read(staged, key)?;
     let volume_key = persistent_volume_key(storage::volume_name(&claim)?);
     let volume = read(staged, &volume_key).filter(|volume| storage::are_bound(&claim, volume));
+    let has_volume = volume.is_some();
     let volume = volume.filter(|volume| {
         let data = storage::local_volume_name(volume).map(self::volume_key);
         data.is_none_or(|key| read(staged, &key).as_ref().is_some_and(has_data))
@@ -139,7 +141,7 @@ fn sync_claim(staged: &mut StagedTxn, key: &Bytes) -> Option<()> {
             let annotations = claim.metadata.annotations.get_or_insert_default();
             annotations.insert(BIND_COMPLETED_ANNOTATION.to_owned(), "yes".to_owned());
         }
-        None if was_bound => status.phase = Some("Lost".to_owned()),
+        None if was_bound || has_volume => status.phase = Some("Lost".to_owned()),
         None => return None,
     }
     put(staged, key, &claim);
@@ -162,10 +164,12 @@ fn sync_volume(
         status.message = message.map(str::to_owned);
         status.last_phase_transition_time = Some(Time(context.now));
     }
+    record_claim(staged, &volume);
     let mut is_protected = phase == "Bound";
     if let Some(provisioner) = deleting_provisioner(&volume).filter(|_| phase == "Released") {
         let data_key = volume_key(name);
         match read::<VolumeObject>(staged, &data_key) {
+            Some(data) if restore::is_held(&data.metadata) => {}
             Some(mut data) => {
                 mark_deleted(&mut data.metadata, context);
                 put(staged, &data_key, &data);
@@ -188,6 +192,17 @@ fn sync_volume(
     if is_deleted && volume.metadata.finalizers.is_none() {
         remove(staged, &key, removed);
     }
+    Some(())
+}
+
+/// Records a local volume's claim on its Volume, from where the agent stores it beside the data.
+fn record_claim(staged: &mut StagedTxn, volume: &PersistentVolume) -> Option<()> {
+    let key = volume_key(storage::local_volume_name(volume)?);
+    let mut data: VolumeObject = read(staged, &key)?;
+    let record = ClaimRecord::missing_annotation(volume, &data)?;
+    data.annotations_mut()
+        .insert(CLAIM_ANNOTATION.to_owned(), record);
+    put(staged, &key, &data);
     Some(())
 }
 

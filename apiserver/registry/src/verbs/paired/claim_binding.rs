@@ -25,7 +25,7 @@ use objects::status::{GroupResource, StatusError};
 use serde_json::{Value, json};
 
 use super::claim::{CLAIMS, PERSISTENT_VOLUMES, claim_key, persistent_volume_key, volume_key};
-use super::{new_metadata, put, read};
+use super::{new_metadata, put, read, restored_claim};
 use crate::plugins::pool_access;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
@@ -76,9 +76,9 @@ pub(crate) fn bind_claims(
     Ok(())
 }
 
-/// Provisions the local volumes of the written claims for which a node is selected. kube-scheduler binds a Pod
-/// only after that.
-pub(super) fn provision_selected(staged: &mut StagedTxn, context: &mut WriteContext<'_>) {
+/// Binds the written claims whose data a restore has found, and provisions the local volumes of those for which
+/// a node is selected. kube-scheduler binds a Pod only after that.
+pub(super) fn bind_written(staged: &mut StagedTxn, context: &mut WriteContext<'_>) {
     let is_claim =
         |key: &&Bytes| keys::parse(key).is_some_and(|it| (it.group, it.plural) == ("", CLAIMS));
     for key in Vec::from_iter(
@@ -88,6 +88,7 @@ pub(super) fn provision_selected(staged: &mut StagedTxn, context: &mut WriteCont
             .filter(is_claim)
             .cloned(),
     ) {
+        restored_claim::bind(staged, &key);
         provision_if_selected(staged, context, &key);
     }
 }
@@ -256,29 +257,13 @@ impl ClaimingTask<'_> {
         data.status = Some(status);
         put(staged, &volume_key(&name), &data);
 
-        let mut metadata = new_metadata(context, None, &name);
-        metadata.finalizers = Some(vec![PERSISTENT_VOLUME_FINALIZER.to_owned()]);
-        let provisioner = (PROVISIONED_BY_ANNOTATION.into(), LOCAL_DRIVER.into());
-        metadata.annotations = Some([provisioner].into());
         let spec = PersistentVolumeSpec {
             access_modes,
-            capacity: Some([(STORAGE.to_owned(), Quantity(size))].into()),
-            csi: Some(CSIPersistentVolumeSource {
-                driver: LOCAL_DRIVER.to_owned(),
-                volume_handle: name,
-                ..CSIPersistentVolumeSource::default()
-            }),
-            node_affinity: Some(affinity_to(self.agent)),
             persistent_volume_reclaim_policy: class.reclaim_policy.clone(),
             storage_class_name: class.metadata.name.clone(),
-            volume_mode: Some("Filesystem".to_owned()),
             ..PersistentVolumeSpec::default()
         };
-        Ok(PersistentVolume {
-            metadata,
-            spec: Some(spec),
-            status: None,
-        })
+        Ok(local_persistent_volume(context, &data, spec))
     }
 
     /// Returns what the agent mounts for a bound PersistentVolume.
@@ -322,6 +307,35 @@ impl ClaimingTask<'_> {
     fn is_selected(&self, terms: Option<&[NodeSelectorTerm]>) -> bool {
         let matches = |term| matches_node(term, self.agent, &self.agent_labels);
         terms.is_none_or(|terms| terms.iter().any(matches))
+    }
+}
+
+/// Returns the PersistentVolume that describes a Volume. `spec` has what the Volume does not determine.
+pub(crate) fn local_persistent_volume(
+    context: &mut WriteContext<'_>,
+    data: &VolumeObject,
+    spec: PersistentVolumeSpec,
+) -> PersistentVolume {
+    let name = data.metadata.name.clone().unwrap_or_default();
+    let mut metadata = new_metadata(context, None, &name);
+    metadata.finalizers = Some(vec![PERSISTENT_VOLUME_FINALIZER.to_owned()]);
+    let provisioner = (PROVISIONED_BY_ANNOTATION.into(), LOCAL_DRIVER.into());
+    metadata.annotations = Some([provisioner].into());
+    let spec = PersistentVolumeSpec {
+        capacity: Some([(STORAGE.to_owned(), Quantity(data.spec.size.clone()))].into()),
+        csi: Some(CSIPersistentVolumeSource {
+            driver: LOCAL_DRIVER.to_owned(),
+            volume_handle: name,
+            ..CSIPersistentVolumeSource::default()
+        }),
+        node_affinity: Some(affinity_to(&data.spec.agent)),
+        volume_mode: Some("Filesystem".to_owned()),
+        ..spec
+    };
+    PersistentVolume {
+        metadata,
+        spec: Some(spec),
+        status: None,
     }
 }
 

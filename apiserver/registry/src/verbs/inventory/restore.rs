@@ -1,0 +1,116 @@
+//! Detects a restore, and decides which agents the restored cluster believes.
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
+use manifests::kinds::agent_group::{AgentGroupSpec, HostProvisioning, HostState};
+use manifests::kinds::recovery::{
+    RECOVERY_STATE_NAME, RecoveryState, RecoveryStateSpec, RecoveryStatus, RestoreProgress,
+};
+use manifests::kinds::{Agent, AgentGroup, GROUP};
+use objects::keys;
+
+use super::key_of;
+use crate::staged_txn::StagedTxn;
+use crate::verbs::paired::{new_metadata, put, read};
+use crate::write::WriteContext;
+
+/// How long after a restore an agent that the snapshot does not know is believed. A host that joins later
+/// must not be able to claim a workload's Pod, and with it its Secrets.
+const UNKNOWN_AGENT_WINDOW: SignedDuration = SignedDuration::from_hours(24);
+
+/// Records the id of the cluster, and a restore if the state is another cluster's. A leader does this before
+/// its controllers start. Returns the recovery state.
+pub fn ensure_recorded(
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
+    cluster: &str,
+) -> RecoveryStatus {
+    let key = key_of::<RecoveryState>(None, RECOVERY_STATE_NAME);
+    let stored = staged.peek::<RecoveryState>(&key);
+    let mut status = stored.and_then(|state| state.status).unwrap_or_default();
+    let is_restored = match status.cluster.replace(cluster.to_owned()) {
+        Some(before) if before == cluster => return status,
+        Some(_) => true,
+        None => has_only_foreign_agents(staged, cluster),
+    };
+    status.restore = is_restored.then_some(RestoreProgress {
+        at: MicroTime(context.now),
+        first_heartbeat_at: None,
+        resumed_at: None,
+    });
+    let metadata = match read::<RecoveryState>(staged, &key) {
+        Some(state) => state.metadata,
+        None => new_metadata(context, None, RECOVERY_STATE_NAME),
+    };
+    let state = RecoveryState {
+        metadata,
+        spec: RecoveryStateSpec {},
+        status: Some(status.clone()),
+    };
+    // A leader of a release up to 0.2.0 has not defined the kind.
+    if context
+        .registry
+        .by_plural(GROUP, "recoverystates")
+        .is_some()
+    {
+        put(staged, &key, &state);
+    }
+    status
+}
+
+/// In a snapshot of a release up to 0.2.0, only the Agents have the id of their cluster.
+fn has_only_foreign_agents(staged: &StagedTxn, cluster: &str) -> bool {
+    let agents = staged
+        .stored_keys(&keys::resource_prefix(GROUP, "agents"))
+        .collect::<Vec<_>>();
+    let ids = agents
+        .iter()
+        .filter_map(|key| staged.peek::<Agent>(key)?.status?.cluster);
+    let mut ids = ids.peekable();
+    ids.peek().is_some() && ids.all(|id| id != cluster)
+}
+
+/// Returns the restore, if the cluster believes what this agent reports of the time before it. It does so
+/// for one inventory.
+pub(super) fn open_to(
+    recovery: RecoveryStatus,
+    agent: &Agent,
+    now: Timestamp,
+) -> Option<RestoreProgress> {
+    let reported_to = agent.status.as_ref().and_then(|it| it.cluster.as_ref());
+    recovery.restore.filter(|restore| match reported_to {
+        Some(_) => reported_to != recovery.cluster.as_ref(),
+        None => now.duration_since(restore.at.0) < UNKNOWN_AGENT_WINDOW,
+    })
+}
+
+/// Readmits a host that joined an AgentGroup after the snapshot was taken, and holds it. Its Agent gets the
+/// taints of its group, or a cordon if the group is unknown too.
+pub fn readmit_host(staged: &mut StagedTxn, context: &mut WriteContext<'_>, name: &str) {
+    let key = key_of::<Agent>(None, name);
+    let present = read::<Agent>(staged, &key);
+    if present.as_ref().is_some_and(Agent::has_registered) {
+        return;
+    }
+    let group = name.rsplit_once('-').map_or(name, |(group, _)| group);
+    let mut agent = present.unwrap_or_else(|| {
+        let known = staged.peek::<AgentGroup>(&key_of::<AgentGroup>(None, group));
+        let is_unknown = known.is_none();
+        let group = known.unwrap_or_else(|| AgentGroup::new(group, AgentGroupSpec::default()));
+        let mut agent = group.new_agent(name);
+        agent.spec.unschedulable = is_unknown;
+        agent.metadata = ObjectMeta {
+            labels: agent.metadata.labels,
+            finalizers: agent.metadata.finalizers,
+            ..new_metadata(context, None, name)
+        };
+        agent
+    });
+    // Otherwise the provisioner would start it again.
+    agent.status.get_or_insert_default().provisioning = Some(HostProvisioning {
+        state: HostState::Started,
+        ..HostProvisioning::default()
+    });
+    manifests::restore::hold(&mut agent.metadata);
+    put(staged, &key, &agent);
+}

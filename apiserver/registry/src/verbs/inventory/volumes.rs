@@ -1,0 +1,120 @@
+//! Compares a reported volume with the Volumes of a restored cluster. One that is newer than the snapshot
+//! becomes an object again, with its uid, which names its directory. One that has grown keeps its size.
+
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::ResourceExt;
+use manifests::kinds::agent_group::is_borrowed;
+use manifests::kinds::{VolumeObject, VolumePhase};
+use manifests::resources::Milli;
+use manifests::restore::{self, CLAIM_ANNOTATION, ClaimRecord, KnownVolume};
+use manifests::storage::{self, STORAGE, VOLUME_NAMESPACE};
+
+use super::{InventoryPlan, own_key};
+use crate::verbs::paired::claim::has_data;
+
+impl InventoryPlan<'_, '_> {
+    /// Returns `None` if the volume is left without an object.
+    pub(super) fn apply_volume(&mut self, known: &KnownVolume) -> Option<()> {
+        let size = Milli::from_units(known.bytes.try_into().ok()?)?;
+        let mut reported = restore::volume_record(&known.object);
+        self.name.clone_into(&mut reported.spec.agent);
+        reported.spec.size = size.bytes_text();
+        reported.spec.csi = None;
+        // A tenant can write any annotation on a Volume of their own.
+        if reported.namespace()? != VOLUME_NAMESPACE {
+            reported.annotations_mut().remove(CLAIM_ANNOTATION);
+        }
+        // For a volume whose name is taken.
+        let mut renamed = reported.clone();
+        renamed.metadata.namespace = Some(VOLUME_NAMESPACE.to_owned());
+        renamed.metadata.name = Some(format!("restored-{}", reported.uid()?));
+        let stored = [&reported, &renamed].map(|it| self.stored_volume(it));
+        let is_same = |it: &VolumeObject| it.uid() == reported.uid() && it.spec.agent == self.name;
+        let stored = stored.into_iter().flatten().find(is_same);
+        if self.restore.is_none() || is_borrowed(&self.agent.spec.taints) {
+            return stored.map(drop);
+        }
+        if let Some(stored) = stored {
+            self.update_volume(stored, &reported);
+            return Some(());
+        }
+        self.has_differences = true;
+        let created = self
+            .free_name(&reported)
+            .and_then(|()| self.create(&reported));
+        let mut volume = created.or_else(|| self.create(&renamed))?;
+        restore::hold(&mut volume.metadata);
+        self.set_size(&mut volume, size);
+        self.restore_binding(&volume);
+        Some(())
+    }
+
+    fn stored_volume(&mut self, like: &VolumeObject) -> Option<VolumeObject> {
+        self.read(like.namespace().as_deref(), &like.name_any())
+    }
+
+    /// Creates the volume's namespace, and removes a Volume that had its name earlier. Returns `None` if the
+    /// name is taken.
+    fn free_name(&mut self, volume: &VolumeObject) -> Option<()> {
+        let name = volume.namespace()?;
+        if self.is_namespace_newer(&name, volume.creation_timestamp().as_ref()) {
+            return None;
+        }
+        if self.read::<Namespace>(None, &name).is_none() {
+            let mut namespace = Namespace::default();
+            namespace.metadata.name = Some(name.clone());
+            self.create(&namespace)?;
+        }
+        let Some(other) = self.stored_volume(volume) else {
+            return Some(());
+        };
+        // The name was free when this one was created, so the data of an earlier one had been deleted.
+        let is_earlier = other.creation_timestamp() <= volume.creation_timestamp()
+            && name != VOLUME_NAMESPACE
+            && !restore::is_held(&other.metadata);
+        let is_unused = !self.has_resumed() || !has_data(&other);
+        (is_earlier && is_unused).then(|| self.staged.remove(&own_key(&other)))
+    }
+
+    /// Takes over the changes of a known Volume whose loss would endanger its data.
+    fn update_volume(&mut self, mut stored: VolumeObject, reported: &VolumeObject) -> Option<()> {
+        let size = reported.requested_size();
+        if size > stored.requested_size() || Some(size) > stored.allocated_size() {
+            self.set_size(&mut stored, size);
+        }
+        let before = ClaimRecord::of(&stored)?;
+        let claim = ClaimRecord::of(reported).filter(|claim| claim.since >= before.since)?;
+        let is_rebound = claim.uid != before.uid;
+        if is_rebound || claim.reclaim_policy != before.reclaim_policy {
+            stored
+                .metadata
+                .annotations
+                .clone_from(&reported.metadata.annotations);
+            restore::hold(&mut stored.metadata);
+            self.put(&stored);
+        }
+        is_rebound.then(|| self.restore_binding(&stored))?
+    }
+
+    /// Stores a Volume whose data exists, and has this size.
+    fn set_size(&mut self, volume: &mut VolumeObject, size: Milli) -> Option<()> {
+        volume.spec.size = size.max(volume.requested_size()).bytes_text();
+        let status = volume.status.get_or_insert_default();
+        status.phase = VolumePhase::Ready;
+        status.allocated = Some(size.bytes_text());
+        status.size = Some(size.bytes_text());
+        self.put(volume);
+        // The controllers would otherwise reduce the Volume to the old capacity.
+        let name = volume.name_any();
+        let mut described: PersistentVolume = self.read(None, &name)?;
+        if volume.namespace()? == VOLUME_NAMESPACE
+            && storage::local_volume_name(&described)? == name
+        {
+            let capacity = (STORAGE.to_owned(), Quantity(size.bytes_text()));
+            described.spec.as_mut()?.capacity = Some([capacity].into());
+            self.put(&described);
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,58 @@
+//! What a claim needs to get its data back after a restore, and the warning if it may not.
+
+use kube::ResourceExt;
+use manifests::bundle::TransactionOperation;
+use manifests::restore::{CLAIM_ANNOTATION, ClaimRecord};
+use manifests::storage::{self, BIND_COMPLETED_ANNOTATION, VOLUME_NAMESPACE};
+use serde_json::json;
+
+use super::{CachedClaim, event};
+use crate::effect::EventRecord;
+use crate::model::ObjectKey;
+use crate::object_cache::{ObjectCache, object_ref};
+use crate::ops;
+
+/// Velero puts it on every object that it restores.
+const VELERO_LABEL: &str = "velero.io/restore-name";
+
+/// Returns the write that records the claim of this PersistentVolume on its Volume. Only a Volume that
+/// a server up to 0.2.0 has bound needs it.
+pub(super) fn record_claim(cache: &ObjectCache, name: &str) -> Option<Vec<TransactionOperation>> {
+    let data = cache.volumes.get(&ObjectKey::new(VOLUME_NAMESPACE, name));
+    let data = data.filter(|data| !data.object.annotations().contains_key(CLAIM_ANNOTATION))?;
+    let record = ClaimRecord::missing_annotation(cache.persistent_volume(name)?, &data.object)?;
+    let mut metadata = ops::preconditions(&data.meta);
+    metadata["annotations"] = json!({ CLAIM_ANNOTATION: record });
+    let body = json!({ "metadata": metadata });
+    Some(vec![ops::patch_object(&object_ref(&**data), body)])
+}
+
+/// Returns the warning for an unbound claim that may have had data.
+pub(super) fn empty_volume_event(cache: &ObjectCache, claim: &CachedClaim) -> Option<EventRecord> {
+    let object = &claim.object;
+    if storage::volume_name(object).is_some() || storage::has_data_source(object) {
+        return None;
+    }
+    let is_copy = object.labels().contains_key(VELERO_LABEL)
+        || object.annotations().contains_key(BIND_COMPLETED_ANNOTATION);
+    let message = if is_copy {
+        "the claim was restored without its data, so its volume starts empty; fill it with your backup \
+         tool, or with `stoa claim import`"
+            .to_owned()
+    } else {
+        let recovery = &cache.recovery;
+        recovery.restore.as_ref()?;
+        let mut agents = cache.agents.iter();
+        let agent = agents
+            .find(|it| recovery.lacks_inventory(it.cluster.as_deref(), it.meta.created_ms))?;
+        format!(
+            "the cluster was restored, and agent {} has not reported its volumes; unless it does so \
+             first, the claim gets an empty volume, even if it had data there",
+            agent.name
+        )
+    };
+    Some(EventRecord {
+        warning: true,
+        ..event(claim, "EmptyVolume", message)
+    })
+}
