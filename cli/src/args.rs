@@ -5,8 +5,8 @@ use clap::{Parser, Subcommand};
 use crate::command::{
     apply, attach, auth, cluster_info, completion, console, contexts, convert, cordon, cp, create,
     defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward, get,
-    hello_server, label, logs, man, member, patch, provision, proxy, replace, resources, rollout,
-    run, scale, secrets, set, simulate, snapshot, taint, token, top, version, wait, why,
+    hello_server, label, logs, man, member, patch, provision, proxy, recovery, replace, resources,
+    rollout, run, scale, secrets, set, simulate, snapshot, taint, token, top, version, wait, why,
 };
 use crate::connect::ConnectionFlags;
 use crate::{agent, doctor, server, up};
@@ -116,6 +116,8 @@ pub(crate) enum CliCommand {
     Member(member::Args),
     /// Back up all objects to a file, or restore a new cluster from one
     Snapshot(snapshot::Args),
+    /// After a restore, list what is newer than the snapshot, and keep or discard it
+    Recovery(recovery::Args),
     /// Manage encryption at rest
     Secrets(secrets::Args),
     /// List the kinds that the server supports

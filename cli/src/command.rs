@@ -84,6 +84,8 @@ pub(crate) mod member;
 
 pub(crate) mod snapshot;
 
+pub(crate) mod recovery;
+
 pub(crate) mod resources;
 
 pub(crate) mod cluster_info;

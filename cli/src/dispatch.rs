@@ -11,8 +11,8 @@ use crate::args::{Cli, CliCommand};
 use crate::command::{
     apply, attach, auth, cluster_info, completion, console, contexts, convert, cordon, cp, create,
     defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward, get,
-    hello_server, label, logs, man, member, patch, provision, proxy, replace, resources, rollout,
-    run, scale, secrets, set, simulate, snapshot, taint, token, top, version, wait, why,
+    hello_server, label, logs, man, member, patch, provision, proxy, recovery, replace, resources,
+    rollout, run, scale, secrets, set, simulate, snapshot, taint, token, top, version, wait, why,
 };
 use crate::exit::{CliError, CliResult};
 use crate::{agent, config, doctor, kubectl, server, up};
@@ -136,6 +136,7 @@ fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
         | CliCommand::Completion(_)
         | CliCommand::Man(_)
         | CliCommand::Snapshot(_)
+        | CliCommand::Recovery(_)
         | CliCommand::Version(_) => return Builder::new_current_thread().enable_all().build(),
     };
     Builder::new_multi_thread()
@@ -197,6 +198,7 @@ async fn run_command(cli: Cli) -> CliResult {
         CliCommand::Defrag(args) => Box::pin(defrag::run(args, &outer)).await,
         CliCommand::Simulate(args) => simulate::run(&args),
         CliCommand::Member(args) => Box::pin(member::run(args, &outer)).await,
+        CliCommand::Recovery(args) => Box::pin(recovery::run(args, &outer)).await,
         CliCommand::Snapshot(args) => Box::pin(snapshot::run(args, &outer)).await,
         CliCommand::Secrets(args) => Box::pin(secrets::run(args, &outer)).await,
         CliCommand::ApiResources(args) => Box::pin(resources::run(args, &outer)).await,

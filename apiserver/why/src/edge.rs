@@ -6,6 +6,8 @@ pub(crate) mod diagnose;
 
 mod related;
 
+pub(crate) mod restore;
+
 pub(crate) mod object;
 
 pub(crate) mod problems;

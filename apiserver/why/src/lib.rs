@@ -25,11 +25,14 @@ mod response;
 
 mod problems;
 
+pub mod restore;
+
 mod edge;
 
 pub use edge::diagnose::Diagnosis;
 pub use edge::object::explain_object;
 pub use edge::problems::list_problems;
 pub use edge::read::get;
+pub use edge::restore::restore_differences;
 pub use problems::{Problem, ProblemList};
 pub use response::{Why, WhyReference};

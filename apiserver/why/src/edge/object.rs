@@ -20,6 +20,7 @@ use serde_json::Value;
 use super::diagnose::Diagnosis;
 use super::read::{self, ReadResult};
 use super::related::RelatedObjects;
+use super::restore;
 use crate::explain::{self, deletion, reservation, workload};
 use crate::outline::ObjectOutline;
 use crate::response::{Why, WhyReference};
@@ -58,7 +59,7 @@ pub async fn explain_object(
         (API_VERSION, "TaskGroup") => Box::pin(diagnosis.group(&decode(object)?)).await?,
         (API_VERSION, "Reservation") => reservation::describe(&decode(object)?),
         (API_VERSION, "AgentGroup") => explain::agent_group::describe(&decode(object)?, now),
-        (API_VERSION, "RecoveryState") => explain::recovery::describe(&decode(object)?),
+        (API_VERSION, "RecoveryState") => Box::pin(explain_recovery(client)).await,
         (API_VERSION, "Framework") if is_external(&decode(object)?) => {
             Box::pin(diagnosis.offers_of(decode(object)?))
                 .await
@@ -201,6 +202,14 @@ async fn explain_task(
     Ok(lines)
 }
 
+async fn explain_recovery(client: &Client) -> Vec<String> {
+    let status = restore::recovery_status(client).await;
+    match restore::describe_held(client, &status).await {
+        lines if lines.is_empty() => explain::recovery::describe_last_hold(&status),
+        lines => lines,
+    }
+}
+
 /// Explains a hold that stops the deadlines of this kind. A task has it in its own status, which
 /// users can read without access to the RecoveryState.
 async fn explain_hold(client: &Client, outline: &ObjectOutline) -> Vec<String> {
@@ -211,10 +220,7 @@ async fn explain_hold(client: &Client, outline: &ObjectOutline) -> Vec<String> {
     if !has_deadlines {
         return Vec::new();
     }
-    let hold = read::recovery_hold(client).await;
-    hold.iter()
-        .flat_map(explain::recovery::describe_hold)
-        .collect()
+    explain::recovery::describe_waits(&restore::recovery_status(client).await)
 }
 
 /// For a Pod or its Task, returns what the Pod's events and log add.

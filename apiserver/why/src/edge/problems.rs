@@ -21,8 +21,8 @@ use self::network::add_network;
 use self::servers::add_servers;
 use super::diagnose::Diagnosis;
 use super::read::{self, ReadResult};
+use super::restore;
 use crate::explain::first_names;
-use crate::explain::recovery::describe_hold;
 use crate::explain::workload::{PodsWithCause, condition_line};
 use crate::problems::{Problem, ProblemExample, ProblemGroup, ProblemGroups, ProblemList};
 use crate::response::Why;
@@ -262,9 +262,11 @@ async fn add_hosts(
     if groups.wants("agents") {
         let path = read::stoa_collection(None, "agents");
         optional(read::for_each(client, &path, |agent| add_agent(groups, &agent)).await)?;
-        if let Some(hold) = read::recovery_hold(client).await {
+        let status = restore::recovery_status(client).await;
+        let held = Box::pin(restore::describe_held(client, &status)).await;
+        if !held.is_empty() {
             let subject = "recoverystate/cluster".to_owned();
-            let lines = ProblemExample::Lines(describe_hold(&hold));
+            let lines = ProblemExample::Lines(held);
             groups.add(
                 (String::new(), subject.clone()),
                 subject,

@@ -9,7 +9,6 @@ use kube::Client;
 use kube::client::Body;
 use manifests::codec;
 use manifests::kinds::API_VERSION;
-use manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryHold, RecoveryState};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -125,10 +124,4 @@ pub(super) fn error_text(error: &ApiRequestError) -> String {
         ApiRequestError::Status(status) => format!("{} ({})", status.message, status.reason),
         ApiRequestError::NoResponse(_) => client::error_chain(error),
     }
-}
-
-/// Returns the cluster's hold, if it has one and the user may read it.
-pub(super) async fn recovery_hold(client: &Client) -> Option<RecoveryHold> {
-    let path = stoa_object(None, "recoverystates", RECOVERY_STATE_NAME);
-    get::<RecoveryState>(client, &path).await.ok()?.status?.hold
 }

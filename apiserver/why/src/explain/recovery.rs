@@ -1,13 +1,32 @@
 //! Explains the recovery state: what is held, why, and until when.
 
-use manifests::kinds::recovery::{HoldScope, RecoveryHold, RecoveryState};
+use manifests::kinds::recovery::{HoldScope, RecoveryHold, RecoveryStatus};
 
-/// Returns the lines about the RecoveryState.
-pub(crate) fn describe(state: &RecoveryState) -> Vec<String> {
-    let status = state.status.clone().unwrap_or_default();
-    if let Some(hold) = &status.hold {
-        return describe_hold(hold);
+use super::first_names;
+
+/// Returns the lines about a hold, and about the wait after a restore.
+pub(crate) fn describe_waits(status: &RecoveryStatus) -> Vec<String> {
+    const RESTORED: &str = "the cluster was restored: placement and workloads wait until the agents have \
+        reported their runs and volumes";
+    let restored = status.awaits_inventories().then(|| RESTORED.to_owned());
+    let hold = status.hold.iter().flat_map(describe_hold);
+    restored.into_iter().chain(hold).collect()
+}
+
+/// Returns the lines about the objects that a restore holds.
+pub(crate) fn describe_differences(ids: &[String]) -> Vec<String> {
+    if ids.is_empty() {
+        return Vec::new();
     }
+    vec![
+        format!("held since the restore: {}", first_names(ids)),
+        "`stoa recovery list` shows how they differ from the snapshot; keep or discard each"
+            .to_owned(),
+    ]
+}
+
+/// Returns the lines about a state that holds nothing.
+pub(crate) fn describe_last_hold(status: &RecoveryStatus) -> Vec<String> {
     let last = status.outages.iter().max_by_key(|outage| &outage.until);
     let last = last.map(|outage| {
         format!(
@@ -21,7 +40,7 @@ pub(crate) fn describe(state: &RecoveryState) -> Vec<String> {
 }
 
 /// Returns the lines about a hold.
-pub(crate) fn describe_hold(hold: &RecoveryHold) -> Vec<String> {
+fn describe_hold(hold: &RecoveryHold) -> Vec<String> {
     let held = match hold.cause.affects(HoldScope::Cluster) {
         true => {
             "held: replacement of unreachable agents' tasks and Pods, preemption, removal of idle or \

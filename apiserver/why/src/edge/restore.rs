@@ -1,0 +1,67 @@
+//! Reads the recovery state, and the objects that a restore holds.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::{Client, ResourceExt};
+use manifests::kinds::recovery::{RECOVERY_STATE_NAME, RecoveryState, RecoveryStatus};
+use manifests::kinds::{Agent, VolumeObject};
+use manifests::restore::HOLD_LABEL;
+use manifests::storage::VOLUME_NAMESPACE;
+
+use super::read::{self, ReadResult};
+use crate::explain::recovery::{describe_differences, describe_waits};
+use crate::restore::RestoreDifference;
+use crate::url::with_query;
+
+/// Lists what waits for an operator's decision after a restore.
+///
+/// # Errors
+/// The user may not list Agents, Volumes or PersistentVolumes.
+pub async fn restore_differences(
+    client: &Client,
+    recovery: &RecoveryStatus,
+) -> ReadResult<Vec<RestoreDifference>> {
+    let mut found = Vec::new();
+    if recovery.restore.is_none() {
+        return Ok(found);
+    }
+    let path = with_query(
+        &read::stoa_collection(None, "volumes"),
+        &[("labelSelector", HOLD_LABEL)],
+    );
+    let mut volumes: Vec<VolumeObject> = read::list(client, &path).await?;
+    volumes.retain(|volume| volume.metadata.deletion_timestamp.is_none());
+    let mut described = BTreeMap::new();
+    if !volumes.is_empty() {
+        let add = |one: PersistentVolume| _ = described.insert(one.name_any(), one);
+        read::for_each(client, "/api/v1/persistentvolumes", add).await?;
+    }
+    for volume in &volumes {
+        let is_provisioned = volume.namespace().as_deref() == Some(VOLUME_NAMESPACE);
+        let own = described.get(&volume.name_any()).filter(|_| is_provisioned);
+        found.push(RestoreDifference::of_volume(volume, own));
+    }
+    let add = |agent: Agent| {
+        let is_deleted = agent.metadata.deletion_timestamp.is_some();
+        found.extend(RestoreDifference::of_agent(&agent, recovery).filter(|_| !is_deleted));
+    };
+    read::for_each(client, &read::stoa_collection(None, "agents"), add).await?;
+    Ok(found)
+}
+
+/// Returns the recovery state. It is empty if the user may not read it.
+pub(super) async fn recovery_status(client: &Client) -> RecoveryStatus {
+    let path = read::stoa_object(None, "recoverystates", RECOVERY_STATE_NAME);
+    let state = read::get::<RecoveryState>(client, &path).await.ok();
+    state.and_then(|state| state.status).unwrap_or_default()
+}
+
+/// Returns the lines about everything that is held.
+pub(super) async fn describe_held(client: &Client, status: &RecoveryStatus) -> Vec<String> {
+    let differences = restore_differences(client, status)
+        .await
+        .unwrap_or_default();
+    let ids = Vec::from_iter(differences.iter().map(RestoreDifference::id));
+    [describe_waits(status), describe_differences(&ids)].concat()
+}
