@@ -21,14 +21,13 @@ use objects::{keys, metadata, object};
 use registry::kinds::namespace::PROTECTED;
 use registry::kinds::pod::{PROCESS_RUNTIME, SYSTEM_PRIORITIES};
 use registry::rbac::GROUP;
-use registry::read::ReadRevision;
 use registry::staged_txn::StagedTxn;
 use registry::verbs::paired::node::LEASE_NAMESPACE;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
-use crate::call::{Annotations, EngineReply, TransactionCall};
-use crate::engine::ApiEngine;
+use crate::call::{Annotations, TransactionCall};
+use crate::leader_api::LeaderApi;
 
 /// Creates missing objects and updates our definitions, without webhooks and policies. A new leader
 /// calls this; repeating it changes nothing.
@@ -36,7 +35,7 @@ use crate::engine::ApiEngine;
 /// # Errors
 /// The store cannot commit.
 pub(crate) async fn ensure_system_objects(
-    engine: &ApiEngine,
+    engine: &dyn LeaderApi,
     now: Timestamp,
     seed: u128,
 ) -> Result<(), StatusError> {
@@ -50,10 +49,10 @@ pub(crate) async fn ensure_system_objects(
         operation("apiextensions.k8s.io/v1", CRD_PLURAL, &name, &body)
     });
     // A stale view could undo additions to a role.
-    let view = engine.view(ReadRevision::Latest).await?;
+    let view = engine.latest_view().await?;
     // These come first, because a server is ready once the namespace `default` exists.
-    let (stamp, flags) = ((now, !seed), engine.service_flags);
-    let others = network::other_servers(engine).await?;
+    let (stamp, flags) = ((now, !seed), engine.service_flags());
+    let others = engine.other_servers().await?;
     let plan = |staged: &mut StagedTxn| {
         // Each source of uids needs a seed of its own.
         storage::ensure_default_class(staged, now, seed.rotate_left(64));
@@ -88,7 +87,7 @@ pub(crate) async fn ensure_system_objects(
 /// Applies all that the verbs accept. A user may have replaced an object with one whose immutable
 /// fields differ from ours, and that must not keep the leader from starting.
 async fn apply_each(
-    engine: &ApiEngine,
+    engine: &dyn LeaderApi,
     operations: &[Box<RawValue>],
     now: Timestamp,
     seed: u128,
@@ -111,7 +110,7 @@ fn is_rejection(failure: &StatusError) -> bool {
 }
 
 async fn apply(
-    engine: &ApiEngine,
+    engine: &dyn LeaderApi,
     operations: &[Box<RawValue>],
     now: Timestamp,
     seed: u128,
@@ -131,8 +130,7 @@ async fn apply(
         runs_admission: false,
         annotations: Annotations::default(),
     };
-    let _objects: EngineReply = engine.transaction(call).await?;
-    Ok(())
+    engine.transaction(call).await
 }
 
 /// Returns an operation as text, because the trees of all definitions together take megabytes.

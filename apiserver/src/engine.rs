@@ -398,7 +398,7 @@ fn parse_body(body: &RawBody, bytes_max: usize) -> Result<ParsedBody, StatusErro
     body::parse(body)
 }
 
-fn parse(call: &ResourceCall) -> Result<ObjectWrite, StatusError> {
+pub(crate) fn parse(call: &ResourceCall) -> Result<ObjectWrite, StatusError> {
     let mut write = ObjectWrite {
         action: WriteAction::Create,
         resource: Arc::clone(&call.resource),

@@ -30,6 +30,8 @@ mod render;
 
 mod engine;
 
+mod leader_api;
+
 mod memory_server;
 
 mod scope;
@@ -83,6 +85,7 @@ pub use edge::handlers::stoa_routes::CLUSTER_ROUTES;
 pub use heartbeats::Heartbeats;
 pub use leader_contact::LeaderContact;
 pub use memory_server::MemoryApiServer;
+pub use reconcilers::MemoryReconcilers;
 pub use registry::apply_order;
 pub use registry::service_ranges::{ClusterIpRange, NodePortRange, ServiceRangeFlags};
 pub use service::{

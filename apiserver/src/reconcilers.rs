@@ -33,6 +33,8 @@ mod tokens;
 
 mod failure_log;
 
+mod memory;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,16 +46,21 @@ use objects::metadata;
 use objects::params::Params;
 use objects::status::StatusError;
 use objects::user::User;
+use registry::staged_txn::StagedTxn;
+use registry::verbs;
+use registry::write::WriteContext;
 use serde_json::Value;
 use store::{HistoryRecord, StoreView};
 
-use crate::ambient;
 use crate::authn::issuer::Issuer;
 use crate::call::{Annotations, RequestVerb, ResourceCall};
 use crate::engine::ApiEngine;
 use crate::engine::write::WriteRequest;
+use crate::leader_api::LeaderApi;
 use crate::pki::CaSet;
 use failure_log::ReconcileFailureLog;
+pub use memory::MemoryReconcilers;
+pub(crate) use network::api_endpoints;
 use queue::ReconcilerQueue;
 
 /// Delay between two reads of the change history. Most changes affect no reconciler, so they are
@@ -75,7 +82,7 @@ pub(crate) trait StoreReconciler: Send + Sync {
     fn all_keys(&self, view: &StoreView) -> Vec<String>;
 
     /// Reconciles one key. Idempotent.
-    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, item: &'a str) -> ReconcileFuture<'a>;
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, item: &'a str) -> ReconcileFuture<'a>;
 
     /// Queues keys when something outside the store changes.
     fn watch_other_inputs<'a>(
@@ -112,27 +119,31 @@ pub(crate) struct StoreReconcilers {
     reconcilers: Vec<(Box<dyn StoreReconciler>, ReconcilerQueue)>,
 }
 
+/// To add a reconciler, write its file and list it here.
+fn all_reconcilers(ca: CaSet, issuer: Arc<Issuer>) -> Vec<Box<dyn StoreReconciler>> {
+    vec![
+        Box::new(definitions::DefinitionFinalizer::default()),
+        Box::new(names::DefinitionNamingReconciler),
+        Box::new(roles::RoleAggregationReconciler),
+        Box::new(nodes::MissingNodeReconciler),
+        Box::new(pod_frameworks::PodFrameworkReconciler::default()),
+        Box::new(network::NetworkObjectsReconciler),
+        Box::new(services::ServiceAdoptionReconciler),
+        Box::new(quotas::QuotaReconciler::default()),
+        Box::new(namespaces::NamespaceDefaultsReconciler(ca.clone())),
+        Box::new(tokens::TokenReconciler {
+            cas: ca.clone(),
+            issuer,
+        }),
+        Box::new(api_services::ApiServiceReconciler(ca.clone())),
+        Box::new(certificates::CsrSigner(ca)),
+    ]
+}
+
 impl StoreReconcilers {
-    /// Creates the reconcilers of a server. To add one, write its file and list it here.
+    /// Creates the reconcilers of a server.
     pub(crate) fn new(engine: ApiEngine, ca: CaSet, issuer: Arc<Issuer>) -> Self {
-        let all: Vec<Box<dyn StoreReconciler>> = vec![
-            Box::new(definitions::DefinitionFinalizer::default()),
-            Box::new(names::DefinitionNamingReconciler),
-            Box::new(roles::RoleAggregationReconciler),
-            Box::new(nodes::MissingNodeReconciler),
-            Box::new(pod_frameworks::PodFrameworkReconciler::default()),
-            Box::new(network::NetworkObjectsReconciler),
-            Box::new(services::ServiceAdoptionReconciler),
-            Box::new(quotas::QuotaReconciler::default()),
-            Box::new(namespaces::NamespaceDefaultsReconciler(ca.clone())),
-            Box::new(tokens::TokenReconciler {
-                cas: ca.clone(),
-                issuer,
-            }),
-            Box::new(api_services::ApiServiceReconciler(ca.clone())),
-            Box::new(certificates::CsrSigner(ca)),
-        ];
-        Self::with_reconcilers(engine, all)
+        Self::with_reconcilers(engine, all_reconcilers(ca, issuer))
     }
 
     fn with_reconcilers(engine: ApiEngine, all: Vec<Box<dyn StoreReconciler>>) -> Self {
@@ -230,8 +241,8 @@ async fn retry(failed: &ReconcilerQueue, queue: &ReconcilerQueue) {
 }
 
 /// The write options for a reconciler's own writes.
-fn internal_request() -> WriteRequest<'static> {
-    WriteRequest::internal(ambient::now(), ambient::seed())
+fn internal_request(engine: &dyn LeaderApi) -> WriteRequest<'static> {
+    WriteRequest::internal(engine.now(), engine.seed())
 }
 
 /// The names of all objects of a cluster-scoped resource.
@@ -245,7 +256,7 @@ fn names_of(view: &StoreView, group: &str, plural: &str) -> Vec<String> {
 
 /// Creates or replaces an object through the API's verbs, without webhooks and policies.
 pub(crate) async fn put(
-    engine: &ApiEngine,
+    engine: &dyn LeaderApi,
     verb: RequestVerb,
     (group, plural, subresource): (&str, &str, Option<&str>),
     namespace: Option<&str>,
@@ -265,12 +276,20 @@ pub(crate) async fn put(
             bytes: object.to_string().into(),
             media: BodyMediaType::Json,
         },
-        now: ambient::now(),
-        seed: ambient::seed(),
+        now: engine.now(),
+        seed: engine.seed(),
         runs_admission: false,
         annotations: Annotations::default(),
     };
-    engine.call(call).await.map(|_reply| ())
+    let write = crate::engine::parse(&call)?;
+    let request = WriteRequest {
+        writes: std::slice::from_ref(&write),
+        ..WriteRequest::from_call(&call)
+    };
+    let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
+        verbs::run(staged, &write, context).map(|result| vec![result])
+    };
+    engine.write(&request, &plan).await.map(|_committed| ())
 }
 
 #[cfg(test)]

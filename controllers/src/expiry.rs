@@ -16,7 +16,7 @@ const COUNT_MAX: usize = 20_000;
 
 /// The fields that determine when an Event expires. Sorts oldest first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct EventAge {
+pub struct EventAge {
     /// When the Event was last seen, in Unix milliseconds.
     pub seen_ms: i64,
     /// Namespace and name of the Event.
@@ -31,7 +31,7 @@ pub(crate) struct EventAge {
 impl EventAge {
     /// Extracts the fields from an Event written by any client.
     #[must_use]
-    pub(crate) fn from_event(event: &Event) -> Self {
+    pub fn from_event(event: &Event) -> Self {
         let meta = &event.metadata;
         let series = event
             .series
@@ -56,7 +56,7 @@ impl EventAge {
 
 /// Returns delete operations for the expired Events, oldest first.
 #[must_use]
-pub(crate) fn delete_expired(mut events: Vec<EventAge>, now_ms: u64) -> Vec<TransactionOperation> {
+pub fn delete_expired(mut events: Vec<EventAge>, now_ms: u64) -> Vec<TransactionOperation> {
     events.sort();
     let now_ms = i64::try_from(now_ms).unwrap_or(i64::MAX);
     let old = events.partition_point(|event| event.seen_ms < now_ms - EVENT_TTL_MS);

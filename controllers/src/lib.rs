@@ -69,7 +69,7 @@ mod task_events;
 
 mod recorder;
 
-mod expiry;
+pub mod expiry;
 
 mod outbox;
 

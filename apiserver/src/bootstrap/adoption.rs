@@ -8,8 +8,7 @@ use registry::staged_txn::StagedTxn;
 use serde_json::json;
 
 use super::network::write_if_changed;
-use crate::ambient;
-use crate::engine::ApiEngine;
+use crate::leader_api::LeaderApi;
 
 /// The group and the plural of the kinds that claim shared names.
 pub(crate) const CLAIMANTS: [(&str, &str); 2] =
@@ -20,10 +19,10 @@ pub(crate) const CLAIMANTS: [(&str, &str); 2] =
 ///
 /// # Errors
 /// The store cannot commit.
-pub(crate) async fn adopt_shared_names(engine: &ApiEngine) -> Result<(), StatusError> {
+pub(crate) async fn adopt_shared_names(engine: &dyn LeaderApi) -> Result<(), StatusError> {
     let mut objects: Vec<([String; 3], Bytes)> = Vec::new();
     for (group, plural) in CLAIMANTS {
-        let (view, prefix) = (engine.store().view(), keys::resource_prefix(group, plural));
+        let (view, prefix) = (engine.local_view(), keys::resource_prefix(group, plural));
         objects.extend(view.prefix(&prefix).map(|item| {
             let object = object::decode(&item);
             let order = ["creationTimestamp", "namespace", "name"];
@@ -61,10 +60,10 @@ pub(crate) async fn adopt_shared_names(engine: &ApiEngine) -> Result<(), StatusE
 /// # Errors
 /// The plan fails, or the store cannot commit.
 pub(crate) async fn write(
-    engine: &ApiEngine,
+    engine: &dyn LeaderApi,
     plan: impl Fn(&mut StagedTxn) -> Result<(), StatusError> + Send + Sync,
 ) -> Result<(), StatusError> {
     // Most plans change nothing, and thousands of them must not keep the thread.
     tokio::task::yield_now().await;
-    write_if_changed(engine, (ambient::now(), ambient::seed()), &plan).await
+    write_if_changed(engine, (engine.now(), engine.seed()), &plan).await
 }

@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 
 use crate::engine::ApiEngine;
 use crate::engine::write::WriteRequest;
+use crate::leader_api::LeaderApi;
 
 /// The label that keeps controllers away from the slices of others, and its value in ours.
 const MANAGED_BY: (&str, &str) = (
@@ -46,11 +47,11 @@ type DirectPlanner<'a> = dyn Fn(&mut StagedTxn) -> Result<(), StatusError> + Sen
 /// # Errors
 /// The plan fails, or the store cannot commit.
 pub(crate) async fn write_if_changed(
-    engine: &ApiEngine,
+    engine: &dyn LeaderApi,
     (now, seed): (Timestamp, u128),
     plan: &DirectPlanner<'_>,
 ) -> Result<(), StatusError> {
-    let mut trial = StagedTxn::new(engine.store().view());
+    let mut trial = StagedTxn::new(engine.local_view());
     plan(&mut trial)?;
     if trial.writes().next().is_none() {
         return Ok(());
@@ -75,9 +76,9 @@ pub(crate) async fn other_servers(engine: &ApiEngine) -> Result<Vec<String>, Sta
 }
 
 /// Logs that this server's `--service-cidr` has no effect, if so.
-pub(crate) fn warn_if_range_differs(engine: &ApiEngine) {
-    let stored = ServiceRanges::stored(&engine.store().view()).map(|ranges| ranges.cidr);
-    let flags = engine.service_flags;
+pub(crate) fn warn_if_range_differs(engine: &dyn LeaderApi) {
+    let stored = ServiceRanges::stored(&engine.local_view()).map(|ranges| ranges.cidr);
+    let flags = engine.service_flags();
     let both = flags.cidr.filter(|_| !flags.replaces_cidr).zip(stored);
     if let Some((flag, stored)) = both.filter(|(flag, stored)| flag != stored) {
         tracing::warn!(

@@ -16,7 +16,7 @@ use objects::user::User;
 use objects::webhook::WebhookService;
 use objects::{keys, object};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use store::KvItem;
+use store::{KvItem, StoreView};
 use tokio::time::timeout;
 
 use super::ApiEngine;
@@ -54,15 +54,14 @@ pub(crate) fn availability(service: &APIService) -> Option<&APIServiceCondition>
         .find(|it| it.type_ == AVAILABLE)
 }
 
-impl ApiEngine {
-    pub(crate) fn api_services(&self) -> Vec<KvItem> {
-        let prefix = keys::resource_prefix(APIService::GROUP, APIService::URL_PATH_SEGMENT);
-        self.store().view().prefix(&prefix).collect()
-    }
+pub(crate) fn api_services(view: &StoreView) -> Vec<KvItem> {
+    let prefix = keys::resource_prefix(APIService::GROUP, APIService::URL_PATH_SEGMENT);
+    view.prefix(&prefix).collect()
+}
 
+impl ApiEngine {
     pub(crate) fn extension_servers(&self) -> Vec<ExtensionServer> {
-        let all = self
-            .api_services()
+        let all = api_services(&self.store().view())
             .into_iter()
             .filter_map(|item| object::decode_as(&item.value));
         all.filter_map(|service| self.extension_server_of(&service))

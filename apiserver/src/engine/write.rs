@@ -276,7 +276,7 @@ impl ReplanReason {
 
 impl<'a> WriteRequest<'a> {
     /// Builds the request for a call on one resource.
-    pub(super) fn from_call(call: &'a ResourceCall) -> Self {
+    pub(crate) fn from_call(call: &'a ResourceCall) -> Self {
         Self {
             user: &call.user,
             field_manager: FieldManager::for_request(&call.user, &call.params),
@@ -291,7 +291,7 @@ impl<'a> WriteRequest<'a> {
     }
 
     /// Builds the request for a transaction.
-    pub(super) fn from_transaction(call: &'a TransactionCall) -> Self {
+    pub(crate) fn from_transaction(call: &'a TransactionCall) -> Self {
         Self {
             user: &call.user,
             field_manager: FieldManager::for_request(&call.user, &call.params),

@@ -17,12 +17,12 @@ use serde_json::{Value, json};
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, ReconcilerQueue, StoreReconciler, put};
-use crate::ambient;
 use crate::call::RequestVerb;
 use crate::engine::ApiEngine;
 use crate::engine::aggregation::{
-    AVAILABLE, EXTRA_HEADER_PREFIX, GROUP_HEADER, USER_HEADER, availability,
+    AVAILABLE, EXTRA_HEADER_PREFIX, GROUP_HEADER, USER_HEADER, api_services, availability,
 };
+use crate::leader_api::LeaderApi;
 use crate::pki::CaSet;
 use crate::pki::keys::{FRONT_PROXY_NAME, FrontProxyCerts};
 
@@ -50,9 +50,8 @@ impl StoreReconciler for ApiServiceReconciler {
         vec![ALL.to_owned()]
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, _all: &'a str) -> ReconcileFuture<'a> {
-        let checks = engine
-            .api_services()
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, _all: &'a str) -> ReconcileFuture<'a> {
+        let checks = api_services(&engine.local_view())
             .into_iter()
             .map(move |item| self.check(engine, object::decode(&item)));
         join_all(checks)
@@ -75,7 +74,7 @@ impl StoreReconciler for ApiServiceReconciler {
 }
 
 impl ApiServiceReconciler {
-    async fn check(&self, engine: &ApiEngine, stored: Value) -> Result<(), StatusError> {
+    async fn check(&self, engine: &dyn LeaderApi, stored: Value) -> Result<(), StatusError> {
         let mut service: APIService =
             manifests::codec::from_value(&stored).map_err(StatusError::internal)?;
         let spec = service.spec.clone().unwrap_or_default();
@@ -84,11 +83,9 @@ impl ApiServiceReconciler {
                 Some((&it.group, &it.version)) == spec.group.as_ref().zip(spec.version.as_ref())
             })
         };
-        let (status, reason, message) = match engine.extension_server_of(&service) {
-            Some(server) => match engine.discover_extension(&server, &self.0).await {
-                Ok(_) => ("True", "Passed", "all checks passed".to_owned()),
-                Err(problem) => ("False", "FailedDiscoveryCheck", problem),
-            },
+        let (status, reason, message) = match engine.probe_extension(&service, &self.0).await {
+            Some(Ok(())) => ("True", "Passed", "all checks passed".to_owned()),
+            Some(Err(problem)) => ("False", "FailedDiscoveryCheck", problem),
             None if is_served() => (
                 "True",
                 "Local",
@@ -118,7 +115,7 @@ impl ApiServiceReconciler {
             message: Some(message),
             last_transition_time: before
                 .and_then(|it| it.last_transition_time.clone())
-                .or(Some(Time(ambient::now()))),
+                .or(Some(Time(engine.now()))),
         };
         service.status.get_or_insert_default().conditions = Some(vec![condition]);
         let resource = (

@@ -11,9 +11,8 @@ use registry::kinds::csr;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, names_of, put};
-use crate::ambient;
 use crate::call::RequestVerb;
-use crate::engine::ApiEngine;
+use crate::leader_api::LeaderApi;
 use crate::pki::CaSet;
 
 #[derive(Clone, Debug)]
@@ -34,24 +33,24 @@ impl StoreReconciler for CsrSigner {
         names_of(view, csr::GROUP, csr::PLURAL)
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, name: &'a str) -> ReconcileFuture<'a> {
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, name: &'a str) -> ReconcileFuture<'a> {
         self.sign(engine, name).boxed()
     }
 }
 
 impl CsrSigner {
-    async fn sign(&self, engine: &ApiEngine, name: &str) -> Result<(), StatusError> {
+    async fn sign(&self, engine: &dyn LeaderApi, name: &str) -> Result<(), StatusError> {
         let key = keys::object(csr::GROUP, csr::PLURAL, None, name);
-        let Some(item) = engine.store().view().get(&key) else {
+        let Some(item) = engine.local_view().get(&key) else {
             return Ok(());
         };
         let request = draft::decode(&object::decode(&item))?;
         let Some(requested) = csr::to_sign(&request) else {
             return Ok(());
         };
-        let serial = u64::try_from(ambient::seed() >> 65).unwrap_or(1).max(1);
+        let serial = u64::try_from(engine.seed() >> 65).unwrap_or(1).max(1);
         let signed = requested.and_then(|(pem, lifetime_s)| {
-            let now_s = ambient::now_s();
+            let now_s = engine.now().as_second().unsigned_abs();
             let signed = self.0.sign_client(&pem, lifetime_s, now_s, serial);
             signed.map_err(|error| error.to_string())
         });

@@ -14,10 +14,10 @@ use objects::{keys, metadata, object};
 use registry::staged_txn::StagedTxn;
 use registry::verbs::sweep;
 use registry::write::WriteContext;
-use store::StoreView;
+use store::{KvItem, StoreView};
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request, names_of};
-use crate::engine::ApiEngine;
+use crate::leader_api::LeaderApi;
 
 /// Delay between two steps. Clients that delete a definition start watching it only after the
 /// response. In Kubernetes it still exists then, because each step takes a round trip or two.
@@ -49,7 +49,7 @@ impl StoreReconciler for DefinitionFinalizer {
         names_of(view, CRD_GROUP, CRD_PLURAL)
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, name: &'a str) -> ReconcileFuture<'a> {
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, name: &'a str) -> ReconcileFuture<'a> {
         self.sweep(engine, name).boxed()
     }
 
@@ -63,11 +63,12 @@ impl DefinitionFinalizer {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn sweep(&self, engine: &ApiEngine, name: &str) -> Result<(), StatusError> {
+    async fn sweep(&self, engine: &dyn LeaderApi, name: &str) -> Result<(), StatusError> {
         let key: Bytes = keys::object(CRD_GROUP, CRD_PLURAL, None, name);
-        let found = engine.store().view().get(&key);
-        let found = found.map(|item| object::decode(&item));
-        let Some(definition) = found.filter(metadata::is_deleting) else {
+        let found = engine.local_view().get(&key);
+        // Every new leader reads all definitions, and their schemas are large.
+        let found = found.filter(is_deleting).map(|item| object::decode(&item));
+        let Some(definition) = found else {
             self.terminating().remove(name);
             return Ok(());
         };
@@ -82,10 +83,16 @@ impl DefinitionFinalizer {
             sweep::run(staged, &key, context)
         };
         loop {
-            let committed = engine.write(&internal_request(), &plan).await?;
+            let committed = engine.write(&internal_request(engine), &plan).await?;
             if committed.results.is_empty() {
                 return Ok(());
             }
         }
     }
+}
+
+fn is_deleting(item: &KvItem) -> bool {
+    let mut partial = Vec::new();
+    object::append_partial(&mut partial, item);
+    manifests::codec::from_slice(&partial).is_ok_and(|object| metadata::is_deleting(&object))
 }

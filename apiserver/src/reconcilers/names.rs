@@ -12,7 +12,7 @@ use registry::write::WriteContext;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
-use crate::engine::ApiEngine;
+use crate::leader_api::LeaderApi;
 
 /// All names are reconciled together, because any definition may wait for any name.
 #[derive(Clone, Copy, Debug)]
@@ -32,19 +32,19 @@ impl StoreReconciler for DefinitionNamingReconciler {
         vec![String::new()]
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, _: &'a str) -> ReconcileFuture<'a> {
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, _: &'a str) -> ReconcileFuture<'a> {
         assign_free_name(engine).boxed()
     }
 }
 
 /// Gives one free name to one definition.
-async fn assign_free_name(engine: &ApiEngine) -> Result<(), StatusError> {
+async fn assign_free_name(engine: &dyn LeaderApi) -> Result<(), StatusError> {
     let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
         naming::assign_free_names(staged, context);
         Ok(Vec::new())
     };
     engine
-        .write(&internal_request(), &plan)
+        .write(&internal_request(engine), &plan)
         .await
         .map(|_committed| ())
 }

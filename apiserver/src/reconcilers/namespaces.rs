@@ -12,7 +12,7 @@ use store::StoreView;
 use super::api_services::{AUTHENTICATION_CONFIG_MAP, authentication_data};
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, names_of, put};
 use crate::call::RequestVerb;
-use crate::engine::ApiEngine;
+use crate::leader_api::LeaderApi;
 use crate::pki::CaSet;
 
 const ACCOUNTS: &str = "serviceaccounts";
@@ -43,7 +43,11 @@ impl StoreReconciler for NamespaceDefaultsReconciler {
         names_of(view, "", "namespaces")
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, namespace: &'a str) -> ReconcileFuture<'a> {
+    fn reconcile<'a>(
+        &'a self,
+        engine: &'a dyn LeaderApi,
+        namespace: &'a str,
+    ) -> ReconcileFuture<'a> {
         self.ensure_defaults(engine, namespace).boxed()
     }
 }
@@ -51,10 +55,10 @@ impl StoreReconciler for NamespaceDefaultsReconciler {
 impl NamespaceDefaultsReconciler {
     async fn ensure_defaults(
         &self,
-        engine: &ApiEngine,
+        engine: &dyn LeaderApi,
         namespace: &str,
     ) -> Result<(), StatusError> {
-        let view = engine.store().view();
+        let view = engine.local_view();
         let found = view.get(&keys::object("", "namespaces", None, namespace));
         if found.is_none_or(|item| metadata::is_deleting(&object::decode(&item))) {
             return Ok(());
@@ -84,13 +88,12 @@ impl NamespaceDefaultsReconciler {
 }
 
 async fn ensure_config_map(
-    engine: &ApiEngine,
+    engine: &dyn LeaderApi,
     (namespace, name): (&str, &str),
     data: Value,
 ) -> Result<(), StatusError> {
     let stored = engine
-        .store()
-        .view()
+        .local_view()
         .get(&keys::object("", CONFIG_MAPS, Some(namespace), name));
     let (verb, mut map) = match stored.map(|item| object::decode(&engine.vault().open(item))) {
         Some(map) if map["data"] == data => return Ok(()),

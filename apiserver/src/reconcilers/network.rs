@@ -16,9 +16,9 @@ use store::StoreView;
 
 use super::queue::ReconcilerQueue;
 use super::{ObservedChange, ReconcileFuture, StoreReconciler};
-use crate::ambient;
-use crate::bootstrap::network::{NetworkObjects, other_servers, write_if_changed};
+use crate::bootstrap::network::{NetworkObjects, write_if_changed};
 use crate::engine::ApiEngine;
+use crate::leader_api::LeaderApi;
 use crate::load_balancer::LoadBalancerAddress;
 
 /// How often the host names of servers are resolved again.
@@ -57,18 +57,18 @@ impl StoreReconciler for NetworkObjectsReconciler {
         vec![String::new()]
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, _all: &'a str) -> ReconcileFuture<'a> {
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, _all: &'a str) -> ReconcileFuture<'a> {
         async move {
-            let servers = api_endpoints(engine).await?;
-            let others = other_servers(engine).await?;
-            let stamp = (ambient::now(), ambient::seed());
+            let servers = engine.api_endpoints().await?;
+            let others = engine.other_servers().await?;
+            let stamp = (engine.now(), engine.seed());
             let plan = |staged: &mut StagedTxn| {
                 let mut objects = NetworkObjects::new(staged, stamp);
                 // Without an address, the last known ones are better than none.
                 if !servers.is_empty() {
                     objects.ensure_api_endpoints(&servers);
                 }
-                objects.ensure(engine.service_flags, &others)
+                objects.ensure(engine.service_flags(), &others)
             };
             write_if_changed(engine, stamp, &plan).await
         }
@@ -105,7 +105,9 @@ impl StoreReconciler for NetworkObjectsReconciler {
 /// Returns the endpoints, each with whether it is ready. If there is a load balancer, only that is
 /// ready, because Pods may reach nothing else. The servers stay listed, because agents keep Services
 /// off their ports.
-async fn api_endpoints(engine: &ApiEngine) -> Result<BTreeMap<SocketAddrV4, bool>, StatusError> {
+pub(crate) async fn api_endpoints(
+    engine: &ApiEngine,
+) -> Result<BTreeMap<SocketAddrV4, bool>, StatusError> {
     let servers = reachable_servers(engine).await?;
     let balancer = match LoadBalancerAddress::stored(engine.store()) {
         Some(balancer) => resolve(&balancer.address).await,

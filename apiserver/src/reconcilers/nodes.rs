@@ -12,7 +12,7 @@ use registry::write::WriteContext;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request, names_of};
-use crate::engine::ApiEngine;
+use crate::leader_api::LeaderApi;
 
 #[derive(Debug)]
 pub(super) struct MissingNodeReconciler;
@@ -35,13 +35,13 @@ impl StoreReconciler for MissingNodeReconciler {
         names
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, name: &'a str) -> ReconcileFuture<'a> {
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, name: &'a str) -> ReconcileFuture<'a> {
         let plan = move |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
             paired::node::sync(staged, context, name, &mut Default::default()).map(|()| Vec::new())
         };
         async move {
             engine
-                .write(&internal_request(), &plan)
+                .write(&internal_request(engine), &plan)
                 .await
                 .map(|_committed| ())
         }

@@ -18,7 +18,7 @@ use registry::write::WriteContext;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
-use crate::engine::ApiEngine;
+use crate::leader_api::LeaderApi;
 
 /// Delay between two rounds. Most changes of a Framework are of its status, and need nothing.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -51,7 +51,7 @@ impl StoreReconciler for PodFrameworkReconciler {
         stored.chain(self.known().keys().cloned()).collect()
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, item: &'a str) -> ReconcileFuture<'a> {
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, item: &'a str) -> ReconcileFuture<'a> {
         self.reassign(engine, item).boxed()
     }
 
@@ -65,9 +65,9 @@ impl PodFrameworkReconciler {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn reassign(&self, engine: &ApiEngine, item: &str) -> Result<(), StatusError> {
+    async fn reassign(&self, engine: &dyn LeaderApi, item: &str) -> Result<(), StatusError> {
         let (namespace, name) = item.split_once('/').unwrap_or_default();
-        let view = engine.store().view();
+        let view = engine.local_view();
         let stored = view.get(&keys::object(GROUP, "frameworks", Some(namespace), name));
         let framework = stored.and_then(|item| object::decode_as::<Framework>(&item.value));
         let uid = framework.filter(pod_framework::launches_pods);
@@ -84,7 +84,7 @@ impl PodFrameworkReconciler {
                 }
                 Ok(Vec::new())
             };
-            engine.write(&internal_request(), &plan).await?;
+            engine.write(&internal_request(engine), &plan).await?;
         }
         match uid {
             Some(uid) => self.known().insert(item.to_owned(), uid),
@@ -96,7 +96,7 @@ impl PodFrameworkReconciler {
 
 /// Returns the names of the Pods that name the scheduler and have no node.
 fn waiting_pods(
-    engine: &ApiEngine,
+    engine: &dyn LeaderApi,
     view: &StoreView,
     (namespace, scheduler): (&str, &str),
 ) -> Result<Vec<String>, StatusError> {

@@ -16,7 +16,7 @@ use registry::write::WriteContext;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
-use crate::engine::ApiEngine;
+use crate::leader_api::LeaderApi;
 
 /// Delay between two recounts. Counting ten thousand tasks takes a few milliseconds. Users see
 /// deleted objects released within this time.
@@ -49,7 +49,11 @@ impl StoreReconciler for QuotaReconciler {
             .collect()
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, namespace: &'a str) -> ReconcileFuture<'a> {
+    fn reconcile<'a>(
+        &'a self,
+        engine: &'a dyn LeaderApi,
+        namespace: &'a str,
+    ) -> ReconcileFuture<'a> {
         self.recount(engine, namespace).boxed()
     }
 
@@ -63,8 +67,8 @@ impl QuotaReconciler {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn recount(&self, engine: &ApiEngine, namespace: &str) -> Result<(), StatusError> {
-        if !quota::has_quota(&engine.store().view(), namespace) {
+    async fn recount(&self, engine: &dyn LeaderApi, namespace: &str) -> Result<(), StatusError> {
+        if !quota::has_quota(&engine.local_view(), namespace) {
             self.caches().remove(namespace);
             return Ok(());
         }
@@ -77,7 +81,7 @@ impl QuotaReconciler {
             Ok(Vec::new())
         };
         engine
-            .write(&internal_request(), &plan)
+            .write(&internal_request(engine), &plan)
             .await
             .map(|_committed| ())
     }

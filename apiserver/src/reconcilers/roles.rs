@@ -15,7 +15,7 @@ use serde_json::Value;
 use store::{KvItem, StoreView};
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
-use crate::engine::ApiEngine;
+use crate::leader_api::LeaderApi;
 
 const ROLES: &str = "clusterroles";
 
@@ -37,12 +37,12 @@ impl StoreReconciler for RoleAggregationReconciler {
         vec![String::new()]
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, _: &'a str) -> ReconcileFuture<'a> {
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, _: &'a str) -> ReconcileFuture<'a> {
         aggregate(engine).boxed()
     }
 }
 
-async fn aggregate(engine: &ApiEngine) -> Result<(), StatusError> {
+async fn aggregate(engine: &dyn LeaderApi) -> Result<(), StatusError> {
     let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
         let view = staged.view().clone();
         for (item, object) in stale_roles(&view, &engine.rules(&view)) {
@@ -52,7 +52,7 @@ async fn aggregate(engine: &ApiEngine) -> Result<(), StatusError> {
         Ok(Vec::new())
     };
     engine
-        .write(&internal_request(), &plan)
+        .write(&internal_request(engine), &plan)
         .await
         .map(|_committed| ())
 }

@@ -13,9 +13,8 @@ use registry::staged_txn::StagedTxn;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler};
-use crate::ambient;
 use crate::bootstrap::adoption::{CLAIMANTS, adopt_shared_names, write};
-use crate::engine::ApiEngine;
+use crate::leader_api::LeaderApi;
 
 /// The key of the pass over all records. It sorts before the others, `NAMESPACE/NAME`, which stand
 /// for the Service and the Ingress of that name.
@@ -44,7 +43,7 @@ impl StoreReconciler for ServiceAdoptionReconciler {
         names.chain([RECORDS.to_owned()]).collect()
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, item: &'a str) -> ReconcileFuture<'a> {
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, item: &'a str) -> ReconcileFuture<'a> {
         async move {
             let Some((namespace, name)) = item.split_once('/') else {
                 free_unused(engine).await?;
@@ -53,7 +52,7 @@ impl StoreReconciler for ServiceAdoptionReconciler {
             };
             let [service, ingress] =
                 CLAIMANTS.map(|(group, plural)| keys::object(group, plural, Some(namespace), name));
-            let now = ambient::now();
+            let now = engine.now();
             let plan = |staged: &mut StagedTxn| {
                 allocation::adopt(staged, &service, now)?;
                 shared_names::adopt(staged, &service);
@@ -66,10 +65,10 @@ impl StoreReconciler for ServiceAdoptionReconciler {
     }
 }
 
-async fn free_unused(engine: &ApiEngine) -> Result<(), StatusError> {
+async fn free_unused(engine: &dyn LeaderApi) -> Result<(), StatusError> {
     let addresses = keys::resource_prefix("networking.k8s.io", "ipaddresses");
     let records: Vec<Bytes> = {
-        let view = engine.store().view();
+        let view = engine.local_view();
         let all = view.keys(&addresses).chain(view.keys(keys::NODE_PORTS));
         all.map(|(key, _)| key).collect()
     };
@@ -87,15 +86,15 @@ async fn free_unused(engine: &ApiEngine) -> Result<(), StatusError> {
 
 /// Records the values that Services name before any is assigned one. Of two Services that name the
 /// same value, the older keeps it.
-async fn record_named_values(engine: &ApiEngine) -> Result<(), StatusError> {
+async fn record_named_values(engine: &dyn LeaderApi) -> Result<(), StatusError> {
     let prefix = keys::resource_prefix("", "services");
     let mut services: Vec<(u64, Bytes)> = {
-        let view = engine.store().view();
+        let view = engine.local_view();
         let all = view.prefix(&prefix);
         all.map(|item| (item.create_revision, item.key)).collect()
     };
     services.sort();
-    let now = ambient::now();
+    let now = engine.now();
     for (_, key) in services {
         let plan = |staged: &mut StagedTxn| {
             allocation::hold_external_ips(staged, &key, now);

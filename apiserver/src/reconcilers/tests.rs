@@ -157,7 +157,7 @@ impl StoreReconciler for FailsOnce {
         vec!["x".to_owned()]
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, item: &'a str) -> ReconcileFuture<'a> {
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, item: &'a str) -> ReconcileFuture<'a> {
         let look = async move {
             let looks = self.0.fetch_add(1, Ordering::Relaxed);
             if looks == 0 {
@@ -210,7 +210,7 @@ impl StoreReconciler for AlwaysFailsOneKey {
         vec!["bad".to_owned(), "good".to_owned()]
     }
 
-    fn reconcile<'a>(&'a self, _: &'a ApiEngine, item: &'a str) -> ReconcileFuture<'a> {
+    fn reconcile<'a>(&'a self, _: &'a dyn LeaderApi, item: &'a str) -> ReconcileFuture<'a> {
         let outcome = if item == "bad" {
             self.failures.fetch_add(1, Ordering::Relaxed);
             Err(StatusError::internal("stubborn"))

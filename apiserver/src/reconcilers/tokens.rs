@@ -16,10 +16,9 @@ use serde_json::Value;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
-use crate::ambient;
 use crate::authn::claims::{TokenObjectRef, TokenObjects};
 use crate::authn::issuer::Issuer;
-use crate::engine::ApiEngine;
+use crate::leader_api::LeaderApi;
 use crate::pki::CaSet;
 
 const SECRETS: &str = "secrets";
@@ -55,7 +54,7 @@ impl StoreReconciler for TokenReconciler {
         secrets(view, &keys::resource_prefix("", SECRETS))
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, item: &'a str) -> ReconcileFuture<'a> {
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, item: &'a str) -> ReconcileFuture<'a> {
         self.reconcile_secrets(engine, item).boxed()
     }
 }
@@ -72,11 +71,15 @@ fn secrets(view: &StoreView, prefix: &[u8]) -> Vec<String> {
 }
 
 impl TokenReconciler {
-    async fn reconcile_secrets(&self, engine: &ApiEngine, item: &str) -> Result<(), StatusError> {
+    async fn reconcile_secrets(
+        &self,
+        engine: &dyn LeaderApi,
+        item: &str,
+    ) -> Result<(), StatusError> {
         let items = match item.strip_suffix('/') {
             Some(namespace) => {
                 let prefix = keys::object("", SECRETS, Some(namespace), "");
-                secrets(&engine.store().view(), &prefix)
+                secrets(&engine.local_view(), &prefix)
             }
             None => vec![item.to_owned()],
         };
@@ -96,12 +99,12 @@ impl TokenReconciler {
 
     async fn reconcile_secret(
         &self,
-        engine: &ApiEngine,
+        engine: &dyn LeaderApi,
         namespace: &str,
         name: &str,
     ) -> Result<(), StatusError> {
         let key = keys::object("", SECRETS, Some(namespace), name);
-        let found = engine.store().view().get(&key);
+        let found = engine.local_view().get(&key);
         let found = found.map(|item| object::decode(&engine.vault().open(item)));
         let is_due = |secret: &Value| {
             token::account(secret)
@@ -143,7 +146,7 @@ impl TokenReconciler {
             }
         };
         engine
-            .write(&internal_request(), &plan)
+            .write(&internal_request(engine), &plan)
             .await
             .map(|_committed| ())
     }
@@ -169,9 +172,11 @@ impl TokenReconciler {
                 pod: None,
                 node: None,
             };
-            let issued = self
-                .issuer
-                .issue_for_secret(objects, ambient::now_s(), context.ids.uid());
+            let issued = self.issuer.issue_for_secret(
+                objects,
+                context.now.as_second().unsigned_abs(),
+                context.ids.uid(),
+            );
             let issued =
                 issued.ok_or_else(|| StatusError::internal("the token cannot be signed"))?;
             store_token(&mut filled, &issued);

@@ -15,26 +15,39 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::bundle::TransactionOperation;
 
 use crate::object::ApiObject;
 use crate::plan::WritePlan;
-pub(crate) use behavior::ScaleHistory;
+pub use behavior::ScaleHistory;
 pub(crate) use custom::CustomMetricValue;
 use metric::MetricInputs;
-pub(crate) use metric::PodMetrics;
+pub use metric::PodMetrics;
 
 /// Why the autoscaler cannot go on: the reason and the message of a condition.
 pub(crate) type ScalingProblem = (&'static str, String);
 
 /// The target of an autoscaler, as the API shows it.
 #[derive(Debug)]
-pub(crate) struct ScaleTarget {
+pub struct ScaleTarget {
     /// `spec.replicas` of its scale.
     pub replicas: i32,
     /// The Pods that its selector matches.
     pub pods: Result<Vec<Pod>, ScalingProblem>,
     /// What the adapters report for the custom and external metrics, by their index in the spec.
-    pub custom: BTreeMap<usize, Result<Vec<CustomMetricValue>, String>>,
+    pub(crate) custom: BTreeMap<usize, Result<Vec<CustomMetricValue>, String>>,
+}
+
+impl ScaleTarget {
+    /// Returns a target without custom or external metrics.
+    #[must_use]
+    pub const fn new(replicas: i32, pods: Vec<Pod>) -> Self {
+        Self {
+            replicas,
+            pods: Ok(pods),
+            custom: BTreeMap::new(),
+        }
+    }
 }
 
 /// Stops the autoscalers whose targets share a Pod, because they would undo each other's changes.
@@ -66,7 +79,7 @@ pub(crate) fn reject_shared_pods(
 
 /// One evaluation of an autoscaler.
 #[derive(Debug)]
-pub(crate) struct ScaleDecision<'a> {
+pub struct ScaleDecision<'a> {
     autoscaler: &'a HorizontalPodAutoscaler,
     status: HorizontalPodAutoscalerStatus,
     /// Why the target needs `status.desiredReplicas`, if it has another number.
@@ -77,7 +90,7 @@ pub(crate) struct ScaleDecision<'a> {
 
 impl<'a> ScaleDecision<'a> {
     /// Evaluates an autoscaler. `metrics` are those of its namespace.
-    pub(crate) fn new(
+    pub fn new(
         autoscaler: &'a HorizontalPodAutoscaler,
         target: &Result<ScaleTarget, String>,
         metrics: &Result<Vec<PodMetrics>, String>,
@@ -200,12 +213,12 @@ impl<'a> ScaleDecision<'a> {
     }
 
     /// Returns the replicas that the target must be given, if it needs a change.
-    pub(crate) fn new_replicas(&self) -> Option<i32> {
+    pub fn new_replicas(&self) -> Option<i32> {
         self.cause.as_ref().map(|_| self.status.desired_replicas)
     }
 
     /// Records the outcome of writing [`Self::new_replicas`].
-    pub(crate) fn on_scaled(&mut self, outcome: Result<(), String>, history: &mut ScaleHistory) {
+    pub fn on_scaled(&mut self, outcome: Result<(), String>, history: &mut ScaleHistory) {
         let (replicas, cause) = (self.status.desired_replicas, self.cause.take());
         let change = format!(
             "New size: {replicas}; reason: {}",
@@ -234,6 +247,12 @@ impl<'a> ScaleDecision<'a> {
             self.plan.update_status(&updated);
         }
         self.plan
+    }
+
+    /// Returns the write of the status, if that has changed.
+    #[must_use]
+    pub fn into_operations(self) -> Vec<TransactionOperation> {
+        self.into_plan().operations
     }
 
     fn fail(&mut self, type_: &str, (reason, message): ScalingProblem) {

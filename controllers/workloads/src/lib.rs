@@ -81,6 +81,7 @@ mod edge;
 #[cfg(test)]
 mod fixture;
 
+pub use autoscaler::{PodMetrics, ScaleDecision, ScaleHistory, ScaleTarget};
 pub use cache::{CachedObject, WATCHED_KINDS, WatchedKind};
 pub use core::{WorkloadCore, WorkloadStep};
 pub use edge::{WorkloadsError, run};

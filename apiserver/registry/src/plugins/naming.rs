@@ -68,11 +68,12 @@ fn claim(staged: &mut StagedTxn, CrdSpec { group, names, .. }: &CrdSpec) {
 pub fn assign_free_names(staged: &mut StagedTxn, context: &WriteContext<'_>) {
     let prefix = keys::resource_prefix(CRD_GROUP, CRD_PLURAL);
     let found = staged.view().prefix(&prefix).find_map(|item| {
-        let object = object::decode(&item);
-        let status: CrdStatus = partial::read(&object["status"]);
-        let waits =
-            status.condition(NAMES_ACCEPTED)?.status != "True" && !metadata::is_deleting(&object);
-        let crd: Crd = waits.then(|| partial::read(&object))?;
+        let stored: StoredCrdStatus = object::decode_as(&item.value)?;
+        let status: CrdStatus = partial::read(&stored.status);
+        let waits = status.condition(NAMES_ACCEPTED)?.status != "True";
+        let object = waits.then(|| object::decode(&item));
+        let object = object.filter(|object| !metadata::is_deleting(object))?;
+        let crd: Crd = partial::read(&object);
         let is_free = conflict(&crd.spec, &status.accepted_names, context.registry).is_none();
         is_free.then_some((item.key, object, crd))
     });
@@ -82,6 +83,12 @@ pub fn assign_free_names(staged: &mut StagedTxn, context: &WriteContext<'_>) {
         claim(staged, &crd.spec);
         staged.put(&key, object);
     }
+}
+
+/// A definition without its schemas, which are slow to parse.
+#[derive(serde::Deserialize)]
+struct StoredCrdStatus {
+    status: serde_json::Value,
 }
 
 /// Returns the reason and message for a name conflict. As in Kubernetes, the last conflicting field

@@ -20,7 +20,7 @@ const DOWN_LIMIT: LimitReason = ("ScaleDownLimit", "the rate of scaling down is 
 
 /// The recent recommendations and changes of one autoscaler. A new leader starts without any.
 #[derive(Debug, Default)]
-pub(crate) struct ScaleHistory {
+pub struct ScaleHistory {
     recommendations: Vec<(Timestamp, i32)>,
     changes: Vec<(Timestamp, i32)>,
 }

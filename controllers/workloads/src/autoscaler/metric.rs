@@ -28,7 +28,7 @@ const INITIAL_READINESS_S: i64 = 30;
 
 /// One item of `metrics.k8s.io/v1beta1`.
 #[derive(Debug, Deserialize)]
-pub(crate) struct PodMetrics {
+pub struct PodMetrics {
     metadata: ObjectMeta,
     containers: Vec<ContainerMetrics>,
 }

@@ -1,0 +1,142 @@
+//! `LeaderApi`: what a leader's start and its reconcilers need of a server. The engine provides it, and
+//! so does the server in memory, so that simulations run the same code.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddrV4;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
+use jiff::Timestamp;
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
+use objects::registry::ResourceRegistry;
+use objects::status::StatusError;
+use registry::rbac::RbacIndex;
+use registry::read::ReadRevision;
+use registry::service_ranges::ServiceRangeFlags;
+use registry::vault::Vault;
+use store::StoreView;
+
+use crate::call::TransactionCall;
+use crate::engine::ApiEngine;
+use crate::engine::quota_locks::QuotaLockGuard;
+use crate::engine::results::CommittedResults;
+use crate::engine::write::{WritePlanner, WriteRequest};
+use crate::pki::CaSet;
+use crate::{ambient, bootstrap, reconcilers};
+
+pub(crate) type ApiFuture<'a, T> = BoxFuture<'a, Result<T, StatusError>>;
+
+/// The store, the clock and the network of a leader.
+pub(crate) trait LeaderApi: Sync {
+    fn now(&self) -> Timestamp;
+
+    /// Returns a new source of uids and request ids.
+    fn seed(&self) -> u128;
+
+    fn local_view(&self) -> StoreView;
+
+    /// Returns a view with every acknowledged write.
+    fn latest_view(&self) -> ApiFuture<'_, StoreView>;
+
+    fn registry(&self) -> Arc<ResourceRegistry>;
+
+    fn rules(&self, view: &StoreView) -> Arc<RbacIndex>;
+
+    fn vault(&self) -> &Vault;
+
+    fn service_flags(&self) -> ServiceRangeFlags;
+
+    fn write<'a>(
+        &'a self,
+        request: &'a WriteRequest<'a>,
+        plan: &'a WritePlanner<'a>,
+    ) -> ApiFuture<'a, CommittedResults>;
+
+    fn transaction(&self, call: TransactionCall) -> ApiFuture<'_, ()>;
+
+    /// Returns `None` if no other write can run meanwhile anyway.
+    fn lock_quotas_in<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Option<QuotaLockGuard>>;
+
+    /// Returns the names of the members, except the leader's.
+    fn other_servers(&self) -> ApiFuture<'_, Vec<String>>;
+
+    /// Returns the endpoints of the Service `kubernetes`, each with whether it is ready.
+    fn api_endpoints(&self) -> ApiFuture<'_, BTreeMap<SocketAddrV4, bool>>;
+
+    /// Requests the discovery document of the APIService's extension server, if it has one.
+    fn probe_extension<'a>(
+        &'a self,
+        service: &'a APIService,
+        cas: &'a CaSet,
+    ) -> BoxFuture<'a, Option<Result<(), String>>>;
+}
+
+impl LeaderApi for ApiEngine {
+    fn now(&self) -> Timestamp {
+        ambient::now()
+    }
+
+    fn seed(&self) -> u128 {
+        ambient::seed()
+    }
+
+    fn local_view(&self) -> StoreView {
+        self.store().view()
+    }
+
+    fn latest_view(&self) -> ApiFuture<'_, StoreView> {
+        self.view(ReadRevision::Latest).boxed()
+    }
+
+    fn registry(&self) -> Arc<ResourceRegistry> {
+        Self::registry(self)
+    }
+
+    fn rules(&self, view: &StoreView) -> Arc<RbacIndex> {
+        Self::rules(self, view)
+    }
+
+    fn vault(&self) -> &Vault {
+        Self::vault(self)
+    }
+
+    fn service_flags(&self) -> ServiceRangeFlags {
+        self.service_flags
+    }
+
+    fn write<'a>(
+        &'a self,
+        request: &'a WriteRequest<'a>,
+        plan: &'a WritePlanner<'a>,
+    ) -> ApiFuture<'a, CommittedResults> {
+        Self::write(self, request, plan).boxed()
+    }
+
+    fn transaction(&self, call: TransactionCall) -> ApiFuture<'_, ()> {
+        Self::transaction(self, call).map_ok(drop).boxed()
+    }
+
+    fn lock_quotas_in<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Option<QuotaLockGuard>> {
+        Self::lock_quotas_in(self, namespace).map(Some).boxed()
+    }
+
+    fn other_servers(&self) -> ApiFuture<'_, Vec<String>> {
+        bootstrap::network::other_servers(self).boxed()
+    }
+
+    fn api_endpoints(&self) -> ApiFuture<'_, BTreeMap<SocketAddrV4, bool>> {
+        reconcilers::api_endpoints(self).boxed()
+    }
+
+    fn probe_extension<'a>(
+        &'a self,
+        service: &'a APIService,
+        cas: &'a CaSet,
+    ) -> BoxFuture<'a, Option<Result<(), String>>> {
+        Box::pin(async move {
+            let server = self.extension_server_of(service)?;
+            Some(self.discover_extension(&server, cas).await.map(drop))
+        })
+    }
+}
