@@ -4,7 +4,8 @@ use manifests::kinds::recovery::OUTAGE_MIN_MS;
 use manifests::wire::ServerOutage;
 
 /// For how long later leaders report a gap that began and ended in one epoch. The leader of that epoch
-/// may fail before it has stored the gap, although its status already has its epoch.
+/// may fail before it has stored the gap, although its status already has its epoch. The time
+/// without a leader does not count.
 const UNSTORED_MAX_MS: u64 = 30_000;
 
 /// When one server last knew of a working leader, by its own clock.
@@ -47,7 +48,8 @@ impl LeaderContact {
     fn latest_gap(&self, epoch: u64, now_ms: u64) -> Option<ContactGap> {
         let is_recent = |seen_ms: u64| now_ms.abs_diff(seen_ms) <= OUTAGE_MIN_MS;
         let unstored = self.gap.filter(|gap| {
-            gap.is_within_epoch && now_ms.saturating_sub(gap.until_ms) <= UNSTORED_MAX_MS
+            let worked_ms = self.seen_ms.unwrap_or(0).saturating_sub(gap.until_ms);
+            gap.is_within_epoch && worked_ms <= UNSTORED_MAX_MS
         });
         if self.seen_ms.is_some_and(is_recent) {
             return self.gap.filter(|gap| gap.epoch == epoch).or(unstored);
@@ -110,6 +112,7 @@ mod tests {
         contact.record(1, 1_000);
         contact.record(1, 61_000);
         assert_eq!(contact.outage(2, 68_000).unwrap().lasted_ms, Some(67_000));
+        assert_eq!(contact.outage(2, 601_000).unwrap().lasted_ms, Some(600_000));
     }
 
     #[test]
