@@ -118,7 +118,7 @@ pub(super) async fn clear_stale_connections(context: &MasterContext) -> kube::Re
                 let own: Api<Framework> = Api::namespaced(context.client.clone(), &namespace);
                 let patch = json!({
                     "metadata": {"resourceVersion": known.metadata.resource_version},
-                    "status": {"connection": {"connected": false, "since": now()}},
+                    "status": {"connection": {"connected": false, "since": null}},
                 });
                 match own
                     .patch_status(&name, &PatchParams::default(), &Patch::Merge(&patch))

@@ -106,7 +106,8 @@ async fn try_record_disconnect(
     match (connection.stream == stream.stream, connection.connected) {
         (true, true) => {
             connection.connected = false;
-            connection.since = Some(MicroTime(Timestamp::now()));
+            // The leader sets it. With a wrong clock, this server would use up the failover timeout.
+            connection.since = None;
         }
         (false, true) => {}
         // No stream waits, and a change would restart the failover timeout.
