@@ -5,6 +5,7 @@
 //! leader, the workload controllers and the users. `docs/develop/deadlines.md` lists what obeys it.
 
 mod census;
+mod contact;
 mod heartbeat_interval;
 mod hold;
 
@@ -22,6 +23,7 @@ use manifests::wire::HeartbeatAges;
 use serde_json::json;
 
 use self::census::AgentCensus;
+pub(crate) use self::contact::AgentContact;
 use self::heartbeat_interval::HeartbeatInterval;
 use crate::effect::{QueuedWrite, WriteTag};
 use crate::model::{Cacheable, ObjectKey, ObjectName, RawObject};
@@ -123,11 +125,29 @@ impl RecoveryTracker {
                 hold::record_server_outage(&mut cache.recovery, outage, now_ms);
             }
         }
-        let census = AgentCensus::take(cache, &self.unheard, self.agent_timeout_ms, now_ms);
+        let contact_ms = |name: &ObjectName| {
+            let age_ms = self
+                .intervals
+                .get(name)
+                .and_then(HeartbeatInterval::contact_age_ms);
+            age_ms.map_or(0, |age_ms| now_ms.saturating_sub(age_ms))
+        };
+        let census = AgentCensus::take(
+            cache,
+            &self.unheard,
+            contact_ms,
+            self.agent_timeout_ms,
+            now_ms,
+        );
+        if let (Some(_), AgentContact::Until(heard_ms)) = (report, &mut cache.agent_contact) {
+            // If all agents are silent, the hold decides.
+            *heard_ms = census.contact_ms.unwrap_or(now_ms);
+        }
         let listened_ms = self.listened_ms.unwrap_or(0);
         hold::advance(
             &mut cache.recovery,
             census,
+            cache.agent_contact,
             self.agent_timeout_ms,
             listened_ms,
             now_ms,
@@ -178,9 +198,10 @@ impl RecoveryTracker {
         }
     }
 
-    /// Returns when the hold ends by itself.
+    /// Returns when the hold ends by itself. Where heartbeats are reported, a report ends it.
     pub(crate) fn next_ms(cache: &ObjectCache) -> Option<u64> {
-        cache.recovery.hold.as_ref()?.ends_at.as_ref().map(unix_ms)
+        let ends_at = cache.recovery.hold.as_ref()?.ends_at.as_ref()?;
+        (cache.agent_contact == AgentContact::NotExpected).then(|| unix_ms(ends_at))
     }
 
     /// Returns the write that stores the status, if it has changed.

@@ -146,7 +146,7 @@ impl GroupState {
                     self.back_off(reason, message, now_ms);
                 }
                 None if agent.phase == AgentPhase::Registering => {
-                    if let Some(at_ms) = deadline_ms(cache, agent, &group.object.spec) {
+                    if let Some(at_ms) = deadline_ms(cache, agent, &group.object.spec, now_ms) {
                         pass.wake_at(at_ms);
                     }
                 }
@@ -182,11 +182,17 @@ pub(super) fn provisioning(agent: &CachedAgent) -> Option<&HostProvisioning> {
 }
 
 /// A creation time has whole seconds.
-fn deadline_ms(cache: &ObjectCache, agent: &CachedAgent, spec: &AgentGroupSpec) -> Option<u64> {
+fn deadline_ms(
+    cache: &ObjectCache,
+    agent: &CachedAgent,
+    spec: &AgentGroupSpec,
+    now_ms: u64,
+) -> Option<u64> {
     let timeout_ms = spec.start_timeout().ms() + 1_000;
     cache
         .recovery
         .deadline_ms(HoldScope::Cluster, agent.meta.created_ms, timeout_ms)
+        .map(|at_ms| cache.agent_contact.confirmed_ms(at_ms, now_ms))
 }
 
 /// Returns the reason and the message if the agent's host has failed. A start command that fails
@@ -216,10 +222,14 @@ fn failure(
         Some(HostState::Failed | HostState::Ended) if is_new => {
             (HostProvisioning::START_FAILED, "did not start".to_owned())
         }
-        _ if is_new && deadline_ms(cache, agent, spec).is_some_and(|at_ms| at_ms <= now_ms) => (
-            "StartTimedOut",
-            format!("did not register within {}", spec.start_timeout()),
-        ),
+        _ if is_new
+            && deadline_ms(cache, agent, spec, now_ms).is_some_and(|at_ms| at_ms <= now_ms) =>
+        {
+            (
+                "StartTimedOut",
+                format!("did not register within {}", spec.start_timeout()),
+            )
+        }
         Some(_) | None => return None,
     };
     let detail = host

@@ -5,6 +5,7 @@ use manifests::wire::HeartbeatAges;
 
 use super::ControllerCore;
 use crate::event::Event;
+use crate::recovery::AgentContact;
 
 /// Keeps the latest report until the next step, because the first one precedes the initial lists.
 #[derive(Debug, Default)]
@@ -32,6 +33,7 @@ impl ControllerCore {
     /// a preview or a replay has no reports.
     pub const fn require_heartbeat_reports(&mut self) {
         self.heartbeats.is_required = true;
+        self.cache.agent_contact = AgentContact::Until(0);
     }
 
     pub(super) fn apply_heartbeats(&mut self, now_ms: u64) {

@@ -23,6 +23,7 @@ use crate::model::{
     CachedPool, CachedReservation, CachedTask, HasMeta, ObjectRef, RawObject, ResourceType,
     ShapeInterner,
 };
+use crate::recovery::AgentContact;
 
 /// One line per kind: its field in `ObjectCache`, its variant in `WatchedEvent` and `CacheChange`,
 /// and its cached type. `RawObject<X>` caches an X in its API form.
@@ -89,6 +90,7 @@ macro_rules! make {
             pub(crate) placeholders: Placeholders,
             /// The recovery state of this leader. It is newer than the stored one.
             pub(crate) recovery: RecoveryStatus,
+            pub(crate) agent_contact: AgentContact,
         }
 
         impl ObjectCache {

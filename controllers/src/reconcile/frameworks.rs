@@ -229,6 +229,7 @@ impl FrameworkReconciler {
             framework,
             &self.servers,
             &cache.recovery,
+            cache.agent_contact,
             *self.observations.get(key)?,
             now_ms,
         );

@@ -2,7 +2,8 @@
 //!
 //! Heartbeats are kept in the leader's memory, and only phase transitions are written. The timeout
 //! counts from the last heartbeat or from the start of this leader's term, whichever is later. For an
-//! agent that was silent under the previous leader, it continues from the recovery state.
+//! agent that was silent under the previous leader, it continues from the recovery state. It takes
+//! effect once most other agents have been heard after it, or have fallen silent too.
 //!
 //! An agent that shuts down together with its tasks sets its `Ready` condition to False with the
 //! reason `Stopped`. It then becomes Unreachable immediately, until a new agent process sends a
@@ -114,10 +115,13 @@ impl AgentLivenessReconciler {
         let since_ms = recovery.silent_since.get(&*agent.name).map(unix_ms);
         let deadline_ms = since_ms
             .and_then(|ms| recovery.deadline_ms(HoldScope::Heartbeats, ms, self.timeout_ms));
+        let own_ms = now_ms
+            .saturating_add(self.timeout_ms)
+            .saturating_sub(silence_ms);
+        let at_ms = deadline_ms.map_or(own_ms, |at_ms| at_ms.min(own_ms));
         // The heartbeat that preceded a timeout does not end it.
         agent.phase == AgentPhase::Unreachable
-            || silence_ms > self.timeout_ms
-            || deadline_ms.is_some_and(|at_ms| at_ms < now_ms)
+            || cache.agent_contact.confirmed_ms(at_ms, now_ms) < now_ms
     }
 
     /// Queues a phase write, unless one for the agent is already in flight.

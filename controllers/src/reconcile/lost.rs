@@ -4,11 +4,12 @@
 //!
 //! The timeout counts observed time from the agent's stored `status.since`, so a leader change does
 //! not reset it. If the agent returns, it stops the old run. A deleted Pod stays Terminating until
-//! then, so a StatefulSet's Pod never runs twice. Replacement is deferred in three cases:
+//! then, so a StatefulSet's Pod never runs twice. Replacement is deferred in four cases:
 //!
 //! | while | because |
 //! |---|---|
 //! | this leader has not led for two heartbeat intervals | the agent may be back without the leader knowing yet |
+//! | most agents have not been heard since the timeout | a partition may have started |
 //! | the recovery state has a hold | the host is probably still running |
 //! | the rate limit is reached | too many simultaneous starts would overload the remaining agents |
 //!
@@ -87,15 +88,17 @@ impl LostTaskReconciler {
     ) {
         let units = replacement_units(cache, agent).into_iter();
         let units = units.filter(|unit| !self.in_flight.contains_key(&unit.object_ref()));
+        let due_ms =
+            |unit: &ReplacementUnit<'_>| cache.agent_contact.confirmed_ms(unit.at_ms, now_ms);
         let (due, later): (Vec<ReplacementUnit<'_>>, Vec<ReplacementUnit<'_>>) =
-            units.partition(|unit| unit.at_ms <= now_ms);
+            units.partition(|unit| due_ms(unit) <= now_ms);
         let count: usize = due.iter().map(|unit| unit.tasks.len()).sum();
         let hold = match cache.recovery.held_by(HoldScope::LostHosts) {
             Some(cause) => Some(ReplacementDelay::Held(cause)),
             None if count == 0 => None,
             None => self.replacement_delay(agent, count, now_ms),
         };
-        let times = later.iter().map(|unit| unit.at_ms);
+        let times = later.iter().map(due_ms);
         let times = times.chain(hold.and_then(|hold| hold.until_ms(now_ms)));
         if let Some(at_ms) = times.min() {
             self.timers.schedule(&agent.name, at_ms.max(now_ms + 1));

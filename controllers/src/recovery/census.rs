@@ -25,9 +25,13 @@ pub(super) struct AgentCensus {
     pub(super) missing: u32,
     /// Those of them that are known to be silent.
     pub(super) silent: u32,
-    /// Whether any agent is not silent.
-    pub(super) has_reachable: bool,
+    /// The earliest time since which an agent that is not silent has been Ready.
+    pub(super) reachable_since_ms: Option<u64>,
+    /// Until when the links to most agents are known to have worked.
+    pub(super) contact_ms: Option<u64>,
 }
+
+type ZoneCounts<'a> = BTreeMap<Option<&'a str>, ZoneCount>;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct ZoneCount {
@@ -37,9 +41,11 @@ struct ZoneCount {
 
 impl AgentCensus {
     /// Counts the agents. `unheard` are those that have sent no heartbeat to this leader yet.
+    /// `contact_ms` returns until when an agent's link is known to have worked.
     pub(super) fn take(
         cache: &ObjectCache,
         unheard: &BTreeSet<ObjectName>,
+        contact_ms: impl Fn(&ObjectName) -> u64,
         agent_timeout_ms: u64,
         now_ms: u64,
     ) -> Self {
@@ -49,7 +55,8 @@ impl AgentCensus {
         let outage_ms =
             held_ms.map_or(0, |ms| ms.saturating_sub(silent_after_ms(agent_timeout_ms)));
         let mut census = Self::default();
-        let mut zones: BTreeMap<Option<&str>, ZoneCount> = BTreeMap::new();
+        let mut zones = ZoneCounts::new();
+        let mut heard = Vec::new();
         for agent in cache.agents.iter().filter(|agent| !may_be_silent(agent)) {
             let silent_since_ms = match agent.phase {
                 AgentPhase::Registering => continue,
@@ -59,7 +66,9 @@ impl AgentCensus {
             let Some(since_ms) = silent_since_ms else {
                 zones.entry(zone(agent)).or_default().others += 1;
                 census.missing += u32::from(unheard.contains(&agent.name));
-                census.has_reachable = true;
+                let earliest_ms = census.reachable_since_ms.unwrap_or(u64::MAX);
+                census.reachable_since_ms = Some(earliest_ms.min(agent.since_ms));
+                heard.push((contact_ms(&agent.name), zone(agent)));
                 continue;
             };
             let ends_ms =
@@ -72,18 +81,41 @@ impl AgentCensus {
             }
         }
         census.missing += census.silent;
-        census.is_mass_partition = is_mass_partition(zones);
+        census.is_mass_partition = is_mass_partition(&zones);
+        census.contact_ms = majority_contact_ms(zones, heard);
         census
     }
 }
 
-fn is_mass_partition(mut zones: BTreeMap<Option<&str>, ZoneCount>) -> bool {
+fn is_mass_partition(zones: &ZoneCounts<'_>) -> bool {
     let mut all = zones.iter();
-    if all.any(|(zone, count)| zone.is_some() && count.others >= count.silent) {
-        zones.retain(|zone, count| zone.is_none() || count.others > 0);
-    }
-    let silent: usize = zones.values().map(|count| count.silent).sum();
+    let has_healthy = all.any(|(zone, count)| zone.is_some() && count.others >= count.silent);
+    let counted = zones
+        .iter()
+        .filter(|(zone, count)| !has_healthy || zone.is_none() || count.others > 0);
+    let silent: usize = counted.map(|(_, count)| count.silent).sum();
     silent > zones.values().map(|count| count.others).sum()
+}
+
+/// Returns the latest time since which enough agents have been heard to rule out a mass partition.
+/// During one, all that are not silent must have been heard.
+fn majority_contact_ms<'a>(
+    mut zones: ZoneCounts<'a>,
+    mut heard: Vec<(u64, Option<&'a str>)>,
+) -> Option<u64> {
+    for count in zones.values_mut() {
+        count.silent += std::mem::take(&mut count.others);
+    }
+    heard.sort_unstable();
+    while let Some((heard_ms, zone)) = heard.pop() {
+        let count = zones.entry(zone).or_default();
+        count.silent -= 1;
+        count.others += 1;
+        if heard.is_empty() || !is_mass_partition(&zones) {
+            return Some(heard_ms);
+        }
+    }
+    None
 }
 
 /// Kubernetes' label, or else the attribute of a Mesos fault domain.
@@ -119,8 +151,8 @@ mod tests {
     const NOW_MS: u64 = 62 * 60_000;
 
     /// One agent per word: `r` is Ready, `q` is Ready without a recent heartbeat, and a number is
-    /// unreachable since that minute. `@` precedes a zone.
-    fn is_partition(agents: &str) -> bool {
+    /// unreachable since that minute. `@` precedes a zone. Each was last heard at its index.
+    fn census(agents: &str) -> AgentCensus {
         let mut cache = ObjectCache::default();
         for (index, word) in agents.split(' ').enumerate() {
             let name = format!("n{index}");
@@ -144,7 +176,21 @@ mod tests {
                 cache.recovery.silent_since.insert(name, micro_time(NOW_MS));
             }
         }
-        AgentCensus::take(&cache, &BTreeSet::new(), 75_000, NOW_MS).is_mass_partition
+        let contact_ms = |name: &ObjectName| name[1..].parse().unwrap();
+        AgentCensus::take(&cache, &BTreeSet::new(), contact_ms, 75_000, NOW_MS)
+    }
+
+    #[test]
+    fn contact_needs_as_many_agents_as_rule_out_a_partition() {
+        for (agents, heard_ms) in [
+            ("r r r r r", 2),
+            ("r r r q 60", 0),
+            ("r@a r@a r@b", 2),
+            ("60 60 60 r r", 3),
+        ] {
+            assert_eq!(census(agents).contact_ms, Some(heard_ms), "{agents}");
+        }
+        assert_eq!(census("60 q").contact_ms, None);
     }
 
     #[test]
@@ -163,7 +209,7 @@ mod tests {
             ("60 10 q r r", false),
         ];
         for (agents, expected) in table {
-            assert_eq!(is_partition(agents), expected, "{agents}");
+            assert_eq!(census(agents).is_mass_partition, expected, "{agents}");
         }
     }
 
@@ -180,7 +226,7 @@ mod tests {
             ("60 60 r@b", true),
         ];
         for (agents, expected) in table {
-            assert_eq!(is_partition(agents), expected, "{agents}");
+            assert_eq!(census(agents).is_mass_partition, expected, "{agents}");
         }
     }
 }

@@ -1,10 +1,15 @@
 //! `HeartbeatInterval`: estimates the interval between an agent's heartbeats, which it does not report.
 
+/// The default interval between an agent's heartbeats.
+const DEFAULT_INTERVAL_MS: u64 = super::SILENT_AFTER_MS / 2;
+
 /// The recent silences of one agent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct HeartbeatInterval {
     /// The time of the last heartbeat, by the leader's clock.
     heard_ms: u64,
+    /// That of the one before, or 0.
+    previous_ms: u64,
     /// The longest age that was seen of it.
     age_ms: u64,
     /// The same for the three heartbeats before.
@@ -15,11 +20,20 @@ impl HeartbeatInterval {
     /// Takes the age of the last heartbeat, and the leader's clock.
     pub(super) fn observe(&mut self, age_ms: u64, leading_ms: u64) {
         let heard_ms = leading_ms.saturating_sub(age_ms);
-        if std::mem::replace(&mut self.heard_ms, heard_ms) != heard_ms {
+        if self.heard_ms != heard_ms {
+            self.previous_ms = std::mem::replace(&mut self.heard_ms, heard_ms);
             self.earlier_ages_ms.rotate_right(1);
             self.earlier_ages_ms[0] = self.age_ms;
         }
         self.age_ms = age_ms;
+    }
+
+    /// Returns the age of the last heartbeat that shows a working link. One that follows a missed
+    /// heartbeat does not: the link may have returned too briefly for the other agents to use it.
+    pub(super) fn contact_age_ms(&self) -> Option<u64> {
+        let gap_ms = self.heard_ms.saturating_sub(self.previous_ms);
+        let is_regular = gap_ms <= self.interval_ms().max(DEFAULT_INTERVAL_MS) * 3 / 2;
+        (self.previous_ms > 0).then_some(self.age_ms + if is_regular { 0 } else { gap_ms })
     }
 
     /// Returns the median, which neither one outage nor one early heartbeat changes.
@@ -42,6 +56,16 @@ mod tests {
             interval.observe(age_s * 1_000, now_s * 1_000);
         }
         interval.interval_ms() / 1_000
+    }
+
+    #[test]
+    fn a_heartbeat_after_a_missed_one_shows_no_working_link() {
+        let mut interval = HeartbeatInterval::default();
+        let ages_ms = [1_000, 5_000, 13_000, 17_000].map(|leading_ms| {
+            interval.observe(100, leading_ms);
+            interval.contact_age_ms()
+        });
+        assert_eq!(ages_ms, [None, Some(100), Some(8_100), Some(100)]);
     }
 
     #[test]

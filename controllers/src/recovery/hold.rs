@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | no hold | there is a leader again after an outage | `AwaitingAgents` |
 //! | no hold, `AwaitingAgents` | most agents are silent | `MassPartition` |
-//! | `MassPartition` | that has not changed for ten minutes, and some agents work | `MostAgentsLost` |
+//! | `MassPartition` | that has not changed for ten minutes, in which some agents have worked | `MostAgentsLost` |
 //! | `MostAgentsLost` | an agent returns or is lost | `MassPartition` |
 //! | any hold | all agents are back; or most are, and no further one returns | no hold |
 
@@ -14,7 +14,7 @@ use manifests::kinds::recovery::{
 use manifests::wire::ServerOutage;
 
 use super::census::AgentCensus;
-use super::{micro_time, silent_after_ms};
+use super::{AgentContact, micro_time, silent_after_ms};
 
 /// After this time without a change, the agents that work are managed normally again.
 const PARTITION_SETTLED_MS: u64 = 600_000;
@@ -59,6 +59,7 @@ pub(super) fn record_server_outage(status: &mut RecoveryStatus, outage: ServerOu
 pub(super) fn advance(
     status: &mut RecoveryStatus,
     census: AgentCensus,
+    contact: AgentContact,
     agent_timeout_ms: u64,
     listened_ms: u64,
     now_ms: u64,
@@ -86,11 +87,15 @@ pub(super) fn advance(
         .saturating_sub(since_ms)
         .clamp(agent_timeout_ms, wait_max_ms);
     let ends_ms = changed_ms.saturating_add(wait_ms).max(listened_ms);
-    let is_settled = now_ms.saturating_sub(changed_ms) >= PARTITION_SETTLED_MS;
+    // The return of an agent that is not counted as missing is a change too.
+    let is_settled = census
+        .reachable_since_ms
+        .is_some_and(|ms| now_ms.saturating_sub(changed_ms.max(ms)) >= PARTITION_SETTLED_MS);
+    let is_waiting = now_ms < contact.confirmed_ms(ends_ms, now_ms);
     let next = match census.is_mass_partition {
-        true if is_settled && census.has_reachable => Some(OutageCause::MostAgentsLost),
+        true if is_settled => Some(OutageCause::MostAgentsLost),
         true => Some(OutageCause::MassPartition),
-        false => (census.missing > 0 && now_ms < ends_ms).then_some(hold.cause),
+        false => (census.missing > 0 && is_waiting).then_some(hold.cause),
     };
     if next != Some(hold.cause) {
         add_period(status, hold.cause, Some(since_ms), now_ms);
@@ -164,7 +169,14 @@ mod tests {
                 missing: 3,
                 ..AgentCensus::default()
             };
-            advance(&mut status, census, 75_000, 0, now_ms);
+            advance(
+                &mut status,
+                census,
+                AgentContact::NotExpected,
+                75_000,
+                0,
+                now_ms,
+            );
         }
         assert_eq!(status.hold.unwrap().ends_at, Some(micro_time(800_000)));
     }
@@ -185,9 +197,62 @@ mod tests {
                 missing,
                 ..AgentCensus::default()
             };
-            advance(&mut status, census, 75_000, 82_000, now_ms);
+            advance(
+                &mut status,
+                census,
+                AgentContact::NotExpected,
+                75_000,
+                82_000,
+                now_ms,
+            );
             assert_eq!(status.hold.is_some(), expected, "{now_ms}");
         }
+    }
+
+    #[test]
+    fn a_hold_does_not_time_out_before_the_agents_are_heard_after_its_end() {
+        let mut status = RecoveryStatus {
+            hold: Some(new_hold(OutageCause::AwaitingAgents, 0)),
+            ..RecoveryStatus::default()
+        };
+        let census = AgentCensus {
+            missing: 1,
+            ..AgentCensus::default()
+        };
+        let lasts = [(0, 0), (74_000, 80_000), (75_000, 80_000)].map(|(heard_ms, now_ms)| {
+            advance(
+                &mut status,
+                census,
+                AgentContact::Until(heard_ms),
+                75_000,
+                0,
+                now_ms,
+            );
+            status.hold.is_some()
+        });
+        assert_eq!(lasts, [true, true, false]);
+    }
+
+    #[test]
+    fn the_first_agent_to_return_does_not_settle_a_long_partition() {
+        let mut status = RecoveryStatus::default();
+        let is_held = [10_000, 700_000, 1_300_000].map(|now_ms| {
+            let census = AgentCensus {
+                is_mass_partition: true,
+                reachable_since_ms: (now_ms >= 700_000).then_some(700_000),
+                ..AgentCensus::default()
+            };
+            advance(
+                &mut status,
+                census,
+                AgentContact::NotExpected,
+                75_000,
+                0,
+                now_ms,
+            );
+            status.held_by(HoldScope::Cluster).is_some()
+        });
+        assert_eq!(is_held, [true, true, false]);
     }
 
     #[test]

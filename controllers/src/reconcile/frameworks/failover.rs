@@ -13,6 +13,7 @@ use super::servers::ServerLeases;
 use crate::model::CachedFramework;
 use crate::ops;
 use crate::reconcile::ReconcileWrite;
+use crate::recovery::AgentContact;
 
 /// The condition type that says why a framework terminated.
 pub(super) const ENDED: &str = "Ended";
@@ -50,13 +51,14 @@ pub(super) struct ConnectionObservation {
 
 /// Decides the failover action for a framework.
 ///
-/// The disconnect time in the status was written by another server, whose clock may be wrong.
+/// The leader sets the disconnect time. A server of release 0.2.0 sets it too, and its clock may be wrong.
 /// Trusting it could terminate a framework that has only just disconnected. It is therefore used
 /// only if the disconnect happened before this leader took over.
 pub(super) fn decide(
     framework: &CachedFramework,
     servers: &ServerLeases,
     recovery: &RecoveryStatus,
+    contact: AgentContact,
     seen: ConnectionObservation,
     now_ms: u64,
 ) -> FailoverAction {
@@ -91,18 +93,24 @@ pub(super) fn decide(
     let at_ms = deadline_ms
         .max(latest_reconnect_ms(recovery, since_ms).unwrap_or(0))
         .max(seen.at_ms.saturating_add(RECONNECT_GRACE_MS));
-    wait_until(at_ms, now_ms, FailoverAction::Terminate)
+    wait_until(
+        contact.confirmed_ms(at_ms, now_ms),
+        now_ms,
+        FailoverAction::Terminate,
+    )
 }
 
 /// Returns by when a scheduler reconnects if an outage has disconnected it. Its backoff doubles, so it
-/// waits about as long as the outage has lasted. An outage that starts during that wait continues the
-/// first one.
+/// waits about as long as the outage has lasted. That attempt may fall into an election, or into a
+/// partition that is too short to be noticed, so it gets a second one. An outage that starts during
+/// that wait continues the first one.
 fn latest_reconnect_ms(recovery: &RecoveryStatus, disconnected_ms: u64) -> Option<u64> {
     // A new leader notices the disconnect only when the Lease of the stream's server expires.
     let margin_ms = 2 * RECONNECT_GRACE_MS;
     let reconnect_ms = |outage: &Range<u64>| {
         let backoff_ms = outage.end.saturating_sub(outage.start);
-        outage.end + backoff_ms.min(RECONNECT_BACKOFF_MAX_MS) + margin_ms
+        let waits_ms = [backoff_ms, 2 * backoff_ms].map(|ms| ms.min(RECONNECT_BACKOFF_MAX_MS));
+        outage.end + waits_ms.iter().sum::<u64>() + margin_ms
     };
     let mut joined: Vec<Range<u64>> = Vec::new();
     let outages = recovery.outages.iter();
@@ -273,6 +281,7 @@ mod tests {
                 &framework,
                 &ServerLeases::default(),
                 &RecoveryStatus::default(),
+                AgentContact::NotExpected,
                 listed(seen_ms),
                 NOW,
             );
@@ -283,10 +292,26 @@ mod tests {
             &other,
             &ServerLeases::default(),
             &RecoveryStatus::default(),
+            AgentContact::NotExpected,
             listed(NOW),
             NOW,
         );
         assert_eq!(outcome, FailoverAction::Wait(None), "others are not ended");
+    }
+
+    #[test]
+    fn a_teardown_waits_until_the_agents_are_heard_after_the_timeout() {
+        let is_ended = [NOW - 3_001, NOW - 3_000].map(|heard_ms| {
+            decide(
+                &framework(true, "60s", &connection(false, 63_000)),
+                &ServerLeases::default(),
+                &RecoveryStatus::default(),
+                AgentContact::Until(heard_ms),
+                listed(63_000),
+                NOW,
+            ) == FailoverAction::Terminate
+        });
+        assert_eq!(is_ended, [false, true]);
     }
 
     #[test]
@@ -296,8 +321,8 @@ mod tests {
         let recovery = serde_json::from_value(json!({ "outages": [outage] })).unwrap();
         for (failover, away_ms, left_ms) in [
             // The outage disconnected the scheduler, whose backoff is long by now.
-            ("0s", 100_000, 80_000),
-            ("0s", 10_000, 80_000),
+            ("0s", 100_000, 240_000),
+            ("0s", 10_000, 240_000),
             ("10m", 100_000, 580_000),
             // It was away before, and keeps the rest of its timeout.
             ("2m", 190_000, 10_000),
@@ -307,6 +332,7 @@ mod tests {
                 &framework,
                 &ServerLeases::default(),
                 &recovery,
+                AgentContact::NotExpected,
                 listed(20_000),
                 NOW,
             );
@@ -328,9 +354,9 @@ mod tests {
             let status = json!({ "outages": outages.collect::<Vec<_>>() });
             latest_reconnect_ms(&serde_json::from_value(status).unwrap(), 100_000).unwrap() / 1_000
         };
-        assert_eq!(reconnect_s(&[(100, 160)]), 240);
-        assert_eq!(reconnect_s(&[(100, 160), (220, 230)]), 380);
-        assert_eq!(reconnect_s(&[(100, 160), (250, 260)]), 240);
+        assert_eq!(reconnect_s(&[(100, 160)]), 360);
+        assert_eq!(reconnect_s(&[(100, 160), (220, 230)]), 640);
+        assert_eq!(reconnect_s(&[(100, 160), (370, 380)]), 360);
     }
 
     #[test]
@@ -347,6 +373,7 @@ mod tests {
                 &framework(true, "60s", &connection(false, away_ms)),
                 &ServerLeases::default(),
                 &RecoveryStatus::default(),
+                AgentContact::NotExpected,
                 seen,
                 NOW,
             );
@@ -363,6 +390,7 @@ mod tests {
                 &framework,
                 &ServerLeases::default(),
                 &RecoveryStatus::default(),
+                AgentContact::NotExpected,
                 listed(ago_ms),
                 NOW,
             ) == FailoverAction::Disconnect
