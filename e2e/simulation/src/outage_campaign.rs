@@ -142,6 +142,7 @@ impl OutageRun {
         }
         // The webhook intercepts nothing before it runs.
         world.advance(3_000)?;
+        world.checker.pass(3_000, false);
         if self.layout.has_framework {
             self.scheduler = Some(SimulatedScheduler::subscribe(world)?);
         }

@@ -31,7 +31,7 @@ pub(super) struct SafetyChecker {
 }
 
 impl SafetyChecker {
-    /// Called before this much time passes.
+    /// Counts time that passes.
     pub(super) fn pass(&mut self, length_ms: u64, is_in_outage: bool) {
         self.is_in_outage = is_in_outage;
         self.observed_ms += if is_in_outage { 0 } else { length_ms };

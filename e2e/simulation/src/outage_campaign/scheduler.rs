@@ -134,7 +134,13 @@ impl SimulatedScheduler {
                 .is_none_or(|it| it == "Open")
         };
         let offer = world.server.all("offers").find(|it| is_open(it.value()));
-        if let Some(offer) = offer.filter(|_| !is_complete) {
+        // Every amount in this cluster is a multiple of what a task needs.
+        let is_wanted = !is_complete
+            && offer.is_some_and(|offer| {
+                let resources = &offer.value()["spec"]["resources"];
+                resources["cpus"].is_string() && resources["mem"].is_string()
+            });
+        if is_wanted && let Some(offer) = offer {
             writes.push(self.acceptance(&offer.name));
         }
         let framework = world.server.get("frameworks", FRAMEWORK);
@@ -142,7 +148,7 @@ impl SimulatedScheduler {
             let patch = json!({ "spec": { "demand": { "suppressed": is_complete } } });
             writes.push(operation(TransactionVerb::Patch, TARGET, patch));
         }
-        if is_complete && let Some(offer) = offer {
+        if !is_wanted && let Some(offer) = offer {
             writes.push(reply(&offer.name, "decline", json!({ "refuseSeconds": 1 })));
         }
         writes
@@ -195,7 +201,7 @@ fn record_connection(world: &mut OutageWorld, is_connected: bool) -> Result<(), 
         .clock_for(ApiClient::MesosMaster, &mut world.network);
     let connection = json!({
         "stream": now_ms.to_string(), "server": "s", "connected": is_connected,
-        "since": format_micro_time(clock.local_ms(now_ms)),
+        "since": is_connected.then(|| format_micro_time(clock.local_ms(now_ms))),
     });
     let patch = status_patch(TARGET, json!({ "status": { "connection": connection } }));
     world.write(ApiClient::MesosMaster, patch)
