@@ -28,6 +28,7 @@ use super::{
 };
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
+use crate::edge::auth::cert_rotation;
 use crate::edge::auth::join_tokens;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::negotiate::{self, ResponseKind};
@@ -304,6 +305,12 @@ async fn rotate_data_key(context: &ApiContext) -> Result<Response, StatusError> 
         .engine
         .rotate_data_key(ambient::now(), ambient::seed())
         .await?;
+    // The old root key may be removed next, and every later CA rotation reads this record.
+    if let Some(stored) = cert_rotation::read_rotation(context)
+        && let Ok(rotation) = &stored.content
+    {
+        cert_rotation::write_rotation(context, rotation, Some(stored.revision)).await?;
+    }
     let status = json!({
         "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success",
         "message": format!("data key {} encrypts {} objects", rotated.key, rotated.objects),
