@@ -20,6 +20,8 @@ pub(crate) mod live;
 
 pub(crate) mod usage_history;
 
+pub(crate) mod snapshots;
+
 pub(crate) mod outages;
 
 pub(crate) mod controller_health;

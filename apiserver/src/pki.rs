@@ -20,8 +20,10 @@ mod verifier;
 
 pub use ca::{CertAndKey, CertSubject, ClusterCa};
 pub(crate) use ca_set::CaSet;
-pub(crate) use credential_files::{CredentialFiles, token_lifetime_s};
-pub(crate) use files::write_secret;
+pub(crate) use credential_files::{
+    CredentialFiles, ROOT_KEYS_FILE, ROTATION_FILE, token_lifetime_s,
+};
+pub(crate) use files::{read, write_secret};
 pub use kubeconfig::{SERVERS_EXTENSION, kubeconfig, with_servers};
 pub(crate) use reloadable_tls::ReloadableTls;
 pub use rotation::{CaRotation, CaRotationStage};

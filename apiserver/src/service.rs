@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::ambient;
+use crate::backup::KeyDirs;
 use crate::edge::audit::Audit;
 use crate::edge::auth::cert_rotation::CertRotator;
 use crate::edge::auth::console_sessions;
@@ -33,6 +34,7 @@ use crate::edge::handlers::health::readiness_failure;
 use crate::edge::live;
 use crate::edge::outages::OutageMeter;
 use crate::edge::pipeline::ApiHandler;
+use crate::edge::snapshots::{self, SnapshotSchedule, status::SnapshotState};
 use crate::edge::transport::agent_client::AgentProxy;
 use crate::edge::transport::in_process_client::InProcessClient;
 use crate::edge::transport::listener::ApiListener;
@@ -103,6 +105,8 @@ pub struct Options {
     pub console: ConsoleOptions,
     /// The audit log; `None` disables it.
     pub audit: Option<AuditOptions>,
+    /// Scheduled snapshots; `None` disables them.
+    pub snapshots: Option<SnapshotSchedule>,
     /// The size limit of the usage history; `None` disables it.
     pub usage_history_bytes: Option<u64>,
     /// Computes the subresources `why` and `whatif`; `None` disables them.
@@ -136,6 +140,7 @@ impl Default for Options {
             service_flags: ServiceRangeFlags::default(),
             console: ConsoleOptions::default(),
             audit: None,
+            snapshots: None,
             usage_history_bytes: None,
             explanations: None,
             pod_network: default_pod_network(),
@@ -201,6 +206,7 @@ impl Service {
                 audit,
             );
             let context = context.with_console(bound.console_options);
+            let context = context.with_snapshots(snapshot_state(&options));
             let context = context.with_explanations(options.explanations.clone());
             let context = Arc::new(context.with_data_dir(options.data_dir.clone()));
             start_usage_history(&context, &options)?;
@@ -282,6 +288,7 @@ impl Service {
             let controllers = self.context.controllers.clone();
             let timeout = self.context.limits.controller_timeout;
             let controllers = tokio::spawn(controllers.run(engine.store().clone(), timeout));
+            let snapshots = tokio::spawn(snapshots::run(Arc::clone(&self.context)));
             usage_history::spawn_collector(&self.context);
             let mut listener = tokio::spawn(self.listener.run(stop.clone()));
             let mut store = tokio::spawn(self.store.run(store_stop.clone()));
@@ -293,6 +300,7 @@ impl Service {
             self.context.hub.close();
             let _drained = (&mut listener).await;
             lead.abort();
+            snapshots.abort();
             promotion.abort();
             reconcilers.abort();
             cert_rotator.abort();
@@ -325,6 +333,11 @@ impl Service {
 fn audit(options: AuditOptions) -> Result<Arc<Audit>, ServerStartError> {
     let path = options.path.clone();
     Audit::start(options).map_err(|source| ServerStartError::Io { path, source })
+}
+
+fn snapshot_state(options: &Options) -> SnapshotState {
+    let key_dirs = KeyDirs::new(&options.data_dir, options.pki_dir.as_deref());
+    SnapshotState::new(options.name.clone(), key_dirs, options.snapshots.clone())
 }
 
 fn start_usage_history(context: &ApiContext, options: &Options) -> Result<(), ServerStartError> {

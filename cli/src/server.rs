@@ -7,6 +7,7 @@ mod explanations;
 mod leader;
 mod mesos;
 mod readiness;
+mod snapshots;
 mod startup;
 
 mod oidc;
@@ -233,6 +234,8 @@ pub(crate) struct Args {
     oidc: oidc::OidcFlags,
     #[command(flatten)]
     audit: audit::Args,
+    #[command(flatten)]
+    snapshots: snapshots::Args,
     /// Sustained request rate limit per user; bursts may be twice as large [default: no limit]
     #[arg(long, env = "STOA_MAX_REQUESTS_PER_SECOND", value_name = "N")]
     max_requests_per_second: Option<u32>,
@@ -339,6 +342,7 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
         },
         usage_history_bytes: Some(args.usage_history_bytes).filter(|bytes| *bytes > 0),
         audit: args.audit.options(&args.data_dir)?,
+        snapshots: args.snapshots.schedule(&args.data_dir)?,
         explanations: Some(Arc::new(explanations::ServerExplanations {
             unshared: unshared(args),
         })),

@@ -71,6 +71,7 @@ const COMMANDS: &[&str] = &[
     "snapshot",
     "snapshot save",
     "snapshot verify",
+    "snapshot export",
     "snapshot restore",
     "api-resources",
     "server",
@@ -464,6 +465,8 @@ const SESSION_STEPS: &[(&str, i32, &str)] = &[
     ("snapshot save s.stoa", 1, "--overwrite"),
     ("snapshot save s.stoa --overwrite", 0, "saved: revision"),
     ("snapshot verify s.stoa", 0, "is valid: revision"),
+    ("snapshot export s.stoa -n default", 0, "kind: Namespace"),
+    ("snapshot export s.stoa -n none", 1, "has no namespace"),
     ("snapshot verify o.yaml", 1, "is not a valid snapshot"),
     (
         "snapshot restore s.stoa --data-dir new --name a --initial-cluster b=h:1",

@@ -145,3 +145,20 @@ groups:
         annotations:
           summary: 'The cluster CA expires in {{ $value | humanizeDuration }}'
           runbook_url: docs/operate/runbook.md#expiring-certificate
+
+      - alert: StoaSnapshotOld
+        # Both sides are 0 if scheduled snapshots are off.
+        expr: stoa_snapshot_age_seconds > 2 * stoa_snapshot_interval_seconds
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The server at {{ $labels.instance }} has saved no snapshot for {{ $value | humanizeDuration }}'
+          runbook_url: docs/operate/runbook.md#missing-backup
+
+      - alert: StoaSnapshotNotCopied
+        expr: stoa_snapshot_copy_failing == 1 or stoa_snapshot_copy_age_seconds > 2 * stoa_snapshot_interval_seconds
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The server at {{ $labels.instance }} does not copy its snapshots off the host'
+          runbook_url: docs/operate/runbook.md#missing-backup

@@ -49,6 +49,16 @@ pub(crate) struct Counters {
     pub(crate) newest_ms: u64,
 }
 
+impl Counters {
+    /// The digest of a state with this sum of item digests and this number of remembered requests.
+    pub(crate) fn digest(self, items: u128, requests: u64) -> u128 {
+        digest::state(
+            items,
+            &[self.revision, self.next_node, self.newest_ms, requests],
+        )
+    }
+}
+
 impl Default for KvState {
     fn default() -> Self {
         Self {
@@ -112,17 +122,8 @@ impl KvState {
 
     /// Digest of the whole state. Replicas that applied the same log have the same one.
     pub(crate) fn digest(&self) -> u128 {
-        let counters = self.counters();
-        let remembered = self.dedupe.len() as u64;
-        digest::state(
-            self.items_digest,
-            &[
-                counters.revision,
-                counters.next_node,
-                counters.newest_ms,
-                remembered,
-            ],
-        )
+        self.counters()
+            .digest(self.items_digest, self.dedupe.len() as u64)
     }
 
     pub(crate) fn counters(&self) -> Counters {
@@ -138,6 +139,12 @@ impl KvState {
         let numbers = ItemRevisions::from_item(item);
         let digest = digest::item(&item.key, &item.value, numbers);
         self.restore(ItemSlot::new(&item.key, &item.value, numbers), digest);
+    }
+
+    /// Adds a new key to a clone, without counting it against the original's memory budget.
+    pub(crate) fn add_to_copy(&mut self, item: &KvItem) {
+        self.resident = ResidentBytes::default();
+        self.restore_item(item);
     }
 
     /// Puts an item with its digest back. Its key must not be there yet.

@@ -65,6 +65,19 @@ impl Vault {
         }
     }
 
+    /// A vault without a store, which decrypts with the data keys of this ring.
+    ///
+    /// # Errors
+    /// 500 if the root keys cannot unwrap it.
+    pub fn for_ring(roots: RootKeys, ring: &KvItem) -> Result<Self, StatusError> {
+        let vault = Self {
+            roots,
+            ..Self::default()
+        };
+        vault.cache_keys(vault.unwrap(ring)?);
+        Ok(vault)
+    }
+
     /// Returns true if the object with this key is encrypted when it is written.
     #[must_use]
     pub fn covers(&self, key: &[u8]) -> bool {

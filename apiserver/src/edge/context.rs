@@ -30,6 +30,7 @@ use super::outages::OutageMeter;
 use super::transport::agent_client::AgentProxy;
 use super::transport::request_body::BodyReader;
 use super::usage_history::UsageHistoryHandle;
+use crate::edge::snapshots::status::SnapshotState;
 use crate::engine::ApiEngine;
 use crate::fair::FairQueueLimits;
 use crate::heartbeats::{Heartbeats, LeaderRequest};
@@ -148,6 +149,7 @@ pub(crate) struct ApiContext {
     pub(crate) console: ConsoleOptions,
     /// Weak, because the function holds a client of this server.
     pub(crate) mesos_access: OnceLock<Weak<MesosAccessFn>>,
+    pub(crate) snapshots: SnapshotState,
     /// Unset if the history is disabled.
     pub(crate) usage_history: OnceLock<UsageHistoryHandle>,
     pub(crate) explanations: Option<ExplanationRoutes>,
@@ -214,6 +216,7 @@ impl ApiContext {
             console: ConsoleOptions::default(),
             mesos_access: OnceLock::new(),
             usage_history: OnceLock::new(),
+            snapshots: SnapshotState::default(),
             explanations: None,
             lease_renewal: Arc::default(),
             extensions: Default::default(),
@@ -225,6 +228,11 @@ impl ApiContext {
     /// Sets the data directory whose disk usage and certificates the metrics report.
     pub(crate) fn with_data_dir(mut self, data_dir: PathBuf) -> Self {
         self.metrics.data_dir = data_dir;
+        self
+    }
+
+    pub(crate) fn with_snapshots(mut self, snapshots: SnapshotState) -> Self {
+        self.snapshots = snapshots;
         self
     }
 

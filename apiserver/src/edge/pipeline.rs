@@ -385,7 +385,7 @@ async fn handle_non_resource(
         PathTarget::Health(kind, check) => {
             health::health(context, user, &kind, check.as_deref(), query).await
         }
-        PathTarget::Snapshot => snapshot::snapshot(context, &head.method).await?,
+        PathTarget::Snapshot => snapshot::snapshot(context, &head.method, query).await?,
         PathTarget::Metrics => metrics::metrics(context).await,
         PathTarget::OpenId => token_request::discovery(context),
         PathTarget::OpenIdKeys => token_request::key_set(context),

@@ -16,7 +16,11 @@ use super::{
 use crate::load_balancer::LoadBalancerAddress;
 
 /// The file that holds the CA rotation in progress. It is removed when the rotation is done.
-const ROTATION_FILE: &str = "succession.json";
+pub(crate) const ROTATION_FILE: &str = "succession.json";
+
+/// The file with the root keys for encryption at rest, next to the CA. Without it, the CA's key is
+/// the only root key.
+pub(crate) const ROOT_KEYS_FILE: &str = "encryption.keys";
 
 /// The file that holds the load balancer's address, for the first certificate after a restart. It is
 /// not in `pki`, which is copied to restored clusters.
@@ -152,7 +156,7 @@ impl CredentialFiles {
         own: &ClusterCa,
         roots: &str,
     ) -> Result<(), PkiError> {
-        let keys = self.keys_dir.join("encryption.keys");
+        let keys = self.keys_dir.join(ROOT_KEYS_FILE);
         let present = read(&keys)?.unwrap_or_default();
         let all = with_lines(&present, roots);
         if all != present {

@@ -24,8 +24,8 @@ use crate::edge::auth::token_auth::TokenAuthenticator;
 use crate::edge::auth::token_file::TokenFile;
 use crate::edge::transport::join_client;
 use crate::pki::{
-    self, CaSet, CertAndKey, ClusterCa, CredentialFiles, PkiError, ReloadableTls, TrustState,
-    token_lifetime_s,
+    self, CaSet, CertAndKey, ClusterCa, CredentialFiles, PkiError, ROOT_KEYS_FILE, ReloadableTls,
+    TrustState, token_lifetime_s,
 };
 
 /// The server's trusted CAs and certificate, and how its store bootstraps.
@@ -110,10 +110,6 @@ fn pki_dir(options: &Options) -> PathBuf {
     let own = || options.data_dir.join("pki");
     options.pki_dir.clone().unwrap_or_else(own)
 }
-
-/// The file with the root keys for encryption at rest, next to the CA. Without it, the CA's key is
-/// the only root key.
-const ROOT_KEYS_FILE: &str = "encryption.keys";
 
 /// Creates the vault that encrypts Secrets, and checks that it can decrypt what is stored.
 pub(super) fn vault(

@@ -11,7 +11,7 @@ const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
 const JSON: (&str, &str) = ("content-type", "application/json");
 const AGENT: &str = "/apis/stoa.dev/v1/agents/a1";
 
-async fn join(server: &TestApiServer, client: &kube::Client, csr: &str) -> (u16, Value) {
+pub(crate) async fn join(server: &TestApiServer, client: &kube::Client, csr: &str) -> (u16, Value) {
     let token = std::fs::read_to_string(server.dir.path().join("data/tokens/agent")).unwrap();
     let bearer = format!("Bearer {}", token.trim());
     let body = json!({"role": "agent", "name": "a1", "csr": csr}).to_string();

@@ -1,12 +1,16 @@
 //! `stoa snapshot`: backs up all objects to a file, and restores a new cluster from it.
 
+mod export;
+
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use apiserver::backup::{self, BackupSummary, RestoreTarget};
+use apiserver::backup::{self, BackupSummary, KeyDirs, RestoreTarget, SnapshotError};
+use bytes::Bytes;
 use clap::Subcommand;
-use futures::TryStreamExt;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 
@@ -14,6 +18,13 @@ use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::quote::quoted;
 use crate::{data_owner, output, server};
+
+const STALE_WARNING: &str = "this snapshot is one server's state without a quorum, so it may be stale. \
+    If several servers are left, save from each, and use the one with the highest revision";
+
+const REVOCATION_WARNING: &str = "revocations since this snapshot are undone, and deleted service accounts and role bindings are \
+    back. Once the servers run, repeat each `stoa auth revoke` and deletion. If you do not know them, \
+    `stoa auth rotate-ca`, then `stoa auth rotate-ca --finish`, invalidates all earlier certificates and join tokens";
 
 /// Flags of `snapshot`.
 #[derive(Debug, clap::Args)]
@@ -24,7 +35,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum SnapshotCommand {
-    /// Save all objects of a running cluster, at one revision, to a file
+    /// Save all objects of a cluster, at one revision, to a file
     Save {
         /// Snapshot file to write
         #[arg(value_name = "FILE")]
@@ -32,6 +43,12 @@ enum SnapshotCommand {
         /// Overwrite the file if it exists
         #[arg(long)]
         overwrite: bool,
+        /// Read the data directory of a stopped server instead of contacting the cluster
+        #[arg(long, value_name = "DIR")]
+        from_data_dir: Option<PathBuf>,
+        /// That server's --pki-dir, if it has one
+        #[arg(long, requires = "from_data_dir", value_name = "DIR")]
+        pki_dir: Option<PathBuf>,
         #[command(flatten)]
         connect: ConnectionFlags,
     },
@@ -40,7 +57,12 @@ enum SnapshotCommand {
         /// Snapshot file
         #[arg(value_name = "FILE")]
         file: PathBuf,
+        /// Also check that this copy of pki/backup.key can restore it
+        #[arg(long, value_name = "FILE")]
+        key_file: Option<PathBuf>,
     },
+    /// Print the manifests of one namespace in a snapshot; needs no server
+    Export(export::Args),
     /// Initialize a replica of a new cluster from a snapshot; start its server afterwards
     Restore {
         /// Snapshot file; use the same one for every replica
@@ -49,6 +71,12 @@ enum SnapshotCommand {
         /// Data directory of the server; must not contain a store yet
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
+        /// Copy of the cluster's pki/backup.key, to restore its CA and encryption keys too
+        #[arg(long, value_name = "FILE")]
+        key_file: Option<PathBuf>,
+        /// The server's --pki-dir, if it has one
+        #[arg(long, value_name = "DIR")]
+        pki_dir: Option<PathBuf>,
         /// Name of the replica
         #[arg(long, default_value = "s1", value_name = "NAME")]
         name: String,
@@ -60,8 +88,7 @@ enum SnapshotCommand {
             value_name = "NAME=HOST:PORT"
         )]
         initial_cluster: Vec<String>,
-        /// Token that identifies the new cluster; change it when restoring the same file to the
-        /// same members again
+        /// Only replicas that are restored with the same token form a cluster
         #[arg(long, default_value = "stoa", value_name = "WORD")]
         initial_cluster_token: String,
     },
@@ -73,20 +100,30 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         SnapshotCommand::Save {
             file,
             overwrite,
+            from_data_dir,
+            pki_dir,
             connect,
-        } => save(&file, overwrite, connect.or(outer)).await,
-        SnapshotCommand::Verify { file } => {
-            let summary = verify(&file)?;
+        } => match from_data_dir {
+            Some(dir) => save(&file, overwrite, read_stopped(dir, pki_dir)).await,
+            None => save(&file, overwrite, download(&connect.or(outer))).await,
+        },
+        SnapshotCommand::Verify { file, key_file } => {
+            let summary = verify(&file, key_file.as_deref())?;
             print_summary("is valid", &file, &summary)
         }
+        SnapshotCommand::Export(args) => export::run(args, outer),
         SnapshotCommand::Restore {
             file,
             data_dir,
+            key_file,
+            pki_dir,
             name,
             initial_cluster,
             initial_cluster_token,
         } => {
             let to = RestoreTarget {
+                key_dirs: KeyDirs::new(&data_dir, pki_dir.as_deref()),
+                key_file,
                 data_dir,
                 initial: server::parse_initial_cluster(&initial_cluster, &name)?,
                 name,
@@ -97,7 +134,13 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     }
 }
 
-async fn save(file: &Path, overwrite: bool, connect: ConnectionFlags) -> CliResult {
+type SnapshotChunks = BoxStream<'static, io::Result<Bytes>>;
+
+async fn save(
+    file: &Path,
+    overwrite: bool,
+    source: impl Future<Output = CliResult<SnapshotChunks>>,
+) -> CliResult {
     if file.exists() && !overwrite {
         return Err(CliError::new(format!("{} already exists", file.display()))
             .hint("choose another file, or pass --overwrite"));
@@ -106,8 +149,8 @@ async fn save(file: &Path, overwrite: bool, connect: ConnectionFlags) -> CliResu
     part.push(".part");
     let part = PathBuf::from(part);
     let saved = async {
-        download(&connect, &part).await?;
-        let summary = verify(&part)?;
+        write(source.await?, &part).await?;
+        let summary = verify(&part, None)?;
         fs::rename(&part, file)
             .and_then(|()| sync_dir_of(file))
             .map_err(unwritable(file))?;
@@ -123,11 +166,40 @@ async fn save(file: &Path, overwrite: bool, connect: ConnectionFlags) -> CliResu
     }
 }
 
-/// Streams the cluster's snapshot to the file and fsyncs it.
-async fn download(connect: &ConnectionFlags, part: &Path) -> CliResult {
+async fn download(connect: &ConnectionFlags) -> CliResult<SnapshotChunks> {
     let cluster = connect.cluster().await?;
-    let response = cluster.stream(backup::PATH).await;
-    let mut chunks = response.map_err(|refused| cluster.to_cli_error(refused))?;
+    let response = match cluster.stream(backup::PATH).await {
+        Err(error) if matches!(error.code(), Some(503 | 504)) => {
+            let path = format!("{}?{}", backup::PATH, backup::STALE_QUERY);
+            let stale = cluster.stream(&path).await;
+            stale.inspect(|_| output::warn(&[STALE_WARNING.to_owned()]))
+        }
+        other => other,
+    };
+    response.map_err(|refused| cluster.to_cli_error(refused))
+}
+
+async fn read_stopped(dir: PathBuf, pki_dir: Option<PathBuf>) -> CliResult<SnapshotChunks> {
+    let failed = CliError::new(format!("cannot read {}", dir.display()));
+    // Opening the log writes to it. Only this thread becomes its owner, so the snapshot is the caller's.
+    let read = move || {
+        data_owner::act_as_owner(&dir)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let keys = KeyDirs::new(&dir, pki_dir.as_deref());
+        let chunks = runtime.block_on(backup::of_stopped_server(&dir, &keys));
+        chunks.map_err(|error| failed.with_cause(error))
+    };
+    let (sender, result) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || drop(sender.send(read())));
+    let chunks = result.await.map_err(io::Error::other)??;
+    output::warn(&[STALE_WARNING.to_owned()]);
+    Ok(stream::iter(chunks).boxed())
+}
+
+/// Writes the file and fsyncs it.
+async fn write(mut chunks: SnapshotChunks, part: &Path) -> CliResult {
     let mut out = File::create(part).await.map_err(unwritable(part))?;
     let broken = |error: io::Error| {
         CliError::new("the connection was lost while downloading the snapshot").with_cause(error)
@@ -148,10 +220,19 @@ fn unwritable(path: &Path) -> impl Fn(io::Error) -> CliError + use<> {
     move |error| CliError::new(format!("{path} cannot be written")).with_cause(error)
 }
 
-fn verify(file: &Path) -> CliResult<BackupSummary> {
-    backup::verify(file).map_err(|error| {
-        CliError::new(format!("{} is not a valid snapshot", file.display())).with_cause(error)
-    })
+fn verify(file: &Path, key_file: Option<&Path>) -> CliResult<BackupSummary> {
+    let (summary, has_keys) = backup::verify(file, key_file).map_err(|error| {
+        let problem = match matches!(error, SnapshotError::Damaged(_)) {
+            true => "is not a valid snapshot",
+            false => "cannot be restored with this key",
+        };
+        CliError::new(format!("{} {problem}", file.display())).with_cause(error)
+    })?;
+    if !has_keys {
+        let warning = "this snapshot contains no keys: a restore needs a server's pki directory";
+        output::warn(&[warning.to_owned()]);
+    }
+    Ok(summary)
 }
 
 fn restore(file: &Path, to: &RestoreTarget) -> CliResult {
@@ -169,6 +250,14 @@ fn restore(file: &Path, to: &RestoreTarget) -> CliResult {
         let dir = quoted(&to.data_dir);
         eprintln!("{dir} is new. Unless the server runs as root, run: chown -R USER: {dir}");
     }
+    if !to.key_dirs.shared.join("ca.key").exists() {
+        output::warn(&[format!(
+            "{} has no CA. Unless the server has another --pki-dir, copy the old pki directory there \
+             before you start it, or restore into an empty directory with --key-file",
+            to.key_dirs.shared.display()
+        )]);
+    }
+    output::warn(&[REVOCATION_WARNING.to_owned()]);
     print_summary("restored", file, &summary)
 }
 

@@ -2,6 +2,7 @@
 //! running replica. It can be verified offline and restored into a new cluster of any size.
 //! Recovery from quorum loss works the same way, from one member's data.
 
+mod first_start;
 mod recover;
 mod restore;
 
@@ -12,46 +13,68 @@ use bytes::Bytes;
 
 use crate::archive::{Blocks, Trailer};
 use crate::digest;
-use crate::edge::state::load_file;
+use crate::edge::state::{load_file, scan_file};
 use crate::faults::Faults;
 use crate::image::StateImage;
-use crate::item::Revision;
+use crate::item::{KvItem, Revision};
+use crate::snapshot::StoreView;
 
 pub use crate::archive::{ArchiveCorruption, ArchiveDefect};
 pub(crate) use crate::values::ValueReadError;
-pub use recover::{RecoverError, RecoveredCluster, SurvivingMember, complete_interrupted};
-pub use restore::{REVISION_BUMP, RestoreError, RestoreOptions, restore};
+pub(crate) use first_start::ensure_final_identity;
+pub use recover::{
+    RecoverError, RecoveredCluster, SurvivingMember, backup_of_stopped, complete_interrupted,
+};
+pub use restore::{LostPeriod, RestoreError, RestoreOptions, restore};
 
-/// A backup file as lazily generated chunks of about 256 KiB. It holds the state as of its
-/// creation, and does not block writes.
+/// The prefix of the keys of attachments: items that are in a backup, but in no store.
+const ATTACHMENTS: &str = "/backup-attachments/";
+
+/// The state as of its creation. Holding it does not block writes.
 #[derive(Debug)]
 pub struct Backup {
-    blocks: Blocks<'static>,
-    revision: Revision,
+    image: StateImage,
+    cluster_id: u128,
 }
 
 impl Backup {
-    pub(crate) fn new(image: StateImage, cluster_id: u128) -> Self {
-        let revision = image.state.view().revision();
-        Self {
-            blocks: Blocks::new(image, cluster_id, None),
-            revision,
-        }
+    pub(crate) const fn new(image: StateImage, cluster_id: u128) -> Self {
+        Self { image, cluster_id }
     }
 
-    /// The revision that the backup holds.
-    pub fn revision(&self) -> Revision {
-        self.revision
+    /// The items that the backup holds.
+    pub fn view(&self) -> &StoreView {
+        self.image.state.view()
+    }
+
+    /// Roughly the length of the file. Visits every item.
+    pub fn estimated_bytes(&self) -> u64 {
+        self.image.bytes()
+    }
+
+    /// Returns the file as lazily generated chunks of about 256 KiB. They end with an error when a
+    /// value on disk cannot be read. [`scan`] returns the attachment, and a restore drops it.
+    pub fn into_chunks(
+        mut self,
+        attachment: Option<Bytes>,
+    ) -> impl Iterator<Item = Result<Bytes, ValueReadError>> {
+        if let Some(value) = attachment {
+            let revision = self.view().revision();
+            self.image.state.add_to_copy(&KvItem {
+                key: attachment_key(self.cluster_id),
+                value,
+                create_revision: revision,
+                mod_revision: revision,
+                version: 1,
+            });
+        }
+        Blocks::new(self.image, self.cluster_id, None).map(|block| block.map(Bytes::from))
     }
 }
 
-impl Iterator for Backup {
-    type Item = Result<Bytes, ValueReadError>;
-
-    /// Ends with an error when a value on disk cannot be read.
-    fn next(&mut self) -> Option<Self::Item> {
-        Some(self.blocks.next()?.map(Bytes::from))
-    }
+/// The key has the cluster's id, because a restore by release 0.2.0 keeps attachments.
+fn attachment_key(cluster_id: u128) -> Bytes {
+    format!("{ATTACHMENTS}{cluster_id:032x}").into()
 }
 
 /// A summary of a backup file.
@@ -65,7 +88,7 @@ pub struct BackupSummary {
     pub items: u64,
     /// Length of the file.
     pub bytes: u64,
-    /// Digest of the state, as replicas report it.
+    /// Digest of the state and the attachment.
     pub digest: u128,
     /// Index of the last log entry it includes.
     pub applied_index: Option<u64>,
@@ -80,11 +103,27 @@ pub fn verify(path: &Path) -> Result<BackupSummary, ArchiveCorruption> {
     read(path).map(|(_, summary)| summary)
 }
 
-/// Returns the id of a restored cluster. All members compute the same id from the same arguments.
+/// Verifies the file with one block in memory at a time, and passes the items of each to `visit`.
+/// Returns the summary and the attachment. Blocks.
 ///
-/// `digest` is the backup's, and `members` are those of the new cluster. `token` distinguishes
-/// repeated restores of the same file to the same members, because two clusters must never share an
-/// id.
+/// # Errors
+/// Returns the location of the first corruption. The visited items must then be discarded.
+pub fn scan(
+    path: &Path,
+    mut visit: impl FnMut(Vec<KvItem>),
+) -> Result<(BackupSummary, Option<Bytes>), ArchiveCorruption> {
+    let mut attached = Vec::new();
+    let trailer = scan_file(path, |mut items| {
+        attached.extend(items.extract_if(.., |item| item.key.starts_with(ATTACHMENTS.as_bytes())));
+        visit(items);
+    })?;
+    let key = attachment_key(trailer.header.cluster_id);
+    let own = attached.into_iter().find(|item| item.key == key);
+    Ok((summary(path, &trailer)?, own.map(|item| item.value)))
+}
+
+/// Returns the provisional id of a restored cluster, by which its members recognise each other.
+/// `digest` is the backup's, and `members` are those of the new cluster.
 #[must_use]
 pub fn cluster_id(digest: u128, members: &[(String, String, String)], token: &str) -> u128 {
     let members = members.iter();
@@ -94,6 +133,10 @@ pub fn cluster_id(digest: u128, members: &[(String, String, String)], token: &st
 
 fn read(path: &Path) -> Result<(StateImage, BackupSummary), ArchiveCorruption> {
     let (image, trailer) = load_file(path, &Faults::default())?;
+    Ok((image, summary(path, &trailer)?))
+}
+
+fn summary(path: &Path, trailer: &Trailer) -> Result<BackupSummary, ArchiveCorruption> {
     let bytes = fs::metadata(path).map(|file| file.len());
     let bytes = bytes.map_err(|error| ArchiveCorruption {
         file: path.to_owned(),
@@ -101,18 +144,13 @@ fn read(path: &Path) -> Result<(StateImage, BackupSummary), ArchiveCorruption> {
         block: 0,
         flaw: ArchiveDefect::Unreadable(error.to_string()),
     })?;
-    let summary = summary(&trailer, bytes);
-    Ok((image, summary))
-}
-
-fn summary(trailer: &Trailer, bytes: u64) -> BackupSummary {
     let header = &trailer.header;
-    BackupSummary {
+    Ok(BackupSummary {
         cluster_id: header.cluster_id,
         revision: header.counters.revision,
         items: header.items,
         bytes,
         digest: header.digest,
         applied_index: header.applied.map(|id| id.index),
-    }
+    })
 }

@@ -101,12 +101,16 @@ impl ReplicaConditions {
         })
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the edge is where time is read")]
     pub(crate) fn wall_ms(&self) -> i64 {
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
         let lie_ms = LIE_MS * i64::from(self.faults.is_armed(Point::Clock));
-        since_epoch.unwrap_or_default().as_millis() as i64 + lie_ms
+        unix_ms() as i64 + lie_ms
     }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the edge is where time is read")]
+pub(crate) fn unix_ms() -> u64 {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+    since_epoch.unwrap_or_default().as_millis() as u64
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

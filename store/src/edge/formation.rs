@@ -34,9 +34,9 @@ use crate::wire::{
 
 const FILE: &str = "founders";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-const PROBE_INTERVAL: Duration = Duration::from_millis(150);
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(150);
 /// How often a member logs which members it is waiting for.
-const LOG_MISSING_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const LOG_MISSING_INTERVAL: Duration = Duration::from_secs(10);
 /// Members of a leaderless cluster contact each other at least this often. With a leader, they do
 /// so ten times a second.
 const CONTACT_INTERVAL_MAX: Duration = Duration::from_millis(2500);
@@ -110,7 +110,11 @@ impl FormationResponder {
         &self.faults
     }
 
-    pub(crate) fn set_formed(&self, formed: FormedCluster) {
+    pub(crate) fn set_formed(&self, cluster_id: u128, founders: Vec<Founder>) {
+        let formed = FormedCluster {
+            cluster_id,
+            founders,
+        };
         *self.formed.lock().unwrap_or_else(PoisonError::into_inner) = Some(formed);
     }
 
@@ -119,6 +123,10 @@ impl FormationResponder {
             name = probe.name,
             "probed by a member of the initial cluster"
         );
+        self.describe()
+    }
+
+    pub(crate) fn describe(&self) -> FormationProbeResponse {
         FormationProbeResponse {
             node: self.node.clone(),
             nonce: self.nonce,
@@ -365,7 +373,7 @@ fn identity(responder: &FormationResponder, cluster_id: u128, node_id: NodeId) -
     }
 }
 
-async fn send_probe(
+pub(crate) async fn send_probe(
     responder: &FormationResponder,
     addr: &str,
     tls: &PeerTls,

@@ -7,15 +7,20 @@ use std::path::Path;
 
 use rand::Rng;
 
+use crate::edge::condition::unix_ms;
 use crate::edge::files;
 use crate::faults::{Faults, Point};
-use crate::item::NodeId;
+use crate::item::{NodeId, Revision};
 
 const IDENTITY: &str = "identity";
 const FORMATION: &str = "formation";
 const PEERS: &str = "peers";
 const RESTORING: &str = "restoring";
 const FORMER: &str = "former";
+const PROVISIONAL: &str = "provisional";
+
+/// The low bits of a nonce are random. The others are the time at which it was drawn.
+const NONCE_RANDOM_BITS: u32 = 80;
 
 /// The cluster id, node id and name of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,14 +70,51 @@ pub(crate) fn nonce(dir: &Path, faults: &Faults) -> io::Result<u128> {
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "not a formation file"));
     }
     faults.hit(Point::Identity)?;
-    let nonce = random();
-    write_nonce(dir, nonce)?;
+    let nonce =
+        (u128::from(unix_ms()) << NONCE_RANDOM_BITS) | (random() >> (128 - NONCE_RANDOM_BITS));
+    files::replace_checksummed(&path, &format!("nonce = {nonce:032x}\n"))?;
     Ok(nonce)
 }
 
-pub(crate) fn write_nonce(dir: &Path, nonce: u128) -> io::Result<()> {
-    let text = format!("nonce = {nonce:032x}\n");
-    files::replace_checksummed(&dir.join(FORMATION), &text)
+/// Returns when the nonce was drawn, in Unix milliseconds.
+pub(crate) const fn nonce_ms(nonce: u128) -> u64 {
+    (nonce >> NONCE_RANDOM_BITS) as u64
+}
+
+/// Marks a restored member until its first start is complete (`backup/first_start.rs`).
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ProvisionalRestore {
+    pub(crate) cluster_id: u128,
+    /// The backup's revision.
+    pub(crate) revision: Revision,
+}
+
+impl ProvisionalRestore {
+    pub(crate) fn read(dir: &Path) -> io::Result<Option<Self>> {
+        let parse = |text: String| {
+            Some(Self {
+                cluster_id: u128::from_str_radix(field_values(&text, "cluster").next()?, 16)
+                    .ok()?,
+                revision: field_values(&text, "revision").next()?.parse().ok()?,
+            })
+        };
+        let invalid = || io::Error::new(io::ErrorKind::InvalidData, "not a record of a restore");
+        let text = files::read_checksummed(&dir.join(PROVISIONAL))?;
+        text.map(|text| parse(text).ok_or_else(invalid)).transpose()
+    }
+
+    pub(crate) fn write(self, dir: &Path) -> io::Result<()> {
+        let text = format!(
+            "cluster = {:032x}\nrevision = {}\n",
+            self.cluster_id, self.revision
+        );
+        files::replace_checksummed(&dir.join(PROVISIONAL), &text)
+    }
+
+    pub(crate) fn remove(dir: &Path) -> io::Result<()> {
+        fs::remove_file(dir.join(PROVISIONAL))?;
+        files::sync_dir(dir)
+    }
 }
 
 /// Marks an empty directory as being restored, and empties one whose restore was interrupted.

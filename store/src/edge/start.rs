@@ -40,7 +40,7 @@ use crate::faults::Faults;
 use crate::image::StateImage;
 use crate::member::{RaftLeadership, RaftNode};
 use crate::raft::RaftHandle;
-use crate::wire::{FormedCluster, Founder};
+use crate::wire::Founder;
 
 /// Attempts to recover the state from peers. After that, the operator has to decide.
 const RECOVER_ROUNDS: usize = 20;
@@ -107,11 +107,10 @@ async fn run(options: Options) -> Result<RunningReplica, StartError> {
         &context.responder,
     )
     .await?;
+    let responder = &context.responder;
+    let identity = backup::ensure_final_identity(&dir, identity, &options.tls, responder).await?;
     let founders = formation::read_founders(&dir).map_err(io_error_at(&dir))?;
-    context.responder.set_formed(FormedCluster {
-        cluster_id: identity.cluster_id,
-        founders: founders.clone(),
-    });
+    responder.set_formed(identity.cluster_id, founders.clone());
 
     let fault = Arc::new(StopCause::default());
     let metrics = Metrics::default();

@@ -27,7 +27,7 @@ use crate::image::{Header, StateImage};
 
 use manifest::{GenerationManifest, ManifestFile, ManifestFileKind};
 
-pub(crate) use load::load_file;
+pub(crate) use load::{load_file, scan_file};
 pub(crate) use residence::ValueMemoryPolicy;
 pub(crate) use writer::CheckpointThrottle;
 

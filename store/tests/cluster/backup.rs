@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use store::backup::{
-    ArchiveDefect, BackupSummary, REVISION_BUMP, RestoreError, RestoreOptions, cluster_id, restore,
-    verify,
+    ArchiveDefect, BackupSummary, LostPeriod, RestoreError, RestoreOptions, cluster_id, restore,
+    scan, verify,
 };
 use store::{KvItem, ReplicatedStore, StartError, TxnOp};
 
@@ -15,16 +15,19 @@ use super::support::{StoreTestCluster, converged, must_put, put, txn};
 
 fn save(store: &ReplicatedStore, path: &Path) -> std::io::Result<u64> {
     let backup = store.backup();
-    let revision = backup.revision();
+    let revision = backup.view().revision();
     let mut file = std::fs::File::create(path)?;
-    for chunk in backup {
+    for chunk in backup.into_chunks(None) {
         file.write_all(&chunk?)?;
     }
     Ok(revision)
 }
 
 fn items(store: &ReplicatedStore) -> Vec<KvItem> {
-    store.view().prefix(b"").collect()
+    let view = store.view();
+    view.prefix(b"")
+        .filter(|item| item.key != "/lost-period")
+        .collect()
 }
 
 fn options(cluster: &StoreTestCluster, name: &str, found: &BackupSummary) -> RestoreOptions {
@@ -38,7 +41,6 @@ fn options(cluster: &StoreTestCluster, name: &str, found: &BackupSummary) -> Res
         name: name.to_owned(),
         cluster_id: cluster_id(found.digest, &members, "test"),
         members,
-        revision_bump: REVISION_BUMP,
     }
 }
 
@@ -90,7 +92,7 @@ async fn a_backup_shows_one_revision_while_writes_go_on() -> StoreTestResult {
     }
     let (before, status) = (items(&replica.store), replica.store.status());
     let mut file = Vec::new();
-    for chunk in replica.store.backup() {
+    for chunk in replica.store.backup().into_chunks(None) {
         file.extend_from_slice(&chunk?);
         let late = format!("k{:02}", file.len() % 20);
         must_put(&replica.store, late, format!("after {}", file.len())).await;
@@ -116,12 +118,13 @@ async fn a_backup_is_restored_into_one_member_and_into_three() -> StoreTestResul
         for name in names {
             let options = options(&cluster, name, &source.found);
             let restored = restore(&source.file, &options)?;
-            assert_eq!(restored.revision, source.found.revision + REVISION_BUMP);
+            assert_eq!(restored, source.found);
         }
         let mut replicas = cluster.start_all().await;
         let stores: Vec<&ReplicatedStore> = replicas.iter().map(|replica| &replica.store).collect();
         let status = converged(&stores).await;
-        assert_eq!(status.revision, source.found.revision + REVISION_BUMP);
+        let lost = LostPeriod::read(&stores[0].view()).ok_or("no record")?;
+        assert!(lost.revision > source.found.revision + 1_000_000_000);
         for store in stores {
             assert_ne!(store.cluster_id(), source.found.cluster_id);
             assert_eq!(items(store), source.items);
@@ -191,6 +194,7 @@ async fn damaged_backups_and_wrong_targets_are_refused() -> StoreTestResult {
         std::fs::write(&bad, flipped)?;
         let damage = verify(&bad).unwrap_err();
         assert_eq!((&damage.file, damage.block), (&bad, block), "{damage}");
+        assert_eq!(scan(&bad, drop).unwrap_err(), damage);
         assert!(damage.offset <= at as u64, "{damage}");
         assert!(damage.to_string().contains("another backup"), "{damage}");
         let refused = restore(&bad, &options).unwrap_err();
@@ -214,12 +218,6 @@ async fn damaged_backups_and_wrong_targets_are_refused() -> StoreTestResult {
     };
     let refused = restore(&source.file, &stranger).unwrap_err();
     assert!(matches!(refused, RestoreError::UnknownMember { .. }));
-    let huge = RestoreOptions {
-        revision_bump: u64::MAX,
-        ..options.clone()
-    };
-    let refused = restore(&source.file, &huge).unwrap_err();
-    assert!(matches!(refused, RestoreError::Invalid(_)));
     assert!(!options.data_dir.exists(), "nothing was left behind");
 
     std::fs::create_dir(&options.data_dir)?;
@@ -245,8 +243,18 @@ async fn an_unfinished_restore_cannot_start_and_can_be_repeated() -> StoreTestRe
     let replica = cluster.start("a").await;
     assert_eq!(items(&replica.store), source.items);
     replica.store.txn(put("k", "v")).await?;
+    let first_id = replica.store.cluster_id();
+    let seen = replica.store.view().revision();
     replica.shutdown().await;
     let refused = restore(&source.file, &options).unwrap_err();
     assert!(matches!(refused, RestoreError::NotEmpty { .. }));
+
+    // The same file gives another cluster, in which watchers of the first must list again.
+    cluster.wipe("a").await;
+    restore(&source.file, &options)?;
+    let replica = cluster.start("a").await;
+    assert_ne!(replica.store.cluster_id(), first_id);
+    assert!(replica.store.oldest_revision() > seen);
+    replica.shutdown().await;
     Ok(())
 }

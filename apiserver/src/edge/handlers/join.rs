@@ -1,6 +1,8 @@
 //! `POST /apis/stoa.dev/v1/join`: exchanges a token and a certificate request for a certificate. A
 //! server also becomes a member of the Raft group.
 
+mod restored;
+
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
@@ -225,10 +227,15 @@ pub(crate) async fn check_name(
     context: &ApiContext,
     certificate: &CertIdentity,
 ) -> Result<(), StatusError> {
+    let Some(name) = authorize::agent_name(&certificate.user) else {
+        return Ok(());
+    };
+    let settled = restored::settle_name(context, name, certificate).await;
     let store = context.store();
     if recheck_name(&store.view(), certificate).is_ok() {
         return Ok(());
     }
+    settled?;
     // This replica may lag behind the one where the agent just joined.
     store.barrier().await?;
     recheck_name(&store.view(), certificate)
@@ -257,11 +264,12 @@ pub(crate) fn recheck_name(
         return Ok(());
     }
     Err(StatusError::unauthorized_text(format!(
-        "the name of agent \"{name}\" now belongs to a different key: join under another name"
+        "the name of agent \"{name}\" now belongs to a different key: join under another name, or run \
+         `stoa delete agent {name}` if the other host is gone"
     )))
 }
 
-fn unchanged_guard(key: Bytes, present: Option<&KvItem>) -> TxnGuard {
+pub(crate) fn unchanged_guard(key: Bytes, present: Option<&KvItem>) -> TxnGuard {
     match present.map(|item| item.mod_revision) {
         Some(revision) => TxnGuard::Revision { key, revision },
         None => TxnGuard::Absent(key),

@@ -45,6 +45,7 @@ pub(crate) async fn metrics(context: &ApiContext) -> Response {
     let mut registry = Registry::default();
     context.store().register(&mut registry);
     register(context, &mut registry);
+    context.snapshots.register(&mut registry);
     counts.requests.register(&mut registry);
     counts.cluster.register(&mut registry);
     register_data_dir(&counts.data_dir, &mut registry);

@@ -6,24 +6,34 @@ use futures::stream;
 use http::{HeaderName, HeaderValue, Method};
 use objects::status::StatusError;
 
+use crate::backup::STALE_QUERY;
 use crate::edge::context::ApiContext;
+use crate::edge::snapshots::keys;
 use crate::edge::transport::response;
 
 const REVISION: HeaderName = HeaderName::from_static("stoa-revision");
 
-/// Sends a snapshot that contains every write acknowledged before the request.
+/// Sends a snapshot that contains every write acknowledged before the request. A stale one has
+/// only what this server has applied, and needs no quorum.
 pub(crate) async fn snapshot(
     context: &ApiContext,
     method: &Method,
+    query: &str,
 ) -> Result<Response, StatusError> {
-    context.store().barrier().await?;
+    if query.split('&').all(|pair| pair != STALE_QUERY) {
+        context.store().barrier().await?;
+        // A cluster that cannot write, for example on a full disk, still gets its snapshot.
+        Box::pin(keys::ensure(context)).await.ok();
+    }
     let backup = context.store().backup();
-    let revision = HeaderValue::from(backup.revision());
+    let attachment = keys::local(context).map(|key| keys::attachment(context, &key));
+    let attachment = attachment.transpose().map_err(StatusError::internal)?;
+    let revision = HeaderValue::from(backup.view().revision());
     let body = if *method == Method::HEAD {
         Body::empty()
     } else {
         // Each chunk is produced when the connection can take it. Readers detect a truncated file.
-        Body::from_stream(stream::iter(backup))
+        Body::from_stream(stream::iter(backup.into_chunks(attachment)))
     };
     let mut response = response::bytes(200, "application/octet-stream", body);
     response.headers_mut().insert(REVISION, revision);

@@ -113,7 +113,7 @@ impl PristineReplica {
         }
         let status = store.status();
         (template.revision, template.digest) = (status.revision, status.digest);
-        let chunks: Vec<Bytes> = store.backup().collect::<Result<_, _>>()?;
+        let chunks: Vec<Bytes> = store.backup().into_chunks(None).collect::<Result<_, _>>()?;
         fs::write(template.backup_path(), chunks.concat())?;
         stop.cancel();
         running.await??;

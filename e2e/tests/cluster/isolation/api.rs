@@ -298,7 +298,12 @@ fn non_discovery_requests() -> Vec<IsolationRequest> {
     let of_usage = ["usage", "usage/tasks", "usage/agents", "usage/pools"].map(str::to_owned);
     let routes = of_tasks.chain(of_cluster).chain(of_usage);
     let routes = routes.chain(["resourcepools/default/whatif?weight=2".to_owned()]);
-    let paths = ["/metrics", "/stoa/v1/snapshot", "/console/api.js"];
+    let paths = [
+        "/metrics",
+        "/stoa/v1/snapshot",
+        "/stoa/v1/snapshot?stale=true",
+        "/console/api.js",
+    ];
     let mut paths = Vec::from(paths.map(str::to_owned));
     for namespace in [B, A, ""] {
         let path = format!("/apis/stoa.dev/v1/overview?namespace={namespace}");

@@ -19,7 +19,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::edge::alarm;
-use crate::edge::backup::restore::{self, REVISION_BUMP, RestoreError, RestoreOptions};
+use crate::edge::backup::Backup;
+use crate::edge::backup::restore::{self, RestoreError, RestoreOptions};
 use crate::edge::checkpoint::Checkpointer;
 use crate::edge::core::StopCause;
 use crate::edge::data_dir::{io_error_at, log_dir, open_log};
@@ -104,19 +105,8 @@ impl SurvivingMember {
     /// # Errors
     /// The data is missing, in use or corrupt, or the member needs no recovery.
     pub async fn open(dir: &Path) -> Result<Self, RecoverError> {
-        complete_interrupted(dir).map_err(io_error_at(dir))?;
-        let identity = ReplicaIdentity::read(dir).map_err(io_error_at(dir))?;
-        let identity = identity.ok_or_else(|| RecoverError::Empty { dir: dir.into() })?;
-        alarm::ensure_not_diverged(dir)?;
+        let (identity, image, unconfirmed, lock) = read_stopped(dir).await?;
         let removal_reason = membership_check::left_reason(dir)?;
-        let fault = Arc::new(StopCause::default());
-        let log = open_log(dir, &Faults::default(), &fault, &Metrics::default()).await?;
-        let replayed = replay(dir, identity.cluster_id, &log).await;
-        // Close the log, so that its threads do not write to the directory that replaces this one.
-        log.close();
-        log.closed().await;
-        let lock = wal::lock(&log_dir(dir)).map_err(io_error_at(dir))?;
-        let (image, unconfirmed) = replayed?;
         Ok(Self {
             dir: dir.to_owned(),
             me: own_node(&identity, &image)?,
@@ -209,7 +199,6 @@ impl SurvivingMember {
             data_dir: staging_dir(&dir),
             name: me.name.clone(),
             members: vec![(me.name, me.peer_addr, me.api_addr)],
-            revision_bump: REVISION_BUMP,
             cluster_id: identity::random(),
         };
         let former = former_clusters(&dir, identity.cluster_id).map_err(io_error_at(&dir))?;
@@ -218,7 +207,7 @@ impl SurvivingMember {
             fs::remove_dir_all(&options.data_dir).map_err(io_error_at(&options.data_dir))?;
         }
         let fresh = &options.data_dir;
-        let made = restore::create_member(image, &options);
+        let made = restore::create_member(image, &options, None);
         let header = made.inspect_err(|_unmade| remove_staging(&dir, fresh))?;
         let old_data_dir = dir.with_file_name(&former.old_data_dir);
         let exchanged = former.write(fresh);
@@ -233,6 +222,34 @@ impl SurvivingMember {
             old_data_dir,
         })
     }
+}
+
+/// Returns a backup of a stopped member's data, with its whole log applied.
+///
+/// # Errors
+/// The data is missing, in use or corrupt.
+pub async fn backup_of_stopped(dir: &Path) -> Result<Backup, RecoverError> {
+    let (identity, image, ..) = read_stopped(dir).await?;
+    Ok(Backup::new(image, identity.cluster_id))
+}
+
+/// Returns a stopped member's identity, the results of [`replay`], and the lock on its data.
+async fn read_stopped(
+    dir: &Path,
+) -> Result<(ReplicaIdentity, StateImage, u64, File), RecoverError> {
+    complete_interrupted(dir).map_err(io_error_at(dir))?;
+    let identity = ReplicaIdentity::read(dir).map_err(io_error_at(dir))?;
+    let identity = identity.ok_or_else(|| RecoverError::Empty { dir: dir.into() })?;
+    alarm::ensure_not_diverged(dir)?;
+    let fault = Arc::new(StopCause::default());
+    let log = open_log(dir, &Faults::default(), &fault, &Metrics::default()).await?;
+    let replayed = replay(dir, identity.cluster_id, &log).await;
+    // Close the log, so that its threads do not write to the directory that replaces this one.
+    log.close();
+    log.closed().await;
+    let lock = wal::lock(&log_dir(dir)).map_err(io_error_at(dir))?;
+    let (image, unconfirmed) = replayed?;
+    Ok((identity, image, unconfirmed, lock))
 }
 
 /// Completes a recovery that was interrupted between its two renames. Does nothing otherwise.

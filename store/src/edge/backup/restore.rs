@@ -2,19 +2,23 @@
 //!
 //! Each member is restored separately on its own host, from the same file and without any
 //! communication. All produce the same image, at the same log position, with the same membership
-//! and a log that starts after it. They then start like replicas that were stopped together, and
-//! elect a leader.
+//! and a log that starts after it. Their id and revision are provisional until they first start
+//! (`first_start.rs`).
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
 use crate::digest;
-use crate::edge::backup::{ArchiveCorruption, BackupSummary, read};
+use crate::edge::backup::{ATTACHMENTS, ArchiveCorruption, BackupSummary, read};
 use crate::edge::checkpoint::GENERATIONS;
+use crate::edge::condition::unix_ms;
 use crate::edge::data_dir::log_dir;
 use crate::edge::formation;
-use crate::edge::identity::{self, ReplicaIdentity};
+use crate::edge::identity::{self, ProvisionalRestore, ReplicaIdentity};
 use crate::edge::log;
 use crate::edge::options::StoreLimits;
 use crate::edge::state::ValueMemoryPolicy;
@@ -25,12 +29,34 @@ use crate::image::{Header, StateImage};
 use crate::item::{NodeId, Revision};
 use crate::member::RaftNode;
 use crate::raft::{LogId, Membership, log_id};
+use crate::snapshot::StoreView;
 use crate::state::Counters;
+use crate::txn::{Txn, TxnOp};
 use crate::wire::Founder;
 
-/// More than any cluster writes between a backup and its restore, so no client has seen a later
-/// revision.
-pub const REVISION_BUMP: u64 = 1_000_000_000;
+/// How far the revision jumps if the clock is behind it: more than any cluster writes between a
+/// backup and its restore.
+const REVISION_BUMP: u64 = 1_000_000_000;
+
+const LOST_PERIOD_KEY: &[u8] = b"/lost-period";
+
+/// The time whose writes the latest restore or recovery has lost, in Unix milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostPeriod {
+    /// The time of the last write that was kept.
+    pub from_ms: u64,
+    /// The time at which the new cluster started.
+    pub until_ms: u64,
+    /// All later revisions are the new cluster's.
+    pub revision: Revision,
+}
+
+impl LostPeriod {
+    /// Returns `None` if the cluster was never restored.
+    pub fn read(view: &StoreView) -> Option<Self> {
+        postcard::from_bytes(&view.get(LOST_PERIOD_KEY)?.value).ok()
+    }
+}
 
 /// Options for restoring one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,10 +67,7 @@ pub struct RestoreOptions {
     pub name: String,
     /// Name, peer address and API address of every member, in the same order for each: ids are 1..=n.
     pub members: Vec<(String, String, String)>,
-    /// How far the revision jumps, so that old watches and caches are invalidated. See
-    /// `REVISION_BUMP`.
-    pub revision_bump: u64,
-    /// The new cluster's id, the same for all members; see `cluster_id`.
+    /// The new cluster's provisional id, the same for all members; see `cluster_id`.
     pub cluster_id: u128,
 }
 
@@ -83,11 +106,7 @@ pub enum RestoreError {
 }
 
 /// Creates the data directory of one member of the new cluster. `ReplicatedStore::start` then
-/// starts it, with the same members as its static bootstrap. Blocks. Returns a summary with the new
-/// cluster id and revision.
-///
-/// Restore each member only once: a member that is lost later has forgotten its votes and must
-/// rejoin.
+/// starts it, with the same members as its static bootstrap. Blocks. Returns the backup's summary.
 ///
 /// # Errors
 /// The file is corrupt, the directory is not empty, the options are invalid or the disk fails. The
@@ -95,24 +114,28 @@ pub enum RestoreError {
 pub fn restore(path: &Path, options: &RestoreOptions) -> Result<BackupSummary, RestoreError> {
     validate(options)?;
     let (image, summary) = read(path).map_err(RestoreError::Damaged)?;
-    let header = create_member(image, options)?;
-    Ok(BackupSummary {
+    let provisional = ProvisionalRestore {
         cluster_id: options.cluster_id,
-        revision: header.counters.revision,
-        digest: header.digest,
-        applied_index: header.applied.map(|id| id.index),
-        ..summary
-    })
+        revision: summary.revision,
+    };
+    create_member(image, options, Some(provisional))?;
+    Ok(summary)
 }
 
 /// Creates the data directory of one member of a new cluster that starts from this image.
 pub(super) fn create_member(
     image: StateImage,
     options: &RestoreOptions,
+    provisional: Option<ProvisionalRestore>,
 ) -> Result<Header, RestoreError> {
     let node_id = validate(options)?;
-    let image = for_new_cluster(image, options)?;
-    write_data_dir(&options.data_dir, node_id, &image, options).map_err(|source| {
+    let mut image = for_new_cluster(image, options)?;
+    // Provisional members must have identical states, so they cannot use their clocks.
+    let now_ms = if provisional.is_some() { 0 } else { unix_ms() };
+    let revision = image.state.view().revision();
+    let written = begin_history(&mut image, revision, now_ms)
+        .and_then(|()| write_data_dir(node_id, &image, options, provisional));
+    written.map_err(|source| {
         if source.kind() == io::ErrorKind::DirectoryNotEmpty {
             let dir = options.data_dir.clone();
             return RestoreError::NotEmpty { dir };
@@ -161,7 +184,7 @@ fn first_log_id() -> LogId {
     log_id(0, 1)
 }
 
-/// Returns the image with the new membership and a bumped revision.
+/// Returns the image with the new membership.
 fn for_new_cluster(
     mut image: StateImage,
     options: &RestoreOptions,
@@ -172,7 +195,6 @@ fn for_new_cluster(
     let invalid = |reason: String| RestoreError::Invalid(reason);
     let counters = image.state.counters();
     image.state.restore_counters(Counters {
-        revision: bumped(counters.revision, options.revision_bump)?,
         next_node: nodes.len() as NodeId + 1,
         ..counters
     });
@@ -184,12 +206,49 @@ fn for_new_cluster(
     Ok(image)
 }
 
-fn bumped(revision: Revision, bump: u64) -> Result<Revision, RestoreError> {
-    revision.checked_add(bump).ok_or_else(|| {
-        RestoreError::Invalid(format!(
-            "revision {revision} cannot be raised by {bump}: use a smaller bump"
-        ))
-    })
+/// Returns a revision that no client has seen, so that every old watch must list again. It is the
+/// time in microseconds: no cluster writes a million objects a second, so it is also above the
+/// revisions of every cluster that was restored earlier. JavaScript's numbers hold it exactly.
+fn first_revision(restored: Revision, now_ms: u64) -> Option<Revision> {
+    let clock = now_ms.checked_mul(1000).filter(|clock| *clock > restored);
+    let first = clock.unwrap_or(restored.saturating_add(REVISION_BUMP));
+    i64::try_from(first).is_ok().then_some(first)
+}
+
+/// Raises the revision above the `restored` one, records the lost period, and drops attachments.
+pub(super) fn begin_history(
+    image: &mut StateImage,
+    restored: Revision,
+    now_ms: u64,
+) -> io::Result<()> {
+    let revision = first_revision(restored, now_ms)
+        .ok_or_else(|| io::Error::other(format!("revision {restored} is too high")))?;
+    let counters = image.state.counters();
+    image.state.restore_counters(Counters {
+        revision,
+        ..counters
+    });
+    let lost = LostPeriod {
+        from_ms: counters.newest_ms,
+        until_ms: now_ms,
+        revision,
+    };
+    let value = postcard::to_extend(&lost, Vec::new()).map_err(io::Error::other)?;
+    let record = TxnOp::Put {
+        key: LOST_PERIOD_KEY,
+        value: &value[..],
+    };
+    let attached = image.state.view().keys(ATTACHMENTS.as_bytes());
+    let attached: Vec<Bytes> = attached.map(|(key, _)| key).collect();
+    let deletes = attached.iter().map(|key| TxnOp::Delete { key: &key[..] });
+    let txn = Txn {
+        request_id: 0,
+        stamp_ms: now_ms,
+        guards: Vec::new(),
+        ops: deletes.chain([record]).collect(),
+    };
+    image.state.apply(0, &txn, &mut Vec::new())?;
+    Ok(())
 }
 
 /// Returns the members as the cluster's founders. Their nonces are derived, not random, so that
@@ -211,11 +270,12 @@ fn founders(options: &RestoreOptions) -> impl Iterator<Item = Founder> {
 /// Writes the data directory. The identity comes last, because the directory is not valid without
 /// it.
 fn write_data_dir(
-    dir: &Path,
     node_id: NodeId,
     image: &StateImage,
     options: &RestoreOptions,
+    provisional: Option<ProvisionalRestore>,
 ) -> io::Result<()> {
+    let dir = &options.data_dir;
     identity::begin_restore(dir)?;
     let generation = dir.join(GENERATIONS[0]);
     let (faults, all) = (Faults::default(), ValueMemoryPolicy::default());
@@ -225,8 +285,8 @@ fn write_data_dir(
     wal::ensure(&log_dir(dir), StoreLimits::default().segment_bytes, begins)?;
     let founders: Vec<Founder> = founders(options).collect();
     formation::write_founders(dir, &founders, &Faults::default())?;
-    for founder in founders.iter().filter(|founder| founder.id == node_id) {
-        identity::write_nonce(dir, founder.nonce)?;
+    if let Some(provisional) = provisional {
+        provisional.write(dir)?;
     }
     let identity = ReplicaIdentity {
         cluster_id: options.cluster_id,

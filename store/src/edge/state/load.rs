@@ -20,6 +20,7 @@ use crate::edge::state::manifest::{GenerationManifest, ManifestFile, ManifestFil
 use crate::edge::state::reader::StateFileReader;
 use crate::faults::Faults;
 use crate::image::{Header, StateImage};
+use crate::item::KvItem;
 use crate::slot::{ItemRevisions, ItemSlot};
 use crate::state::KvState;
 use crate::values::{ValueFile, value_budget};
@@ -137,6 +138,39 @@ pub(crate) fn load_file(
     let image = finish(image, requests, &header)
         .map_err(|reason| wrong(ArchiveDefect::Contents(reason)))?;
     Ok((image, trailer))
+}
+
+/// Checks a file like [`load_file`], and passes the items of each block on instead of keeping them.
+pub(crate) fn scan_file(
+    path: &Path,
+    mut visit: impl FnMut(Vec<KvItem>),
+) -> Result<Trailer, ArchiveCorruption> {
+    let faults = Faults::default();
+    let mut sum = 0_u128;
+    let trailer = StateFileReader::open(path, &faults)?.for_each_block(|block| {
+        if let DecodedBlock::Items(items) = block {
+            for ItemWithOffset { item, .. } in &items {
+                let numbers = ItemRevisions::from_item(item);
+                sum = sum.wrapping_add(digest::item(&item.key, &item.value, numbers));
+            }
+            visit(items.into_iter().map(|located| located.item).collect());
+        }
+        Ok(())
+    })?;
+    let Trailer {
+        header,
+        totals,
+        whole,
+    } = &trailer;
+    if *whole && header.counters.digest(sum, totals.requests) == header.digest {
+        return Ok(trailer);
+    }
+    Err(ArchiveCorruption {
+        file: path.to_owned(),
+        offset: totals.bytes,
+        block: totals.blocks,
+        flaw: ArchiveDefect::Contents("its items are not the whole state".to_owned()),
+    })
 }
 
 fn finish(

@@ -1,0 +1,96 @@
+//! Agents' names after a restore, which has forgotten every join since the snapshot.
+//!
+//! A certificate from the lost period proves such a join, because the servers return one only to the
+//! owner of the name. So the first request under a name settles it, once for each restore. A join
+//! token gains nothing from this: its certificates are newer.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::kinds::{Agent, AgentSpec, GROUP};
+use objects::keys;
+use objects::status::StatusError;
+use objects::user::PROVISIONED_AGENTS;
+use registry::staged_txn::StagedTxn;
+use registry::write::WriteContext;
+use store::backup::LostPeriod;
+use store::{StoreView, Txn, TxnOp};
+
+use super::unchanged_guard;
+use crate::ambient;
+use crate::edge::auth::cert_rotation::txn;
+use crate::edge::context::ApiContext;
+use crate::engine::write::WriteRequest;
+use crate::pki::CertIdentity;
+
+/// Records that this certificate's key owns the name, if a restore has left that open.
+pub(super) async fn settle_name(
+    context: &ApiContext,
+    name: &str,
+    certificate: &CertIdentity,
+) -> Result<(), StatusError> {
+    let store = context.store();
+    if plan(&store.view(), name, certificate).is_none() {
+        return Ok(());
+    }
+    store.barrier().await?;
+    if let Some(claim) = plan(&store.view(), name, certificate) {
+        if certificate.user.is_in(PROVISIONED_AGENTS) {
+            Box::pin(ensure_agent(context, name)).await?;
+        }
+        // A refusal means that a concurrent request has settled the name.
+        store.txn(claim).await?;
+    }
+    Ok(())
+}
+
+fn plan(view: &StoreView, name: &str, certificate: &CertIdentity) -> Option<Txn> {
+    let lost = LostPeriod::read(view).filter(|it| certificate.issued_s <= it.until_ms / 1000)?;
+    let is_new = |key: &[u8]| view.revision_of(key).is_some_and(|at| at > lost.revision);
+    let identity = keys::agent_identity(name);
+    let settled = bytes::Bytes::from(format!("/settled-agent-names/{name}"));
+    if is_new(&settled) || is_new(&identity) {
+        return None;
+    }
+    let known = view.get(&identity);
+    let is_known = known.as_ref().is_some_and(|it| it.value == certificate.key);
+    if !is_known && certificate.issued_s < lost.from_ms / 1000 {
+        return None;
+    }
+    let guards = vec![
+        unchanged_guard(identity.clone(), known.as_ref()),
+        unchanged_guard(settled.clone(), view.get(&settled).as_ref()),
+    ];
+    let records = [
+        (identity, certificate.key.clone()),
+        (settled, lost.revision.to_string()),
+    ];
+    let puts = records.map(|(key, value)| TxnOp::Put {
+        key,
+        value: value.into(),
+    });
+    Some(Txn {
+        guards,
+        ..txn(puts.into())
+    })
+}
+
+/// Creates the Agent of a group's host if the snapshot lacks it. It is cordoned, because its group's
+/// taints are unknown.
+async fn ensure_agent(context: &ApiContext, name: &str) -> Result<(), StatusError> {
+    let key = keys::object(GROUP, "agents", None, name);
+    let plan = |staged: &mut StagedTxn, write: &mut WriteContext<'_>| {
+        if staged.read(&key).is_none() {
+            let spec = AgentSpec {
+                unschedulable: true,
+                ..AgentSpec::default()
+            };
+            let mut agent = Agent::new(name, spec);
+            agent.metadata.uid = Some(write.ids.uid());
+            agent.metadata.creation_timestamp = Some(Time(write.now));
+            agent.metadata.generation = Some(1);
+            staged.put(&key, serde_json::json!(agent));
+        }
+        Ok(Vec::new())
+    };
+    let request = WriteRequest::internal(ambient::now(), ambient::seed());
+    context.engine.write(&request, &plan).await.map(drop)
+}
