@@ -4,12 +4,11 @@
 //! owner of the name. So the first request under a name settles it, once for each restore. A join
 //! token gains nothing from this: its certificates are newer.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::kinds::{Agent, AgentSpec, GROUP};
 use objects::keys;
 use objects::status::StatusError;
 use objects::user::PROVISIONED_AGENTS;
 use registry::staged_txn::StagedTxn;
+use registry::verbs::inventory::restore::readmit_host;
 use registry::write::WriteContext;
 use store::backup::LostPeriod;
 use store::{StoreView, Txn, TxnOp};
@@ -73,22 +72,10 @@ fn plan(view: &StoreView, name: &str, certificate: &CertIdentity) -> Option<Txn>
     })
 }
 
-/// Creates the Agent of a group's host if the snapshot lacks it. It is cordoned, because its group's
-/// taints are unknown.
+/// Creates the Agent of a group's host if the snapshot lacks it.
 async fn ensure_agent(context: &ApiContext, name: &str) -> Result<(), StatusError> {
-    let key = keys::object(GROUP, "agents", None, name);
     let plan = |staged: &mut StagedTxn, write: &mut WriteContext<'_>| {
-        if staged.read(&key).is_none() {
-            let spec = AgentSpec {
-                unschedulable: true,
-                ..AgentSpec::default()
-            };
-            let mut agent = Agent::new(name, spec);
-            agent.metadata.uid = Some(write.ids.uid());
-            agent.metadata.creation_timestamp = Some(Time(write.now));
-            agent.metadata.generation = Some(1);
-            staged.put(&key, serde_json::json!(agent));
-        }
+        readmit_host(staged, write, name);
         Ok(Vec::new())
     };
     let request = WriteRequest::internal(ambient::now(), ambient::seed());
