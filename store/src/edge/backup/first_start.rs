@@ -8,6 +8,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::Instant;
@@ -25,7 +26,10 @@ use crate::error::StartError;
 use crate::faults::Faults;
 use crate::wire::{FormationProbeResponse, FormedCluster, Founder};
 
-/// Returns the member's final identity. A restored member waits here for all others, once.
+/// After this time, a majority starts without the others.
+const WAIT_FOR_ALL: Duration = Duration::from_secs(5);
+
+/// Returns the member's final identity. A restored member waits here for the others, once.
 pub(crate) async fn ensure_final_identity(
     dir: &Path,
     mut identity: ReplicaIdentity,
@@ -48,6 +52,8 @@ pub(crate) async fn ensure_final_identity(
     if !has_run && identity.cluster_id == restore.cluster_id {
         let members = formation::read_founders(dir).map_err(io_error_at(dir))?;
         let formed = meet(responder, tls, restore.cluster_id, &members).await;
+        // A member that arrives during the commit must not derive another id.
+        responder.set_formed(formed.cluster_id, formed.founders.clone());
         identity.cluster_id = formed.cluster_id;
         let (path, own) = (dir.to_owned(), identity.clone());
         let written = tokio::task::spawn_blocking(move || commit(&path, restore, &own, &formed));
@@ -72,7 +78,8 @@ async fn meet(
     // This also keeps members that were not restored from forming an empty cluster.
     responder.set_formed(provisional_id, Vec::new());
     let own = responder.describe();
-    let mut next_log = Instant::now();
+    let began = Instant::now();
+    let mut next_log = began + WAIT_FOR_ALL;
     loop {
         let mut probes = Vec::new();
         for member in members {
@@ -83,14 +90,18 @@ async fn meet(
                 }
             });
         }
-        match agree(&own, members, &join_all(probes).await) {
+        let needed = match began.elapsed() < WAIT_FOR_ALL {
+            true => members.len(),
+            false => members.len() / 2 + 1,
+        };
+        match agree(&own, members, &join_all(probes).await, needed) {
             Ok(formed) => return formed,
             Err(missing) if Instant::now() >= next_log => {
                 next_log = Instant::now() + LOG_MISSING_INTERVAL;
                 tracing::warn!(
                     missing = missing.join("; "),
-                    "a restored cluster starts once all its members run: restore each from the same \
-                     file with the same --initial-cluster, and list only servers that you have. To \
+                    "a restored cluster starts once most of its members run: restore each from the same \
+                     file with the same --initial-cluster. To \
                      enter a running cluster, use an empty data directory and --join"
                 );
             }
@@ -101,13 +112,19 @@ async fn meet(
 }
 
 /// Returns the cluster that one round of responses describes, or what each missing member lacks.
+/// A new cluster has at least `needed` of the members.
 fn agree(
     own: &FormationProbeResponse,
     members: &[Founder],
     responses: &[Option<FormationProbeResponse>],
+    needed: usize,
 ) -> Result<FormedCluster, Vec<String>> {
     let mut clusters = responses.iter().flatten().flat_map(|it| &it.formed);
-    let is_own = |founder: &Founder| founder.nonce == own.nonce;
+    // An absent member gets a nonce without a time, by which it recognises its restore later.
+    let absent = own.formed.as_ref().map_or(0, |it| it.cluster_id >> 64);
+    let is_own = |founder: &Founder| {
+        founder.nonce == own.nonce || founder.nonce == absent && founder.node.name == own.node.name
+    };
     if let Some(formed) = clusters.find(|formed| formed.founders.iter().any(is_own)) {
         return Ok(formed.clone());
     }
@@ -115,18 +132,21 @@ fn agree(
     let mut missing = Vec::new();
     for (member, response) in members.iter().zip(responses) {
         let place = format!("{} at {}", member.node.name, member.node.peer_addr);
-        match response {
-            Some(it) if it.formed == own.formed && it.node.name == member.node.name => {
-                founders.push(Founder {
-                    nonce: it.nonce,
-                    ..member.clone()
-                });
-            }
-            Some(_) => missing.push(format!("{place} is not part of this restore")),
-            None => missing.push(format!("{place} does not respond, or has another CA")),
+        let is_waiting = |it: &&FormationProbeResponse| {
+            it.formed == own.formed && it.node.name == member.node.name
+        };
+        let nonce = response.as_ref().filter(is_waiting).map(|it| it.nonce);
+        match (nonce, response) {
+            (Some(_), _) => {}
+            (None, Some(_)) => missing.push(format!("{place} is not part of this restore")),
+            (None, None) => missing.push(format!("{place} does not respond, or has another CA")),
         }
+        founders.push(Founder {
+            nonce: nonce.unwrap_or(absent),
+            ..member.clone()
+        });
     }
-    if !missing.is_empty() {
+    if members.len() - missing.len() < needed {
         return Err(missing);
     }
     let nonces = founders.iter().fold(0, |all, founder| all ^ founder.nonce);
@@ -195,6 +215,32 @@ mod tests {
     }
 
     #[test]
+    fn a_majority_starts_and_the_last_member_follows() {
+        let [a, b, c] =
+            [("a", 1), ("b", 2), ("c", 4)].map(|(name, nonce)| waiting(name, nonce, 7 << 64));
+        let members = [&a, &b, &c].map(|it| Founder {
+            id: 0,
+            node: it.node.clone(),
+            nonce: 0,
+        });
+        let formed = agree(&a, &members, &[Some(a.clone()), Some(b), None], 2).unwrap();
+        let running = Some(FormationProbeResponse {
+            formed: Some(formed.clone()),
+            ..a
+        });
+        let late = |own: FormationProbeResponse| {
+            agree(
+                &own,
+                &members,
+                &[running.clone(), None, Some(own.clone())],
+                2,
+            )
+        };
+        assert_eq!(late(c), Ok(formed));
+        late(waiting("c", 4, 8 << 64)).expect_err("another file");
+    }
+
+    #[test]
     fn only_members_of_one_restore_form_a_cluster() {
         let members = [(1, "a"), (2, "b")].map(|(id, name)| Founder {
             id,
@@ -203,7 +249,7 @@ mod tests {
         });
         let round = |nonce, other| {
             let own = waiting("a", nonce, 7);
-            agree(&own, &members, &[Some(own.clone()), other])
+            agree(&own, &members, &[Some(own.clone()), other], 2)
         };
         let first = round(1, Some(waiting("b", 2, 7))).unwrap();
         let second = round(4, Some(waiting("b", 8, 7))).unwrap();
