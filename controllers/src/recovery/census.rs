@@ -151,8 +151,8 @@ mod tests {
     const NOW_MS: u64 = 62 * 60_000;
 
     /// One agent per word: `r` is Ready, `q` is Ready without a recent heartbeat, and a number is
-    /// unreachable since that minute. `@` precedes a zone. Each was last heard at its index.
-    fn census(agents: &str) -> AgentCensus {
+    /// unreachable since that minute. `@` precedes a zone.
+    fn cache(agents: &str) -> ObjectCache {
         let mut cache = ObjectCache::default();
         for (index, word) in agents.split(' ').enumerate() {
             let name = format!("n{index}");
@@ -176,8 +176,13 @@ mod tests {
                 cache.recovery.silent_since.insert(name, micro_time(NOW_MS));
             }
         }
+        cache
+    }
+
+    /// Each agent was last heard at its index.
+    fn census(cache: &ObjectCache) -> AgentCensus {
         let contact_ms = |name: &ObjectName| name[1..].parse().unwrap();
-        AgentCensus::take(&cache, &BTreeSet::new(), contact_ms, 75_000, NOW_MS)
+        AgentCensus::take(cache, &BTreeSet::new(), contact_ms, 75_000, NOW_MS)
     }
 
     #[test]
@@ -188,9 +193,23 @@ mod tests {
             ("r@a r@a r@b", 2),
             ("60 60 60 r r", 3),
         ] {
-            assert_eq!(census(agents).contact_ms, Some(heard_ms), "{agents}");
+            assert_eq!(
+                census(&cache(agents)).contact_ms,
+                Some(heard_ms),
+                "{agents}"
+            );
         }
-        assert_eq!(census("60 q").contact_ms, None);
+        assert_eq!(census(&cache("60 q")).contact_ms, None);
+    }
+
+    #[test]
+    fn agents_that_fell_silent_just_before_an_outage_are_awaited() {
+        let mut cache = cache("q 60 r r");
+        let at = micro_time(NOW_MS + 60_000);
+        let hold =
+            json!({ "cause": "AwaitingAgents", "since": at, "changedAt": at, "missingAgents": 1 });
+        cache.recovery.hold = serde_json::from_value(hold).unwrap();
+        assert_eq!(census(&cache).missing, 1);
     }
 
     #[test]
@@ -209,7 +228,11 @@ mod tests {
             ("60 10 q r r", false),
         ];
         for (agents, expected) in table {
-            assert_eq!(census(agents).is_mass_partition, expected, "{agents}");
+            assert_eq!(
+                census(&cache(agents)).is_mass_partition,
+                expected,
+                "{agents}"
+            );
         }
     }
 
@@ -226,7 +249,11 @@ mod tests {
             ("60 60 r@b", true),
         ];
         for (agents, expected) in table {
-            assert_eq!(census(agents).is_mass_partition, expected, "{agents}");
+            assert_eq!(
+                census(&cache(agents)).is_mass_partition,
+                expected,
+                "{agents}"
+            );
         }
     }
 }

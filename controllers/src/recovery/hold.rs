@@ -86,12 +86,12 @@ pub(super) fn advance(
     let wait_ms = changed_ms
         .saturating_sub(since_ms)
         .clamp(agent_timeout_ms, wait_max_ms);
-    let ends_ms = changed_ms.saturating_add(wait_ms).max(listened_ms);
+    let ends_ms = changed_ms.saturating_add(wait_ms);
     // The return of an agent that is not counted as missing is a change too.
     let is_settled = census
         .reachable_since_ms
         .is_some_and(|ms| now_ms.saturating_sub(changed_ms.max(ms)) >= PARTITION_SETTLED_MS);
-    let is_waiting = now_ms < contact.confirmed_ms(ends_ms, now_ms);
+    let is_waiting = now_ms < contact.confirmed_ms(ends_ms, now_ms).max(listened_ms);
     let next = match census.is_mass_partition {
         true if is_settled => Some(OutageCause::MostAgentsLost),
         true => Some(OutageCause::MassPartition),
@@ -102,7 +102,7 @@ pub(super) fn advance(
     }
     status.hold = next.map(|cause| RecoveryHold {
         cause,
-        ends_at: (!census.is_mass_partition).then(|| micro_time(ends_ms)),
+        ends_at: (!census.is_mass_partition).then(|| micro_time(ends_ms.max(listened_ms))),
         ..hold
     });
 }
@@ -225,7 +225,7 @@ mod tests {
                 census,
                 AgentContact::Until(heard_ms),
                 75_000,
-                0,
+                79_000,
                 now_ms,
             );
             status.hold.is_some()

@@ -90,14 +90,11 @@ pub(super) fn decide(
     let Some(deadline_ms) = recovery.deadline_ms(HoldScope::Cluster, since_ms, timeout_ms) else {
         return FailoverAction::Wait(None);
     };
-    let at_ms = deadline_ms
-        .max(latest_reconnect_ms(recovery, since_ms).unwrap_or(0))
+    let at_ms = deadline_ms.max(latest_reconnect_ms(recovery, since_ms).unwrap_or(0));
+    let at_ms = contact
+        .confirmed_ms(at_ms, now_ms)
         .max(seen.at_ms.saturating_add(RECONNECT_GRACE_MS));
-    wait_until(
-        contact.confirmed_ms(at_ms, now_ms),
-        now_ms,
-        FailoverAction::Terminate,
-    )
+    wait_until(at_ms, now_ms, FailoverAction::Terminate)
 }
 
 /// Returns by when a scheduler reconnects if an outage has disconnected it. Its backoff doubles, so it
