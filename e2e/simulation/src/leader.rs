@@ -156,7 +156,7 @@ impl LeaderControllers {
             self.wake_ms[1] = Some(network.now_ms);
         } else if client == ApiClient::Controllers(self.epoch) {
             let response = match response {
-                Ok(results) => BatchResponse::applied(&results),
+                Ok(results) => BatchResponse::applied(&*results),
                 Err(status) => BatchResponse::Rejected(WriteRejection {
                     operation_index: status.operation_index(),
                     code: status.code,

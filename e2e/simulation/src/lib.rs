@@ -25,6 +25,8 @@ mod replicas;
 
 mod leader;
 
+mod periodic;
+
 mod host;
 
 mod provider;

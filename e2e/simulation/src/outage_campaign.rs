@@ -84,7 +84,8 @@ impl OutageRun {
         let skew_ms = network.one_of(&[0, SERVER_SKEW_MS]);
         let clocks = std::array::from_fn(|_| network.clock_offset(skew_ms));
         let replicas = SimulatedReplicas::new(layout.agent_timeout_ms, clocks);
-        let server = SimulatedServer::new(layout.has_webhook);
+        let mut server = SimulatedServer::new(layout.has_webhook);
+        server.stores_events = network.chance(0.1);
         Self {
             overlaps_left: network.draw(0..5),
             world: SimulatedWorld::new(
@@ -107,6 +108,9 @@ impl OutageRun {
     fn run(&mut self) -> Result<(), String> {
         self.create_cluster()?;
         self.world.network.fault_rate = self.world.network.one_of(&[0.0, 0.0, 0.02]);
+        if self.world.network.chance(0.03) {
+            self.delete_system_objects()?;
+        }
         self.inject_faults()?;
         self.world.network.fault_rate = 0.0;
         self.webhook_down_until_ms = 0;
@@ -132,6 +136,9 @@ impl OutageRun {
             let skew_ms = world.network.one_of(&[0, 30_000, 7_200_000]);
             world.hosts[index].clock = world.network.clock_offset(skew_ms);
             world.hosts[index].next_heartbeat_ms += world.network.draw(0..4_000);
+        }
+        if world.network.chance(0.15) {
+            world.write(ApiClient::User, cluster::quota())?;
         }
         world.advance(5_000)?;
         let objects = self.layout.objects(&mut world.network);

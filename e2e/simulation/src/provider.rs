@@ -31,6 +31,8 @@ pub(crate) struct SimulatedProvider {
     /// The hosts that have not joined, each with the time from which it tries to.
     pub booting: BTreeMap<String, u64>,
     core: Provisioner,
+    /// When the core must be polled: after an event, or for its timer.
+    poll_ms: Option<u64>,
     /// The Agents that the core knows.
     agents: BTreeSet<String>,
     /// Those of them that the current list has not contained so far.
@@ -57,12 +59,13 @@ impl SimulatedProvider {
             unlisted: BTreeSet::new(),
             writes: BTreeMap::new(),
             last_request: 0,
+            poll_ms: None,
         }
     }
 
     pub(crate) fn next_ms(&self, now_ms: u64) -> Option<u64> {
         let boots = self.booting.values().copied().filter(|ms| now_ms < *ms);
-        boots.chain(self.core.next_ms(now_ms)).min()
+        boots.chain(self.poll_ms).min()
     }
 
     pub(crate) fn on_update(
@@ -71,6 +74,7 @@ impl SimulatedProvider {
         update: &ListWatchUpdate<Arc<StoredObject>>,
         now_ms: u64,
     ) {
+        self.poll_ms = Some(now_ms);
         let event = match (plural, update) {
             ("agents", ListWatchUpdate::Reset) => return self.unlisted = self.agents.clone(),
             ("agents", ListWatchUpdate::Synced(_)) => {
@@ -96,16 +100,15 @@ impl SimulatedProvider {
         self.core.handle(ProvisionEvent::Agent(name, None), now_ms);
     }
 
-    pub(crate) fn on_response(&mut self, id: u64, response: TransactionResponse, now_ms: u64) {
-        let written = response.ok().and_then(|mut results| results.pop());
+    pub(crate) fn on_response(&mut self, id: u64, response: &TransactionResponse, now_ms: u64) {
+        self.poll_ms = Some(now_ms);
+        let written = response.as_ref().ok().and_then(|results| results.last());
         let event = match self.writes.remove(&id).expect("a request has one response") {
             Some(name) => ProvisionEvent::AgentWritten(
                 name,
-                written.and_then(|it| codec::from_value(&it).ok()),
+                written.and_then(|it| codec::from_value(it).ok()),
             ),
-            None => {
-                ProvisionEvent::LeaseWritten(written.and_then(|it| codec::from_value(&it).ok()))
-            }
+            None => ProvisionEvent::LeaseWritten(written.and_then(|it| codec::from_value(it).ok())),
         };
         self.core.handle(event, now_ms);
     }
@@ -118,14 +121,17 @@ impl SimulatedProvider {
     ) -> Vec<HostChange> {
         let now_ms = network.now_ms;
         let mut changes = Vec::new();
-        while let actions = self.core.poll(now_ms)
-            && !actions.is_empty()
-        {
-            changes.extend(
-                actions
-                    .into_iter()
-                    .filter_map(|it| self.perform(it, network)),
-            );
+        if self.poll_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+            while let actions = self.core.poll(now_ms)
+                && !actions.is_empty()
+            {
+                changes.extend(
+                    actions
+                        .into_iter()
+                        .filter_map(|it| self.perform(it, network)),
+                );
+            }
+            self.poll_ms = self.core.next_ms(now_ms);
         }
         let can_join = are_servers_up && !self.is_cut_off;
         let joined = self

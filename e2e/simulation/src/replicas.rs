@@ -76,6 +76,10 @@ impl SimulatedReplicas {
         now_ms < self.down_until_ms
     }
 
+    pub(crate) const fn leader_clock(&self) -> ClockOffset {
+        self.clocks[self.leader]
+    }
+
     /// Returns the clock of the server that takes a client's next request.
     pub(crate) fn clock_for(
         &self,
@@ -83,7 +87,7 @@ impl SimulatedReplicas {
         network: &mut SimulatedNetwork,
     ) -> ClockOffset {
         if let ApiClient::Controllers(_) | ApiClient::Workloads(_) = client {
-            return self.clocks[self.leader];
+            return self.leader_clock();
         }
         match network.draw(0..SERVERS as u64) as usize {
             0 if network.now_ms < self.skewed.1 => self.skewed.0,
@@ -137,7 +141,7 @@ impl SimulatedReplicas {
             agent_timeout_ms: self.agent_timeout_ms,
             offer_timeout_ms: 60_000,
         };
-        let clock = self.clocks[self.leader];
+        let clock = self.leader_clock();
         self.controllers = Some(LeaderControllers::start(settings, clock, network));
         self.leading_since_ms = network.now_ms;
         self.next_start_ms = network.now_ms;

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use apiserver::MemoryApiServer;
+use apiserver::{MemoryApiServer, MemoryReconcilers};
 use client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::storage::{LOCAL_CLASS, LOCAL_DRIVER};
 use objects::status::StatusError;
 use objects::user::{AGENTS, MASTERS, User};
 use objects::{keys, object};
@@ -46,10 +45,14 @@ pub(crate) struct SimulatedServer {
     pub api: MemoryApiServer,
     /// The name of each [`ApiClient::Agent`].
     pub agent_names: Vec<String>,
+    /// Events take much of the time, and only their expiry reads them.
+    pub stores_events: bool,
+    /// Whether a user has changed a system object since the last start of a leader.
+    pub has_changed_system_objects: bool,
     /// The latest objects, by resource and key.
     objects: BTreeMap<String, BTreeMap<bytes::Bytes, Arc<StoredObject>>>,
     /// The results of the applied transactions, which a repeated request gets again.
-    applied: BTreeMap<(ApiClient, u64), Vec<Value>>,
+    applied: BTreeMap<(ApiClient, u64), Arc<[Value]>>,
     requests: u64,
 }
 
@@ -139,6 +142,39 @@ fn webhook_configuration() -> TransactionOperation {
     operation(TransactionVerb::Create, target, object)
 }
 
+/// Returns what must not stop a leader: the webhook, a policy that refuses all Namespaces, and an
+/// aggregated server that is down.
+fn blocking_rules() -> Vec<TransactionOperation> {
+    let create = |target: (&str, &str, &str), spec: Value| {
+        let object = json!({ "metadata": { "name": target.2 }, "spec": spec });
+        operation(TransactionVerb::Create, target, object)
+    };
+    let rule = json!({
+        "operations": ["*"], "apiGroups": [""], "apiVersions": ["*"], "resources": ["namespaces"],
+    });
+    let policy = json!({
+        "matchConstraints": { "resourceRules": [rule] }, "validations": [{ "expression": "false" }],
+    });
+    let binding = json!({ "policyName": "refuse", "validationActions": ["Deny"] });
+    let extension = json!({
+        "group": "example.com", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1,
+        "service": { "namespace": NAMESPACE, "name": "extension" }, "insecureSkipTLSVerify": true,
+    });
+    let group = "admissionregistration.k8s.io/v1";
+    vec![
+        create(
+            ("apiregistration.k8s.io/v1", "apiservices", "v1.example.com"),
+            extension,
+        ),
+        create((group, "validatingadmissionpolicies", "refuse"), policy),
+        create(
+            (group, "validatingadmissionpolicybindings", "refuse"),
+            binding,
+        ),
+        webhook_configuration(),
+    ]
+}
+
 /// Returns the writes that define Stoa's kinds.
 pub(crate) fn definitions() -> impl Iterator<Item = TransactionOperation> {
     let target = ("apiextensions.k8s.io/v1", "customresourcedefinitions", "");
@@ -173,27 +209,38 @@ impl SimulatedServer {
 
     fn bootstrap(has_webhook: bool) -> Self {
         let mut server = Self::default();
-        let namespaces = [NAMESPACE, SYSTEM_NAMESPACE].map(|name| {
-            let namespace = json!({ "metadata": { "name": name } });
-            operation(TransactionVerb::Create, ("v1", "namespaces", ""), namespace)
-        });
-        let class = json!({ "metadata": { "name": LOCAL_CLASS }, "provisioner": LOCAL_DRIVER });
-        let class = operation(
-            TransactionVerb::Create,
-            ("storage.k8s.io/v1", "storageclasses", ""),
-            class,
-        );
-        let operations = definitions().chain(namespaces).chain([class]);
-        let operations = operations.chain(has_webhook.then(webhook_configuration));
-        let request = SentTransaction {
-            client: ApiClient::Controllers(0),
-            id: 0,
-            transaction: Transaction::new(Vec::new(), operations.collect()),
-        };
-        let (response, _) = server.serve(&request, timestamp(START_MS));
-        response.expect("the first objects are valid");
-        server.applied.clear();
+        server.run_initial_leader();
+        if has_webhook {
+            let rules = Transaction::new(Vec::new(), blocking_rules());
+            let created = server
+                .api
+                .commit(&User::controllers(), rules, timestamp(START_MS), 0);
+            server.record(created.expect("the rules are valid").1);
+            server.api.are_webhooks_down = true;
+            server.run_initial_leader();
+            server.api.are_webhooks_down = false;
+        }
         server
+    }
+
+    fn run_initial_leader(&mut self) {
+        let now = timestamp(START_MS);
+        let created = MemoryReconcilers::ensure_system_objects(&mut self.api, now);
+        self.record(created.expect("a leader starts whatever users have configured"));
+        let created = MemoryReconcilers::new(&self.api).run_round(&mut self.api, now);
+        self.record(created.expect("the reconcilers run whatever users have configured"));
+    }
+
+    /// Runs the start of a leader. It takes longer than a whole seed, so it is not repeated on the
+    /// system objects and rules on which it has succeeded.
+    pub(crate) fn ensure_system_objects(
+        &mut self,
+        now: Timestamp,
+    ) -> Result<Vec<KeyChange>, StatusError> {
+        match std::mem::take(&mut self.has_changed_system_objects) {
+            true => MemoryReconcilers::ensure_system_objects(&mut self.api, now),
+            false => Ok(Vec::new()),
+        }
     }
 
     /// Applies a transaction, unless it has been applied before.
@@ -201,14 +248,13 @@ impl SimulatedServer {
         &mut self,
         request: &SentTransaction,
         now: Timestamp,
-    ) -> (TransactionResponse, Vec<StoredChange>) {
+    ) -> (TransactionResponse, Vec<KeyChange>) {
         if let Some(results) = self.applied.get(&(request.client, request.id)) {
-            return (Ok(results.clone()), Vec::new());
+            return (Ok(Arc::clone(results)), Vec::new());
         }
-        // Events take much of the time, and nothing reads them.
         let operations = &request.transaction.operations;
-        if operations.iter().all(|it| it.target.resource == "events") {
-            return (Ok(vec![Value::Null; operations.len()]), Vec::new());
+        if !self.stores_events && operations.iter().all(|it| it.target.resource == "events") {
+            return (Ok(vec![Value::Null; operations.len()].into()), Vec::new());
         }
         let user = match request.client {
             ApiClient::User | ApiClient::Provisioner => User::new("admin", MASTERS),
@@ -227,14 +273,16 @@ impl SimulatedServer {
         {
             Ok((results, changes)) => {
                 let id = (request.client, request.id);
-                self.applied.insert(id, results.clone());
-                (Ok(results), self.record(changes))
+                let results: Arc<[Value]> = results.into();
+                self.applied.insert(id, Arc::clone(&results));
+                (Ok(results), changes)
             }
             Err(error) => (Err(failure_status(&error)), Vec::new()),
         }
     }
 
-    fn record(&mut self, changes: Vec<KeyChange>) -> Vec<StoredChange> {
+    /// Updates the objects that lists and checks read.
+    pub(crate) fn record(&mut self, changes: Vec<KeyChange>) -> Vec<StoredChange> {
         let changes: Vec<_> = changes.into_iter().filter_map(StoredChange::new).collect();
         for StoredChange { object, is_removal } in &changes {
             let all = self.objects.entry(object.plural.clone()).or_default();

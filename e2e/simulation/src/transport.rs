@@ -37,7 +37,7 @@ pub(crate) enum ApiClient {
 /// One client's watch of one resource.
 pub(crate) type WatchId = (ApiClient, &'static str);
 
-pub(crate) type TransactionResponse = Result<Vec<Value>, FailureStatus>;
+pub(crate) type TransactionResponse = Result<Arc<[Value]>, FailureStatus>;
 
 /// A transaction with the client's number for it.
 #[derive(Debug)]

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use client::ListWatchUpdate;
 use manifests::bundle::{Transaction, TransactionOperation, TransactionVerb};
 use serde_json::{Value, json};
+use store::KeyChange;
 
 use crate::checks::check_processes;
 use crate::host::SimulatedHost;
+use crate::periodic::PeriodicLoops;
 use crate::provider::{HostChange, SimulatedProvider};
 use crate::replicas::{ServerFault, SimulatedReplicas};
 use crate::server::{SimulatedServer, StoredChange, StoredObject, lease, operation, registration};
@@ -52,6 +54,7 @@ pub(crate) struct SimulatedWorld<C> {
     pub replicas: SimulatedReplicas,
     pub hosts: Vec<SimulatedHost>,
     pub provider: Option<SimulatedProvider>,
+    pub loops: PeriodicLoops,
     pub checker: C,
     summary: SeedSummary,
     is_traced: bool,
@@ -66,6 +69,7 @@ impl<C: CommitChecker> SimulatedWorld<C> {
         is_traced: bool,
     ) -> Self {
         Self {
+            loops: PeriodicLoops::start(&server),
             network,
             server,
             replicas,
@@ -141,6 +145,7 @@ impl<C: CommitChecker> SimulatedWorld<C> {
             }
             self.replicas
                 .step(&self.server, &mut self.hosts, &mut self.network);
+            self.step_periodic()?;
             check_processes(&self.hosts)?;
             if now_ms >= until_ms {
                 return Ok(());
@@ -153,7 +158,7 @@ impl<C: CommitChecker> SimulatedWorld<C> {
         }
     }
 
-    /// A leader runs its controllers once it has written their Lease.
+    /// A leader runs its controllers once it has restored the system objects and written their Lease.
     fn start_leader(&mut self) -> Result<(), String> {
         let Some(epoch) = self
             .replicas
@@ -162,9 +167,13 @@ impl<C: CommitChecker> SimulatedWorld<C> {
             return Ok(());
         };
         self.server.api.epoch = epoch;
+        let local_ms = self.replicas.leader_clock().local_ms(self.network.now_ms);
+        let restored = self.server.ensure_system_objects(timestamp(local_ms));
+        self.publish_own(restored.map_err(|error| format!("the leader cannot start: {error}"))?)?;
         let fence = lease("stoa-controllers", &json!({}));
         if self.transact(ApiClient::Controllers(epoch), vec![fence])? {
             self.trace(|| format!("the controllers of epoch {epoch} start"));
+            self.loops = PeriodicLoops::start(&self.server);
             self.replicas.start_controllers(epoch, &mut self.network);
         }
         Ok(())
@@ -230,7 +239,7 @@ impl<C: CommitChecker> SimulatedWorld<C> {
             }
             SimulatedMessage::Response(ApiClient::Provisioner, id, response) => {
                 if let Some(provider) = &mut self.provider {
-                    provider.on_response(id, response, network.now_ms);
+                    provider.on_response(id, &response, network.now_ms);
                 }
             }
             SimulatedMessage::Response(client, id, response) => {
@@ -315,8 +324,28 @@ impl<C: CommitChecker> SimulatedWorld<C> {
         if self.summary.transactions > TRANSACTIONS_MAX {
             return Err("the writes do not stop".to_owned());
         }
-        self.checker
-            .check_commit(request.client, &changes, &self.server)?;
+        self.publish(request.client, changes)?;
+        Ok(response)
+    }
+
+    /// Publishes what the leader's API server has written by itself.
+    pub(crate) fn publish_own(&mut self, changes: Vec<KeyChange>) -> Result<(), String> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        for change in &changes {
+            self.trace(|| format!("the API server writes {}", change.key.escape_ascii()));
+        }
+        self.publish(ApiClient::Controllers(self.server.api.epoch), changes)
+    }
+
+    /// Passes changes to the reconcilers, the checker and the watches.
+    fn publish(&mut self, client: ApiClient, changes: Vec<KeyChange>) -> Result<(), String> {
+        changes
+            .iter()
+            .for_each(|it| self.loops.reconcilers.observe(it));
+        let changes = self.server.record(changes);
+        self.checker.check_commit(client, &changes, &self.server)?;
         for change in changes {
             let object = Arc::clone(&change.object);
             let update = match change.is_removal {
@@ -326,7 +355,7 @@ impl<C: CommitChecker> SimulatedWorld<C> {
             let selects = |client| self.server.selects(client, &object);
             self.network.broadcast(&object.plural, &update, selects);
         }
-        Ok(response)
+        Ok(())
     }
 
     pub(crate) fn time(&self) -> String {

@@ -6,6 +6,7 @@ use manifests::storage::LOCAL_CLASS;
 use serde_json::{Value, json};
 
 use crate::host::{BEHAVIOR_LABEL, CONTAINER};
+use crate::periodic::LOAD_MILLICORES;
 use crate::provider::GROUP;
 use crate::server::{WEBHOOK, operation};
 use crate::transport::SimulatedNetwork;
@@ -21,6 +22,19 @@ pub(super) const WEB: &str = "web";
 const LAYOUTS: [&str; 12] = [
     "---", "---", "----", "aab", "abc", "aabb", "aaab", "AAb", "AAAbb", "Abc", "X--", "XX-",
 ];
+
+/// Some of the objects that the API server's reconcilers restore.
+pub(super) const RECONCILED_OBJECTS: [(&str, &str, &str); 3] = [
+    ("v1", "serviceaccounts", "default"),
+    ("v1", "configmaps", "kube-root-ca.crt"),
+    ("v1", "services", "kubernetes"),
+];
+
+/// An object that only the start of a leader restores.
+pub(super) const SYSTEM_CLASS: (&str, &str, &str) = ("node.k8s.io/v1", "runtimeclasses", "process");
+
+/// The replicas that the load needs if the Deployment has an autoscaler.
+pub(super) const AUTOSCALED_REPLICAS: usize = 3;
 
 type RandomObject = fn(&mut SimulatedNetwork) -> TransactionOperation;
 
@@ -83,7 +97,8 @@ impl ClusterLayout {
             ),
             replicated("deployments", WEB, network.draw(1..3), network),
         ];
-        let kinds: [(f64, RandomObject); 6] = [
+        let kinds: [(f64, RandomObject); 7] = [
+            (0.15, autoscaler),
             (0.25, |_| service()),
             (0.35, |network| stateful_set("db", network)),
             (0.1, daemon_set),
@@ -179,6 +194,27 @@ fn replicated(
 
 fn daemon_set(network: &mut SimulatedNetwork) -> TransactionOperation {
     replicated("daemonsets", "daemon", 0, network)
+}
+
+/// Without a stabilization window, one wrong recommendation ends a Pod.
+fn autoscaler(network: &mut SimulatedNetwork) -> TransactionOperation {
+    // A Pod requests 100m.
+    let percent = LOAD_MILLICORES / AUTOSCALED_REPLICAS;
+    let target = json!({ "type": "Utilization", "averageUtilization": percent });
+    let spec = json!({
+        "scaleTargetRef": { "apiVersion": "apps/v1", "kind": "Deployment", "name": WEB },
+        "maxReplicas": AUTOSCALED_REPLICAS,
+        "metrics": [{ "type": "Resource", "resource": { "name": "cpu", "target": target } }],
+        "behavior": { "scaleDown": { "stabilizationWindowSeconds": network.one_of(&[0, 30]) } },
+    });
+    create(("autoscaling/v2", "horizontalpodautoscalers", WEB), &spec)
+}
+
+pub(super) fn quota() -> TransactionOperation {
+    create(
+        ("v1", "resourcequotas", "pods"),
+        &json!({ "hard": { "count/pods": "100" } }),
+    )
 }
 
 fn service() -> TransactionOperation {

@@ -8,15 +8,17 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::cluster::WEB;
+use super::cluster::{AUTOSCALED_REPLICAS, RECONCILED_OBJECTS, SYSTEM_CLASS, WEB};
 use super::safety::SafetyChecker;
 use super::scheduler::{FRAMEWORK, MESOS_TASKS};
 use crate::checks::{ensure, has_condition, number, text};
 use crate::host::BEHAVIOR_LABEL;
 use crate::provider::GROUP;
-use crate::server::SimulatedServer;
+use crate::server::{NAMESPACE, SimulatedServer};
 use crate::transport::timestamp;
 use crate::world::SimulatedWorld;
+
+const EVENT_TTL_MS: u64 = 3_600_000;
 
 /// A cluster as its users see it.
 struct ClusterOutcome<'a> {
@@ -43,6 +45,9 @@ pub(super) fn check(world: &SimulatedWorld<SafetyChecker>, since_ms: u64) -> Res
     outcome.check_tasks()?;
     outcome.check_jobs(timestamp(since_ms))?;
     outcome.check_endpoints()?;
+    outcome.check_autoscaler()?;
+    outcome.check_server_objects()?;
+    outcome.check_events(timestamp(since_ms - EVENT_TTL_MS))?;
     let is_booting = world
         .provider
         .as_ref()
@@ -178,6 +183,47 @@ impl ClusterOutcome<'_> {
                 "the CronJob has not succeeded again: {}",
                 cron_job["status"]
             )
+        })
+    }
+
+    fn check_autoscaler(&self) -> Result<(), String> {
+        let has_autoscaler = self.server.get("horizontalpodautoscalers", WEB).is_some();
+        let running = self.running(WEB).count();
+        ensure(!has_autoscaler || running == AUTOSCALED_REPLICAS, || {
+            format!("the autoscaler keeps {running} Pods")
+        })
+    }
+
+    /// The system objects exist, and the quota counts the Pods.
+    fn check_server_objects(&self) -> Result<(), String> {
+        let class = (!self.server.has_changed_system_objects).then_some(SYSTEM_CLASS);
+        for (_, plural, name) in RECONCILED_OBJECTS.into_iter().chain(class) {
+            let named = self.server.all(plural).filter(|it| it.name == name);
+            let mut namespaces = named.map(|it| &it.value()["metadata"]["namespace"]);
+            let exists = namespaces.any(|it| it.is_null() || it == NAMESPACE);
+            ensure(exists, || format!("{plural}/{name} is missing"))?;
+        }
+        self.server.all("resourcequotas").try_for_each(|quota| {
+            let used = text(&quota.value()["status"]["used"]["count/pods"]);
+            let pods = self.server.all("pods").count();
+            ensure(used.parse() == Ok(pods), || {
+                format!("the quota counts {used} of {pods} Pods")
+            })
+        })
+    }
+
+    /// No Event is left that was written before `oldest`.
+    fn check_events(&self, oldest: Timestamp) -> Result<(), String> {
+        self.server.all("events").try_for_each(|event| {
+            let object = event.value();
+            let times = [
+                &object["lastTimestamp"],
+                &object["metadata"]["creationTimestamp"],
+            ];
+            let is_recent = |at| text(at).parse::<Timestamp>().is_ok_and(|at| at >= oldest);
+            ensure(times.into_iter().any(is_recent), || {
+                format!("the Event {} has not expired", event.name)
+            })
         })
     }
 

@@ -6,7 +6,7 @@ use manifests::bundle::TransactionVerb;
 use serde_json::json;
 
 use super::OutageRun;
-use super::cluster::group_task;
+use super::cluster::{RECONCILED_OBJECTS, SYSTEM_CLASS, group_task};
 use crate::replicas::ServerFault;
 use crate::server::operation;
 use crate::transport::{ApiClient, NEVER_MS};
@@ -54,6 +54,16 @@ impl OutageRun {
             self.wait(calm_ms)?;
         }
         Ok(())
+    }
+
+    /// The reconcilers restore some of them, and the next leader the other.
+    pub(super) fn delete_system_objects(&mut self) -> Result<(), String> {
+        let targets = RECONCILED_OBJECTS.into_iter().chain([SYSTEM_CLASS]);
+        let deletions = targets.map(|it| operation(TransactionVerb::Delete, it, json!({})));
+        self.world.server.has_changed_system_objects = true;
+        self.world
+            .transact(ApiClient::User, deletions.collect())
+            .map(drop)
     }
 
     fn draw(&mut self, range: Range<u64>) -> u64 {

@@ -24,13 +24,21 @@ fn outages_keep_both_promises() {
 }
 
 #[test]
-fn agents_that_fell_silent_just_before_an_outage_are_awaited() {
-    check_seeds("501..502", run_outage_seed);
-}
-
-#[test]
-fn a_job_does_not_fail_on_a_stale_recovery_state() {
-    check_seeds("4644..4645", run_outage_seed);
+fn a_leader_restores_the_system_objects_although_a_policy_refuses_namespaces() {
+    let mut runs = (0..).map(|seed| OutageRun::new(seed, false));
+    let mut run = runs.find(|run| run.layout.has_webhook).unwrap();
+    run.create_cluster().unwrap();
+    let namespace = serde_json::json!({ "metadata": { "name": "new" } });
+    let creation = operation(TransactionVerb::Create, ("v1", "namespaces", ""), namespace);
+    let refusal = run.world.write(ApiClient::User, creation).unwrap_err();
+    assert!(refusal.contains("ValidatingAdmissionPolicy"), "{refusal}");
+    run.delete_system_objects().unwrap();
+    assert_eq!(run.world.server.all("runtimeclasses").count(), 0);
+    run.webhook_down_until_ms = run.now_ms() + 5_000;
+    run.stop_servers(0, ServerFault::NewEpoch);
+    run.converge().unwrap();
+    assert_eq!(run.divergence, None);
+    assert_eq!(run.world.server.all("runtimeclasses").count(), 1);
 }
 
 #[test]
