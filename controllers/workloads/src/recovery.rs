@@ -130,7 +130,36 @@ impl<'a> RecoveryView<'a> {
 
 #[cfg(test)]
 mod tests {
+    use client::ListWatchUpdate;
+    use serde_json::json;
+
     use super::*;
+    use crate::fixture::decode;
+    use crate::{WATCHED_KINDS, WorkloadCore};
+
+    #[test]
+    fn a_job_does_not_fail_on_a_stale_recovery_state() {
+        let mut core = WorkloadCore::new(1, 0);
+        for kind in WATCHED_KINDS {
+            core.on_watch(kind.plural, ListWatchUpdate::Synced("1".to_owned()));
+        }
+        let state =
+            json!({ "metadata": { "name": "cluster" }, "spec": {}, "status": { "epoch": 1 } });
+        let job = json!({
+            "metadata": { "name": "j" }, "status": { "startTime": Timestamp::UNIX_EPOCH },
+            "spec": { "activeDeadlineSeconds": 1, "selector": { "matchLabels": { "a": "b" } }, "template": {} },
+        });
+        for (plural, object) in [("recoverystates", state), ("jobs", job)] {
+            core.on_watch(plural, ListWatchUpdate::Item(decode(plural, object)));
+        }
+        let step = core.step(Timestamp::from_second(9).unwrap());
+        let plan = json!(step.transactions[0].1);
+        assert!(plan.to_string().contains("DeadlineExceeded"), "{plan}");
+        assert!(
+            plan["guards"].to_string().contains("recoverystates"),
+            "{plan}"
+        );
+    }
 
     #[test]
     fn the_state_is_stale_after_a_start_and_after_a_gap() {
