@@ -33,6 +33,8 @@ mod tokens;
 
 mod failure_log;
 
+mod engine_api;
+
 mod memory;
 
 use std::borrow::Cow;
@@ -60,7 +62,6 @@ use crate::leader_api::LeaderApi;
 use crate::pki::CaSet;
 use failure_log::ReconcileFailureLog;
 pub use memory::MemoryReconcilers;
-pub(crate) use network::api_endpoints;
 use queue::ReconcilerQueue;
 
 /// Delay between two reads of the change history. Most changes affect no reconciler, so they are

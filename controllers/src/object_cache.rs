@@ -1,6 +1,8 @@
 //! The object cache: the latest observed version of every watched object, and indexes over them. It
 //! is the equivalent of client-go's informer caches.
 
+mod agent_contact;
+
 mod kinds;
 
 mod kind_cache;
@@ -21,6 +23,7 @@ mod claims;
 
 mod placeholders;
 
+pub(crate) use agent_contact::AgentContact;
 pub(crate) use assumed_evictions::AssumedEvictions;
 pub use kind_cache::ListWatchEvent;
 pub(crate) use kind_cache::{KindCache, ObjectDelta};

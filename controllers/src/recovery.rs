@@ -5,7 +5,6 @@
 //! leader, the workload controllers and the users. `docs/develop/deadlines.md` lists what obeys it.
 
 mod census;
-mod contact;
 mod heartbeat_interval;
 mod hold;
 
@@ -23,11 +22,10 @@ use manifests::wire::HeartbeatAges;
 use serde_json::json;
 
 use self::census::AgentCensus;
-pub(crate) use self::contact::AgentContact;
 use self::heartbeat_interval::HeartbeatInterval;
 use crate::effect::{QueuedWrite, WriteTag};
 use crate::model::{Cacheable, ObjectKey, ObjectName, RawObject};
-use crate::object_cache::{CacheChange, ObjectCache, object_ref};
+use crate::object_cache::{AgentContact, CacheChange, ObjectCache, object_ref};
 use crate::ops;
 
 /// Two default intervals between an agent's heartbeats.

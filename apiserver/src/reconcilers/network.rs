@@ -105,7 +105,7 @@ impl StoreReconciler for NetworkObjectsReconciler {
 /// Returns the endpoints, each with whether it is ready. If there is a load balancer, only that is
 /// ready, because Pods may reach nothing else. The servers stay listed, because agents keep Services
 /// off their ports.
-pub(crate) async fn api_endpoints(
+pub(super) async fn api_endpoints(
     engine: &ApiEngine,
 ) -> Result<BTreeMap<SocketAddrV4, bool>, StatusError> {
     let servers = reachable_servers(engine).await?;

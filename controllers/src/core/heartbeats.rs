@@ -5,7 +5,7 @@ use manifests::wire::HeartbeatAges;
 
 use super::ControllerCore;
 use crate::event::Event;
-use crate::recovery::AgentContact;
+use crate::object_cache::AgentContact;
 
 /// Keeps the latest report until the next step, because the first one precedes the initial lists.
 #[derive(Debug, Default)]

@@ -13,6 +13,7 @@ use kube::Resource;
 use manifests::kinds::recovery::{RecoveryState, RecoveryStatus};
 use serde_json::{Error, Value};
 
+use super::agent_contact::AgentContact;
 use super::index::CacheIndex;
 use super::placeholders::Placeholders;
 use super::pool_access::NamespacePoolIndex;
@@ -23,7 +24,6 @@ use crate::model::{
     CachedPool, CachedReservation, CachedTask, HasMeta, ObjectRef, RawObject, ResourceType,
     ShapeInterner,
 };
-use crate::recovery::AgentContact;
 
 /// One line per kind: its field in `ObjectCache`, its variant in `WatchedEvent` and `CacheChange`,
 /// and its cached type. `RawObject<X>` caches an X in its API form.

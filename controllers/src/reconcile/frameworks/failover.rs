@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 
 use super::servers::ServerLeases;
 use crate::model::CachedFramework;
+use crate::object_cache::AgentContact;
 use crate::ops;
 use crate::reconcile::ReconcileWrite;
-use crate::recovery::AgentContact;
 
 /// The condition type that says why a framework terminated.
 pub(super) const ENDED: &str = "Ended";

@@ -167,7 +167,7 @@ fn a_timeout_waits_until_the_other_agents_are_heard_after_it() {
     let mut cache = stopped(AgentPhase::Ready, 0);
     let liveness = AgentLivenessReconciler::new(75_000);
     for (heard_ms, expected) in [(94_999, false), (95_000, true)] {
-        cache.agent_contact = crate::recovery::AgentContact::Until(heard_ms);
+        cache.agent_contact = crate::object_cache::AgentContact::Until(heard_ms);
         let agent = cache.agents.get("n1").unwrap();
         assert_eq!(
             liveness.has_timed_out(&cache, agent, 80_000, 100_000),

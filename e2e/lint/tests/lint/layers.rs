@@ -126,7 +126,7 @@ const TABLES: &[LayerTable] = &[
             &["review", "backup"],
             &["table"],
             &["engine", "view", "overview"],
-            &["memory_server"],
+            &["leader_api", "memory_server"],
             &["bootstrap", "edge", "reconcilers"],
             &["service"],
         ],
