@@ -9,7 +9,6 @@ use futures::{FutureExt, TryFutureExt};
 use jiff::Timestamp;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use objects::registry::ResourceRegistry;
-use objects::status::StatusError;
 use registry::rbac::RbacIndex;
 use registry::read::ReadRevision;
 use registry::service_ranges::ServiceRangeFlags;
