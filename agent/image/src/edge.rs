@@ -24,6 +24,7 @@ mod registry;
 mod image_store;
 mod job;
 pub mod load;
+pub mod volume_archive;
 
 use std::convert::Infallible;
 use std::io;

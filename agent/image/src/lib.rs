@@ -1,5 +1,5 @@
 //! What the agent downloads for a run: images, from registries and archives into a store of unpacked
-//! layers, and the files of its `uris`.
+//! layers, and the files of its `uris`. The same tar code exports and imports volumes.
 //!
 //! It starts no process. Only `edge` opens connections and writes files.
 //!

@@ -19,6 +19,8 @@ pub(crate) struct PaxRecords {
     pub(crate) modified: Option<(i64, i64)>,
     /// The extended attributes that are allowed in an image.
     pub(crate) xattrs: Vec<(String, Vec<u8>)>,
+    /// All other records.
+    pub(crate) others: Vec<(String, Vec<u8>)>,
     /// Set for a sparse file.
     pub(crate) sparse: Option<SparseFile>,
 }
@@ -72,8 +74,10 @@ impl PaxRecords {
                 let name = key
                     .strip_prefix("SCHILY.xattr.")
                     .filter(|name| is_allowed_xattr(name));
-                self.xattrs
-                    .extend(name.map(|name| (name.to_owned(), value.to_vec())));
+                match name {
+                    Some(name) => self.xattrs.push((name.to_owned(), value.to_vec())),
+                    None => self.others.push((key.to_owned(), value.to_vec())),
+                }
             }
         }
         Some(())
@@ -122,6 +126,10 @@ mod tests {
             uid: Some(3_000_000),
             modified: Some((5, 500_000_000)),
             xattrs: vec![("security.capability".to_owned(), capability.to_vec())],
+            others: vec![(
+                "SCHILY.xattr.trusted.overlay.redirect".to_owned(),
+                b"/etc".to_vec(),
+            )],
             sparse: Some(SparseFile {
                 name: Some(b"long".to_vec()),
                 size: 1_024,

@@ -125,7 +125,9 @@ pub(super) struct LayerDir {
     times: Vec<(PathBuf, (i64, i64))>,
     /// Default ACLs. They are applied last, because new files would inherit them.
     default_acls: Vec<(PathBuf, Vec<u8>)>,
-    /// Remaining memory budget for `implied`, `times` and `default_acls`.
+    /// Modes that would keep an agent without root from filling a directory.
+    modes: Vec<(PathBuf, u32)>,
+    /// Remaining memory budget for these paths.
     memory_left: usize,
 }
 
@@ -136,6 +138,7 @@ impl LayerDir {
             implied: BTreeSet::from([PathBuf::new()]),
             times: Vec::new(),
             default_acls: Vec::new(),
+            modes: Vec::new(),
             memory_left: PATH_MEMORY_MAX,
         })
     }
@@ -178,6 +181,25 @@ impl LayerDir {
             self.times.push((path.to_path_buf(), attributes.modified));
         }
         Ok(())
+    }
+
+    /// Like [`Self::create_dir`], but the owner has all permissions until [`Self::finish`].
+    pub(super) fn create_writable_dir(
+        &mut self,
+        path: &Path,
+        attributes: &FileAttributes,
+    ) -> io::Result<()> {
+        let mut attributes = attributes.clone();
+        if attributes.mode & 0o700 != 0o700 && self.charge_path(path) {
+            self.modes.push((path.to_path_buf(), attributes.mode));
+            attributes.mode |= 0o700;
+        }
+        self.create_dir(path, &attributes)
+    }
+
+    /// Returns the number of directories that have no archive entry so far.
+    pub(super) fn implied_count(&self) -> usize {
+        self.implied.len()
     }
 
     fn mkdir_replacing(&mut self, path: &Path) -> io::Result<()> {
@@ -282,6 +304,11 @@ impl LayerDir {
         for (path, modified) in &self.times {
             if let Some(dir) = open_if_dir(&self.root, path)? {
                 futimens(&dir, &timestamps(*modified))?;
+            }
+        }
+        for (path, mode) in self.modes.iter().rev() {
+            if let Some(dir) = open_if_dir(&self.root, path)? {
+                fchmod(&dir, Mode::from_raw_mode(*mode))?;
             }
         }
         Ok(self.implied)

@@ -16,13 +16,13 @@ use crate::fetch::error::FetchError;
 use crate::pax::{PaxRecords, SparseFile};
 
 /// The tar block size.
-const BLOCK_BYTES: usize = 512;
+pub(super) const BLOCK_BYTES: usize = 512;
 
 /// Maximum size of one entry's names and attributes, which are held in memory.
 const METADATA_BYTES_MAX: u64 = 1 << 20;
 
 /// Maximum number of data extents in a sparse file.
-const EXTENTS_MAX: usize = 100_000;
+pub(super) const EXTENTS_MAX: usize = 100_000;
 
 /// Read buffer size, in bytes.
 const CHUNK_BYTES: usize = 128 << 10;
@@ -49,7 +49,9 @@ pub(super) struct TarEntry {
     /// File size in bytes, including holes.
     pub(super) size: u64,
     /// Offset and length of each data extent.
-    extents: Vec<(u64, u64)>,
+    pub(super) extents: Vec<(u64, u64)>,
+    /// The PAX records that an image ignores.
+    pub(super) other_records: Vec<(String, Vec<u8>)>,
 }
 
 impl<R: Read> TarReader<R> {
@@ -59,6 +61,10 @@ impl<R: Read> TarReader<R> {
             remaining: 0,
             padding: 0,
         }
+    }
+
+    pub(super) const fn get_mut(&mut self) -> &mut R {
+        &mut self.inner
     }
 
     /// Returns the next entry, skipping any unread content of the previous one.
@@ -97,8 +103,18 @@ impl<R: Read> TarReader<R> {
     pub(super) fn read_content(
         &mut self,
         entry: &TarEntry,
-        mut to: impl FnMut(u64, &[u8]) -> Result<(), FetchError>,
+        to: impl FnMut(u64, &[u8]) -> Result<(), FetchError>,
     ) -> Result<(), FetchError> {
+        self.read_chunks(entry, corrupt, to)
+    }
+
+    /// Like [`Self::read_content`]. `unreadable` converts the errors of the archive.
+    pub(super) fn read_chunks<E>(
+        &mut self,
+        entry: &TarEntry,
+        unreadable: fn(io::Error) -> E,
+        mut to: impl FnMut(u64, &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
         // Limit the buffer to the file's size: no data extent is longer than the file, and most
         // files are small.
         let longest = usize::try_from(entry.size)
@@ -111,7 +127,7 @@ impl<R: Read> TarReader<R> {
                 let max = usize::try_from(length - done)
                     .unwrap_or(longest)
                     .min(longest);
-                self.read_exact(&mut chunk[..max]).map_err(corrupt)?;
+                self.read_exact(&mut chunk[..max]).map_err(unreadable)?;
                 to(at + done, &chunk[..max])?;
                 done += max as u64;
             }
@@ -166,6 +182,7 @@ impl<R: Read> TarReader<R> {
             path: OsString::from_vec(path).into(),
             link: OsString::from_vec(link.unwrap_or_default()).into(),
             kind,
+            other_records: std::mem::take(&mut extra.others),
             attributes: file_attributes(header, extra)?,
             device,
             size,
@@ -179,7 +196,7 @@ impl<R: Read> TarReader<R> {
     }
 
     /// Skips the rest of the current entry.
-    fn skip_rest(&mut self) -> io::Result<()> {
+    pub(super) fn skip_rest(&mut self) -> io::Result<()> {
         let mut rest = self
             .inner
             .by_ref()

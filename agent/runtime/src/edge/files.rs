@@ -19,10 +19,12 @@ pub(crate) mod executor_limits;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
+use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use nix::libc;
+use rustix::fs::{SeekFrom, seek};
 use tracing::warn;
 
 /// Replaces a file atomically: after a crash it has either the old or the new content.
@@ -155,6 +157,31 @@ pub fn is_disk_full(error: &io::Error) -> bool {
         error.kind(),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::ReadOnlyFilesystem
     )
+}
+
+/// Returns the parts of a file's first `size` bytes that are not holes. If there are more than
+/// `count_max`, the last one reaches to the end.
+///
+/// # Errors
+/// An I/O error.
+pub fn data_extents(file: &File, size: u64, count_max: usize) -> io::Result<Vec<Range<u64>>> {
+    let find = |from| match seek(file, from) {
+        Err(rustix::io::Errno::NXIO) => Ok(size),
+        found => found.map(|at| at.min(size)),
+    };
+    let mut extents = Vec::new();
+    let mut start = find(SeekFrom::Data(0))?;
+    while start < size {
+        let is_last = extents.len() + 1 >= count_max;
+        let end = if is_last {
+            size
+        } else {
+            find(SeekFrom::Hole(start))?
+        };
+        extents.push(start..end);
+        start = find(SeekFrom::Data(end))?;
+    }
+    Ok(extents)
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use super::executor_limits::ExecutorLimits;
 use super::run::RunDir;
 use super::tree;
 use super::user_ids::UserIds;
+use crate::edge::kernel::host;
 use crate::{LogRotation, RunId};
 
 /// Number of attempts to remove a run's directory. The attempts last long enough for an exiting
@@ -143,6 +144,18 @@ impl AgentDataDir {
             remove_tree(path)?;
         }
         Ok(())
+    }
+
+    /// Returns the UID or GID for a namespace's file that had `id` on another agent. Each agent has
+    /// its own ID for the namespace's user.
+    ///
+    /// # Errors
+    /// That ID cannot be allocated.
+    pub fn local_id(&self, namespace: &str, id: u32) -> io::Result<u32> {
+        if host::NAMESPACE_USER_IDS.contains(&id) && host::features().has_namespace_users() {
+            return self.user_ids.get_or_allocate(namespace);
+        }
+        Ok(id)
     }
 }
 
