@@ -25,7 +25,7 @@ use runtime::isolate::{SANDBOX, port_variables};
 
 pub(crate) use self::env::{environment, fill_addresses};
 pub(crate) use self::files::{VolumeFile, VolumeFiles, files, is_generated, is_secret};
-pub(crate) use self::mounts::{is_shared, mounts_below};
+pub(crate) use self::mounts::{is_shared, mounts_below, mounts_of_device};
 pub(crate) use self::sources::{ConfigSources, DownwardIdentity};
 pub(crate) use self::tokens::{IssuedTokens, due_tokens};
 

@@ -72,6 +72,8 @@ pub(crate) enum CliCommand {
     Cp(cp::Args),
     /// Forward local ports to a task
     PortForward(forward::Args),
+    /// Export or import the files of a local claim, to back it up or move it
+    Claim(Box<crate::command::claim::Args>),
     /// Upload images to the agents without a registry, and list or remove them
     Image(Box<crate::command::image::Args>),
     /// Serve the API on localhost, with your credentials

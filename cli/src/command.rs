@@ -36,6 +36,8 @@ pub(crate) mod attach;
 
 pub(crate) mod cp;
 
+pub(crate) mod claim;
+
 pub(crate) mod forward;
 
 pub(crate) mod image;

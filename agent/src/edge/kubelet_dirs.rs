@@ -5,14 +5,16 @@ use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::kernel::host;
 use rustix::mount::{MountPropagationFlags, mount_bind_recursive, mount_change};
 use sha2::{Digest, Sha256};
 
 use crate::volume::is_shared;
 
-const KUBELET_DIR: &str = "/var/lib/kubelet";
+pub(crate) const KUBELET_DIR: &str = "/var/lib/kubelet";
 
 /// In that directory: a symlink to the data directory of the agent that uses it.
 const OWNER_LINK: &str = "stoa-agent";
@@ -42,8 +44,7 @@ pub(crate) fn prepare_for_mount(data_dir: &AgentDataDir, path: &Path) -> Result<
         return Ok(());
     };
     let is_for_plugin = PLUGIN_DIRS.iter().any(|dir| below.starts_with(dir));
-    match take(Path::new(KUBELET_DIR), data_dir.root()).and_then(|()| share(Path::new(KUBELET_DIR)))
-    {
+    match take(Path::new(KUBELET_DIR), data_dir.root()).and_then(|()| ensure_shared()) {
         Err(error) if is_for_plugin => Err(format!("this agent cannot use {KUBELET_DIR}: {error}")),
         Ok(()) | Err(_) => Ok(()),
     }
@@ -81,6 +82,11 @@ pub(crate) fn device_plugins(data_dir: &AgentDataDir) -> Option<PathBuf> {
 /// Returns the directory into which Pods copy seccomp profiles, if it is this agent's.
 pub(crate) fn seccomp_profiles(data_dir: &AgentDataDir) -> Option<PathBuf> {
     own_dir(data_dir, "seccomp")
+}
+
+/// Returns the directory of the Pods' volumes, if it is this agent's and the agent may mount.
+pub(crate) fn pods(data_dir: &AgentDataDir) -> Option<PathBuf> {
+    own_dir(data_dir, "pods").filter(|_| host::features().mounts)
 }
 
 fn own_dir(data_dir: &AgentDataDir, name: &str) -> Option<PathBuf> {
@@ -170,8 +176,12 @@ fn take(dir: &Path, data_dir: &Path) -> io::Result<()> {
         .try_for_each(|name| fs::create_dir_all(dir.join(name)))
 }
 
-/// Lets the mounts that a plugin makes in its container reach the host.
-fn share(dir: &Path) -> io::Result<()> {
+/// Lets the mounts that a plugin makes in its container reach the host, and the agent's reach it.
+pub(crate) fn ensure_shared() -> io::Result<()> {
+    // A second bind mount would hide the mounts in the first.
+    static SHARING: Mutex<()> = Mutex::new(());
+    let _guard = SHARING.lock();
+    let dir = Path::new(KUBELET_DIR);
     if !is_shared(&fs::read("/proc/self/mountinfo")?, &fs::canonicalize(dir)?) {
         mount_bind_recursive(dir, dir)?;
         mount_change(

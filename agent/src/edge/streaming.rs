@@ -1,6 +1,6 @@
 //! Streaming endpoints of the agent: exec (`exec.rs`), attach (`attach.rs`) and port-forward
 //! (`forward.rs`, and `tunnel.rs` for kubectl), plus resource usage (`usage.rs`), listening sockets
-//! (`sockets.rs`) and the upload of images (`images.rs`).
+//! (`sockets.rs`), the upload of images (`images.rs`) and the transfer of claims (`volumes.rs`).
 //!
 //! Exec, attach and port-forward use Kubernetes' streaming protocols over a WebSocket, and the
 //! server only proxies that WebSocket. They therefore work with kubectl, and a slow client applies
@@ -18,6 +18,7 @@ mod spdy;
 mod terminal;
 mod tunnel;
 mod usage;
+pub(crate) mod volumes;
 
 use std::io;
 use std::path::PathBuf;
@@ -279,14 +280,7 @@ impl StreamingSession {
         permit: OwnedSemaphorePermit,
     ) {
         let conn = StreamingClient::new(ws_writer, self.protocol);
-        // If a server gets no response on one connection to this agent, it retries the request on
-        // another. Only one of those connections reaches the client, so waiting for the client's
-        // pong ensures that the command runs only once.
-        let hello = async {
-            conn.ws_writer.lock().await.ping().await?;
-            ws_reader.wait_for_activity().await
-        };
-        if !matches!(timeout(HANDSHAKE_TIMEOUT, hello).await, Ok(Some(()))) {
+        if !conn.is_connected(&mut ws_reader).await {
             return;
         }
         let result = {
@@ -357,6 +351,17 @@ impl StreamingClient {
             supports_close: protocol == PROTOCOLS[0],
             last_activity: std::sync::Mutex::new(Instant::now()),
         }
+    }
+
+    /// If a server gets no response on one connection to this agent, it retries the request on
+    /// another. Only one of those connections reaches the client, so waiting for the client's pong
+    /// ensures that the work is done only once.
+    async fn is_connected(&self, ws_reader: &mut WebSocketReader) -> bool {
+        let hello = async {
+            self.ws_writer.lock().await.ping().await?;
+            ws_reader.wait_for_activity().await
+        };
+        matches!(timeout(HANDSHAKE_TIMEOUT, hello).await, Ok(Some(())))
     }
 
     /// Sends a frame to the client. Waits if the client is not reading. Returns `None` if the

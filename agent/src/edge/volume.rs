@@ -15,9 +15,11 @@ mod empty_dir;
 mod fs_group;
 mod host_path;
 mod persistent;
+mod pod_dirs;
 mod provisioner;
 mod refresh;
 mod sandbox_path;
+mod sweep;
 pub(crate) mod teardown;
 mod volume_dirs;
 
@@ -45,6 +47,7 @@ pub(crate) use self::config_client::LazyClient;
 use self::config_client::{ConfigClient, TaskConfigSnapshot};
 use self::csi::CsiVolumes;
 pub(crate) use self::empty_dir::PATH as TOOLS_PATH;
+pub(crate) use self::persistent::transfer::{TransferDirection, TransferRequest, TransferStreams};
 pub(crate) use self::persistent::{PersistentOwner, PersistentVolumes, known_volumes};
 use self::provisioner::{MeasuredVolume, VolumeProvisioner};
 pub(crate) use self::volume_dirs::not_enforced;
@@ -188,9 +191,12 @@ impl VolumeManager {
         );
         let allocatable = Some(self.allocatable.get(MEM).floor()).filter(|bytes| *bytes > 0);
         let (wanted, memory_bytes) = (Arc::clone(&pod), spec.limits.memory_bytes.or(allocatable));
-        let created =
-            spawn_blocking(move || provisioner.provision(&run, &wanted, &files, memory_bytes))
-                .await;
+        let persistent = Arc::clone(&self.persistent);
+        let created = spawn_blocking(move || {
+            let created = provisioner.provision(&run, &wanted, &files, memory_bytes);
+            created.inspect(|_| provisioner.pod_dirs.ensure(Some(&run), &persistent))
+        })
+        .await;
         let (mut volumes, measured) = created.map_err(|error| error.to_string())??;
         volumes.extend(kept.into_iter().chain(published));
         let tracked = TrackedVolumes {
@@ -274,6 +280,7 @@ impl VolumeManager {
     /// An I/O error. A later sweep removes what is left.
     pub(crate) fn release(&self, id: &RunId) -> io::Result<()> {
         self.tracked().remove(id);
+        self.provisioner.pod_dirs.remove(id);
         self.csi.release(id);
         let released = self.persistent.release(id);
         self.provisioner.dirs.remove(id).and(released)
@@ -291,6 +298,9 @@ impl VolumeManager {
 
     /// Unmounts the volumes of all runs, and keeps their data on disk.
     pub(crate) fn unmount_all(&self) {
+        if let Err(error) = pod_dirs::remove_all(&self.data_dir) {
+            warn!(%error, "cannot remove the directories of Pods");
+        }
         // This also waits for a resize that began when the last run ended, and has mounted its volume.
         if let Err(error) = self.persistent.unmount_all() {
             warn!(%error, "cannot unmount the persistent volumes");
@@ -336,47 +346,6 @@ impl VolumeManager {
             }
             self.enforce_size_limits().await;
             checks = checks.wrapping_add(1);
-        }
-    }
-
-    /// Removes the volumes of finished runs and starts tracking the volumes of unfinished runs.
-    fn sweep(&self) {
-        for id in self.provisioner.dirs.list_runs() {
-            let run = self.data_dir.run(&id);
-            let done = match (run.spec(), run.exit()) {
-                (Ok(Some(spec)), Ok(None)) => {
-                    self.recover_run(&id, &spec);
-                    Ok(())
-                }
-                // It is unknown whether the run has finished, so keep its files.
-                (Err(error), Ok(None)) | (_, Err(error)) => Err(error),
-                (_, Ok(_)) => self.release(&id),
-            };
-            if let Err(error) = done {
-                warn!(run = %id, %error, "cannot remove volumes yet");
-            }
-        }
-    }
-
-    fn recover_run(&self, id: &RunId, spec: &RunSpec) {
-        let Some(pod) = spec
-            .container_spec
-            .as_ref()
-            .filter(|_| !self.tracked().contains_key(id))
-        else {
-            return;
-        };
-        let tracked = TrackedVolumes {
-            task_ref: task_ref(id, spec),
-            pod: Arc::new(pod.clone()),
-            version: String::new(),
-            tokens: IssuedTokens::new(),
-            measured: self.provisioner.measured_volumes(id, pod),
-        };
-        // If the run is already tracked, keep that entry. It comes from a `prepare` call that
-        // finished in the meantime and has newer information.
-        if volume::needs_refresh(pod) || !tracked.measured.is_empty() {
-            self.tracked().entry(id.clone()).or_insert(tracked);
         }
     }
 

@@ -19,6 +19,14 @@ pub(crate) fn mounts_below(table: &[u8], dir: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// Returns the mount points below `dir` of the device `MAJOR:MINOR`.
+pub(crate) fn mounts_of_device(table: &[u8], device: &str, dir: &Path) -> Vec<PathBuf> {
+    let lines = table.split(|&byte| byte == b'\n');
+    let own =
+        lines.filter(|line| line.split(|&byte| byte == b' ').nth(2) == Some(device.as_bytes()));
+    own.flat_map(|line| mounts_below(line, dir)).collect()
+}
+
 /// Whether mounts below `dir` propagate to other mount namespaces.
 pub(crate) fn is_shared(table: &[u8], dir: &Path) -> bool {
     let mounts = table.split(|&byte| byte == b'\n').filter_map(|line| {

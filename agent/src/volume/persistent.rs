@@ -2,6 +2,7 @@
 //! may mount it. `edge/volume/persistent.rs` performs them.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt;
 use manifests::condition::{self, Condition};
 use manifests::kinds::{VolumeObject, VolumePhase, VolumeSpec, VolumeStatus};
 use manifests::resources::Milli;
@@ -99,6 +100,15 @@ pub(crate) enum PersistentStep {
 /// 1/64 each, the kernel keeps back 1/50, and the smallest journal has 4 MiB.
 pub(crate) const fn image_size(bytes: u64) -> u64 {
     bytes.saturating_add(bytes / 16 + (8 << 20))
+}
+
+/// Returns `namespace/name`.
+pub(crate) fn full_name(volume: &VolumeObject) -> String {
+    format!(
+        "{}/{}",
+        volume.namespace().unwrap_or_default(),
+        volume.name_any()
+    )
 }
 
 /// Returns the message of the condition `FileSystemFailed`.

@@ -5,6 +5,7 @@ pub(crate) mod agent_images;
 pub(crate) mod agent_proxy;
 mod blocking;
 pub(crate) mod ca_rotation;
+mod claim_transfer;
 pub(crate) mod console;
 pub(crate) mod csi;
 pub(crate) mod discovery_docs;

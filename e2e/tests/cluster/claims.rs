@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use harness::cluster::{ClusterConfig, TestCluster};
+use harness::command::CommandOutput;
 use harness::{TestResult, connect, error, host, objects, wait};
 use kube::Client;
 use manifests::lifecycle::TaskState::Finished;
@@ -46,7 +47,7 @@ fn a_task_follows_the_volume_of_its_claim() {
 
         expand(&client).await?;
         only_the_server_names_volumes(&client, &agent).await?;
-        delete_claim(&cluster, &client, &agent).await?;
+        Box::pin(move_claim(&cluster, &client, &agent)).await?;
         a_pod_of_any_user_can_write(&client).await?;
         cluster.finish();
         Ok(())
@@ -77,6 +78,13 @@ fn a_pod_restarts_on_the_repaired_file_system_of_its_claim() {
         let dir = volumes.next().unwrap()?.path();
         let rows = dir.join("root/data/rows");
         wait_for_lines(&rows, 1).await?;
+
+        let archive = stoa(&cluster, "claim export rows").await?.ok()?;
+        assert!(archive.contains("started\n"));
+        let refused = cluster
+            .stoa_with_stdin(&["claim", "import", "rows", "--overwrite"], &archive)
+            .await?;
+        assert!(refused.expect_failure()?.contains("uses it"));
 
         // The open file delays the repair until the test has seen the reports.
         let open = std::fs::File::open(&rows)?;
@@ -193,6 +201,50 @@ async fn only_the_server_names_volumes(client: &Client, agent: &str) -> TestResu
         "{response}"
     );
     Ok(())
+}
+
+async fn stoa(cluster: &TestCluster, line: &str) -> TestResult<CommandOutput> {
+    cluster.stoa(&Vec::from_iter(line.split(' '))).await
+}
+
+/// Moves the files to a new claim on the other agent, and deletes both claims.
+async fn move_claim(cluster: &TestCluster, client: &Client, from: &str) -> TestResult<()> {
+    stoa(cluster, "claim export rows large.tar").await?.ok()?;
+    launch(client, "cleaner", "rm data/more", "0.1").await?;
+    objects::wait_for_state(client, "cleaner", Finished, TIMEOUT).await?;
+    stoa(cluster, "claim export rows rows.tar").await?.ok()?;
+    let archive = std::fs::read(cluster.root().join("rows.tar"))?;
+    std::fs::write(
+        cluster.root().join("cut.tar"),
+        &archive[..archive.len() - 1],
+    )?;
+    delete_claim(cluster, client, from).await?;
+
+    create_claim(client).await?;
+    let to = if from == "a1" { "a2" } else { "a1" };
+    let import =
+        async |words: &str| stoa(cluster, &format!("claim import rows --agent {to} {words}")).await;
+    for (words, expected) in [
+        ("large.tar", "do not fit"),
+        ("rows.tar", "imported claim"),
+        ("rows.tar", "pass --overwrite"),
+        ("rows.tar --overwrite", "imported claim"),
+        ("cut.tar --overwrite", "truncated"),
+    ] {
+        let output = import(words).await?;
+        assert!(output.stderr.contains(expected), "{output:?}");
+        assert_eq!(output.code == Some(0), expected == "imported claim");
+    }
+    assert_eq!(
+        stoa(cluster, "claim export rows").await?.ok()?.as_bytes(),
+        archive
+    );
+
+    std::fs::remove_dir_all(cluster.data_dir(to).join("persistent"))?;
+    import("rows.tar").await?.ok()?;
+    launch(client, "moved", "test -s data/rows", "0.1").await?;
+    objects::wait_for_state(client, "moved", Finished, TIMEOUT).await?;
+    delete_claim(cluster, client, to).await
 }
 
 async fn delete_claim(cluster: &TestCluster, client: &Client, agent: &str) -> TestResult<()> {

@@ -9,6 +9,7 @@ mod add_ons;
 mod agent;
 mod agent_groups;
 mod api;
+mod claims;
 mod console;
 mod mesos;
 mod network;
@@ -84,6 +85,7 @@ fn tenant_cannot_read_or_change_another_tenant() {
         })?;
         let client = transport::IsolationClient::new(&cluster, &leader, &b.token).await?;
         workloads::check_templates(&admin, &client).await?;
+        Box::pin(claims::check(&admin, &client)).await?;
         agent::check_images(&client).await?;
         Box::pin(network::check(&cluster, &admin, &client)).await?;
         Box::pin(agent_groups::check(&admin, &client)).await?;

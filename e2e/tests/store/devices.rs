@@ -141,7 +141,37 @@ async fn seccomp_profile() -> TestResult<()> {
     host.pod("p", "mkdir /d || echo denied", [container, &spec])
         .await?;
     host.wait_for("logs p -c c", "denied").await?;
+    Box::pin(pod_directories(&host)).await?;
     host.finish().await
+}
+
+/// A backup tool finds the volumes of a Pod, and removing the Pod's directory deletes no data.
+async fn pod_directories(host: &DeviceHost) -> TestResult<()> {
+    host.apply(
+        "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: rows},
+          spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}",
+    )
+    .await?;
+    let fields = [
+        "volumeMounts: [{name: v, mountPath: /v}]",
+        "volumes: [{name: v, persistentVolumeClaim: {claimName: rows}}]",
+    ];
+    host.pod("db", "echo orders > /v/table; echo written", fields)
+        .await?;
+    host.wait_for("logs db", "written").await?;
+    let uid = host.stoa("get pod db -o jsonpath={.metadata.uid}").await?;
+    let volume = host
+        .stoa("get pvc rows -o jsonpath={.spec.volumeName}")
+        .await?;
+    let dir = Path::new("/var/lib/kubelet/pods").join(uid.trim());
+    let file = format!("volumes/kubernetes.io~csi/{}/mount/table", volume.trim());
+    assert_eq!(fs::read_to_string(dir.join(file))?, "orders\n");
+    host.stoa("delete pod db").await?;
+    wait::until("the Pod's directory to go", TIMEOUT, async || {
+        error::ensure(!dir.exists(), || uid.clone())
+    })
+    .await?;
+    host.wait_for("claim export rows", "orders").await
 }
 
 async fn local_disk() -> TestResult<()> {

@@ -110,6 +110,9 @@ impl Service {
         http::router(self.data_dir.clone())
             .merge(metrics::router(metrics_state))
             .merge(streaming::images::router(preparer.images.clone()))
+            .merge(streaming::volumes::router(
+                preparer.volumes.persistent.clone(),
+            ))
             .merge(streaming::router(
                 self.data_dir.clone(),
                 &self.options.supervisor,

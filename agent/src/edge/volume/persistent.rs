@@ -3,14 +3,19 @@
 //! `reconcile.rs` watches the agent's Volumes and creates, resizes and deletes their directories.
 //! `directory.rs` has the layout on disk, and `filesystem.rs` the ext4 image that enforces the size.
 //! `allocation.rs` keeps the image's space, and `health.rs` has a failed image repaired.
+//! `transfer.rs` exports and imports volumes.
 //! This file gives volumes to runs. An image is mounted only while a run uses it, so a restart or a
 //! reboot needs no recovery.
 
 mod allocation;
 mod directory;
+mod export;
 mod filesystem;
 mod health;
+mod import;
 mod reconcile;
+mod snapshot;
+pub(super) mod transfer;
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -61,6 +66,7 @@ pub(crate) struct PersistentVolumes {
     min_free: DiskThreshold,
     /// The channel to the task manager, which stops the users of a failed volume.
     events: Option<mpsc::Sender<Event>>,
+    transfers: transfer::VolumeTransfers,
 }
 
 /// A Volume that a run mounts.
@@ -92,6 +98,7 @@ impl PersistentVolumes {
             objects: watch::Sender::default(),
             min_free,
             events,
+            transfers: transfer::VolumeTransfers::default(),
         }
     }
 
@@ -175,6 +182,7 @@ impl PersistentVolumes {
         let unreadable = |error: io::Error| format!("cannot be read: {error}");
         let path = self.path(volume).map_err(unreadable)?;
         let dir = PersistentDir::lock(&path).map_err(unreadable)?;
+        self.transfers.admit_run(&path)?;
         let users = dir.as_ref().map(|dir| self.live_users(dir)).transpose();
         let mut others = users.map_err(unreadable)?.unwrap_or_default();
         others.remove(id);
@@ -228,6 +236,15 @@ impl PersistentVolumes {
         }
         let group = owner.fs_group;
         group.map_or(Ok(()), |group| super::fs_group::apply(data, group))
+    }
+
+    /// Returns the data of a claim's Volume, if the run has it. Needs no lock and no server.
+    pub(super) fn data_of_user(&self, id: &RunId, name: &str) -> io::Result<Option<PathBuf>> {
+        let volume = format!("{VOLUME_NAMESPACE}/{name}");
+        Ok(self
+            .directories()?
+            .iter()
+            .find_map(|path| directory::data_of_user(path, id, &volume)))
     }
 
     /// Unmounts every volume, once all runs have stopped. A Pod that resumes mounts its own again.

@@ -15,6 +15,7 @@ use runtime::edge::kernel::overlay;
 use tracing::info;
 
 use super::empty_dir::{EmptyDirOwner, EmptyDirProvisioner};
+use super::pod_dirs::KubeletPodDirs;
 use super::volume_dirs::{VolumeDirs, create_dir, unmount_below};
 use super::{atomic_writer, empty_dir, host_path, sandbox_path};
 use crate::edge::kubelet_dirs;
@@ -34,6 +35,7 @@ pub(super) struct MeasuredVolume {
 /// Creates and updates volumes on disk.
 pub(super) struct VolumeProvisioner {
     pub(super) dirs: VolumeDirs,
+    pub(super) pod_dirs: KubeletPodDirs,
     data_dir: Arc<AgentDataDir>,
     empty_dirs: EmptyDirProvisioner,
     /// Held while a volume's files are updated. Without this lock, a concurrent update would treat
@@ -59,6 +61,7 @@ impl VolumeProvisioner {
     pub(super) fn new(data_dir: Arc<AgentDataDir>) -> Self {
         Self {
             dirs: VolumeDirs::new(Arc::clone(&data_dir)),
+            pod_dirs: KubeletPodDirs::new(Arc::clone(&data_dir)),
             data_dir,
             empty_dirs: EmptyDirProvisioner::default(),
             write_lock: Mutex::new(()),

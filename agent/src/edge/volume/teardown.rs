@@ -17,6 +17,7 @@ const DETACH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Leaves what a reboot would leave: the data on disk, and no mount, loop device or Secret.
 pub(crate) fn unmount_all(data_dir: &AgentDataDir) -> io::Result<()> {
+    super::pod_dirs::remove_all(data_dir)?;
     let csi = data_dir.root().join("csi/volumes");
     forget_publications(&subdirectories(&csi)?)?;
     let secrets = data_dir.secret_volumes();

@@ -274,7 +274,23 @@ pub(crate) async fn get(
     plural: &str,
     name: Option<&str>,
 ) -> Result<Value, StatusError> {
-    match read(context, info, RequestVerb::Get, (plural, name)).await? {
+    get_in(
+        context,
+        info.path.namespace.as_deref(),
+        (GROUP, plural),
+        name,
+    )
+    .await
+}
+
+/// Like [`get`], for any namespace, and the group and plural of any resource in version `v1`.
+pub(super) async fn get_in(
+    context: &ApiContext,
+    namespace: Option<&str>,
+    resource: (&str, &str),
+    name: Option<&str>,
+) -> Result<Value, StatusError> {
+    match read(context, namespace, RequestVerb::Get, resource, name).await? {
         EngineReply::Object { object, .. } => Ok(object.to_value()),
         EngineReply::List(_) | EngineReply::Status { .. } | EngineReply::Encoded { .. } => Err(
             StatusError::internal("a get request did not return an object"),
@@ -288,7 +304,8 @@ pub(crate) async fn list(
     info: &RequestInfo,
     plural: &str,
 ) -> Result<Vec<Value>, StatusError> {
-    match read(context, info, RequestVerb::List, (plural, None)).await? {
+    let namespace = info.path.namespace.as_deref();
+    match read(context, namespace, RequestVerb::List, (GROUP, plural), None).await? {
         EngineReply::List(list) => {
             let items = list.items.into_iter();
             Ok(items
@@ -305,15 +322,16 @@ pub(crate) async fn list(
 
 async fn read(
     context: &ApiContext,
-    info: &RequestInfo,
+    namespace: Option<&str>,
     verb: RequestVerb,
-    (plural, name): (&str, Option<&str>),
+    (group, plural): (&str, &str),
+    name: Option<&str>,
 ) -> Result<EngineReply, StatusError> {
     let registry = context.engine.registry();
     let resource = registry
-        .lookup(GROUP, VERSION, plural)
+        .lookup(group, VERSION, plural)
         .ok_or_else(StatusError::no_such_resource)?;
-    let namespace = info.path.namespace.clone().filter(|_| resource.namespaced);
+    let namespace = namespace.filter(|_| resource.namespaced).map(str::to_owned);
     let call = ResourceCall {
         verb,
         resource,

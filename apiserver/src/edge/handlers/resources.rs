@@ -16,8 +16,8 @@ use objects::status::{GroupResource, StatusError};
 use objects::user::{RequestAttributes, User};
 
 use super::{
-    agent_images, aggregation, exec, explanations, overview, reviews, sandbox_files, stoa_routes,
-    view, watch,
+    agent_images, aggregation, claim_transfer, exec, explanations, overview, reviews,
+    sandbox_files, stoa_routes, view, watch,
 };
 use crate::ambient;
 use crate::call::{EngineReply, RequestVerb, ResourceCall};
@@ -47,18 +47,13 @@ pub(crate) async fn handle(
         .ok_or_else(|| StatusError::method_not_allowed(&gr, request.method().as_str()))?;
     let verb = exec::required_verb(&path)
         .or_else(|| agent_images::required_verb(&path, request.headers()))
+        .or_else(|| claim_transfer::direction(&path).map(|_| "create"))
         .unwrap_or(verb);
     let mut attributes = attributes(verb, &path, &params);
     if let Some(record) = request.extensions().get::<AuditRecord>() {
         record.set_resource(&attributes);
     }
-    // Whoever may get an object may have it explained.
-    if explanations::serves(&path) {
-        attributes.subresource.clear();
-    }
-    if sandbox_files::page(&path).is_some() {
-        (attributes.verb, attributes.subresource) = ("create".to_owned(), "exec".to_owned());
-    }
+    substitute_permission(&path, &mut attributes);
     let authorizer = context.engine.authorizer();
     authorizer.authorize(&user, &attributes)?;
     let info = RequestInfo {
@@ -99,6 +94,23 @@ pub(crate) async fn handle(
     tokio::time::timeout(limit, call)
         .await
         .map_err(|_elapsed| late())?
+}
+
+/// Some routes need the permission of another.
+fn substitute_permission(path: &ResourcePath, attributes: &mut RequestAttributes) {
+    // Whoever may get an object may have it explained.
+    if explanations::serves(path) {
+        attributes.subresource.clear();
+    }
+    if sandbox_files::page(path).is_some() {
+        (attributes.verb, attributes.subresource) = ("create".to_owned(), "exec".to_owned());
+    }
+    if claim_transfer::direction(path).is_some() {
+        attributes.resource = "pods".to_owned();
+        attributes.subresource = "exec".to_owned();
+        // The permission for one Pod does not cover a claim of the same name.
+        attributes.name.clear();
+    }
 }
 
 /// A parsed and authorized resource request.

@@ -22,9 +22,9 @@ use super::blocking::poll_blocking;
 use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
 use super::{
-    agent_config, agent_images, agent_proxy, ca_rotation, csi, heartbeat, ingress_secrets,
-    inventory, join, manifest_review, mesos_access, node_proxy, pod_proxy, sandbox_files, search,
-    self_service, token_request, top, usage_history,
+    agent_config, agent_images, agent_proxy, ca_rotation, claim_transfer, csi, heartbeat,
+    ingress_secrets, inventory, join, manifest_review, mesos_access, node_proxy, pod_proxy,
+    sandbox_files, search, self_service, token_request, top, usage_history,
 };
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
@@ -85,6 +85,7 @@ pub(crate) fn serves(path: &ResourcePath) -> bool {
         || agent_proxy::subresource(path).is_some()
         || exec::required_verb(path).is_some()
         || sandbox_files::page(path).is_some()
+        || claim_transfer::direction(path).is_some()
         || usage::serves(path)
         || path.is_proxy()
         || top::serves(path)
@@ -123,6 +124,9 @@ pub(crate) async fn handle(
     }
     if path.is_proxy() && path.resource == "nodes" {
         return node_proxy::handle(context, &info, request.uri()).await;
+    }
+    if let Some(direction) = claim_transfer::direction(path) {
+        return Box::pin(claim_transfer::handle(context, info, direction, request)).await;
     }
     // Only tasks, Pods and Services are namespaced. A permission in a namespace must not grant access
     // to the other endpoints.

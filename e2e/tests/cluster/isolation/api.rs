@@ -310,6 +310,16 @@ fn non_discovery_requests() -> Vec<IsolationRequest> {
         paths.extend([format!("{path}&watch=true&timeoutSeconds=2"), path]);
         paths.push(format!("/apis/stoa.dev/v1/problems?namespace={namespace}"));
     }
+    for place in [
+        format!("/namespaces/{B}"),
+        format!("/namespaces/{A}"),
+        String::new(),
+    ] {
+        paths.extend(
+            ["export", "import"]
+                .map(|sub| format!("/api/v1{place}/persistentvolumeclaims/x/{sub}")),
+        );
+    }
     for route in routes {
         let places = [
             format!("/namespaces/{B}"),

@@ -178,6 +178,9 @@ impl IsolationClient {
                 head.header(cookie.0, &cookie.1)
                     .header("sec-websocket-protocol", protocols)
             }
+            (None, IsolationTransport::Channels) => head
+                .header("authorization", format!("Bearer {}", self.token))
+                .header("sec-websocket-protocol", "v5.channel.k8s.io"),
             (None, _) => head.header("authorization", format!("Bearer {}", self.token)),
             (Some((_, [cookie, key])), IsolationTransport::WebSocket) => {
                 let accept = URL_SAFE_NO_PAD.encode(request.accept);

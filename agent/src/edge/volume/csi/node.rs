@@ -268,7 +268,11 @@ impl CsiVolumeDir {
                     let owner = user.pod_uid.as_deref().unwrap_or(run);
                     user.target = Some(match is_block_volume(&volume.access.volume) {
                         true => kubelet_dirs::device_path(owner, key),
-                        false => kubelet_dirs::target_path(owner, &user.volume),
+                        false if key.starts_with(INLINE_PREFIX) => {
+                            kubelet_dirs::target_path(owner, &user.volume)
+                        }
+                        // Backup tools look for the name of the PersistentVolume.
+                        false => kubelet_dirs::target_path(owner, key),
                     });
                 }
                 user.publication = CsiPublication::Unknown;

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use manifests::codec;
@@ -28,7 +29,7 @@ use super::filesystem::VolumeImage;
 use crate::edge::volume::empty_dir::disk_usage;
 use crate::edge::volume::volume_dirs::{create_dir, unmount_below};
 use crate::volume::persistent::{
-    PersistentBacking, PersistentDiskState, PersistentRecord, image_size, size_text,
+    PersistentBacking, PersistentDiskState, PersistentRecord, full_name, image_size, size_text,
 };
 
 const NEW: &str = "new";
@@ -72,6 +73,11 @@ impl PersistentDir {
             opened => opened?,
         };
         lock.lock()?;
+        // An import may have exchanged the directory.
+        let locked = lock.metadata()?.ino();
+        if fs::metadata(path).is_ok_and(|now| now.ino() != locked) {
+            return Self::lock(path);
+        }
         let path = path.to_owned();
         // The previous holder of the lock may have deleted the volume.
         Ok(fs::exists(&path)?.then_some(Self { path, lock }))
@@ -121,6 +127,7 @@ impl PersistentDir {
             && record.object != object
         {
             record.object = object;
+            record.volume = full_name(volume);
             if let Err(error) = write_atomic(&self.path.join(RECORD), &serde_json::to_vec(record)?)
             {
                 warn!(volume = record.volume, %error, "cannot update the volume's record");
@@ -231,6 +238,11 @@ pub(super) fn has_user(path: &Path, id: &RunId) -> bool {
 /// Returns the record of the volume at `path`. Needs no lock.
 pub(super) fn read_record(path: &Path) -> Option<PersistentRecord> {
     codec::from_slice(&fs::read(path.join(RECORD)).ok()?).ok()
+}
+
+/// Returns the data at `path`, if it is that of `volume` and the run uses it. Needs no lock.
+pub(super) fn data_of_user(path: &Path, id: &RunId, volume: &str) -> Option<PathBuf> {
+    (has_user(path, id) && read_record(path)?.volume == volume).then(|| path.join("root/data"))
 }
 
 /// Returns what the volume at `path` takes on the host, up to its size. Needs no lock.

@@ -20,6 +20,7 @@ use tracing::warn;
 
 use super::allocation;
 use crate::edge::volume::empty_dir::PATH;
+use crate::edge::volume::pod_dirs;
 use crate::edge::volume::volume_dirs::{create_dir, unmount_below};
 use crate::volume::persistent::{PersistentBacking, image_size, size_text};
 
@@ -200,7 +201,11 @@ impl<'a> VolumeImage<'a> {
         if !fs::exists(self.root())? {
             return Ok(());
         }
+        // While the directory is open, no other image gets the device's number.
+        let _open = File::open(self.root());
+        let device = self.mounted_device();
         unmount_below(&self.root())?;
+        device.map_or(Ok(()), pod_dirs::unmount_device)?;
         fs::remove_dir(self.root())
     }
 

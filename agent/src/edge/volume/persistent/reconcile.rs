@@ -23,8 +23,8 @@ use super::directory::{self, CREATION, DELETION, PersistentDir};
 use super::{PersistentVolumes, allocation};
 use crate::edge::sync::inventory::InventoryUploader;
 use crate::volume::persistent::{
-    PersistentDiskState, PersistentHealth, PersistentStep, failure_message, image_size, next_step,
-    observed_status, size_text,
+    PersistentDiskState, PersistentHealth, PersistentStep, failure_message, full_name, image_size,
+    next_step, observed_status, size_text,
 };
 
 /// Interval between reconciliations without an event. They find lost directories and failed file
@@ -132,6 +132,7 @@ impl PersistentVolumes {
     pub(in crate::edge::volume) fn sweep(&self) -> io::Result<()> {
         let sweep = |path: &Path| {
             let dir = PersistentDir::lock(path)?;
+            self.sweep_transfers(path, dir.as_ref())?;
             if path.extension().is_some() {
                 return directory::remove_leftovers(path);
             }
@@ -153,15 +154,10 @@ impl PersistentVolumes {
             None => (PersistentDiskState::Absent, Default::default()),
         };
         let users: Vec<String> = users.into_values().map(|user| user.task).collect();
-        let name = format!(
-            "{}/{}",
-            volume.namespace().unwrap_or_default(),
-            volume.name_any()
-        );
         let failed = |verb: &str, error: io::Error| format!("cannot {verb}: {error}");
         let problem = match (next_step(volume, &disk, &users), &dir, &disk) {
             (PersistentStep::Create(bytes), ..) => {
-                let created = self.create(volume, name, bytes);
+                let created = self.create(&path, volume, bytes);
                 created.err().map(|error| failed("create it", error))
             }
             (PersistentStep::Resize(bytes), Some(dir), PersistentDiskState::Present(record))
@@ -174,7 +170,7 @@ impl PersistentVolumes {
             }
             (PersistentStep::Delete, ..) => {
                 if dir.is_some() {
-                    info!(volume = name, "deleting a persistent volume");
+                    info!(volume = full_name(volume), "deleting a persistent volume");
                 }
                 match DELETION.iter().try_for_each(|step| step(&path)) {
                     Ok(()) => return Ok(VolumeReport::Deleted),
@@ -198,8 +194,8 @@ impl PersistentVolumes {
         Ok(VolumeReport::Status(Box::new(status)))
     }
 
-    fn create(&self, volume: &VolumeObject, name: String, bytes: u64) -> io::Result<()> {
-        let path = &self.path(volume)?;
+    pub(super) fn create(&self, path: &Path, volume: &VolumeObject, bytes: u64) -> io::Result<()> {
+        let name = full_name(volume);
         if host::features().has_loop_mounts() {
             allocation::check_space(self.data_dir.root(), image_size(bytes), self.min_free)?;
         }

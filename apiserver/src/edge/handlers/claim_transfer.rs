@@ -1,0 +1,178 @@
+//! `export` and `import` of a PersistentVolumeClaim: proxies `stoa claim` to the agent that has its
+//! volume. They reach the files of any Pod with that claim, so they are authorised and admitted as
+//! an exec.
+
+use axum::extract::Request;
+use axum::response::Response;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use manifests::codec;
+use manifests::kinds::{GROUP, VolumeObject};
+use manifests::storage::{self, LOCAL_DRIVER, VOLUME_NAMESPACE};
+use objects::status::{GroupResource, StatusError};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use super::resources::RequestInfo;
+use super::{agent_proxy, exec};
+use crate::edge::context::ApiContext;
+use crate::edge::transport::request_info::ResourcePath;
+use crate::engine::connect::ConnectRequest;
+
+const CLAIMS: &str = "persistentvolumeclaims";
+
+const NOT_LOCAL: &str =
+    "is not a local volume; use the tools of its storage, or `stoa cp` with a Pod that mounts it";
+
+/// Returns `export` or `import`, if the path names one of them.
+pub(super) fn direction(path: &ResourcePath) -> Option<&'static str> {
+    let subresource = path.subresource.as_deref()?;
+    let is_claim = (&*path.group, &*path.version, &*path.resource) == ("", "v1", CLAIMS)
+        && path.namespace.is_some();
+    ["export", "import"]
+        .into_iter()
+        .find(|one| is_claim && *one == subresource)
+}
+
+/// Connects the client to the claim's agent.
+pub(super) async fn handle(
+    context: &ApiContext,
+    info: RequestInfo,
+    direction: &str,
+    request: Request,
+) -> Result<Response, StatusError> {
+    if request.method() != http::Method::GET {
+        let resource = GroupResource::new("", &format!("{CLAIMS}/{direction}"));
+        return Err(StatusError::method_not_allowed(
+            &resource,
+            request.method().as_str(),
+        ));
+    }
+    check_params(&info, direction)?;
+    let namespace = info.path.namespace.as_deref().unwrap_or_default();
+    let name = info.path.name.as_deref().unwrap_or_default();
+    let claim = read(context, ("", CLAIMS), namespace, name).await?;
+    let claim =
+        claim.ok_or_else(|| StatusError::not_found(&GroupResource::new("", CLAIMS), name))?;
+    Box::pin(context.engine.admit_connect(ConnectRequest {
+        user: &info.user,
+        plural: "pods",
+        namespace: Some(namespace),
+        name: &format!("claim:{name}"),
+        subresource: "exec",
+        options: json!({
+            "kind": "PodExecOptions", "container": "", "command": ["stoa", "claim", direction, name],
+            "stdin": direction == "import", "stdout": true, "stderr": true, "tty": false,
+        }),
+    }))
+    .await?;
+    let volume = Box::pin(find_volume(context, &claim, name)).await?;
+    let agent = &volume.spec.agent;
+    if info
+        .params
+        .other("agent")
+        .is_some_and(|wanted| wanted != agent)
+    {
+        let problem = format!(
+            "already has its volume on agent \"{agent}\"; to move it, import into a new claim"
+        );
+        return Err(refusal(name, &problem));
+    }
+    let path = format!(
+        "/v1/volumes/transfer?direction={direction}&uid={}&namespace={namespace}&overwrite={}&allowInconsistent={}",
+        volume.metadata.uid.as_deref().unwrap_or_default(),
+        info.params.flag("overwrite"),
+        info.params.flag("allowInconsistent"),
+    );
+    let failure = |code, text: &str| match code {
+        400 => StatusError::bad_request(text),
+        404 => StatusError::bad_request(format!(
+            "agent \"{agent}\" runs a release that cannot {direction} claims; upgrade it"
+        )),
+        _ => StatusError::unavailable(format!("agent \"{agent}\" failed ({code}): {text}")),
+    };
+    exec::proxy_session(context, info, (agent, &path), request, failure).await
+}
+
+fn check_params(info: &RequestInfo, direction: &str) -> Result<(), StatusError> {
+    let keys = info.params.others.iter().map(|(key, _)| key.as_str());
+    let unknown = keys
+        .chain(info.params.dry_run.then_some("dryRun"))
+        .find(|key| {
+            !matches!(
+                (direction, *key),
+                ("export", "allowInconsistent") | ("import", "agent" | "overwrite")
+            )
+        });
+    unknown.map_or(Ok(()), |key| {
+        Err(StatusError::bad_request(format!(
+            "{direction} has no parameter {key:?}"
+        )))
+    })
+}
+
+/// Returns the Volume of a local claim.
+///
+/// # Errors
+/// 409 only if the claim's first task would create that Volume.
+async fn find_volume(
+    context: &ApiContext,
+    claim: &PersistentVolumeClaim,
+    name: &str,
+) -> Result<VolumeObject, StatusError> {
+    let Some(bound) = storage::volume_name(claim) else {
+        let class: Option<StorageClass> = read(
+            context,
+            ("storage.k8s.io", "storageclasses"),
+            "",
+            storage::class_name(claim),
+        )
+        .await?;
+        class
+            .filter(|it| it.provisioner == LOCAL_DRIVER)
+            .ok_or_else(|| refusal(name, NOT_LOCAL))?;
+        storage::local_size(claim).map_err(|problem| refusal(name, problem))?;
+        return Err(StatusError::conflict_text(format!(
+            "claim \"{name}\" is Pending: it has no volume until a task uses it"
+        )));
+    };
+    let missing = || {
+        refusal(
+            name,
+            &format!(
+                "is not bound to an existing volume; see `stoa why pvc/{name}`, or import into a new claim"
+            ),
+        )
+    };
+    // A tenant can write any `volumeName`, so the volume must name the claim too.
+    let volume: Option<PersistentVolume> =
+        read(context, ("", "persistentvolumes"), "", bound).await?;
+    let volume = volume
+        .filter(|it| storage::are_bound(claim, it))
+        .ok_or_else(missing)?;
+    let local = storage::local_volume_name(&volume).ok_or_else(|| refusal(name, NOT_LOCAL))?;
+    read(context, (GROUP, "volumes"), VOLUME_NAMESPACE, local)
+        .await?
+        .ok_or_else(missing)
+}
+
+fn refusal(claim: &str, problem: &str) -> StatusError {
+    StatusError::bad_request(format!("claim \"{claim}\" {problem}"))
+}
+
+async fn read<T: DeserializeOwned>(
+    context: &ApiContext,
+    resource: (&str, &str),
+    namespace: &str,
+    name: &str,
+) -> Result<Option<T>, StatusError> {
+    if name.is_empty() {
+        return Ok(None);
+    }
+    match agent_proxy::get_in(context, Some(namespace), resource, Some(name)).await {
+        Err(failure) if failure.code() == 404 => Ok(None),
+        found => codec::from_value(&found?)
+            .map(Some)
+            .map_err(StatusError::internal),
+    }
+}

@@ -1,0 +1,224 @@
+//! `stoa claim`: exports and imports the files of a local claim as a tar archive.
+
+mod export;
+mod import;
+mod placement;
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::io::{IsTerminal, stderr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Subcommand;
+use client::ApiRequestError;
+use client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDOUT};
+use client::edge::socket::WebSocketReader;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::top::format_size;
+use crate::cluster::{ClusterConnection, path_segment, without_hint};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
+use crate::runtime::shutdown_token;
+
+/// Intervals between progress reports, on a terminal and in a log.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Flags of `claim`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    action: ClaimCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ClaimCommand {
+    /// Write a claim's files as a tar archive, crash-consistent while tasks use it
+    Export(export::Args),
+    /// Give a claim the files of a tar archive, all or none
+    Import(import::Args),
+}
+
+#[derive(Debug, clap::Args)]
+struct ClaimArchiveFlags {
+    /// Name of the PersistentVolumeClaim
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// The archive; - is standard output or standard input
+    #[arg(value_name = "FILE", default_value = "-")]
+    file: PathBuf,
+    #[command(flatten)]
+    connect: ConnectionFlags,
+}
+
+/// An export or an import, with its progress.
+struct ClaimTransfer {
+    cluster: ClusterConnection,
+    name: String,
+    /// `export` or `import`.
+    verb: &'static str,
+    bytes: Cell<u64>,
+    interrupted: CancellationToken,
+}
+
+/// Runs `claim`.
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    match args.action {
+        ClaimCommand::Export(args) => Box::pin(export::run(args, outer)).await,
+        ClaimCommand::Import(args) => Box::pin(import::run(args, outer)).await,
+    }
+}
+
+impl ClaimArchiveFlags {
+    fn file(&self) -> Option<&Path> {
+        Some(self.file.as_path()).filter(|file| file.as_os_str() != "-")
+    }
+
+    async fn connect(
+        self,
+        verb: &'static str,
+        outer: &ConnectionFlags,
+    ) -> CliResult<ClaimTransfer> {
+        Ok(ClaimTransfer {
+            cluster: self.connect.or(outer).cluster().await?,
+            name: self
+                .name
+                .strip_prefix("pvc/")
+                .unwrap_or(&self.name)
+                .to_owned(),
+            verb,
+            bytes: Cell::new(0),
+            interrupted: shutdown_token(false)?,
+        })
+    }
+}
+
+impl ClaimTransfer {
+    fn collection(&self, plural: &str) -> String {
+        format!(
+            "/api/v1/namespaces/{}/{plural}",
+            path_segment(&self.cluster.namespace)
+        )
+    }
+
+    fn claim_path(&self) -> String {
+        format!(
+            "{}/{}",
+            self.collection("persistentvolumeclaims"),
+            path_segment(&self.name)
+        )
+    }
+
+    fn failure(&self, reason: &str) -> CliError {
+        CliError::new(format!(
+            "cannot {} claim {}: {reason}",
+            self.verb, self.name
+        ))
+    }
+
+    fn refusal(&self, error: ApiRequestError) -> CliError {
+        let hint = "check the name with `stoa get pvc`; servers up to 0.2.0 cannot transfer claims";
+        match &error {
+            ApiRequestError::Status(status) if status.code == 404 => {
+                without_hint(status).hint(hint)
+            }
+            ApiRequestError::Status(status) if status.code == 409 => without_hint(status),
+            ApiRequestError::Status(_) | ApiRequestError::NoResponse(_) => {
+                self.cluster.to_cli_error(error)
+            }
+        }
+    }
+
+    async fn unless_interrupted<T>(
+        &self,
+        work: impl Future<Output = CliResult<T>>,
+    ) -> CliResult<T> {
+        let done = self.interrupted.run_until_cancelled(Box::pin(work)).await;
+        done.unwrap_or_else(|| Err(self.failure("interrupted")))
+    }
+
+    /// Copies the agent's output to `out`. Succeeds only if the agent reports success.
+    async fn receive(
+        &self,
+        mut reader: WebSocketReader,
+        mut out: impl AsyncWrite + Unpin,
+    ) -> CliResult {
+        let unwritable = |error| self.failure("cannot write the archive").with_cause(error);
+        while let Some(frame) = reader.recv_frame().await {
+            match frame {
+                ChannelFrame::Data(STDOUT, chunk) => {
+                    out.write_all(&chunk).await.map_err(unwritable)?;
+                    self.bytes.update(|bytes| bytes + chunk.len() as u64);
+                }
+                ChannelFrame::Data(STDERR, line) => {
+                    eprintln!("{}{}", erase_line(), String::from_utf8_lossy(&line))
+                }
+                ChannelFrame::Data(ERROR, status) => {
+                    return match ExecResult::parse(&status) {
+                        ExecResult::Failed(message) => Err(self.failure(&message)),
+                        ExecResult::Exit(_) => out.flush().await.map_err(unwritable),
+                    };
+                }
+                ChannelFrame::Data(..) | ChannelFrame::End(_) => {}
+            }
+        }
+        Err(self.failure("the connection was lost before the agent reported the result"))
+    }
+
+    /// Reports the progress of `work` on standard error. `total` is the archive's size, if known.
+    async fn with_progress(
+        &self,
+        total: Option<u64>,
+        work: impl Future<Output = CliResult>,
+    ) -> CliResult {
+        let started = Instant::now();
+        let done = tokio::select! {
+            done = self.unless_interrupted(work) => done,
+            never = self.report_progress(total) => match never {},
+        };
+        eprint!("{}", erase_line());
+        done?;
+        let size = format_size(self.bytes.get());
+        eprintln!(
+            "{}ed claim {}: {size}B in {:.1?}",
+            self.verb,
+            self.name,
+            started.elapsed()
+        );
+        Ok(())
+    }
+
+    async fn report_progress(&self, total: Option<u64>) -> Infallible {
+        let total = total
+            .map(|bytes| format!(" of {}B", format_size(bytes)))
+            .unwrap_or_default();
+        let (interval, end) = match erase_line() {
+            "" => (LOG_INTERVAL, "\n"),
+            _ => (REDRAW_INTERVAL, ""),
+        };
+        loop {
+            sleep(interval).await;
+            let size = format_size(self.bytes.get());
+            eprint!(
+                "{}{}ing claim {}: {size}B{total}{end}",
+                erase_line(),
+                self.verb,
+                self.name
+            );
+        }
+    }
+}
+
+/// Returns the sequence that erases the progress line. Empty unless that is on a terminal.
+fn erase_line() -> &'static str {
+    let is_capable = std::env::var_os("TERM").is_some_and(|term| term != "dumb");
+    if is_capable && stderr().is_terminal() {
+        "\r\x1b[K"
+    } else {
+        ""
+    }
+}

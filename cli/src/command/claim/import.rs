@@ -1,0 +1,115 @@
+//! `stoa claim import`: gives a Pending claim its volume, and streams the archive to its agent.
+
+use std::io::{self, IsTerminal};
+use std::path::Path;
+
+use bytes::{Bytes, BytesMut};
+use client::channel::{ChannelFrame, STDIN};
+use client::edge::socket::{self, WebSocketWriter};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use super::placement::{self, ClaimPlacementFlags};
+use super::{ClaimArchiveFlags, ClaimTransfer};
+use crate::cluster::with_query;
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
+
+/// Bytes in one message. The limit of the protocol is 1 MiB.
+const CHUNK_BYTES: usize = 256 << 10;
+
+type ArchiveReader = Box<dyn AsyncRead + Unpin>;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// Replace all the files that the claim has
+    #[arg(long)]
+    overwrite: bool,
+    #[command(flatten)]
+    placement: ClaimPlacementFlags,
+    #[command(flatten)]
+    archive: ClaimArchiveFlags,
+}
+
+pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    let (mut input, total) = open(args.archive.file()).await?;
+    // An export at the other end of a pipe may take long to start, or fail.
+    let first = read_chunk(&mut input).await?;
+    let transfer = args.archive.connect("import", outer).await?;
+    if first.is_empty() {
+        return Err(transfer.failure("the archive is empty"));
+    }
+    let mut query = Vec::from_iter(args.overwrite.then_some(("overwrite", "true")));
+    query.extend(
+        args.placement
+            .agent
+            .as_deref()
+            .map(|agent| ("agent", agent)),
+    );
+    let path = with_query(&format!("{}/import", transfer.claim_path()), &query);
+    let dial = || {
+        transfer
+            .unless_interrupted(async { Ok(socket::dial(transfer.cluster.client(), &path).await) })
+    };
+    let mut opened = dial().await?;
+    if opened
+        .as_ref()
+        .is_err_and(|error| error.code() == Some(409))
+    {
+        Box::pin(placement::bind(&transfer, &args.placement)).await?;
+        opened = dial().await?;
+    }
+    let (writer, reader) = opened.map_err(|error| transfer.refusal(error))?;
+    let upload = async {
+        tokio::select! {
+            done = transfer.receive(reader, tokio::io::sink()) => done,
+            Err(error) = send(&transfer, writer, first, input) => Err(error),
+        }
+    };
+    transfer.with_progress(total, Box::pin(upload)).await
+}
+
+/// Returns the archive, and its size if that is known.
+async fn open(file: Option<&Path>) -> CliResult<(ArchiveReader, Option<u64>)> {
+    match file {
+        None if io::stdin().is_terminal() => Err(CliError::usage("standard input is a terminal")
+            .hint("name the archive's file, or redirect the input")),
+        None => Ok((Box::new(tokio::io::stdin()), None)),
+        Some(file) => {
+            let unreadable =
+                |error| CliError::new(format!("cannot read {}", file.display())).with_cause(error);
+            let opened = tokio::fs::File::open(file).await.map_err(unreadable)?;
+            let found = opened.metadata().await?;
+            Ok((Box::new(opened), found.is_file().then_some(found.len())))
+        }
+    }
+}
+
+/// Returns an empty chunk at the end.
+async fn read_chunk(input: &mut ArchiveReader) -> CliResult<Bytes> {
+    let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
+    let read = input.read_buf(&mut chunk).await;
+    read.map_err(|error| CliError::new("cannot read the archive").with_cause(error))?;
+    Ok(chunk.freeze())
+}
+
+/// Fails only if the input does. The receiver reports why a connection has closed.
+async fn send(
+    transfer: &ClaimTransfer,
+    mut writer: WebSocketWriter,
+    mut chunk: Bytes,
+    mut input: ArchiveReader,
+) -> CliResult {
+    while !chunk.is_empty() {
+        transfer.bytes.update(|bytes| bytes + chunk.len() as u64);
+        if writer
+            .send_frame(&ChannelFrame::Data(STDIN, chunk))
+            .await
+            .is_none()
+        {
+            return Ok(());
+        }
+        chunk = read_chunk(&mut input).await?;
+    }
+    let _closed = writer.send_frame(&ChannelFrame::End(STDIN)).await;
+    Ok(())
+}

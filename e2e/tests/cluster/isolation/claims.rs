@@ -1,0 +1,35 @@
+//! B can export and import neither A's claim, nor A's volume through a claim of its own.
+
+use harness::{TestResult, connect, error};
+use manifests::csi::SELECTED_NODE_ANNOTATION;
+use serde_json::json;
+
+use super::transport::{IsolationClient, IsolationRequest, IsolationTransport};
+use super::{A, B};
+
+pub(super) async fn check(admin: &kube::Client, b: &IsolationClient) -> TestResult<()> {
+    let claims = |namespace| format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims");
+    let mut claim = json!({
+        "metadata": {"name": "rows", "annotations": {SELECTED_NODE_ANNOTATION: "a1"}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}},
+    });
+    for namespace in [A, B] {
+        connect::write_json(admin, "POST", &claims(namespace), &claim).await?;
+    }
+    let of_a = connect::get_json(admin, &format!("{}/rows", claims(A))).await?;
+    claim["metadata"] = json!({"name": "foreign"});
+    claim["spec"]["volumeName"] = of_a["spec"]["volumeName"].clone();
+    connect::write_json(admin, "POST", &claims(B), &claim).await?;
+    for (namespace, name, expected) in [(B, "rows", 101), (A, "rows", 403), (B, "foreign", 400)] {
+        for direction in ["export", "import"] {
+            let mut request =
+                IsolationRequest::get(format!("{}/{name}/{direction}", claims(namespace)));
+            request.transport = IsolationTransport::Channels;
+            let (code, response) = b.send(&request).await?;
+            error::ensure(code == expected, || {
+                format!("{request:?}: {code} {response}")
+            })?;
+        }
+    }
+    Ok(())
+}
