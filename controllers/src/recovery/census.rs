@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::AgentPhase;
 use manifests::kinds::agent::ZONE_LABEL;
-use manifests::kinds::recovery::{HoldScope, unix_ms};
+use manifests::kinds::recovery::{HoldScope, RecoveryStatus, unix_ms};
 
+use super::hold::WAIT_TIMEOUTS_MAX;
 use super::silent_after_ms;
 use crate::model::{CachedAgent, ObjectName};
 use crate::object_cache::ObjectCache;
@@ -76,8 +77,9 @@ impl AgentCensus {
             if ends_ms >= held_ms.unwrap_or(now_ms) && !is_spare(cache, agent) {
                 zones.entry(zone(agent)).or_default().silent += 1;
                 // An agent that had not timed out before the outage is not known to be lost.
-                census.silent +=
-                    u32::from(agent.phase == AgentPhase::Ready || since_ms >= outage_ms);
+                let is_missing = agent.phase == AgentPhase::Ready
+                    || lost_ms(recovery, since_ms, agent_timeout_ms) >= outage_ms;
+                census.silent += u32::from(is_missing);
             }
         }
         census.missing += census.silent;
@@ -85,6 +87,16 @@ impl AgentCensus {
         census.contact_ms = majority_contact_ms(zones, heard);
         census
     }
+}
+
+/// Returns since when an agent that timed out at `since_ms` is known to be lost. If that was during a hold
+/// which the next outage interrupted, it is still awaited. The limit keeps repeated restarts from waiting forever.
+fn lost_ms(recovery: &RecoveryStatus, since_ms: u64, agent_timeout_ms: u64) -> u64 {
+    let wait_max_ms = agent_timeout_ms.saturating_mul(WAIT_TIMEOUTS_MAX);
+    let limit_ms = recovery.after_outages_ms(HoldScope::Heartbeats, since_ms, wait_max_ms);
+    recovery
+        .after_outages_ms(HoldScope::Cluster, since_ms, 0)
+        .min(limit_ms)
 }
 
 fn is_mass_partition(zones: &ZoneCounts<'_>) -> bool {
@@ -183,6 +195,18 @@ mod tests {
     fn census(cache: &ObjectCache) -> AgentCensus {
         let contact_ms = |name: &ObjectName| name[1..].parse().unwrap();
         AgentCensus::take(cache, &BTreeSet::new(), contact_ms, 75_000, NOW_MS)
+    }
+
+    #[test]
+    fn an_agent_that_timed_out_during_an_interrupted_hold_is_still_awaited() {
+        let mut cache = cache("r r r 60 55 49");
+        let [from, now] = [50 * 60_000, NOW_MS].map(micro_time);
+        let cause = "AwaitingAgents";
+        let hold = json!({ "cause": cause, "since": now, "changedAt": now, "missingAgents": 3 });
+        let outages = json!([{ "cause": cause, "from": from, "until": now }]);
+        cache.recovery =
+            serde_json::from_value(json!({ "hold": hold, "outages": outages })).unwrap();
+        assert_eq!(census(&cache).missing, 1);
     }
 
     #[test]

@@ -21,7 +21,7 @@ const PARTITION_SETTLED_MS: u64 = 600_000;
 
 /// The longest wait for the next agent, in agent timeouts. A longer outage takes longer to heal, so
 /// the wait is as long as the hold has lasted, and at least one agent timeout.
-const WAIT_TIMEOUTS_MAX: u64 = 4;
+pub(super) const WAIT_TIMEOUTS_MAX: u64 = 4;
 
 /// The most periods that are kept. A deadline that spans more loses the oldest.
 const OUTAGES_MAX: usize = 64;
