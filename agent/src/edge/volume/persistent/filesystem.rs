@@ -281,29 +281,7 @@ impl<'a> VolumeImage<'a> {
 
     /// Leaves `bytes` of the mounted file system to tasks.
     pub(super) fn limit(&self, bytes: u64, empty_bytes: u64) -> io::Result<()> {
-        let mut options = File::options();
-        options.write(true).create(true).truncate(false);
-        let reserved = options.open(self.root().join("reserved"))?;
-        // Blocks of deleted files become free with the next commit of the journal.
-        syncfs(&reserved)?;
-        let (stats, before) = (statvfs(self.root())?, reserved.metadata()?.len());
-        let usable = (stats.f_blocks - (stats.f_bfree - stats.f_bavail)) * stats.f_frsize;
-        let after = usable.saturating_sub(empty_bytes + bytes + SLACK_BYTES);
-        if after > before {
-            let lacking = (after - before).saturating_sub(stats.f_bavail * stats.f_frsize);
-            if lacking > 0 {
-                let size = size_text(bytes);
-                let text = format!("its files need more than {size}; delete some of them");
-                return Err(io::Error::other(text));
-            }
-            if let Err(error) = fallocate(&reserved, FallocateFlags::empty(), 0, after) {
-                reserved.set_len(before)?;
-                return Err(error.into());
-            }
-        } else {
-            reserved.set_len(after)?;
-        }
-        Ok(syncfs(&reserved)?)
+        limit(&self.root(), bytes, empty_bytes)
     }
 
     /// Runs a program, which inherits the lock as its stdin, and returns its output. Exit codes up
@@ -320,4 +298,31 @@ impl<'a> VolumeImage<'a> {
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         Err(io::Error::other(format!("{name} failed: {text}")))
     }
+}
+
+/// Leaves `bytes` of the file system at `root` to tasks.
+pub(super) fn limit(root: &Path, bytes: u64, empty_bytes: u64) -> io::Result<()> {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(false);
+    let reserved = options.open(root.join("reserved"))?;
+    // Blocks of deleted files become free with the next commit of the journal.
+    syncfs(&reserved)?;
+    let (stats, before) = (statvfs(root)?, reserved.metadata()?.len());
+    let usable = (stats.f_blocks - (stats.f_bfree - stats.f_bavail)) * stats.f_frsize;
+    let after = usable.saturating_sub(empty_bytes + bytes + SLACK_BYTES);
+    if after > before {
+        let lacking = (after - before).saturating_sub(stats.f_bavail * stats.f_frsize);
+        if lacking > 0 {
+            let size = size_text(bytes);
+            let text = format!("its files need more than {size}; delete some of them");
+            return Err(io::Error::other(text));
+        }
+        if let Err(error) = fallocate(&reserved, FallocateFlags::empty(), 0, after) {
+            reserved.set_len(before)?;
+            return Err(error.into());
+        }
+    } else {
+        reserved.set_len(after)?;
+    }
+    Ok(syncfs(&reserved)?)
 }

@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::directory::{PersistentDir, sync_parent};
 use super::transfer::{OpenVolumeRoot, TransferStreams, VolumeTransfer};
-use super::{PersistentVolumes, snapshot};
+use super::{PersistentVolumes, filesystem, snapshot};
 use crate::edge::volume::volume_dirs::{create_dir, unmount_below};
 use crate::volume::persistent::{
     PersistentBacking, PersistentDiskState, PersistentRecord, size_text,
@@ -98,8 +98,29 @@ impl PersistentVolumes {
         }
     }
 
-    /// Gives an empty volume the files of the archive.
+    /// Gives an empty volume the files of the archive. Those of a full volume may need a little more
+    /// space than they had, because their directories and extents are laid out differently.
     fn fill(
+        &self,
+        root: &OpenVolumeRoot,
+        record: &PersistentRecord,
+        transfer: &VolumeTransfer,
+        streams: &mut TransferStreams<'_>,
+    ) -> io::Result<()> {
+        let limit = |bytes| match record.backing {
+            PersistentBacking::Image { empty_bytes, .. } => {
+                filesystem::limit(&root.join("."), bytes, empty_bytes)
+            }
+            PersistentBacking::Directory { .. } => Ok(()),
+        };
+        limit(with_margin(record.bytes))?;
+        let filled = self.unpack_into(root, record, transfer, streams);
+        remove_tree(&root.join(INCOMING))?;
+        let _fails_if_the_files_need_the_margin = limit(record.bytes);
+        filled
+    }
+
+    fn unpack_into(
         &self,
         root: &OpenVolumeRoot,
         record: &PersistentRecord,
@@ -112,7 +133,11 @@ impl PersistentVolumes {
         create_dir(&incoming, 0o777)?;
         let is_image = matches!(record.backing, PersistentBacking::Image { .. });
         let rules = VolumeUnpackRules {
-            bytes_max: if is_image { u64::MAX } else { record.bytes },
+            bytes_max: if is_image {
+                u64::MAX
+            } else {
+                with_margin(record.bytes)
+            },
             is_nosuid: is_image,
             owner: &|owner| self.local_owner(&transfer.request.namespace, owner),
         };
@@ -168,6 +193,10 @@ impl PersistentVolumes {
         let local = |id| self.data_dir.local_id(namespace, id);
         Ok((local(user)?, local(group)?))
     }
+}
+
+const fn with_margin(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / 256 + (128 << 10))
 }
 
 fn open(dir: &PersistentDir) -> io::Result<(OpenVolumeRoot, PersistentRecord)> {
