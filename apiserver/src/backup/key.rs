@@ -69,8 +69,11 @@ impl BackupKey {
     }
 
     pub(crate) fn read(path: &Path) -> Result<Self, SnapshotError> {
-        let text = std::fs::read_to_string(path).map_err(SnapshotError::io(path))?;
-        Self::parse(&text).ok_or_else(|| SnapshotError::NotAKey(path.to_owned()))
+        let bytes = std::fs::read(path).map_err(SnapshotError::io(path))?;
+        Self::parse(&String::from_utf8_lossy(&manifests::decode::to_utf8(
+            &bytes,
+        )))
+        .ok_or_else(|| SnapshotError::NotAKey(path.to_owned()))
     }
 
     /// Writes the server's key file. Other content is kept beside it, as older snapshots need it.

@@ -2,6 +2,7 @@
 
 use clap::Subcommand;
 use k8s_openapi::api::core::v1::Event;
+use manifests::kinds::Task;
 use manifests::kinds::recovery::{RecoveryState, RecoveryStatus};
 use manifests::restore::{HOLD_LABEL, TASK_UNKNOWN, VOLUME_UNKNOWN};
 use serde_json::json;
@@ -79,6 +80,9 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         RecoveryCommand::Discard { names, .. } => {
             let chosen = named(&found, &names)?;
             check_hosts_are_empty(&found, &chosen)?;
+            for one in &chosen {
+                check_unused(&cluster, one).await?;
+            }
             decide(&cluster, chosen, discard, "discarded").await
         }
     }
@@ -118,7 +122,14 @@ async fn list(
     }
     for reason in [TASK_UNKNOWN, VOLUME_UNKNOWN] {
         let path = format!("/api/v1/namespaces/default/events?fieldSelector=reason%3D{reason}");
-        for event in items::<Event>(cluster.fetch(CliRequest::get(path)).await?) {
+        let mut events = items::<Event>(cluster.fetch(CliRequest::get(path)).await?);
+        // The snapshot may have those of an earlier restore.
+        events.retain(|it| {
+            it.last_timestamp
+                .as_ref()
+                .is_some_and(|at| at.0.as_second() >= restore.at.0.as_second())
+        });
+        for event in events {
             let agent = event.involved_object.name.unwrap_or_default();
             output::line(&format!(
                 "agent/{agent}: {}",
@@ -155,6 +166,30 @@ fn check_hosts_are_empty(found: &[RestoreDifference], chosen: &[&RestoreDifferen
         let text = format!("agent/{} has {}", volume.agent, volume.id());
         Err(CliError::new(text).hint("discard that volume first, or keep the agent"))
     })
+}
+
+/// Checks that no task mounts a Volume. Its data would be deleted when that task ends.
+async fn check_unused(cluster: &ClusterConnection, one: &RestoreDifference) -> CliResult {
+    let Some(namespace) = &one.namespace else {
+        return Ok(());
+    };
+    let path = format!(
+        "/apis/stoa.dev/v1/namespaces/{namespace}/tasks?fieldSelector=spec.agent%3D{}",
+        one.agent
+    );
+    let tasks = items::<Task>(cluster.fetch(CliRequest::get(path)).await?);
+    let user = tasks.into_iter().find(|task| {
+        let mut mounted = task.spec.volumes.iter().flat_map(|it| &it.persistent);
+        mounted.any(|it| it.name == one.name)
+            && task.status.as_ref().is_some_and(|it| it.state.is_active())
+    });
+    user.and_then(|task| task.metadata.name)
+        .map_or(Ok(()), |task| {
+            Err(
+                CliError::new(format!("{} is in use: task/{task} mounts it", one.id()))
+                    .hint("delete that task first"),
+            )
+        })
 }
 
 /// Sends the requests for each object. Nothing is sent if one of them cannot be decided so.

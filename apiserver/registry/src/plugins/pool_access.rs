@@ -56,6 +56,10 @@ pub(crate) fn check_pool_namespaces(
 
 /// Checks that the namespace may use the pools of a Framework, Reservation or Volume.
 pub(crate) fn check_use(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    // The Volume of a claim has the pool of the claim's namespace, not one of its own.
+    if request.context.adopted_uid.is_some() {
+        return Ok(());
+    }
     let namespace = request.namespace();
     check_pools(request.staged, namespace, &request.object, request.old)
         .map_err(|text| request.forbidden(&text))

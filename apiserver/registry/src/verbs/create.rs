@@ -178,7 +178,11 @@ pub(crate) fn store(
         .as_deref()
         .filter(|_| write.resource.namespaced)
     {
-        check_namespace(staged, write, namespace)?;
+        match check_namespace(staged, write, namespace) {
+            // The administrator creates it again, with the settings that only they know.
+            Err(missing) if missing.code() == 404 && context.adopted_uid.is_some() => {}
+            checked => checked?,
+        }
     }
     check_definition(staged, write)?;
     (kinds::strategy(write.resource.id()).on_create)(staged, context, &mut object);

@@ -38,13 +38,16 @@ struct StoredAgent {
 struct StoredIdentity {
     boot_id: Option<String>,
     conditions: Vec<Condition>,
+    provisioning: Option<serde::de::IgnoredAny>,
 }
 
 impl StoredIdentity {
+    /// Returns `None` if the agent must register. After a restore, a group's Agent may exist without that.
     fn read(context: &ApiContext, agent: &str) -> Option<Self> {
         let item = context.store().view().get(&agent_key(agent))?;
         let stored = object::decode_as::<StoredAgent>(&item.value);
         Some(stored.unwrap_or_default().status)
+            .filter(|it| it.boot_id.is_some() || it.provisioning.is_none())
     }
 
     /// Returns the process that holds the identity in place of the sender. An agent of release
