@@ -69,7 +69,7 @@ impl Provisioner {
     /// Handles an event. Call [`Self::poll`] afterwards.
     pub fn handle(&mut self, event: ProvisionEvent, now_ms: u64) {
         match event {
-            ProvisionEvent::Group(group) => self.lease.observe(group.as_deref(), now_ms),
+            ProvisionEvent::Group(group) => self.lease.on_watched(group.as_deref(), now_ms),
             ProvisionEvent::LeaseWritten(group) => self.lease.on_written(group.as_deref(), now_ms),
             ProvisionEvent::Agent(name, Some(agent)) if !self.hosts.contains_key(&name) => {
                 self.hosts.insert(name, HostRecord::new(agent));

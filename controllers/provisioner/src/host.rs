@@ -130,7 +130,12 @@ impl HostRecord {
                 .is_none_or(|new| version(&known.metadata) < version(&new.metadata))
         };
         if self.agent.as_deref().is_some_and(is_newer) {
+            let was_started = self.state() == Some(HostState::Started) || self.is_registered();
             self.agent = agent;
+            // A restore has undone the record of the start, and a second start could replace the host.
+            if was_started && matches!(self.state(), None | Some(HostState::Starting)) {
+                self.report = Some(report(HostState::Started, None, None));
+            }
         }
     }
 
@@ -363,5 +368,31 @@ impl HostRecord {
             Some(HostState::Starting) => Some(interrupted()),
             None | Some(HostState::Started | HostState::Failed | HostState::Ended) => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use manifests::kinds::AgentSpec;
+
+    use super::*;
+
+    #[test]
+    fn a_host_is_not_started_again_after_a_restore() {
+        let agent = |version: &str, provisioning| {
+            let mut agent = Agent::new("g-1", AgentSpec::default());
+            agent.metadata.resource_version = Some(version.to_owned());
+            agent.status.get_or_insert_default().provisioning = provisioning;
+            Box::new(agent)
+        };
+        let started = Some(report(HostState::Started, None, None));
+        let mut host = HostRecord::new(agent("5", started.clone()));
+        host.on_watched("g-1", Some(agent("9", None)), 0);
+        let permits = HostPermits {
+            is_holder: true,
+            may_start: true,
+            may_stop: true,
+        };
+        assert_eq!(host.next_report(permits), started);
     }
 }

@@ -26,6 +26,8 @@ pub(crate) struct GroupLease {
     holder: String,
     /// The group's resourceVersion, or `None` if it is unknown or gone.
     version: Option<u64>,
+    /// The last one that the watch has shown.
+    watched_version: Option<u64>,
     active: Option<ProvisionerLease>,
     is_standby: bool,
     /// When `active` was seen to change.
@@ -62,7 +64,12 @@ impl GroupLease {
             .is_some_and(|lease| lease.holder == self.holder)
     }
 
-    pub(crate) fn observe(&mut self, group: Option<&AgentGroup>, now_ms: u64) {
+    pub(crate) fn on_watched(&mut self, group: Option<&AgentGroup>, now_ms: u64) {
+        self.watched_version = group.map(|group| crate::host::version(&group.metadata));
+        self.observe(group, now_ms);
+    }
+
+    fn observe(&mut self, group: Option<&AgentGroup>, now_ms: u64) {
         let version = group.map(|group| crate::host::version(&group.metadata));
         if version.is_some() && version <= self.version {
             return;
@@ -81,6 +88,10 @@ impl GroupLease {
     pub(crate) fn on_written(&mut self, group: Option<&AgentGroup>, now_ms: u64) {
         let sent_ms = self.sent_ms.take().unwrap_or_default();
         let Some(group) = group else {
+            // After a restore, the group has a lower version than the one that is known.
+            if !self.is_held(now_ms) {
+                self.version = self.watched_version;
+            }
             self.next_renewal_ms = now_ms + RETRY_MS;
             return;
         };
@@ -150,5 +161,25 @@ impl GroupLease {
         Some(
             json!({"metadata": {"resourceVersion": self.version?.to_string()}, "status": {field: null}}),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use manifests::kinds::agent_group::AgentGroupSpec;
+
+    use super::*;
+
+    #[test]
+    fn the_lease_is_taken_again_after_a_restore() {
+        let mut lease = GroupLease::new("p".to_owned());
+        let mut group = AgentGroup::new("g", AgentGroupSpec::default());
+        for version in ["9", "5"] {
+            group.metadata.resource_version = Some(version.to_owned());
+            lease.on_watched(Some(&group), 0);
+        }
+        lease.on_written(None, 0);
+        let patch = lease.poll(RETRY_MS).unwrap_or_default();
+        assert_eq!(patch["metadata"]["resourceVersion"], "5");
     }
 }
