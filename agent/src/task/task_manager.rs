@@ -127,8 +127,12 @@ pub struct TaskManager {
     /// Runs that may have something to report.
     dirty: VecDeque<RunId>,
     in_flight: bool,
+    /// Whether the batch in flight was sent before the inventory.
+    is_batch_outdated: bool,
     /// Whether the inventory was taken after the last list of tasks.
     awaits_list: bool,
+    /// Whether the next list of tasks is a snapshot's.
+    is_list_restored: bool,
     /// During a burst of launches, no batch of reports is sent before this time.
     next_batch_ms: u64,
     /// Whether the agent is shutting down, so that nothing new is started.
@@ -148,7 +152,9 @@ impl TaskManager {
             executors: DefaultExecutors::default(),
             dirty: VecDeque::new(),
             in_flight: false,
+            is_batch_outdated: false,
             awaits_list: false,
+            is_list_restored: false,
             next_batch_ms: 0,
             is_shutting_down: false,
         }

@@ -32,6 +32,8 @@ pub(crate) enum RunListQuery {
     /// The runs, for a cluster with a new identity. The agent then reports no task status until it has
     /// received that cluster's task list.
     Inventory(oneshot::Sender<Vec<KnownRun>>),
+    /// The same, if another cluster has had an inventory before.
+    InventoryAfterRestore(oneshot::Sender<Vec<KnownRun>>),
     /// Whether that cluster has all statuses.
     IsReported(oneshot::Sender<bool>),
 }
@@ -42,6 +44,7 @@ impl RunListQuery {
         match self {
             Self::Runs(reply) => _ = reply.send(manager.known_runs()),
             Self::Inventory(reply) => _ = reply.send(manager.inventory()),
+            Self::InventoryAfterRestore(reply) => _ = reply.send(manager.inventory_after_restore()),
             Self::IsReported(reply) => _ = reply.send(manager.has_reported_inventory()),
         }
     }
@@ -152,7 +155,12 @@ impl InventoryUploader {
         let volumes = spawn_blocking(move || list_volumes(&data_dir)).await;
         let volumes = volumes.map_err(io::Error::other).flatten();
         let volumes = volumes.map_err(|error| kube::Error::Service(error.into()))?;
-        let Some(runs) = self.query(RunListQuery::Inventory).await else {
+        let is_first = self.synced.borrow().is_empty();
+        let query = match is_first {
+            true => RunListQuery::Inventory,
+            false => RunListQuery::InventoryAfterRestore,
+        };
+        let Some(runs) = self.query(query).await else {
             return Ok(());
         };
         // One at a time, because a Volume's annotations can be large.

@@ -28,6 +28,7 @@ impl TaskManager {
         }
         self.executors.on_synced();
         self.awaits_list = false;
+        self.is_list_restored = false;
     }
 
     pub(super) fn on_observed(
@@ -103,7 +104,13 @@ impl TaskManager {
 
     /// Handles a task whose run is not known yet.
     fn on_new_task(&mut self, observed: &ObservedTask, effects: &mut Vec<Effect>) {
+        let pod = observed.task.spec.pod.as_ref();
+        // It may have been deleted since the snapshot, and its successor may run on another agent.
+        let is_outdated = self.is_list_restored && pod.is_some_and(|it| it.replaced_by.is_some());
         match observed.state {
+            TaskState::Staging | TaskState::Unreachable if is_outdated => {
+                self.refuse(observed, ExitCause::Forgotten, effects);
+            }
             TaskState::Staging => self.accept(observed, effects),
             // The task was bound to this agent while the agent was unreachable, and has never
             // started.

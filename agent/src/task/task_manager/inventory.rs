@@ -17,10 +17,17 @@ impl TaskManager {
     /// listed its tasks.
     pub fn inventory(&mut self) -> Vec<KnownRun> {
         self.awaits_list = true;
+        self.is_batch_outdated = self.in_flight;
         self.runs
             .values_mut()
             .for_each(RunEntry::reset_for_new_cluster);
         self.known_runs()
+    }
+
+    /// Like [`Self::inventory`], for an agent that has reported to another cluster before.
+    pub fn inventory_after_restore(&mut self) -> Vec<KnownRun> {
+        self.is_list_restored = true;
+        self.inventory()
     }
 
     /// Whether the cluster that got the inventory has the true status of each task that it lists.

@@ -116,3 +116,30 @@ fn an_inventory_is_complete_once_the_statuses_are_stored() {
     fixture.report(14);
     assert!(fixture.manager.has_reported_inventory());
 }
+
+#[test]
+fn a_late_response_of_the_previous_cluster_acknowledges_nothing() {
+    let mut fixture = ManagerFixture::running();
+    fixture.run(0, RunEvent::Ended(exited(0)));
+    let mut batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
+    fixture.inventory();
+    fixture.synced(vec![observed_task(0, 12, "Running", &json!({}))]);
+    let stored = (batch.remove(0), ReportResponse::Stored { version: 13 });
+    assert_eq!(fixture.handle(Event::ReportResponses(vec![stored])), "");
+    assert_eq!(fixture.report(20), "0 Finished; mark 0");
+}
+
+#[test]
+fn a_replica_that_only_the_snapshot_has_does_not_start() {
+    let spec = json!({"spec": {
+        "command": [], "containers": [{"name": "c", "command": ["true"]}],
+        "pod": {"uid": "p", "replacedBy": "StatefulSet/db"},
+    }});
+    let list = || vec![observed_task(0, 9, "Staging", &spec)];
+    let mut joined = ManagerFixture::new();
+    joined.inventory();
+    assert_eq!(joined.synced(list()), "checkpoint 0");
+    let mut restored = ManagerFixture::new();
+    restored.manager.inventory_after_restore();
+    assert_eq!(restored.synced(list()), "settle 0 Forgotten");
+}
