@@ -88,6 +88,10 @@ impl Reconciler for StrandedTaskReconciler {
                 TaskAgentState::Unreachable(_) if delta.old.as_ref().is_some_and(was_there) => {
                     self.reported.postpone(task.key.clone(), now_ms);
                 }
+                // An adopted task may reach the cache before its Agent, which is newer than the snapshot.
+                TaskAgentState::Gone if cache.recovery.restore.is_some() => {
+                    self.reported.postpone(task.key.clone(), now_ms);
+                }
                 // The agent may only be missing because the cache has not listed it yet.
                 // `reconcile` looks it up again.
                 TaskAgentState::Unreachable(_) | TaskAgentState::Gone => {

@@ -82,6 +82,12 @@ impl WorkloadController for DeploymentController {
                 Ok(_) => return WritePlan::default(),
                 Err(plan) => return plan,
             };
+        if context.recovery.is_restored() && sets.iter().any(|set| counts_lost_pods(set, context)) {
+            let mut plan = WritePlan::default();
+            // The cache of Pods may be the one that is behind, and its changes wake no Deployment.
+            plan.requeue(context.now + jiff::SignedDuration::from_secs(1));
+            return plan;
+        }
         sets.sort_by_key(|set| set.created());
         let sync = DeploymentSync {
             deployment,
@@ -107,6 +113,14 @@ fn is_observed(set: &ReplicaSet) -> bool {
         .as_ref()
         .and_then(|status| status.observed_generation)
         >= set.metadata.generation
+}
+
+/// Whether a status is a snapshot's, and counts Pods as available that have ended since.
+fn counts_lost_pods(set: &ReplicaSet, context: &SyncContext<'_>) -> bool {
+    let owned = context.cache.pods.controlled_by(set.namespace(), set.uid());
+    let ready = owned.filter(|pod| replicas::is_ready(pod)).count();
+    let available = set.status.as_ref().and_then(|it| it.available_replicas);
+    usize::try_from(available.unwrap_or(0)).is_ok_and(|available| available > ready)
 }
 
 /// Compares templates and not hashes, as kubectl and Helm do.

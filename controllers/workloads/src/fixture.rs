@@ -58,6 +58,16 @@ impl<C: WorkloadController> ControllerFixture<C> {
         self.apply(plural, ListWatchUpdate::Item(decode(plural, object)));
     }
 
+    /// Makes the cluster one that was restored from a snapshot.
+    pub(crate) fn set_restored(&mut self) {
+        let status = json!({"epoch": 1, "restore": {"at": "2030-01-01T00:00:00.000000Z"}});
+        let metadata = json!({"name": "cluster"});
+        self.put(
+            "recoverystates",
+            json!({"metadata": metadata, "spec": {}, "status": status}),
+        );
+    }
+
     /// Starts a mass partition now, or ends one that has lasted for `ended_after_s`.
     pub(crate) fn set_partition(&mut self, ended_after_s: Option<i64>) {
         let cause = "MassPartition";

@@ -106,6 +106,12 @@ impl<'a> RecoveryView<'a> {
         Timestamp::from_millisecond(at_ms.try_into().ok()?).ok()
     }
 
+    /// Whether the cluster was restored from a snapshot. That never changes while a leader runs.
+    pub(crate) fn is_restored(&self) -> bool {
+        let status = self.state().and_then(|state| state.status.as_ref());
+        status.is_some_and(|status| status.restore.is_some())
+    }
+
     /// Whether the key must be reconciled again when the recovery state changes.
     pub(crate) fn has_held(&self) -> bool {
         self.has_held.get()

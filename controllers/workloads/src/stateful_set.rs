@@ -229,7 +229,9 @@ impl<'a> StatefulSetSync<'a> {
                     at if at > now => batch.plan.requeue(at),
                     _ => _ = batch.delete(pod),
                 }
-            } else if pods::is_pending(pod) {
+            } else if pods::is_pending(pod)
+                || self.context.recovery.is_restored() && !pod.is_terminating()
+            {
                 self.restore_claims(batch, pod);
             }
             return true;

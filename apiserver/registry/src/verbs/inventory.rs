@@ -50,6 +50,8 @@ struct InventoryPlan<'a, 'c> {
     /// The agent's name.
     name: &'a str,
     agent: Agent,
+    /// The id of this cluster.
+    cluster: &'a str,
     /// The restore, if this agent may have objects recreated after it.
     restore: Option<RestoreProgress>,
     reports_volumes: bool,
@@ -77,6 +79,7 @@ pub fn apply(
         context,
         name,
         agent,
+        cluster: &reported.cluster,
         reports_volumes: reported.volumes.is_some(),
         has_differences: false,
     };

@@ -224,3 +224,10 @@ fn failures_become_conditions() {
     assert_eq!(reason(&plan, "ReplicaFailure"), "FailedCreate");
     assert_eq!(reason(&plan, "Available"), "MinimumReplicasUnavailable");
 }
+
+#[test]
+fn a_rollout_does_not_rely_on_a_snapshots_available_pods() {
+    let mut fixture = fixture(&json!({}), "a:8:8:8 new:5:5:4");
+    fixture.set_restored();
+    assert_eq!(sizes(&fixture.reconcile("web")), "");
+}

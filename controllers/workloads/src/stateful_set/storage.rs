@@ -90,7 +90,8 @@ impl<'a> StatefulSetSync<'a> {
         true
     }
 
-    /// Creates the claims that were deleted while their Pod was pending.
+    /// Creates the claims that were deleted while their Pod was pending, or that are newer than the
+    /// snapshot from which the cluster was restored.
     pub(super) fn restore_claims(&self, batch: &mut PodBatch<'_, StatefulSet>, pod: &Pod) {
         let missing = self.missing_claims(pod.name());
         if !missing.is_empty() && batch.take_creates(missing.len()) {

@@ -313,3 +313,10 @@ fn the_removal_of_a_claim_wakes_its_set() {
     fixture.remove(CLAIMS, "my-data-web-0");
     assert_eq!(fixture.queued, ["web".to_owned()].into());
 }
+
+#[test]
+fn a_running_pod_gets_the_claim_that_a_snapshot_lacks() {
+    let mut fixture = with_claims("Retain/Retain", "web-0 web-1", "0");
+    fixture.set_restored();
+    assert_eq!(storage_writes(&fixture.reconcile("web")), "Create claim-1");
+}

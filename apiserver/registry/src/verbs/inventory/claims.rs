@@ -4,11 +4,13 @@
 //! |---|---|
 //! | is unbound, or is created later | it gets the volume |
 //! | is the snapshot's, and was replaced since | it gets the volume, and its old one is held |
+//! | is about to be deleted by the snapshot's StatefulSet | the next one gets the volume |
 //! | has got another volume since the restore | it keeps that, and gets a warning |
 //! | or its namespace had replaced the volume's before the snapshot | none: the data is not theirs |
 
+use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
-    Namespace, ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec,
+    Namespace, ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{Resource, ResourceExt};
@@ -16,8 +18,8 @@ use manifests::kinds::VolumeObject;
 use manifests::restore::{self, ClaimRecord};
 use manifests::storage::{self, VOLUME_NAMESPACE};
 
-use super::{InventoryPlan, own_key};
-use crate::verbs::paired::claim::has_data;
+use super::pods::stateful_pod;
+use super::{InventoryPlan, key_of, own_key};
 use crate::verbs::paired::claim_binding::local_persistent_volume;
 use crate::verbs::paired::restored_claim;
 
@@ -39,8 +41,8 @@ impl InventoryPlan<'_, '_> {
             self.put(&volume);
             return Some(());
         }
-        if let Some(claim) = claim.filter(|it| it.metadata.deletion_timestamp.is_none())
-            && storage::volume_name(&claim).is_some_and(|other| other != name)
+        if let Some(claim) = claim
+            && storage::volume_name(&claim) != Some(&name)
             && self.unbind(claim.clone(), &record).is_none()
         {
             let text = format!(
@@ -50,7 +52,35 @@ impl InventoryPlan<'_, '_> {
             self.warn(claim.object_ref(&()), "DataFound", text);
         }
         restored_claim::reserve(self.staged, &record, &name);
+        // The claim that it has just got is about to be deleted, so it is kept for the next one too.
+        if self.is_scaled_away(&record)? {
+            restored_claim::reserve(self.staged, &record, &name);
+        }
         Some(())
+    }
+
+    /// Whether the snapshot's StatefulSet is about to delete this claim, because it has fewer replicas.
+    pub(super) fn is_scaled_away(&mut self, record: &ClaimRecord) -> Option<bool> {
+        let namespace = Some(&*record.namespace);
+        let claim: PersistentVolumeClaim = self.read(namespace, &record.name)?;
+        // The claim's name is that of its template, followed by that of its Pod.
+        let mut pods = record
+            .name
+            .match_indices('-')
+            .map(|(at, _)| &record.name[at + 1..]);
+        Some(pods.any(|pod| self.is_condemned(&claim, pod) == Some(true)))
+    }
+
+    fn is_condemned(&self, claim: &PersistentVolumeClaim, pod: &str) -> Option<bool> {
+        let namespace = claim.metadata.namespace.as_deref();
+        let set: StatefulSet = self
+            .staged
+            .peek(&key_of::<StatefulSet>(namespace, pod.rsplit_once('-')?.0))?;
+        let policy = &set.spec.as_ref()?.persistent_volume_claim_retention_policy;
+        let will_be_owned = policy.as_ref()?.when_scaled.as_deref() == Some("Delete")
+            && self.staged.exists(&key_of::<Pod>(namespace, pod))
+            && stateful_pod(&set, pod.to_owned()).is_none();
+        Some(will_be_owned || claim.owner_references().iter().any(|it| it.name == pod))
     }
 
     /// Stores the PersistentVolume of a Volume. The uid in its `claimRef` keeps every other claim from it.
@@ -80,18 +110,38 @@ impl InventoryPlan<'_, '_> {
     /// Turns a claim into its successor, which the record describes. Returns `None` if its present volume is
     /// the later one, or may be in use.
     fn unbind(&mut self, mut claim: PersistentVolumeClaim, record: &ClaimRecord) -> Option<()> {
-        let mut old: VolumeObject =
-            self.read(Some(VOLUME_NAMESPACE), storage::volume_name(&claim)?)?;
-        if old.creation_timestamp() > record.since || self.has_resumed() && has_data(&old) {
-            return None;
+        let name = storage::volume_name(&claim);
+        match name.and_then(|name| self.read::<VolumeObject>(Some(VOLUME_NAMESPACE), name)) {
+            Some(old) if old.creation_timestamp() > record.since || self.may_be_in_use(&old) => {
+                return None;
+            }
+            Some(mut old) => {
+                restore::hold(&mut old.metadata);
+                self.put(&old);
+            }
+            None if name.is_some() => return None,
+            // The deletion that preceded the successor may have started in the snapshot.
+            None if claim.uid().as_ref() != Some(&record.uid)
+                && self.precedes_restore(claim.creation_timestamp().as_ref()) => {}
+            None => return Some(()),
         }
-        restore::hold(&mut old.metadata);
-        self.put(&old);
+        claim.metadata.deletion_timestamp = None;
+        claim.metadata.deletion_grace_period_seconds = None;
         claim.metadata.uid = Some(record.uid.clone());
         claim.metadata.owner_references = None;
         claim.spec.as_mut()?.volume_name = None;
         self.put(&claim);
         Some(())
+    }
+
+    /// Returns the agent that has the volume of this claim.
+    pub(super) fn agent_of_claim(&self, namespace: &str, name: &str) -> Option<String> {
+        let claim = self
+            .staged
+            .peek(&key_of::<PersistentVolumeClaim>(Some(namespace), name))?;
+        let key = key_of::<VolumeObject>(Some(VOLUME_NAMESPACE), storage::volume_name(&claim)?);
+        let spec = self.staged.peek::<VolumeObject>(&key)?.spec;
+        spec.csi.is_none().then_some(spec.agent)
     }
 
     /// Whether the snapshot has a namespace of this name that was created after `time`. It may be another tenant's.

@@ -26,6 +26,9 @@ use crate::verbs::{delete, paired};
 /// Deployment's.
 const LOST_REVISION_ANNOTATION: &str = "stoa.dev/lost-revision";
 
+/// Keeps a batch of one run within the size of a transaction.
+const REMOVED_PODS_MAX: usize = 200;
+
 impl InventoryPlan<'_, '_> {
     /// Creates the Pod of a run, with a pending Task. Returns `None` if it cannot.
     pub(super) fn recreate_pod(&mut self, run: &KnownRun) -> Option<()> {
@@ -86,7 +89,16 @@ impl InventoryPlan<'_, '_> {
         let mut volumes = spec.volumes.iter().flatten();
         let has_claim =
             volumes.any(|it| it.persistent_volume_claim.is_some() || it.ephemeral.is_some());
+        // The claim may have got another volume while this agent was missing.
+        let claims = spec
+            .volumes
+            .iter()
+            .flatten()
+            .filter_map(|it| it.persistent_volume_claim.as_ref());
+        let mut agents =
+            claims.filter_map(|it| self.agent_of_claim(&run.namespace, &it.claim_name));
         node.is_some_and(|node| workload::selects_node(spec, &node))
+            && agents.all(|agent| agent == self.name)
             && borrowed.all(|taint| tolerates(tolerations, taint))
             && (run.started_us.is_some() || !has_claim)
     }
@@ -189,7 +201,33 @@ impl InventoryPlan<'_, '_> {
                 self.put(&set);
             }
         }
+        self.remove_pending_pods(&namespace, &deployment.name_any());
         Some(name)
+    }
+
+    /// Removes the Pods of a Deployment that has moved on, if they are not placed. They would start beside
+    /// their successors, beyond the surge. One that an agent reports later is created again.
+    fn remove_pending_pods(&mut self, namespace: &str, deployment: &str) {
+        let workload = format!("Deployment/{deployment}");
+        let keys = self
+            .staged
+            .keys(&key_of::<Task>(Some(namespace), deployment));
+        let tasks = keys.iter().filter_map(|key| self.staged.peek::<Task>(key));
+        let pending = tasks.filter(|task| {
+            task.spec.agent.is_none()
+                && PodOrigin::of(task).is_some_and(|it| it.workload == workload)
+        });
+        for task in Vec::from_iter(pending.take(REMOVED_PODS_MAX)) {
+            for key in [
+                key_of::<Pod>(Some(namespace), &task.name_any()),
+                own_key(&task),
+            ] {
+                // The read fails the write if the task is placed meanwhile.
+                if self.staged.read(&key).is_some() {
+                    delete::remove(self.staged, &key);
+                }
+            }
+        }
     }
 
     /// If the Job of this name is a CronJob's, keeps that from running it again. Returns the Job.
@@ -235,7 +273,7 @@ impl InventoryPlan<'_, '_> {
 }
 
 /// Returns `None` for an ordinal beyond the set's replicas: scaling it down could delete its claims.
-fn stateful_pod(set: &StatefulSet, name: String) -> Option<Pod> {
+pub(super) fn stateful_pod(set: &StatefulSet, name: String) -> Option<Pod> {
     let spec = set.spec.as_ref()?;
     let ordinal: i64 = name
         .strip_prefix(&set.name_any())?

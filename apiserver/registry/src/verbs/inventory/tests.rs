@@ -215,3 +215,91 @@ fn an_agent_is_believed_once_and_only_about_pods_that_it_may_run() {
             .contains("status.cluster")
     );
 }
+
+/// Changes the first object of a kind, without admission.
+fn edit(
+    cluster: &mut AdmissionFixture,
+    (group, kind): (&str, &str),
+    change: impl FnOnce(&mut Value),
+) {
+    let first = cluster.list(kind).remove(0);
+    let plural = format!("{}s", kind.to_lowercase());
+    let metadata = &first["metadata"];
+    let key = keys::object(
+        group,
+        &plural,
+        metadata["namespace"].as_str(),
+        metadata["name"].as_str().unwrap(),
+    );
+    let planned = cluster.plan(|staged, _| {
+        let mut object = Value::clone(&staged.read(&key).unwrap());
+        change(&mut object);
+        staged.put(&key, object);
+        Ok(Vec::new())
+    });
+    planned.unwrap();
+}
+
+/// Returns a cluster whose claim is bound to the volume `a`, which is not held.
+fn bound() -> AdmissionFixture {
+    let mut cluster = restored(&[claim()]);
+    report(&mut cluster, &volume("a", "n", 8));
+    edit(&mut cluster, (GROUP, "Volume"), |it| {
+        it["metadata"]["labels"] = json!({})
+    });
+    cluster
+}
+
+#[test]
+fn the_snapshots_deletion_of_a_claim_that_was_kept_deletes_no_data() {
+    let mut cluster = bound();
+    let removed = cluster.plan(|staged, _| {
+        let key = paired::claim::claim_key("n", "x");
+        staged.read(&key).unwrap();
+        staged.remove(&key);
+        Ok(Vec::new())
+    });
+    removed.unwrap();
+    assert!(field(&cluster, "Volume", "/metadata/deletionTimestamp")[0].is_string());
+    report(&mut cluster, &volume("a", "n", 8));
+    cluster.create(&claim()).unwrap();
+    assert_eq!(field(&cluster, CLAIM, "/status/phase"), json!(["Bound"]));
+}
+
+#[test]
+fn a_volume_stays_retained() {
+    let mut cluster = bound();
+    let batch = volume("a", "n", 8).to_string().replace("Delete", "Retain");
+    report(&mut cluster, &batch.parse().unwrap());
+    let policy = field(
+        &cluster,
+        "PersistentVolume",
+        "/spec/persistentVolumeReclaimPolicy",
+    );
+    assert_eq!(policy, json!(["Retain"]));
+}
+
+#[test]
+fn a_terminating_claim_becomes_its_successor_although_the_agent_is_late() {
+    let mut cluster = bound();
+    edit(&mut cluster, ("", CLAIM), |it| {
+        it["metadata"]["deletionTimestamp"] = json!(at(1))
+    });
+    edit(&mut cluster, (GROUP, "RecoveryState"), |it| {
+        let restore = &mut it["status"]["restore"];
+        restore["resumedAt"] = restore["at"].clone();
+    });
+    report(&mut cluster, &volume("b", "n", 8));
+    assert_eq!(field(&cluster, CLAIM, "/spec/volumeName"), json!(["pvc-b"]));
+}
+
+#[test]
+fn a_volume_replaces_an_empty_one_of_its_name() {
+    let mut cluster = bound();
+    edit(&mut cluster, (GROUP, "Volume"), |it| {
+        it["metadata"]["uid"] = "empty".into();
+        it["status"]["phase"] = "Pending".into();
+    });
+    report(&mut cluster, &volume("a", "n", 8));
+    assert_eq!(field(&cluster, "Volume", "/metadata/uid"), json!(["a"]));
+}

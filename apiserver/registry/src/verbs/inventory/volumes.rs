@@ -5,12 +5,12 @@ use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use manifests::kinds::agent_group::is_borrowed;
-use manifests::kinds::{VolumeObject, VolumePhase};
+use manifests::kinds::{Agent, VolumeObject, VolumePhase};
 use manifests::resources::Milli;
 use manifests::restore::{self, CLAIM_ANNOTATION, ClaimRecord, KnownVolume};
 use manifests::storage::{self, STORAGE, VOLUME_NAMESPACE};
 
-use super::{InventoryPlan, own_key};
+use super::{InventoryPlan, key_of, own_key};
 use crate::verbs::paired::claim::has_data;
 
 impl InventoryPlan<'_, '_> {
@@ -25,10 +25,7 @@ impl InventoryPlan<'_, '_> {
         if reported.namespace()? != VOLUME_NAMESPACE {
             reported.annotations_mut().remove(CLAIM_ANNOTATION);
         }
-        // For a volume whose name is taken.
-        let mut renamed = reported.clone();
-        renamed.metadata.namespace = Some(VOLUME_NAMESPACE.to_owned());
-        renamed.metadata.name = Some(format!("restored-{}", reported.uid()?));
+        let renamed = with_unique_name(&reported)?;
         let stored = [&reported, &renamed].map(|it| self.stored_volume(it));
         let is_same = |it: &VolumeObject| it.uid() == reported.uid() && it.spec.agent == self.name;
         let stored = stored.into_iter().flatten().find(is_same);
@@ -54,7 +51,7 @@ impl InventoryPlan<'_, '_> {
         self.read(like.namespace().as_deref(), &like.name_any())
     }
 
-    /// Creates the volume's namespace, and removes a Volume that had its name earlier. Returns `None` if the
+    /// Creates the volume's namespace, and moves a Volume that had its name earlier. Returns `None` if the
     /// name is taken.
     fn free_name(&mut self, volume: &VolumeObject) -> Option<()> {
         let name = volume.namespace()?;
@@ -73,8 +70,33 @@ impl InventoryPlan<'_, '_> {
         let is_earlier = other.creation_timestamp() <= volume.creation_timestamp()
             && name != VOLUME_NAMESPACE
             && !restore::is_held(&other.metadata);
-        let is_unused = !self.has_resumed() || !has_data(&other);
-        (is_earlier && is_unused).then(|| self.staged.remove(&own_key(&other)))
+        // It was provisioned again while this agent was missing, and has no directory yet.
+        let is_empty = other.spec.agent == self.name
+            && other
+                .status
+                .as_ref()
+                .is_some_and(|it| it.phase == VolumePhase::Pending);
+        (is_empty || is_earlier && !self.may_be_in_use(&other))
+            .then(|| self.staged.remove(&own_key(&other)))?;
+        // If it was pending in the snapshot, its agent may have created it again.
+        if other.spec.agent != self.name
+            && other.spec.csi.is_none()
+            && has_data(&other)
+            && let Some(mut moved) = with_unique_name(&other).and_then(|it| self.create(&it))
+        {
+            restore::hold(&mut moved.metadata);
+            self.set_size(&mut moved, other.requested_size());
+        }
+        Some(())
+    }
+
+    /// Whether a task may have been started on this Volume since the restore.
+    pub(super) fn may_be_in_use(&self, volume: &VolumeObject) -> bool {
+        let agent = self
+            .staged
+            .peek::<Agent>(&key_of::<Agent>(None, &volume.spec.agent));
+        let reported_to = agent.and_then(|it| it.status?.cluster);
+        self.has_resumed() && has_data(volume) && reported_to.as_deref() == Some(self.cluster)
     }
 
     /// Takes over the changes of a known Volume whose loss would endanger its data.
@@ -84,9 +106,21 @@ impl InventoryPlan<'_, '_> {
             self.set_size(&mut stored, size);
         }
         let before = ClaimRecord::of(&stored)?;
-        let claim = ClaimRecord::of(reported).filter(|claim| claim.since >= before.since)?;
-        let is_rebound = claim.uid != before.uid;
-        if is_rebound || claim.reclaim_policy != before.reclaim_policy {
+        let claim = ClaimRecord::of(reported)?;
+        // The controllers go on with the snapshot's deletions, which the user may have prevented since.
+        let deleted_at = stored.metadata.deletion_timestamp.take();
+        if self.precedes_restore(deleted_at.as_ref())
+            || claim.since < before.since && self.precedes_restore(before.since.as_ref())
+        {
+            return None;
+        }
+        let is_retained = claim.reclaim_policy.as_deref() == Some("Retain");
+        let is_taken_over = claim.uid != before.uid
+            || deleted_at.is_some() && (is_retained || !claim.is_released)
+            || !claim.is_released
+                && (before.is_released || self.is_scaled_away(&claim) == Some(true));
+        if is_taken_over || is_retained && claim.reclaim_policy != before.reclaim_policy {
+            stored.metadata.deletion_grace_period_seconds = None;
             stored
                 .metadata
                 .annotations
@@ -94,7 +128,12 @@ impl InventoryPlan<'_, '_> {
             restore::hold(&mut stored.metadata);
             self.put(&stored);
         }
-        is_rebound.then(|| self.restore_binding(&stored))?
+        if is_taken_over {
+            return self.restore_binding(&stored);
+        }
+        let mut described: PersistentVolume = self.read(None, &stored.name_any())?;
+        described.spec.as_mut()?.persistent_volume_reclaim_policy = claim.reclaim_policy;
+        is_retained.then(|| self.put(&described))
     }
 
     /// Stores a Volume whose data exists, and has this size.
@@ -117,4 +156,15 @@ impl InventoryPlan<'_, '_> {
         }
         Some(())
     }
+}
+
+/// Returns the object for a volume whose name is taken.
+fn with_unique_name(volume: &VolumeObject) -> Option<VolumeObject> {
+    let mut renamed = restore::volume_record(volume);
+    if volume.namespace()? != VOLUME_NAMESPACE {
+        renamed.annotations_mut().remove(CLAIM_ANNOTATION);
+    }
+    renamed.metadata.namespace = Some(VOLUME_NAMESPACE.to_owned());
+    renamed.metadata.name = Some(format!("restored-{}", volume.uid()?));
+    Some(renamed)
 }

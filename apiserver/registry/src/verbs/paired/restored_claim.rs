@@ -38,6 +38,7 @@ pub(super) fn bind(staged: &mut StagedTxn, key: &Bytes) -> Option<()> {
     let is_wanted = claim_key_of(&volume).as_ref() == Some(key)
         && claim.metadata.deletion_timestamp.is_none()
         && storage::volume_name(&claim).is_none_or(|own| own == name)
+        && !storage::are_bound(&claim, &volume)
         && storage::local_size(&claim).is_ok();
     is_wanted.then(|| {
         storage::bind(&mut claim, &mut volume);
