@@ -58,3 +58,4 @@ pub use runtime::edge::kernel::signals::unblock_signals;
 pub use runtime::edge::kernel::subordinate_ids::SubordinateIds;
 pub use runtime::edge::process::supervise::supervise;
 pub use services::{DnsConfig, IngressConfig};
+pub use volume::persistent;

@@ -10,7 +10,7 @@ pub(crate) mod csi;
 mod env;
 mod files;
 mod mounts;
-pub(crate) mod persistent;
+pub mod persistent;
 mod sources;
 mod tokens;
 

@@ -85,7 +85,7 @@ pub use edge::handlers::stoa_routes::CLUSTER_ROUTES;
 pub use edge::snapshots::SnapshotSchedule;
 pub use heartbeats::Heartbeats;
 pub use leader_contact::LeaderContact;
-pub use memory_server::MemoryApiServer;
+pub use memory_server::{MemoryApiServer, MemoryRestoreWrite};
 pub use reconcilers::MemoryReconcilers;
 pub use registry::apply_order;
 pub use registry::service_ranges::{ClusterIpRange, NodePortRange, ServiceRangeFlags};

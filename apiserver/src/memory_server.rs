@@ -5,8 +5,10 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use jiff::Timestamp;
 use manifests::bundle::Transaction;
+use manifests::wire::AgentInventory;
 use objects::derived::Derived;
 use objects::managed::field_manager::FieldManager;
 use objects::params::Params;
@@ -19,10 +21,11 @@ use registry::admission::webhook_calls::{WebhookCalls, WebhookResult};
 use registry::authorize::Authorizer;
 use registry::rbac::RbacIndex;
 use registry::staged_txn::StagedTxn;
+use registry::verbs::inventory::{self, restore};
 use registry::verbs::transaction;
 use registry::write::WriteContext;
 use serde_json::Value;
-use store::{KeyChange, MemoryStore, StoreView, TxnOutcome};
+use store::{KeyChange, MemoryStore, StoreView, Txn, TxnOp, TxnOutcome};
 
 use crate::engine::ApiEngine;
 use crate::engine::commit::epoch_ended;
@@ -43,6 +46,17 @@ pub struct MemoryApiServer {
     pub(crate) rbac: Arc<Derived<RbacIndex>>,
     registry: Arc<Derived<ResourceRegistry>>,
     admission: Arc<Derived<AdmissionSnapshot>>,
+}
+
+/// A write of the server's own that a restored cluster needs.
+#[derive(Clone, Copy, Debug)]
+pub enum MemoryRestoreWrite<'a> {
+    /// A leader starts in the cluster with this id.
+    RecordCluster(&'a str),
+    /// This host of an AgentGroup sends its first request.
+    ReadmitHost(&'a str),
+    /// This agent sends a batch of its inventory.
+    Inventory(&'a str, &'a AgentInventory),
 }
 
 impl MemoryApiServer {
@@ -74,6 +88,54 @@ impl MemoryApiServer {
         let (committed, changes) = self.transact(&request, bundle)?;
         let objects = committed.results.iter().map(|it| it.object().to_value());
         Ok((objects.collect(), changes))
+    }
+
+    /// Returns to the objects of an earlier clone. All further revisions are above those so far.
+    pub fn restore(&mut self, snapshot: &Self) {
+        let key = Bytes::from_static(b"restore");
+        let put = TxnOp::Put {
+            key: key.clone(),
+            value: key.clone(),
+        };
+        // Each pair takes two revisions, and leaves nothing.
+        let pair = [put, TxnOp::Delete { key }];
+        let revisions = (snapshot.revision()..=self.revision()).step_by(2);
+        let ops = revisions.flat_map(|_| pair.clone()).collect();
+        let txn = Txn {
+            request_id: 0,
+            stamp_ms: 0,
+            guards: Vec::new(),
+            ops,
+        };
+        self.store = snapshot.store.clone();
+        self.store.apply(self.epoch, &txn);
+    }
+
+    /// Like [`Self::commit`], for a write that is no client's transaction.
+    ///
+    /// # Errors
+    /// 404 for the inventory of an agent that is not registered.
+    pub fn commit_own(
+        &mut self,
+        write: MemoryRestoreWrite<'_>,
+        now: Timestamp,
+        seed: u128,
+    ) -> Result<Vec<KeyChange>, StatusError> {
+        let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
+            match write {
+                MemoryRestoreWrite::RecordCluster(id) => {
+                    _ = restore::ensure_recorded(staged, context, id)
+                }
+                MemoryRestoreWrite::ReadmitHost(name) => {
+                    restore::readmit_host(staged, context, name)
+                }
+                MemoryRestoreWrite::Inventory(name, batch) => {
+                    return inventory::apply(staged, context, name, batch);
+                }
+            }
+            Ok(Vec::new())
+        };
+        Ok(self.write(&WriteRequest::internal(now, seed), &plan)?.1)
     }
 
     pub(crate) fn view(&self) -> &StoreView {

@@ -16,20 +16,22 @@ const NOT_RESERVED: &str = "SpaceNotReserved";
 /// The `volume.json` in a volume's directory.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct PersistentRecord {
+pub struct PersistentRecord {
     /// `namespace/name` of the Volume, for an operator who finds a directory without its object.
-    pub(crate) volume: String,
+    pub volume: String,
     /// The size that tasks can use.
-    pub(crate) bytes: u64,
-    pub(crate) backing: PersistentBacking,
+    pub bytes: u64,
+    /// What holds the data.
+    pub backing: PersistentBacking,
     /// The Volume with its claim, for a restore. Releases up to 0.2.0 did not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) object: Option<Box<VolumeObject>>,
+    pub object: Option<Box<VolumeObject>>,
 }
 
 impl PersistentRecord {
     /// Returns the entry of the inventory. `uid` is the name of the volume's directory.
-    pub(crate) fn into_known(self, uid: &str) -> Option<KnownVolume> {
+    #[must_use]
+    pub fn into_known(self, uid: &str) -> Option<KnownVolume> {
         let mut object = match self.object {
             Some(object) => *object,
             None => {
@@ -51,7 +53,7 @@ impl PersistentRecord {
 /// What holds a volume's data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
-pub(crate) enum PersistentBacking {
+pub enum PersistentBacking {
     /// A file system of its own. The kernel enforces the size.
     Image {
         /// The size of the file system with its metadata.
@@ -68,16 +70,18 @@ pub(crate) enum PersistentBacking {
 
 /// What the agent finds on disk for a Volume.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum PersistentDiskState {
+pub enum PersistentDiskState {
+    /// The directory does not exist.
     Absent,
     /// The directory exists, but lacks the data or a valid record.
     Damaged,
+    /// The directory is complete.
     Present(PersistentRecord),
 }
 
 /// What is wrong with a volume that exists.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PersistentHealth {
+pub struct PersistentHealth {
     /// Why tasks cannot use it.
     pub(crate) failure: Option<String>,
     /// Why it does not own its space.
@@ -86,9 +90,12 @@ pub(crate) struct PersistentHealth {
 
 /// The next step for a Volume. Sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum PersistentStep {
+pub enum PersistentStep {
+    /// Change nothing.
     Keep,
+    /// Create an empty volume.
     Create(u64),
+    /// Change the size, and keep the data.
     Resize(u64),
     /// Delete the data, then remove the finalizer.
     Delete,
@@ -128,7 +135,8 @@ fn phase(volume: &VolumeObject) -> VolumePhase {
 }
 
 /// Returns the next step. `users` names the tasks whose runs use the volume.
-pub(crate) fn next_step(
+#[must_use]
+pub fn next_step(
     volume: &VolumeObject,
     disk: &PersistentDiskState,
     users: &[String],
@@ -151,7 +159,8 @@ pub(crate) fn next_step(
 }
 
 /// Returns the status of a Volume after a step. `problem` says why the step is incomplete.
-pub(crate) fn observed_status(
+#[must_use]
+pub fn observed_status(
     volume: &VolumeObject,
     disk: &PersistentDiskState,
     problem: Option<String>,
@@ -236,7 +245,8 @@ pub(crate) fn size_text(bytes: u64) -> String {
 
 /// Returns why a run cannot mount the Volume yet, as the end of a sentence about it. `others` names
 /// the other tasks whose runs use it.
-pub(crate) fn wait_reason(volume: &VolumeObject, others: &[String]) -> Option<String> {
+#[must_use]
+pub fn wait_reason(volume: &VolumeObject, others: &[String]) -> Option<String> {
     let status = volume.status.clone().unwrap_or_default();
     let detail = status.message.as_ref().or(status.waiting.as_ref());
     let detail = detail.map(|text| format!(": {text}")).unwrap_or_default();

@@ -1,5 +1,9 @@
 //! One agent: the real `TaskManager`, and a model of the processes that it starts.
 
+mod disk;
+mod inventory;
+mod process;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -11,6 +15,9 @@ use client::ListWatchUpdate;
 use manifests::bundle::Transaction;
 use serde_json::json;
 
+use self::disk::ModelledDisk;
+pub(crate) use self::inventory::{ModelledUpload, UploadRequest};
+pub(crate) use self::process::{HostEvent, ModelledProcess, qualified};
 use crate::server::{StoredObject, status_patch};
 use crate::transport::{
     ApiClient, ClockOffset, NEVER_MS, SimulatedMessage, SimulatedNetwork, TransactionResponse,
@@ -34,15 +41,6 @@ pub(crate) enum ProcessEvent {
 }
 
 #[derive(Debug)]
-struct ModelledProcess {
-    name: String,
-    behavior: String,
-    is_pod: bool,
-    /// Set while the process runs.
-    started_ms: Option<u64>,
-}
-
-#[derive(Debug)]
 pub(crate) struct SimulatedHost {
     pub name: String,
     index: usize,
@@ -63,6 +61,13 @@ pub(crate) struct SimulatedHost {
     pub next_heartbeat_ms: u64,
     /// The processes that got a signal, or whose host was switched off.
     pub interrupted: Vec<String>,
+    /// What the checker has not seen yet.
+    pub events: Vec<HostEvent>,
+    /// Only the agent of a cluster with an id uploads an inventory, and has volumes.
+    pub inventory: Option<ModelledUpload>,
+    /// Whether any cluster has had its inventory.
+    has_uploaded: bool,
+    pub disk: ModelledDisk,
 }
 
 fn microseconds(ms: u64) -> i64 {
@@ -70,7 +75,12 @@ fn microseconds(ms: u64) -> i64 {
 }
 
 impl SimulatedHost {
-    pub(crate) fn start(index: usize, name: &str, network: &mut SimulatedNetwork) -> Self {
+    pub(crate) fn start(
+        index: usize,
+        name: &str,
+        cluster: Option<u64>,
+        network: &mut SimulatedNetwork,
+    ) -> Self {
         network.relist((ApiClient::Agent(index), "tasks"));
         Self {
             name: name.to_owned(),
@@ -80,7 +90,7 @@ impl SimulatedHost {
                 agent: name.to_owned(),
                 sandboxes: "/sandboxes".into(),
                 pids_max: 100,
-                retention_ms: 1_000,
+                retention_ms: cluster.map_or(1_000, |_| 86_400_000),
                 mesos: Default::default(),
             }),
             processes: BTreeMap::new(),
@@ -92,6 +102,10 @@ impl SimulatedHost {
             is_off: false,
             next_heartbeat_ms: network.now_ms,
             interrupted: Vec::new(),
+            events: Vec::new(),
+            inventory: cluster.map(|id| ModelledUpload::new(id, network.now_ms)),
+            has_uploaded: false,
+            disk: ModelledDisk::default(),
         }
     }
 
@@ -108,6 +122,25 @@ impl SimulatedHost {
         pods.map(|(_, name)| name)
     }
 
+    /// Returns the processes that are alive, and got no signal.
+    pub(crate) fn serving(&self) -> impl Iterator<Item = &ModelledProcess> {
+        let all = self.processes.values();
+        all.filter(|it| it.started_ms.is_some() && !it.is_signalled)
+    }
+
+    pub(crate) fn remembers(&self, id: &RunId) -> bool {
+        !self.is_off && self.manager.run(id).is_some()
+    }
+
+    /// Whether the agent has yet to complete its inventory.
+    pub(crate) fn is_uploading(&self) -> bool {
+        !self.is_off
+            && self
+                .inventory
+                .as_ref()
+                .is_some_and(|it| it.next_ms().is_some())
+    }
+
     /// Returns from when messages pass between this agent and a server that is up.
     pub(crate) const fn connected_from_ms(&self) -> u64 {
         match self.is_lost || self.is_off {
@@ -119,6 +152,9 @@ impl SimulatedHost {
     /// Ends the agent and all processes permanently.
     pub(crate) fn switch_off(&mut self) {
         let names: Vec<_> = self.running().map(|(_, name)| name.to_owned()).collect();
+        let had = names.iter().chain(self.disk.volumes.keys());
+        self.events
+            .push(HostEvent::SwitchedOff(had.cloned().collect()));
         self.interrupted.extend(names);
         self.processes.clear();
         self.is_off = true;
@@ -135,9 +171,20 @@ impl SimulatedHost {
 
     pub(crate) fn on_update(
         &mut self,
+        plural: &str,
         update: &ListWatchUpdate<Arc<StoredObject>>,
         network: &mut SimulatedNetwork,
     ) {
+        if self
+            .inventory
+            .as_ref()
+            .is_some_and(|it| it.uploaded_ms.is_none())
+        {
+            return;
+        }
+        if plural == "volumes" {
+            return self.on_volume_update(update, network);
+        }
         let observe = |it: &StoredObject| ObservedTask::new(it.decode()).expect("it has a uid");
         let event = match update {
             ListWatchUpdate::Reset => return self.listed = Some(Vec::new()),
@@ -145,15 +192,9 @@ impl SimulatedHost {
             ListWatchUpdate::Deleted(object) => Event::Deleted(observe(object).id.uid().into()),
             ListWatchUpdate::Item(object) => {
                 let task = observe(object);
-                let behavior = object.value()["metadata"]["labels"][BEHAVIOR_LABEL].as_str();
                 if self.manager.run(&task.id).is_none() {
-                    let process = ModelledProcess {
-                        name: object.name.clone(),
-                        behavior: behavior.unwrap_or_default().to_owned(),
-                        is_pod: false,
-                        started_ms: None,
-                    };
-                    self.processes.insert(task.id.clone(), process);
+                    self.processes
+                        .insert(task.id.clone(), ModelledProcess::new(object));
                 }
                 match &mut self.listed {
                     Some(listed) => return listed.push(task),
@@ -170,6 +211,9 @@ impl SimulatedHost {
         response: TransactionResponse,
         network: &mut SimulatedNetwork,
     ) {
+        if !self.reports.contains_key(&id) {
+            return;
+        }
         let response = match response {
             Ok(results) => {
                 let version = results[0]["metadata"]["resourceVersion"].as_str();
@@ -209,7 +253,8 @@ impl SimulatedHost {
             let metadata = json!({ "uid": report.id.uid(), "resourceVersion": version });
             let patch = json!({ "metadata": metadata, "status": report.status });
             let target = ("stoa.dev/v1", "tasks", report.name.as_str());
-            let write = status_patch(target, patch);
+            let mut write = status_patch(target, patch);
+            write.target.namespace = Some(report.namespace.clone());
             self.last_request += 1;
             let transaction = Transaction::new(Vec::new(), vec![write]);
             network.submit(ApiClient::Agent(self.index), self.last_request, transaction);
@@ -253,8 +298,12 @@ impl SimulatedHost {
     }
 
     fn signal(&mut self, id: RunId, within_ms: u64, code: i32, network: &mut SimulatedNetwork) {
-        let process = self.processes.get(&id).filter(|it| it.started_ms.is_some());
-        self.interrupted.extend(process.map(|it| it.name.clone()));
+        let process = self.processes.get_mut(&id);
+        if let Some(process) = process.filter(|it| it.started_ms.is_some()) {
+            process.is_signalled = true;
+            self.interrupted.push(process.name.clone());
+            self.events.push(HostEvent::Signalled(id.clone()));
+        }
         self.after(within_ms, ProcessEvent::Exit(id, code), network);
     }
 
@@ -265,7 +314,9 @@ impl SimulatedHost {
             .get_mut(&id)
             .expect("a run starts at most once");
         process.started_ms = Some(now_ms);
-        let next = match &*process.behavior {
+        self.events
+            .push(HostEvent::Started(id.clone(), process.clone()));
+        let next = match process.label(BEHAVIOR_LABEL) {
             "serve" => Some((2_500, ProcessEvent::Ready(id.clone(), true))),
             "work" => Some((
                 2_500,
@@ -290,11 +341,15 @@ impl SimulatedHost {
         let is_alive = |id| self.processes.get(id).map(|it| it.started_ms.is_some());
         match event {
             ProcessEvent::Checkpointed(id) => self.handle(Event::Prepared(id, Vec::new()), network),
-            ProcessEvent::Prepared(ref id) if is_alive(id) == Some(false) => {
-                self.handle(Event::Run(id.clone(), RunEvent::Fetched), network);
-            }
+            ProcessEvent::Prepared(ref id) if is_alive(id) == Some(false) => match self.mount(id) {
+                Some(()) => self.handle(Event::Run(id.clone(), RunEvent::Fetched), network),
+                None => self.after(1_000, event, network),
+            },
             ProcessEvent::Ready(ref id, is_ready) if is_alive(id) == Some(true) => {
-                let is_ready = is_ready && self.processes[id].behavior == "serve";
+                let is_ready = is_ready && self.processes[id].label(BEHAVIOR_LABEL) == "serve";
+                self.processes
+                    .entry(id.clone())
+                    .and_modify(|it| it.is_ready = is_ready);
                 self.report_container(id, is_ready, None, network);
             }
             ProcessEvent::Exit(ref id, code) if is_alive(id) == Some(true) => {
@@ -310,7 +365,11 @@ impl SimulatedHost {
     }
 
     fn end(&mut self, id: RunId, cause: ExitCause, network: &mut SimulatedNetwork) {
-        let started_ms = self.processes.remove(&id).and_then(|it| it.started_ms);
+        let process = self.processes.remove(&id);
+        if let Some((_, volume)) = process.as_ref().and_then(ModelledProcess::claim) {
+            self.sync_volume(volume, network);
+        }
+        let started_ms = process.and_then(|it| it.started_ms);
         let now_us = microseconds(self.now_ms(network));
         let exit = RunExit::new(cause, started_ms.map(microseconds), now_us);
         self.handle(Event::Run(id, RunEvent::Ended(exit)), network);

@@ -52,10 +52,20 @@ pub(crate) struct LeaderControllers {
     clock: ClockOffset,
     controllers: ControllerCore,
     workloads: WorkloadCore,
+    /// The lower ids are those of the core that a restart has replaced.
+    first_workload_id: u64,
     /// When the allocator's core, and that of the workloads, must take a step.
     wake_ms: [Option<u64>; 2],
     next_poll_ms: u64,
     watches_tasks: bool,
+}
+
+fn start_workloads(epoch: u64, network: &mut SimulatedNetwork) -> WorkloadCore {
+    let workloads = WorkloadCore::new(epoch, network.draw(0..u64::MAX));
+    for kind in WATCHED_KINDS.iter().filter(|it| workloads.needs(it.plural)) {
+        network.relist((ApiClient::Workloads(epoch), kind.plural));
+    }
+    workloads
 }
 
 impl LeaderControllers {
@@ -73,16 +83,13 @@ impl LeaderControllers {
         for resource in RESOURCE_TYPES.iter().chain(COLLECTED.iter()) {
             network.relist((ApiClient::Controllers(epoch), &resource.plural));
         }
-        let workloads = WorkloadCore::new(epoch, network.draw(0..u64::MAX));
-        for kind in WATCHED_KINDS.iter().filter(|it| workloads.needs(it.plural)) {
-            network.relist((ApiClient::Workloads(epoch), kind.plural));
-        }
         Self {
             epoch,
             run,
             clock,
             controllers,
-            workloads,
+            workloads: start_workloads(epoch, network),
+            first_workload_id: 0,
             wake_ms: [None; 2],
             next_poll_ms: network.now_ms,
             watches_tasks: false,
@@ -148,7 +155,9 @@ impl LeaderControllers {
             return;
         }
         let id = id % REQUESTS_PER_RUN;
-        if client == ApiClient::Workloads(self.epoch) {
+        if client == ApiClient::Workloads(self.epoch)
+            && let Some(id) = id.checked_sub(self.first_workload_id)
+        {
             let now = timestamp(self.clock.local_ms(network.now_ms));
             let written = |result: &_| manifests::codec::from_value(result).unwrap_or_default();
             let response = response.map(|results| results.iter().map(written).collect());
@@ -189,6 +198,12 @@ impl LeaderControllers {
         }
         if self.wake_ms[1].is_some_and(|at_ms| at_ms <= now_ms) {
             let client = ApiClient::Workloads(self.epoch);
+            if self.workloads.needs_restart() {
+                network.disconnect(client);
+                self.workloads = start_workloads(self.epoch, network);
+                self.first_workload_id = REQUESTS_PER_RUN / 2;
+                self.watches_tasks = false;
+            }
             if self.workloads.needs("tasks") && !std::mem::replace(&mut self.watches_tasks, true) {
                 network.relist((client, "tasks"));
             }
@@ -196,7 +211,8 @@ impl LeaderControllers {
             let wake_ms = step.wake_at.map(|at| at.as_millisecond().unsigned_abs());
             self.wake_ms[1] = wake_ms.map(later);
             for (id, transaction) in step.transactions {
-                network.submit(client, self.run * REQUESTS_PER_RUN + id, transaction);
+                let id = self.run * REQUESTS_PER_RUN + self.first_workload_id + id;
+                network.submit(client, id, transaction);
             }
         }
     }
@@ -217,9 +233,8 @@ impl LeaderControllers {
             }
             Effect::VerifyOwners(owners) => {
                 let verified = owners.into_iter().map(|owner| {
-                    let (resource, key) = (&owner.object.resource_type, &owner.object.key);
-                    let found = server.get(&resource.plural, &key.name);
-                    let exists = found.is_some_and(|it| it["metadata"]["uid"] == *owner.uid);
+                    let mut all = server.all(&owner.object.resource_type.plural);
+                    let exists = all.any(|it| it.value()["metadata"]["uid"] == *owner.uid);
                     (owner, Some(exists))
                 });
                 self.handle(Event::OwnersVerified(verified.collect()), network.now_ms);

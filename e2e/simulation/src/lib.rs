@@ -5,8 +5,9 @@
 //! Only processes and transport are modelled. The crate reads no clock and does no I/O, so a seed
 //! always gives the same run.
 //!
-//! Start reading at `world.rs`. Two campaigns run in it: `workload_campaign.rs` changes one workload
-//! (`scenario.rs`, `checks.rs`), and `outage_campaign.rs` takes the servers away from a whole cluster.
+//! Start reading at `world.rs`. Three campaigns run in it: `workload_campaign.rs` changes one workload
+//! (`scenario.rs`, `checks.rs`), `outage_campaign.rs` takes the servers away from a whole cluster, and
+//! `restore_campaign.rs` returns them to a snapshot.
 //! [`allocator`] is a second simulation, of the allocator alone, which scripts drive.
 //!
 //! Its own tests run a few seeds, and show that each check finds a violation.
@@ -39,11 +40,14 @@ mod checks;
 
 mod outage_campaign;
 
+mod restore_campaign;
+
 pub mod allocator;
 
 #[cfg(test)]
 mod tests;
 
 pub use outage_campaign::run_outage_seed;
+pub use restore_campaign::run_restore_seed;
 pub use workload_campaign::run_seed;
 pub use world::SeedSummary;

@@ -120,6 +120,11 @@ impl SimulatedReplicas {
         }
     }
 
+    /// New servers do not know when the old ones last worked.
+    pub(crate) fn forget_contacts(&mut self) {
+        self.contacts = Default::default();
+    }
+
     /// Returns the epoch of a leader that now tries to start its controllers.
     pub(crate) fn elect(&mut self, epoch: u64, network: &mut SimulatedNetwork) -> Option<u64> {
         if self.controllers.is_some() || network.now_ms < self.next_start_ms {

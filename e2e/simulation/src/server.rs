@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use apiserver::{MemoryApiServer, MemoryReconcilers};
+use apiserver::{MemoryApiServer, MemoryReconcilers, MemoryRestoreWrite};
 use client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
@@ -29,7 +29,7 @@ pub(crate) struct StoredObject {
     pub plural: String,
     pub name: String,
     pub json: String,
-    key: bytes::Bytes,
+    pub key: bytes::Bytes,
     value: OnceLock<Value>,
 }
 
@@ -43,6 +43,8 @@ pub(crate) struct StoredChange {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SimulatedServer {
     pub api: MemoryApiServer,
+    /// The id of the cluster, from 1. Only the campaign of restores has one.
+    pub cluster: Option<u64>,
     /// The name of each [`ApiClient::Agent`].
     pub agent_names: Vec<String>,
     /// Events take much of the time, and only their expiry reads them.
@@ -279,6 +281,27 @@ impl SimulatedServer {
             }
             Err(error) => (Err(failure_status(&error)), Vec::new()),
         }
+    }
+
+    pub(crate) fn commit_own(
+        &mut self,
+        write: MemoryRestoreWrite<'_>,
+        now: Timestamp,
+    ) -> Result<Vec<KeyChange>, StatusError> {
+        self.requests += 1;
+        self.api.commit_own(write, now, self.requests.into())
+    }
+
+    /// Becomes a new cluster with the objects of an earlier clone.
+    pub(crate) fn restore(&mut self, snapshot: &Self) {
+        self.api.restore(&snapshot.api);
+        self.objects.clone_from(&snapshot.objects);
+        self.applied.clone_from(&snapshot.applied);
+        self.cluster = self.cluster.map(|id| id + 1);
+    }
+
+    pub(crate) fn is_restored(&self) -> bool {
+        self.cluster > Some(1)
     }
 
     /// Updates the objects that lists and checks read.

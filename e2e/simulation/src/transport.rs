@@ -151,7 +151,7 @@ impl SimulatedNetwork {
         self.chance(self.fault_rate)
     }
 
-    fn delay_ms(&mut self) -> u64 {
+    pub(crate) fn delay_ms(&mut self) -> u64 {
         let range = if self.is_faulty() { 50..4_000 } else { 1..10 };
         self.draw(range)
     }
@@ -209,6 +209,15 @@ impl SimulatedNetwork {
         let message = SimulatedMessage::Response(request.client, request.id, response);
         let delay_ms = self.delay_ms();
         self.schedule(delay_ms, message);
+    }
+
+    /// Turns the responses on their way into failures, because their servers are gone.
+    pub(crate) fn fail_responses(&mut self) {
+        for message in self.queue.values_mut() {
+            if let SimulatedMessage::Response(_, _, response) = message {
+                *response = Err(FailureStatus::from_response(503, b""));
+            }
+        }
     }
 
     /// Cuts a watch, which loses the updates on their way, and has its client list again.

@@ -1,9 +1,14 @@
 //! `SimulatedWorld`: the servers, the hosts and the network between them, in virtual time.
 
+mod restore;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use apiserver::MemoryRestoreWrite;
 use client::ListWatchUpdate;
 use manifests::bundle::{Transaction, TransactionOperation, TransactionVerb};
+use manifests::wire::AgentInventory;
 use serde_json::{Value, json};
 use store::KeyChange;
 
@@ -35,6 +40,8 @@ pub struct SeedSummary {
     pub epoch: u64,
     /// One line for each request, fault and change of leader, if the run was traced.
     pub trace: Vec<String>,
+    /// What has occurred in a seed of the campaign of restores.
+    pub situations: BTreeSet<&'static str>,
 }
 
 /// Judges the state after each transaction.
@@ -45,6 +52,16 @@ pub(crate) trait CommitChecker {
         changes: &[StoredChange],
         server: &SimulatedServer,
     ) -> Result<(), String>;
+
+    /// Judges the hosts after each step.
+    fn check_step(
+        &mut self,
+        hosts: &mut [SimulatedHost],
+        _server: &SimulatedServer,
+        _now_ms: u64,
+    ) -> Result<(), String> {
+        check_processes(hosts)
+    }
 }
 
 #[derive(Debug)]
@@ -56,6 +73,8 @@ pub(crate) struct SimulatedWorld<C> {
     pub provider: Option<SimulatedProvider>,
     pub loops: PeriodicLoops,
     pub checker: C,
+    /// Lets a test make the agents report less.
+    pub alter_inventory: fn(&mut AgentInventory),
     summary: SeedSummary,
     is_traced: bool,
 }
@@ -76,6 +95,7 @@ impl<C: CommitChecker> SimulatedWorld<C> {
             hosts: Vec::new(),
             provider: None,
             checker,
+            alter_inventory: |_| (),
             summary: SeedSummary::default(),
             is_traced,
         }
@@ -105,7 +125,12 @@ impl<C: CommitChecker> SimulatedWorld<C> {
     }
 
     fn start_host(&mut self, name: &str) {
-        let host = SimulatedHost::start(self.hosts.len(), name, &mut self.network);
+        let host = SimulatedHost::start(
+            self.hosts.len(),
+            name,
+            self.server.cluster,
+            &mut self.network,
+        );
         self.server.agent_names.push(name.to_owned());
         self.hosts.push(host);
     }
@@ -140,18 +165,24 @@ impl<C: CommitChecker> SimulatedWorld<C> {
                 self.deliver(message)?;
             }
             self.step_provider()?;
+            self.step_uploads()?;
             for host in self.hosts.iter_mut().filter(|host| !host.is_off) {
                 host.step(&mut self.network);
             }
             self.replicas
                 .step(&self.server, &mut self.hosts, &mut self.network);
             self.step_periodic()?;
-            check_processes(&self.hosts)?;
+            self.checker
+                .check_step(&mut self.hosts, &self.server, now_ms)?;
             if now_ms >= until_ms {
                 return Ok(());
             }
             let timers = self.hosts.iter().filter_map(SimulatedHost::next_ms);
-            let timers = timers.chain(self.network.next_ms());
+            let uploads = self
+                .hosts
+                .iter()
+                .filter_map(|it| it.inventory.as_ref()?.next_ms());
+            let timers = timers.chain(uploads).chain(self.network.next_ms());
             let timers = timers.chain(self.provider.as_ref().and_then(|it| it.next_ms(now_ms)));
             let next_ms = timers.fold(self.replicas.next_ms(now_ms), u64::min);
             self.network.now_ms = next_ms.clamp(now_ms + 1, until_ms);
@@ -170,6 +201,9 @@ impl<C: CommitChecker> SimulatedWorld<C> {
         let local_ms = self.replicas.leader_clock().local_ms(self.network.now_ms);
         let restored = self.server.ensure_system_objects(timestamp(local_ms));
         self.publish_own(restored.map_err(|error| format!("the leader cannot start: {error}"))?)?;
+        if let Some(id) = self.server.cluster {
+            self.commit_own(MemoryRestoreWrite::RecordCluster(&id.to_string()))?;
+        }
         let fence = lease("stoa-controllers", &json!({}));
         if self.transact(ApiClient::Controllers(epoch), vec![fence])? {
             self.trace(|| format!("the controllers of epoch {epoch} start"));
@@ -186,13 +220,16 @@ impl<C: CommitChecker> SimulatedWorld<C> {
         for change in changes.unwrap_or_default() {
             self.trace(|| format!("{change:?}"));
             match change {
+                // A restore has lost its Agent, without which it cannot join.
+                HostChange::Joins(name)
+                    if self.server.is_restored() && self.server.get("agents", &name).is_none() => {}
                 HostChange::Joins(name) => {
                     self.start_host(&name);
                     let client = ApiClient::Agent(self.hosts.len() - 1);
                     self.write(client, registration(&name))?;
                 }
                 HostChange::Stops(name) => {
-                    let host = self.hosts.iter_mut().find(|host| host.name == name);
+                    let host = self.hosts.iter_mut().rfind(|host| host.name == name);
                     host.map(SimulatedHost::switch_off);
                 }
             }
@@ -266,8 +303,8 @@ impl<C: CommitChecker> SimulatedWorld<C> {
 
     fn on_update(&mut self, watch: WatchId, update: &ListWatchUpdate<Arc<StoredObject>>) {
         let now_ms = self.network.now_ms;
-        if let (ApiClient::Agent(index), _) = watch {
-            self.hosts[index].on_update(update, &mut self.network);
+        if let (ApiClient::Agent(index), plural) = watch {
+            self.hosts[index].on_update(plural, update, &mut self.network);
         } else if let ((ApiClient::Provisioner, plural), Some(provider)) =
             (watch, &mut self.provider)
         {
@@ -311,7 +348,11 @@ impl<C: CommitChecker> SimulatedWorld<C> {
             request.client,
             ApiClient::Controllers(epoch) | ApiClient::Workloads(epoch) if epoch < self.server.api.epoch
         );
+        // A report may be about a task that the snapshot has on another agent.
+        let may_be_forbidden =
+            self.server.is_restored() && matches!(request.client, ApiClient::Agent(_));
         if let Err(status) = &response
+            && !(may_be_forbidden && status.code == 403)
             && !is_deposed
             && !matches!(status.code, 404 | 409)
             && !(self.server.api.are_webhooks_down && matches!(status.code, 403 | 500))
@@ -344,7 +385,9 @@ impl<C: CommitChecker> SimulatedWorld<C> {
         changes
             .iter()
             .for_each(|it| self.loops.reconcilers.observe(it));
+        let assigned = self.assigned_objects();
         let changes = self.server.record(changes);
+        self.notify_former_agents(&assigned, &changes);
         self.checker.check_commit(client, &changes, &self.server)?;
         for change in changes {
             let object = Arc::clone(&change.object);

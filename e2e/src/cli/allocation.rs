@@ -95,7 +95,7 @@ fn run_history(seed: u64) -> Option<String> {
 }
 
 /// Runs one seed, and describes its failure.
-pub(super) type SeedRun = fn(u64) -> Option<String>;
+type SeedRun = fn(u64) -> Option<String>;
 
 pub(super) fn parse_range(text: &str) -> TestResult<(u64, u64)> {
     let pair = text.split_once("..");
@@ -109,7 +109,7 @@ pub(super) fn first_failure(
     from: u64,
     to: u64,
     threads: usize,
-    run_seed: SeedRun,
+    run_seed: impl Fn(u64) -> Option<String> + Sync,
 ) -> Option<(u64, String)> {
     let (next, stop) = (AtomicU64::new(from), AtomicBool::new(false));
     let found: Mutex<Vec<(u64, String)>> = Mutex::new(Vec::new());

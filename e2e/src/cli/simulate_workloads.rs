@@ -1,12 +1,16 @@
 //! `stoa-e2e simulate-workloads`: runs seeds of the simulation of workloads.
 #![expect(clippy::print_stdout, reason = "this command prints its results")]
 
+use std::collections::BTreeMap;
 use std::panic::catch_unwind;
 use std::process::ExitCode;
+use std::sync::mpsc;
 
 use harness::TestResult;
 
 use super::allocation::{first_failure, parse_range};
+
+type SimulatedSeed = fn(u64, bool) -> Result<simulation::SeedSummary, String>;
 
 /// Flags of `stoa-e2e simulate-workloads`.
 #[derive(Clone, Debug, clap::Args)]
@@ -20,6 +24,9 @@ pub(crate) struct Args {
     /// Run the campaign of outages: lost servers, partitions, lost zones, dead webhooks and skewed clocks.
     #[arg(long)]
     outages: bool,
+    /// Run the campaign of restores from snapshots of random age.
+    #[arg(long, conflicts_with = "outages")]
+    restores: bool,
     /// Print every request and fault of a seed that fails.
     #[arg(long)]
     trace: bool,
@@ -34,28 +41,32 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
         Ok(count) => (0, count),
         Err(_) => parse_range(&args.seeds)?,
     };
-    let run_seed = match (args.outages, args.trace) {
-        (false, false) => violation::<false, false>,
-        (false, true) => violation::<false, true>,
-        (true, false) => violation::<true, false>,
-        (true, true) => violation::<true, true>,
+    let (flag, run_seed): (_, SimulatedSeed) = match (args.outages, args.restores) {
+        (true, _) => (" --outages", simulation::run_outage_seed),
+        (_, true) => (" --restores", simulation::run_restore_seed),
+        (false, false) => ("", simulation::run_seed),
     };
-    let Some((seed, message)) = first_failure(from, to, args.threads.max(1), run_seed) else {
+    let (sender, situations) = mpsc::channel();
+    let is_traced = args.trace;
+    let violation = |seed: u64| match catch_unwind(|| run_seed(seed, is_traced)) {
+        Ok(outcome) => outcome
+            .map(|summary| _ = sender.send(summary.situations))
+            .err(),
+        Err(_) => Some("it panicked".to_owned()),
+    };
+    let Some((seed, message)) = first_failure(from, to, args.threads.max(1), violation) else {
+        let mut counts = BTreeMap::<_, u64>::new();
+        for situation in situations.try_iter().flatten() {
+            *counts.entry(situation).or_default() += 1;
+        }
+        for (situation, count) in counts {
+            println!("{count:>6} seeds: {situation}");
+        }
         println!("{} seeds passed every check", to - from);
         return Ok(ExitCode::SUCCESS);
     };
     println!("seed {seed} FAILED: {message}");
     let next = seed + 1;
-    let outages = if args.outages { " --outages" } else { "" };
-    println!("to reproduce: stoa-e2e simulate-workloads{outages} --seeds {seed}..{next} --trace");
+    println!("to reproduce: stoa-e2e simulate-workloads{flag} --seeds {seed}..{next} --trace");
     Ok(ExitCode::FAILURE)
-}
-
-fn violation<const HAS_OUTAGES: bool, const IS_TRACED: bool>(seed: u64) -> Option<String> {
-    let run_seed = match HAS_OUTAGES {
-        true => simulation::run_outage_seed,
-        false => simulation::run_seed,
-    };
-    let checked = catch_unwind(|| run_seed(seed, IS_TRACED).err());
-    checked.unwrap_or_else(|_| Some("it panicked".to_owned()))
 }
