@@ -119,7 +119,13 @@ fn latest_reconnect_ms(recovery: &RecoveryStatus, disconnected_ms: u64) -> Optio
         }
     }
     let is_cause = |outage: &&Range<u64>| {
-        outage.start <= disconnected_ms + margin_ms && disconnected_ms <= outage.end + margin_ms
+        // Each further election restarts the wait for that Lease.
+        let delay_ms = outage
+            .end
+            .saturating_sub(outage.start)
+            .min(RECONNECT_BACKOFF_MAX_MS);
+        outage.start <= disconnected_ms + margin_ms
+            && disconnected_ms <= outage.end + delay_ms + margin_ms
     };
     let causes = joined.iter().filter(is_cause);
     causes.map(reconnect_ms).max()
@@ -352,6 +358,11 @@ mod tests {
             latest_reconnect_ms(&serde_json::from_value(status).unwrap(), 100_000).unwrap() / 1_000
         };
         assert_eq!(reconnect_s(&[(100, 160)]), 360);
+        assert_eq!(
+            reconnect_s(&[(10, 70)]),
+            270,
+            "noticed 30 s after the outage"
+        );
         assert_eq!(reconnect_s(&[(100, 160), (220, 230)]), 640);
         assert_eq!(reconnect_s(&[(100, 160), (370, 380)]), 360);
     }
