@@ -303,3 +303,23 @@ fn a_volume_replaces_an_empty_one_of_its_name() {
     report(&mut cluster, &volume("a", "n", 8));
     assert_eq!(field(&cluster, "Volume", "/metadata/uid"), json!(["a"]));
 }
+
+#[test]
+fn a_tenants_volumes_return_with_its_pool_and_without_its_namespace() {
+    let mut cluster = restored(&[object("ResourcePool", json!({"namespaces": ["n"]}))]);
+    for (uid, namespace) in [("a", "kube-system"), ("b", "newer")] {
+        let mut batch = volume(uid, "n", 8);
+        let reported = &mut batch["volumes"][0]["object"];
+        reported["spec"]["pool"] = "x".into();
+        reported["metadata"]["namespace"] = namespace.into();
+        report(&mut cluster, &batch);
+    }
+    assert_eq!(
+        field(&cluster, "Volume", "/metadata/namespace"),
+        json!(["kube-system", "newer"])
+    );
+    assert_eq!(
+        field(&cluster, "Namespace", "/metadata/name"),
+        json!(["kube-system", "n"])
+    );
+}

@@ -1,7 +1,7 @@
 //! Compares a reported volume with the Volumes of a restored cluster. One that is newer than the snapshot
 //! becomes an object again, with its uid, which names its directory. One that has grown keeps its size.
 
-use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
+use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use manifests::kinds::agent_group::is_borrowed;
@@ -51,17 +51,11 @@ impl InventoryPlan<'_, '_> {
         self.read(like.namespace().as_deref(), &like.name_any())
     }
 
-    /// Creates the volume's namespace, and moves a Volume that had its name earlier. Returns `None` if the
-    /// name is taken.
+    /// Moves a Volume that had this one's name earlier. Returns `None` if the name is taken.
     fn free_name(&mut self, volume: &VolumeObject) -> Option<()> {
         let name = volume.namespace()?;
         if self.is_namespace_newer(&name, volume.creation_timestamp().as_ref()) {
             return None;
-        }
-        if self.read::<Namespace>(None, &name).is_none() {
-            let mut namespace = Namespace::default();
-            namespace.metadata.name = Some(name.clone());
-            self.create(&namespace)?;
         }
         let Some(other) = self.stored_volume(volume) else {
             return Some(());
