@@ -49,6 +49,7 @@ use super::sync::heartbeat::HeartbeatState;
 use super::sync::identity::joined_name;
 use super::sync::instance::AgentInstance;
 use super::sync::inventory::{InventoryUploader, RunListQuery};
+use super::sync::register::AgentRegistration;
 use super::sync::tls::AgentTlsConfigs;
 use super::sync::tunnels::TunnelDialer;
 use super::sync::watch::TaskSubscribers;
@@ -310,6 +311,20 @@ impl Service {
         }
     }
 
+    fn inventory(
+        &self,
+        agent: &AgentRegistration,
+        run_queries: mpsc::Sender<RunListQuery>,
+    ) -> Arc<InventoryUploader> {
+        let data_dir = self.data_dir.clone();
+        Arc::new(InventoryUploader::open(
+            data_dir,
+            known_volumes,
+            agent.clone(),
+            run_queries,
+        ))
+    }
+
     /// Joins the cluster, then runs the components that depend on the servers. They run until the
     /// agent stops.
     async fn connect(
@@ -330,6 +345,7 @@ impl Service {
         let agent = self.registration(not_enforced);
         let routing = self.service_network_config(&preparer, &servers, &agent);
         let router = self.api_router(&preparer, &servers, run_queries.clone());
+        let inventory = self.inventory(&agent, run_queries);
         let disk_monitor = self.disk_monitor(&events);
         let agent_info = self.agent_info().map_err(AgentRunError::Recover)?;
         let executors =
@@ -352,13 +368,6 @@ impl Service {
         let own = (&*self.options.name, &*self.address);
         let mesos_api = MesosAgentApi::new(host, objects, direct.clone(), own);
         let period_ms = self.options.heartbeat_ms;
-        let inventory = InventoryUploader::open(
-            self.data_dir.clone(),
-            known_volumes,
-            agent.clone(),
-            run_queries,
-        );
-        let inventory = Arc::new(inventory);
         tasks.spawn(inventory.clone().complete_uploads(client.clone()));
         let (name, tls) = (agent.name.clone(), tls_configs.client_config());
         let dialer = TunnelDialer::new(name, tls, router.clone(), http::CONNECTIONS_MAX);
@@ -387,11 +396,7 @@ impl Service {
         let name = self.options.name;
         tasks.spawn(preparer.networks.clone().join(client.clone(), name.clone()));
         let api = (client.clone(), name.clone());
-        tasks.spawn(
-            preparer
-                .clone()
-                .sync(api, inventory.clone(), self.options.csi_timeout),
-        );
+        tasks.spawn(preparer.sync(api, inventory.clone(), self.options.csi_timeout));
         let own = (name, self.instance);
         tasks.spawn(watch::run(client.clone(), own, subscribers, inventory));
         let writer = executor::write_statuses(client.clone(), executor_outbox, executor_events);

@@ -141,6 +141,34 @@ fn a_group_grows_for_a_gang_and_returns_to_zero() {
 }
 
 #[test]
+fn a_host_that_is_newer_than_a_restored_snapshot_is_held() {
+    host::run_test(async || {
+        let mut cluster = TestCluster::start(ClusterConfig::new(1, 0)).await?;
+        apply(&cluster, &group("local", "max: 1")).await?;
+        stoa(&cluster, "snapshot save backup.stoa").await?;
+        let start = local_host(&cluster, "start")?;
+        let stop = local_host(&cluster, "stop")?;
+        let _provisioner = provision(&cluster, "local", &["--start", &start, "--stop", &stop])?;
+        apply(&cluster, &group("local", "min: 1, max: 1")).await?;
+        prints(&cluster, "get agents", "Ready").await?;
+
+        cluster.kill("s1").await?;
+        let snapshot = cluster.root().join("backup.stoa");
+        cluster.restore("s1", &snapshot).await?;
+        cluster.wait_servers_ready().await?;
+        prints(&cluster, "get agents", "256Mi").await?;
+        prints(&cluster, "recovery list", "HeldHost").await?;
+        prints(&cluster, "why", "held since the restore: agent/local-").await?;
+        let name = stoa(&cluster, "recovery list -o name").await?;
+        stoa(&cluster, &format!("recovery discard {}", name.trim())).await?;
+        prints(&cluster, "get agents -o jsonpath=<{.items[*].kind}>", "<>").await?;
+        assert_eq!(std::fs::read_dir(cluster.root().join("hosts"))?.count(), 0);
+        cluster.finish();
+        Ok(())
+    });
+}
+
+#[test]
 fn failed_and_hung_starts_are_stopped_and_another_group_is_tried() {
     host::run_test(async || {
         let cluster = TestCluster::start(ClusterConfig::new(1, 0)).await?;

@@ -100,7 +100,12 @@ fn a_pod_restarts_on_the_repaired_file_system_of_its_claim() {
         wait_for(&client, &pod, |pod| has_condition(pod, "Ready")).await?;
         wait_for_lines(&rows, 2).await?;
         wait_for(&client, &claim, |it| !has_condition(it, "FileSystemFailed")).await?;
+        std::fs::write(rows.with_file_name("filler"), vec![1; 64 << 20]).expect_err("it is full");
         cluster.stoa(&["delete", "pod/db"]).await?.ok()?;
+        stoa(&cluster, "claim export rows full.tar").await?.ok()?;
+        stoa(&cluster, "claim import rows full.tar --overwrite")
+            .await?
+            .ok()?;
         delete_claim(&cluster, &client, "a1").await?;
         cluster.finish();
         Ok(())
