@@ -198,6 +198,7 @@ impl RunEntry {
         let is_aborting = matches!(self.run, RunState::Aborting { .. });
         let is_retried = self.backoff.is_some() && self.detail_due_ms.is_some();
         !self.is_abandoned
+            && !matches!(self.run, RunState::Reported { .. })
             && self.reported.is_none()
             && (self.is_dirty || is_aborting || is_retried)
     }

@@ -143,3 +143,18 @@ fn a_replica_that_only_the_snapshot_has_does_not_start() {
     restored.manager.inventory_after_restore();
     assert_eq!(restored.synced(list()), "settle 0 Forgotten");
 }
+
+#[test]
+fn an_inventory_is_complete_if_the_watch_shows_a_refused_status() {
+    let mut fixture = ManagerFixture::finished();
+    fixture.inventory();
+    fixture.synced(vec![observed_task(0, 12, "Running", &json!({}))]);
+    let mut batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
+    fixture.handle(Event::ReportResponses(vec![(
+        batch.remove(0),
+        ReportResponse::Stale,
+    )]));
+    assert_eq!(fixture.report(20), "");
+    fixture.observe(0, 20, "Finished");
+    assert!(fixture.manager.has_reported_inventory());
+}
