@@ -212,7 +212,11 @@ impl MetricInputs<'_> {
         let by_name: BTreeMap<_, _> = named.collect();
         let mut totals = [UsageTotal::default(); 3];
         for pod in self.pods.iter().filter(|pod| pods::is_active(pod)) {
-            let used = by_name.get(&Some(pod.name()));
+            // It has had no traffic because the servers lost its agent, not because the load fell.
+            let reason = pods::condition(pod, "Ready").and_then(|it| it.reason.as_deref());
+            let used = by_name
+                .get(&Some(pod.name()))
+                .filter(|_| reason != Some("NodeNotReady"));
             let (group, used) = match used.and_then(|one| metric.usage(one)) {
                 _ if pods::phase(pod) == "Pending" => (1, 0),
                 None => (2, 0),

@@ -9,6 +9,9 @@ use super::*;
 const MISSING: i64 = -1;
 const STARTING: i64 = -2;
 
+/// The usage of a Pod whose agent has just returned from a partition.
+const RETURNING: i64 = -3;
+
 struct AutoscalerFixture {
     autoscaler: HorizontalPodAutoscaler,
     history: ScaleHistory,
@@ -23,13 +26,14 @@ fn cpu_percent(percent: i32) -> Value {
 fn target(usage: &[i64]) -> ScaleTarget {
     let pod = |(index, used): (usize, &i64)| {
         let ready = if *used == STARTING { "False" } else { "True" };
+        let reason = (*used == RETURNING).then_some("NodeNotReady");
         let resources = json!({ "requests": { "cpu": "1" } });
         let pod = json!({
             "metadata": { "name": format!("p{index}") },
             "spec": { "containers": [{ "name": "c", "resources": resources }] },
             "status": {
                 "phase": "Running", "startTime": "2030-01-01T00:00:00Z",
-                "conditions": [{ "type": "Ready", "status": ready }],
+                "conditions": [{ "type": "Ready", "status": ready, "reason": reason }],
             },
         });
         serde_json::from_value(pod).unwrap()
@@ -166,4 +170,11 @@ fn autoscalers_of_the_same_pods_stop() {
     reject_shared_pods(&autoscalers, &mut targets);
     let stopped = targets.map(|target| target.unwrap().pods.is_err());
     assert_eq!(stopped, [true, false, true]);
+}
+
+#[test]
+fn pods_that_a_partition_has_left_idle_are_not_scaled_away() {
+    let mut fixture = AutoscalerFixture::new(&json!({}));
+    fixture.after(0, &[500; 3]);
+    assert_eq!(fixture.after(600, &[RETURNING; 3]), 3);
 }
