@@ -28,6 +28,8 @@ pub(crate) mod sync;
 
 pub(crate) mod volume;
 
+pub(crate) mod disk_monitor;
+
 pub(crate) mod http;
 
 pub(crate) mod streaming;

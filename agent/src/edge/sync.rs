@@ -3,8 +3,6 @@
 
 pub(crate) mod address;
 mod candidacy;
-pub(crate) mod disk_offer;
-pub(crate) mod disk_space;
 pub(crate) mod heartbeat;
 pub(crate) mod identity;
 pub(crate) mod instance;

@@ -22,6 +22,7 @@ use tokio::sync::mpsc;
 use tracing::warn;
 
 use super::{AgentRunError, AgentStartError, Service};
+use crate::edge::disk_monitor::disk_offer;
 use crate::edge::event_writer::PodEventWriter;
 use crate::edge::http::metrics::{self, AgentMetricsState};
 use crate::edge::prepare::{PreparerConfig, RunPreparer};
@@ -30,7 +31,6 @@ use crate::edge::service_network::StartingSockets;
 use crate::edge::service_network::listeners::ListenerSettings;
 use crate::edge::service_network::{ServiceNetwork, ServiceNetworkConfig};
 use crate::edge::standby::StandbyLink;
-use crate::edge::sync::disk_offer;
 use crate::edge::sync::identity::joined_name;
 use crate::edge::sync::instance::AgentInstance;
 use crate::edge::sync::inventory::RunListQuery;

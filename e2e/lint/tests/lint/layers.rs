@@ -248,7 +248,7 @@ const TABLES: &[LayerTable] = &[
             &["event_writer", "kubelet_dirs", "standby", "device_records"],
             &["sync"],
             &["probe", "volume", "gpu", "pressure"],
-            &["service_network", "device_plugins"],
+            &["service_network", "device_plugins", "disk_monitor"],
             &["http", "executor", "prepare"],
             &["streaming", "lifecycle"],
             &["mesos_api", "shutdown"],

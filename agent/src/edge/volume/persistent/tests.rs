@@ -9,7 +9,7 @@ use serde_json::json;
 use super::directory::{CREATION, DELETION, initial_record};
 use super::reconcile::VolumeReport;
 use super::*;
-use crate::edge::sync::disk_offer::initial_amount;
+use crate::edge::disk_monitor::disk_offer::initial_amount;
 use crate::edge::volume::volume_dirs::unmount_below;
 
 const MIB: usize = 1 << 20;

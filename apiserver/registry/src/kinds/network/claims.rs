@@ -38,7 +38,7 @@ pub(crate) enum ServiceClaim {
 
 /// The part that both kinds of record have.
 #[derive(Debug, Deserialize)]
-struct ClaimRecord {
+struct NetworkClaimRecord {
     spec: IPAddressSpec,
 }
 
@@ -159,7 +159,7 @@ fn name_of(service: &ParentReference) -> (&str, &str) {
 
 fn parent_in(record: &Value) -> Option<ParentReference> {
     Some(
-        codec::from_value::<ClaimRecord>(record)
+        codec::from_value::<NetworkClaimRecord>(record)
             .ok()?
             .spec
             .parent_ref,

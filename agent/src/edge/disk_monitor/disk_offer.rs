@@ -15,7 +15,7 @@ use serde_json::json;
 use tokio::task::spawn_blocking;
 use tracing::debug;
 
-use super::disk_space::DiskMonitor;
+use super::DiskMonitor;
 use crate::edge::pressure::{charged_disk_usage, run_files};
 use crate::edge::volume::PersistentVolumes;
 

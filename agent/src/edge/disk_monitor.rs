@@ -1,6 +1,8 @@
 //! Monitors the agent's free disk space. When space is low, deletes expendable files and sets the
 //! Agent's `DiskPressure` condition, so that no new tasks are placed on this agent.
 
+pub(crate) mod disk_offer;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +19,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-use super::disk_offer;
 use crate::edge::pressure::report_conditions;
 use crate::task::Event;
 
