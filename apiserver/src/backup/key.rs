@@ -160,3 +160,23 @@ impl ClusterKeys {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_a_key_that_an_editor_has_saved() {
+        let key = BackupKey {
+            generation: 1,
+            secret: [7; SECRET_BYTES],
+        };
+        let text = format!("\u{feff}{}", key.text().replace('\n', "\r\n"));
+        let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for bytes in [text.into_bytes(), utf16] {
+            std::fs::write(file.path(), bytes).unwrap();
+            assert_eq!(BackupKey::read(file.path()).unwrap(), key);
+        }
+    }
+}
