@@ -156,7 +156,7 @@ def next_copy() -> str:
 
 
 def scenario() -> None:
-    fetch, restore, inspect = code_blocks("runbook.md", "Restore")[:3]
+    fetch, restore, inspect, review = code_blocks("runbook.md", "Restore")
     sh("stoa create namespace shop; stoa create secret generic db -n shop --from-literal TZ=UTC")
     older = Database("db")
     snapshot = next_copy()
@@ -173,6 +173,9 @@ def scenario() -> None:
         wait_for_voter(name)
     print(sh(inspect))
     newer.apply()
+    wait(lambda: attempt("stoa get pvc data-newer-0 -n shop | grep Bound"))
+    print(sh(review))
+    wait(lambda: "Nothing is held" in sh("stoa recovery list"))
     older.check("after the restore")
     newer.check("after the restore")
 
