@@ -164,6 +164,13 @@ impl<'a> StatefulSetSync<'a> {
             return plan;
         }
         let mut batch = PodBatch::new(plan, self.set, self.context);
+        if self.context.recovery.is_restored() {
+            for (_, pod) in self.pods.range(self.ordinals.clone()) {
+                if !(pods::is_pending(pod) || pods::is_finished(pod) || pod.is_terminating()) {
+                    self.restore_claims(&mut batch, pod);
+                }
+            }
+        }
         let is_ordered = self.spec.pod_management_policy.as_deref() != Some("Parallel");
         if is_ordered {
             let blocker = self
@@ -229,9 +236,7 @@ impl<'a> StatefulSetSync<'a> {
                     at if at > now => batch.plan.requeue(at),
                     _ => _ = batch.delete(pod),
                 }
-            } else if pods::is_pending(pod)
-                || self.context.recovery.is_restored() && !pod.is_terminating()
-            {
+            } else if pods::is_pending(pod) {
                 self.restore_claims(batch, pod);
             }
             return true;

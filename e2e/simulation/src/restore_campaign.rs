@@ -51,7 +51,7 @@ impl RestoreRun {
         let mut server = SimulatedServer::new(false);
         server.cluster = Some(1);
         Self {
-            user: SimulatedUser::draw(&mut network),
+            user: SimulatedUser::draw(seed, &mut network),
             world: SimulatedWorld::new(
                 network,
                 server,

@@ -316,7 +316,14 @@ fn the_removal_of_a_claim_wakes_its_set() {
 
 #[test]
 fn a_running_pod_gets_the_claim_that_a_snapshot_lacks() {
-    let mut fixture = with_claims("Retain/Retain", "web-0 web-1", "0");
-    fixture.set_restored();
-    assert_eq!(storage_writes(&fixture.reconcile("web")), "Create claim-1");
+    for policy in ["OrderedReady", "Parallel"] {
+        let spec = json!({
+            "replicas": 2, "podManagementPolicy": policy,
+            "volumeClaimTemplates": [{"metadata": {"name": "my-data"}, "spec": {}}],
+        });
+        let mut fixture = fixture(&spec, "web-0 web-1");
+        fixture.put(CLAIMS, json!({"metadata": {"name": "my-data-web-0"}}));
+        fixture.set_restored();
+        assert_eq!(storage_writes(&fixture.reconcile("web")), "Create claim-1");
+    }
 }

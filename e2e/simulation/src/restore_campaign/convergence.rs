@@ -88,9 +88,10 @@ fn check_host(host: &SimulatedHost, world: &RestoredWorld) -> Result<(), String>
 }
 
 /// Each replica runs on the volume of its claim. Only one whose data the user has deleted may wait, because
-/// it must not start empty in silence.
+/// it must not start empty in silence, and those that are ordered after it.
 fn check_stateful_set(set: &StoredObject, world: &RestoredWorld) -> Result<(), String> {
-    (0..number(&set.value()["spec"]["replicas"])).try_for_each(|ordinal| {
+    let spec = &set.value()["spec"];
+    for ordinal in 0..number(&spec["replicas"]) {
         let pod = qualified(set, &format!("{}-{ordinal}", set.name));
         let name = qualified(set, &format!("data-{}-{ordinal}", set.name));
         let claim = world
@@ -110,9 +111,13 @@ fn check_stateful_set(set: &StoredObject, world: &RestoredWorld) -> Result<(), S
         let mut on_disk = world.hosts.iter().flat_map(|host| host.disk.volumes.keys());
         let wanted = world.checker.data.wanted_by(&name);
         if !on_disk.any(|own| Some(own) == uid.as_ref()) {
-            return ensure(wanted.is_none(), || {
+            ensure(wanted.is_none(), || {
                 format!("{name} does not get its data back")
-            });
+            })?;
+            if spec["podManagementPolicy"] == "Parallel" {
+                continue;
+            }
+            break;
         }
         let mut processes = world.hosts.iter().flat_map(SimulatedHost::serving);
         let runs = processes.any(|it| it.name == pod && it.volume == uid);
@@ -121,6 +126,7 @@ fn check_stateful_set(set: &StoredObject, world: &RestoredWorld) -> Result<(), S
                 "{pod} does not run on its claim, which is {}",
                 claim["status"]["phase"]
             )
-        })
-    })
+        })?;
+    }
+    Ok(())
 }

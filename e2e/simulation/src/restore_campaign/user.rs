@@ -59,6 +59,8 @@ const MIXES: [(&[UserWorkload], bool); 12] = {
 pub(super) struct SimulatedUser {
     workloads: &'static [UserWorkload],
     has_group: bool,
+    /// Whether a StatefulSet starts its Pods one at a time.
+    is_ordered: bool,
     /// In the order of their creation.
     manifests: Vec<TransactionOperation>,
     /// The number of changes so far. It makes names, versions and growing sizes.
@@ -77,9 +79,10 @@ fn retention_policy(network: &mut SimulatedNetwork) -> Value {
 }
 
 impl SimulatedUser {
-    pub(super) fn draw(network: &mut SimulatedNetwork) -> Self {
+    pub(super) fn draw(seed: u64, network: &mut SimulatedNetwork) -> Self {
         let (workloads, has_group) = network.one_of(&MIXES);
         Self {
+            is_ordered: seed.is_multiple_of(3),
             workloads,
             has_group,
             manifests: Vec::new(),
@@ -283,7 +286,8 @@ impl SimulatedUser {
             "resources": { "requests": { "storage": "1Gi" } },
         });
         let spec = json!({
-            "replicas": network.one_of(&[1, 1, 2]), "serviceName": "db", "podManagementPolicy": "Parallel",
+            "replicas": network.one_of(&[1, 1, 2]), "serviceName": "db",
+            "podManagementPolicy": if self.is_ordered { "OrderedReady" } else { "Parallel" },
             "selector": { "matchLabels": { "app": "db" } }, "template": self.template("db", "serve"),
             "volumeClaimTemplates": [{ "metadata": { "name": "data" }, "spec": claim }],
             "persistentVolumeClaimRetentionPolicy": retention_policy(network),
