@@ -18,11 +18,14 @@ pub(super) async fn run_controllers(
     shutdown: CancellationToken,
 ) {
     let mut leadership = handle.leadership();
+    let mut last_epoch = None;
     while !shutdown.is_cancelled() {
         let now = leadership.borrow_and_update().clone();
         if now.local {
+            let is_resumed = last_epoch.replace(now.epoch) == Some(now.epoch);
             let stop = shutdown.child_token();
-            let mut controllers = std::pin::pin!(run_epoch(&handle, &options, now.epoch, &stop));
+            let mut controllers =
+                std::pin::pin!(run_epoch(&handle, &options, now.epoch, is_resumed, &stop));
             tokio::select! {
                 () = &mut controllers => {}
                 () = wait_for_leadership_loss(&mut leadership, now.epoch) => {
@@ -46,6 +49,7 @@ async fn run_epoch(
     handle: &Handle,
     options: &controllers::Options,
     epoch: u64,
+    is_resumed: bool,
     stop: &CancellationToken,
 ) {
     tracing::info!(epoch, "became leader; starting controllers");
@@ -60,7 +64,7 @@ async fn run_epoch(
     };
     let workloads = |monitor: ControllerMonitor| {
         let on_step = move || monitor.record_step();
-        workloads::run(handle.client(), epoch, on_step, stop.clone())
+        workloads::run(handle.client(), epoch, is_resumed, on_step, stop.clone())
     };
     let monitor = |name| handle.monitor_controllers(name);
     tokio::join!(

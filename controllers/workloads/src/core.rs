@@ -131,6 +131,11 @@ impl WorkloadCore {
         core
     }
 
+    /// Notes that this leader has lost its majority, and regained it in the same epoch.
+    pub const fn resume(&mut self) {
+        self.freshness.resume();
+    }
+
     /// Whether the edge must watch this resource. Tasks change often, and matter only once something
     /// selects them by their labels, or a Mesos framework gives them names in DNS.
     #[must_use]
@@ -186,11 +191,14 @@ impl WorkloadCore {
         }
     }
 
-    fn awaits_inventories(&self) -> bool {
+    fn recovery(&self) -> Option<&RecoveryStatus> {
         let key = NamespacedName::new("", RECOVERY_STATE_NAME);
-        let state = self.cache.recovery_states.get(&key);
-        let status = state.and_then(|state| state.status.as_ref());
-        status.is_some_and(RecoveryStatus::awaits_inventories)
+        self.cache.recovery_states.get(&key)?.status.as_ref()
+    }
+
+    fn awaits_inventories(&self) -> bool {
+        self.recovery()
+            .is_some_and(RecoveryStatus::awaits_inventories)
     }
 
     /// Whether the edge must replace this core, because the wait after a restore has ended. Only new
@@ -239,7 +247,9 @@ impl WorkloadCore {
         if !self.is_synced() {
             return step;
         }
-        if self.freshness.advance(now) {
+        let outages = self.recovery().into_iter().flat_map(|it| &it.outages);
+        let outage_end = outages.map(|it| it.until.0).max();
+        if self.freshness.advance(now, outage_end) {
             self.release_held();
         }
         self.queue.release(&self.cache, &self.revisions, now);

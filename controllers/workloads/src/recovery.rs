@@ -10,9 +10,12 @@ use manifests::kinds::recovery::{
 use crate::cache::WorkloadCache;
 use crate::object::NamespacedName;
 
-/// A longer gap between two steps may have been an outage. It is also the time that the controllers
-/// beside the allocator get to store one.
+/// A longer gap between two steps may have been an outage. It is also the least time that the
+/// controllers beside the allocator get to store one.
 const GAP_MAX: SignedDuration = SignedDuration::from_millis(OUTAGE_MIN_MS.cast_signed());
+
+/// An interruption that is not stored after this time was no outage.
+const UNSTORED_MAX: SignedDuration = SignedDuration::from_secs(30);
 
 /// Whether the stored recovery state can be trusted yet.
 ///
@@ -23,16 +26,26 @@ pub(crate) struct RecoveryFreshness {
     last_step: Option<Timestamp>,
     stale_until: Option<Timestamp>,
     is_confirmed: bool,
+    /// Whether controllers have run in this epoch before.
+    has_run: bool,
+    /// When they went on after an interruption.
+    resumed_at: Option<Timestamp>,
 }
 
 impl RecoveryFreshness {
+    pub(crate) const fn resume(&mut self) {
+        self.has_run = true;
+    }
+
     /// Notes that a new leader's first status has arrived. It includes any outage before its term.
     pub(crate) const fn confirm(&mut self) {
         self.is_confirmed = true;
     }
 
-    /// Call this before each step. Returns true if the state has just become fresh.
-    pub(crate) fn advance(&mut self, now: Timestamp) -> bool {
+    /// Call this before each step, with the end of the latest stored outage. Returns true if the state has
+    /// just become fresh.
+    pub(crate) fn advance(&mut self, now: Timestamp, outage_end: Option<Timestamp>) -> bool {
+        let has_run = std::mem::replace(&mut self.has_run, true);
         let is_confirmed = std::mem::take(&mut self.is_confirmed);
         let has_gap = match self.last_step.replace(now) {
             Some(last) => now.duration_since(last).abs() > GAP_MAX,
@@ -40,11 +53,16 @@ impl RecoveryFreshness {
         };
         if has_gap {
             self.stale_until = now.checked_add(GAP_MAX).ok();
+            self.resumed_at = has_run.then_some(now);
             return false;
         }
+        let is_stored = self.resumed_at.is_none_or(|at| {
+            outage_end.is_some_and(|end| at.duration_since(end) < GAP_MAX)
+                || now.duration_since(at) >= UNSTORED_MAX
+        });
         let ended = self
             .stale_until
-            .take_if(|until| is_confirmed || *until <= now);
+            .take_if(|until| is_confirmed || is_stored && *until <= now);
         ended.is_some()
     }
 
@@ -171,7 +189,8 @@ mod tests {
     fn the_state_is_stale_after_a_start_and_after_a_gap() {
         let mut freshness = RecoveryFreshness::default();
         let mut is_fresh_at = |second| {
-            freshness.advance(Timestamp::from_second(second).unwrap());
+            let outage_end = Timestamp::from_second(60).ok();
+            freshness.advance(Timestamp::from_second(second).unwrap(), outage_end);
             freshness.is_fresh()
         };
         let seen = [0, 3, 5, 7, 60, 63, 65].map(&mut is_fresh_at);
@@ -179,10 +198,24 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_that_resumes_waits_until_its_outage_is_stored() {
+        let time = |second| Timestamp::from_second(second).unwrap();
+        for (stored_at, fresh_at) in [(101, 105), (112, 112), (999, 130)] {
+            let mut freshness = RecoveryFreshness::default();
+            freshness.resume();
+            let first = (100..200).find(|now| {
+                let outage_end = if *now < stored_at { 50 } else { 99 };
+                freshness.advance(time(*now), Some(time(outage_end)))
+            });
+            assert_eq!(first, Some(fresh_at));
+        }
+    }
+
+    #[test]
     fn the_first_status_of_a_new_leader_ends_the_wait() {
         let mut freshness = RecoveryFreshness::default();
-        assert!(!freshness.advance(Timestamp::UNIX_EPOCH));
+        assert!(!freshness.advance(Timestamp::UNIX_EPOCH, None));
         freshness.confirm();
-        assert!(freshness.advance(Timestamp::UNIX_EPOCH) && freshness.is_fresh());
+        assert!(freshness.advance(Timestamp::UNIX_EPOCH, None) && freshness.is_fresh());
     }
 }

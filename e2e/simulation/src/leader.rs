@@ -96,6 +96,10 @@ impl LeaderControllers {
         }
     }
 
+    pub(crate) const fn resume(&mut self) {
+        self.workloads.resume();
+    }
+
     pub(crate) fn clients(&self) -> [ApiClient; 2] {
         [ApiClient::Controllers, ApiClient::Workloads].map(|client| client(self.epoch))
     }

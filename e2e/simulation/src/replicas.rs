@@ -46,6 +46,8 @@ pub(crate) struct SimulatedReplicas {
     heartbeats: Heartbeats,
     leader: usize,
     runs: u64,
+    /// The epoch in which the controllers last ran.
+    last_epoch: Option<u64>,
     needs_election: bool,
     next_start_ms: u64,
     next_tick_ms: u64,
@@ -65,6 +67,7 @@ impl SimulatedReplicas {
             heartbeats: Heartbeats::default(),
             leader: 0,
             runs: 0,
+            last_epoch: None,
             needs_election: true,
             next_start_ms: 0,
             next_tick_ms: 0,
@@ -147,7 +150,11 @@ impl SimulatedReplicas {
             offer_timeout_ms: 60_000,
         };
         let clock = self.leader_clock();
-        self.controllers = Some(LeaderControllers::start(settings, clock, network));
+        let mut controllers = LeaderControllers::start(settings, clock, network);
+        if self.last_epoch.replace(epoch) == Some(epoch) {
+            controllers.resume();
+        }
+        self.controllers = Some(controllers);
         self.leading_since_ms = network.now_ms;
         self.next_start_ms = network.now_ms;
     }

@@ -42,18 +42,22 @@ enum LoopInput {
 }
 
 /// Runs the workload controllers until `shutdown` is cancelled. `epoch` fences every write.
-/// `on_step` is called after each step with a complete cache.
+/// `on_step` is called after each step with a complete cache. For `is_resumed`, see [`WorkloadCore::resume`].
 ///
 /// # Errors
 /// The epoch has ended, or a background task has panicked.
 pub fn run(
     client: Client,
     epoch: u64,
+    is_resumed: bool,
     on_step: impl Fn() + Send + 'static,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), WorkloadsError>> {
     Box::pin(async move {
         let mut core = WorkloadCore::new(epoch, client::random_u64());
+        if is_resumed {
+            core.resume();
+        }
         let (inbox, mut inputs) = mpsc::channel(INBOX_CAPACITY);
         let (mut tasks, mut watched, mut batch) = (JoinSet::new(), BTreeSet::new(), Vec::new());
         tasks.spawn(super::autoscaler::run(client.clone(), epoch));
@@ -90,7 +94,7 @@ pub fn run(
             }
         }
         drop((core, tasks, inputs));
-        run(client, epoch, on_step, shutdown).await
+        run(client, epoch, false, on_step, shutdown).await
     })
 }
 
