@@ -175,6 +175,11 @@ async fn assert_names_settle(server: &TestApiServer, agents: &[CertAndKey; 4]) {
     let (_, agent) = raw(&admin, "GET", GROUP_AGENT, &[], "").await;
     assert_eq!(agent["spec"]["unschedulable"], true);
     assert_eq!(raw(&admin, "DELETE", GROUP_AGENT, &[], "").await.0, 200);
+    // A provisioner does this once it has stopped the host.
+    let merge = [("content-type", "application/merge-patch+json")];
+    let release = json!({"metadata": {"finalizers": null}}).to_string();
+    let (code, body) = raw(&admin, "PATCH", GROUP_AGENT, &merge, release).await;
+    assert_eq!(code, 200, "{body}");
     assert_eq!(status(provisioned).await, 401, "a deletion is final");
 }
 
