@@ -8,7 +8,7 @@ use std::time::Instant;
 use clap::ValueEnum;
 use harness::fault_test::TestReport;
 use harness::multi_host::namespaces;
-use harness::{TestError, TestResult};
+use harness::{TestError, TestResult, error};
 
 /// Returns the requested scenarios, or all of them if none was named.
 pub(super) fn selected<S: ValueEnum + Copy>(requested: &[S]) -> Vec<S> {
@@ -44,12 +44,12 @@ pub(super) fn reexec_in_namespaces<S: ValueEnum + Copy>(
 }
 
 /// Runs the scenarios sequentially. A failure is printed and does not stop the others.
-/// `skip_reason` returns a reason to skip a scenario; `passed` runs it and prints its results.
+/// `skip_reason` returns a reason to skip a scenario; `run_one` runs it and prints its results.
 pub(super) async fn run<S: ValueEnum + Copy>(
     command: &str,
     scenarios: &[S],
     skip_reason: impl Fn(S) -> Option<String>,
-    passed: impl AsyncFn(S) -> bool,
+    run_one: impl AsyncFn(S) -> TestResult<()>,
 ) -> ExitCode {
     let mut failed = Vec::new();
     for &scenario in scenarios {
@@ -60,37 +60,30 @@ pub(super) async fn run<S: ValueEnum + Copy>(
         }
         println!("{name}: {}", description(scenario));
         let start = Instant::now();
-        let passed = passed(scenario).await;
-        let word = if passed { "passed" } else { "FAILED" };
+        let outcome = run_one(scenario).await;
+        let word = if outcome.is_ok() { "passed" } else { "FAILED" };
         println!("{name} {word} after {:.0} s", start.elapsed().as_secs_f64());
-        if !passed {
-            failed.push(name);
-        }
+        failed.extend(outcome.err().map(|error| (name, error)));
     }
-    if !failed.is_empty() {
-        println!("to reproduce: stoa-e2e {command} {}", failed.join(" "));
+    // The logs of a failed scenario are long, so its error comes last.
+    for (name, error) in &failed {
+        println!("{name}: {error}\nto reproduce: stoa-e2e {command} {name}");
     }
     exit_code(failed.is_empty())
 }
 
-/// Prints a scenario's results and returns whether it passed. Missed targets fail it only if
-/// `timed` is set.
-pub(super) fn print_outcome(outcome: TestResult<TestReport>, timed: bool) -> bool {
-    match outcome {
-        Ok(report) => {
-            for measurement in &report.measurements {
-                println!("  {measurement}");
-            }
-            for line in report.summary.lines() {
-                println!("  {line}");
-            }
-            !timed || report.meets_targets()
-        }
-        Err(error) => {
-            println!("  {error}");
-            false
-        }
+/// Prints a scenario's results. Missed targets fail it only if `timed` is set.
+pub(super) fn print_outcome(outcome: TestResult<TestReport>, timed: bool) -> TestResult<()> {
+    let report = outcome?;
+    for measurement in &report.measurements {
+        println!("  {measurement}");
     }
+    for line in report.summary.lines() {
+        println!("  {line}");
+    }
+    error::ensure(!timed || report.meets_targets(), || {
+        "a target was missed".to_owned()
+    })
 }
 
 const fn exit_code(passed: bool) -> ExitCode {

@@ -359,12 +359,18 @@ impl MultiHostCluster {
     /// Fails with the command's output if it fails.
     pub(super) async fn stoa(&self, args: &[&str]) -> TestResult<String> {
         let mut env = vec![("HOME", self.root.clone())];
-        if let Ok((server, _)) = self.any_ready_server().await {
+        if self.running_servers().next().is_some() {
+            let (server, _) = self.any_ready_server().await?;
             env.push(("KUBECONFIG", self.kubeconfig(&server)));
         }
         command::run(&self.stoa, args, &env, &self.root, "")
             .await?
             .ok()
+    }
+
+    fn running_servers(&self) -> impl Iterator<Item = &String> {
+        let names = self.nodes.keys();
+        names.filter(|name| name.starts_with('s') && self.is_running(name))
     }
 
     fn is_running(&self, name: &str) -> bool {

@@ -176,8 +176,7 @@ impl InstalledSystem {
     }
 }
 
-/// Runs `stoa` against any server. `MultiHostCluster::stoa` needs one that is ready within a second,
-/// which starting JVMs can prevent.
+/// Runs `stoa` with all servers, because the scenario may kill one meanwhile.
 async fn stoa(cluster: &MultiHostCluster, args: &[&str]) -> TestResult<()> {
     let [kubeconfig, servers] = &cluster.connection_flags()?;
     let connection = [kubeconfig.as_str(), servers];

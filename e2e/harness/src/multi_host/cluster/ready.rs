@@ -17,16 +17,19 @@ const READY_TIMEOUT: Duration = Duration::from_secs(90);
 const READYZ_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl MultiHostCluster {
-    /// Returns a ready server and a client for it.
+    /// Waits for a ready server, and returns it with a client. On a busy host, a slow disk can cause an
+    /// election at any time.
     ///
     /// # Errors
-    /// Fails if no server is ready now.
+    /// Fails on timeout.
     pub(in crate::multi_host) async fn any_ready_server(&self) -> TestResult<(String, Client)> {
+        let find = async || self.find_ready_server().await;
+        Box::pin(wait::until("a ready server", READY_TIMEOUT, find)).await
+    }
+
+    async fn find_ready_server(&self) -> TestResult<(String, Client)> {
         let mut reasons = Vec::new();
-        for name in self.nodes.keys().filter(|name| name.starts_with('s')) {
-            if !self.is_running(name) {
-                continue;
-            }
+        for name in self.running_servers() {
             match wait::timeout("/readyz", READYZ_TIMEOUT, self.ready_client(name)).await {
                 Ok(Ok(client)) => return Ok((name.to_owned(), client)),
                 Ok(Err(error)) | Err(error) => reasons.push(format!("{name}: {error}")),
@@ -93,7 +96,7 @@ impl MultiHostCluster {
     pub(in crate::multi_host) async fn wait_all_voters(&self, count: usize) -> TestResult<()> {
         let what = format!("{count} reachable voters");
         wait::until(&what, READY_TIMEOUT, async || {
-            let (_, client) = self.any_ready_server().await?;
+            let (_, client) = self.find_ready_server().await?;
             members::check_all_voters(&client, count).await.map(drop)
         })
         .await
@@ -105,7 +108,7 @@ impl MultiHostCluster {
     /// Fails on timeout.
     pub(in crate::multi_host) async fn wait_converged(&self) -> TestResult<(u64, String)> {
         wait::until("the servers to agree", READY_TIMEOUT, async || {
-            let (_, client) = self.any_ready_server().await?;
+            let (_, client) = self.find_ready_server().await?;
             members::agreed_state(&client, self.settings.servers.len()).await
         })
         .await
@@ -117,7 +120,7 @@ impl MultiHostCluster {
     /// Fails if no leader is elected in time.
     pub(in crate::multi_host) async fn leader(&self) -> TestResult<String> {
         wait::until("a leader", READY_TIMEOUT, async || {
-            let (_, client) = self.any_ready_server().await?;
+            let (_, client) = self.find_ready_server().await?;
             members::leader(&client).await
         })
         .await
@@ -162,7 +165,7 @@ impl MultiHostCluster {
             &format!("{agent} to run a task"),
             READY_TIMEOUT,
             async || {
-                let (_, client) = self.any_ready_server().await?;
+                let (_, client) = self.find_ready_server().await?;
                 if !is_created {
                     ensure_created(&client, &task).await?;
                     is_created = true;

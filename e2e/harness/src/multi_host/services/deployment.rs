@@ -48,7 +48,7 @@ fn manifests(image: &str) -> [Value; 4] {
     let selector = json!({"matchLabels": labels});
     spec["topologySpreadConstraints"] = json!([{
         "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway",
-        "labelSelector": selector,
+        "labelSelector": selector, "matchLabelKeys": ["pod-template-hash"],
     }]);
     let template = json!({"metadata": {"labels": labels}, "spec": spec});
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
@@ -103,7 +103,8 @@ impl WebDeployment {
     pub(super) async fn create(cluster: &MultiHostCluster) -> TestResult<Self> {
         let image = format!("oci:{}", build_image(cluster).await?);
         apply(cluster, &manifests(&image)).await?;
-        let service = api::<Service>(cluster).await?.get("web").await?;
+        let get = async || Ok(api::<Service>(cluster).await?.get("web").await?);
+        let service = wait::until("the Service", STEP_TIMEOUT, get).await?;
         let address = service.spec.and_then(|spec| spec.cluster_ip);
         let service = SocketAddrV4::new(address.unwrap_or_default().parse()?, 80);
         let web = Self { image, service };
@@ -151,9 +152,12 @@ impl WebDeployment {
     ) -> TestResult<()> {
         let metadata = json!({"annotations": {"version": version.to_string()}});
         let patch = Patch::Merge(json!({"spec": {"template": {"metadata": metadata}}}));
-        let deployments = api::<Deployment>(cluster).await?;
         let params = PatchParams::default();
-        Ok(deployments.patch("web", &params, &patch).await.map(drop)?)
+        wait::until("a leader to accept the update", STEP_TIMEOUT, async || {
+            let deployments = api::<Deployment>(cluster).await?;
+            Ok(deployments.patch("web", &params, &patch).await.map(drop)?)
+        })
+        .await
     }
 
     pub(super) async fn roll_out(
@@ -161,8 +165,7 @@ impl WebDeployment {
         cluster: &MultiHostCluster,
         version: u32,
     ) -> TestResult<()> {
-        let set = async || self.set_version(cluster, version).await;
-        wait::until("a leader to accept the update", STEP_TIMEOUT, set).await?;
+        self.set_version(cluster, version).await?;
         self.wait_available(cluster).await
     }
 
@@ -204,7 +207,8 @@ impl WebDeployment {
     async fn agents(cluster: &MultiHostCluster) -> TestResult<Vec<String>> {
         let params = ListParams::default().labels("app=web");
         let params = params.fields("status.phase!=Failed,status.phase!=Succeeded");
-        let pods = api::<Pod>(cluster).await?.list(&params).await?;
+        let list = async || Ok(api::<Pod>(cluster).await?.list(&params).await?);
+        let pods = Box::pin(wait::until("the Pods", STEP_TIMEOUT, list)).await?;
         let agent = |pod: Pod| pod.spec.and_then(|spec| spec.node_name).unwrap_or_default();
         Ok(pods.into_iter().map(agent).collect())
     }
