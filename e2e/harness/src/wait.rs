@@ -4,8 +4,10 @@ use std::time::{Duration, Instant};
 
 use crate::{TestError, TestResult};
 
-/// Poll interval: short compared with typical waits, long compared with the cost of a check.
-const POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// The pause after a check is twice as long as the check, within these bounds. One that starts a process
+/// or a TLS connection would otherwise take the CPU time that its condition needs.
+const PAUSE_MIN: Duration = Duration::from_millis(40);
+const PAUSE_MAX: Duration = Duration::from_millis(300);
 
 /// Timeout of a single check, so that a hung connection is reported instead of hanging the test.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,6 +38,7 @@ pub async fn until<T>(
 ) -> TestResult<T> {
     let start = Instant::now();
     loop {
+        let check_start = Instant::now();
         let reason = match tokio::time::timeout(CHECK_TIMEOUT, check()).await {
             Ok(Ok(found)) => return Ok(found),
             Ok(Err(error)) => error.to_string(),
@@ -46,6 +49,6 @@ pub async fn until<T>(
                 "waited {limit:?} for {what}; last: {reason}"
             )));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep((2 * check_start.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }
