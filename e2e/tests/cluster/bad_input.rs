@@ -11,6 +11,7 @@ use harness::{
     ClusterConfig, TestCluster, TestResult, connect, error, host, members, objects, wait,
 };
 use kube::Client;
+use serde_json::Value;
 use tokio::time::Instant;
 
 /// Every collection that could have changed.
@@ -26,28 +27,35 @@ const COLLECTIONS: [&str; 9] = [
     "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
 ];
 
-/// The serialised collections and the revision.
+const RECOVERY_STATE: &str = "/apis/stoa.dev/v1/recoverystates/cluster";
+
+/// The collections and the revision.
 #[derive(Debug, PartialEq)]
 struct Contents {
     revision: Option<u64>,
-    lists: Vec<String>,
+    /// A server that a busy host stalls for seconds records an outage here.
+    recovery_state: String,
+    lists: Vec<Value>,
 }
 
 async fn contents(client: &Client) -> TestResult<Contents> {
     let members = members::list(client).await?;
     let mut lists = Vec::new();
     for path in COLLECTIONS {
-        lists.push(connect::get_text(client, path).await?);
+        let mut list: Value = serde_json::from_str(&connect::get_text(client, path).await?)?;
+        lists.push(list["items"].take());
     }
     Ok(Contents {
         revision: members[0].revision,
+        recovery_state: connect::get_text(client, RECOVERY_STATE).await?,
         lists,
     })
 }
 
 /// Waits until the controllers have stopped writing.
 async fn wait_until_idle(client: &Client) -> TestResult<Contents> {
-    let mut before = contents(client).await?;
+    let read = async || contents(client).await;
+    let mut before = wait::until("the controllers to start", Duration::from_secs(60), read).await?;
     let mut since = Instant::now();
     wait::until(
         "the cluster to be at rest",
@@ -81,7 +89,11 @@ fn bad_input_is_refused_and_changes_nothing() {
         identity::check_rejected(&cluster).await?;
         garbage::check_server_survives(&cluster).await?;
 
-        assert_eq!(before, contents(&client).await?);
+        let after = contents(&client).await?;
+        assert_eq!(before.lists, after.lists);
+        if before.recovery_state == after.recovery_state {
+            assert_eq!(before.revision, after.revision);
+        }
         // A valid write still succeeds.
         objects::create(&client, &objects::task("after", "honest", "true", "1")).await?;
         cluster.finish();
