@@ -97,3 +97,60 @@ async fn finalizers_remaining(namespaces: &Api<Namespace>) -> TestResult<String>
     let found = conditions.find(|condition| condition.type_ == "NamespaceFinalizersRemaining");
     Ok(found.and_then(|found| found.message).unwrap_or_default())
 }
+
+/// Nothing listens on port 0, so no Gate can be converted.
+const PROTECTED: &str = r"
+{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: gates.example.com}, spec: {
+  group: example.com, scope: Namespaced, names: {kind: Gate, plural: gates},
+  versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}},
+             {name: v2, served: true, storage: false, schema: {openAPIV3Schema: {type: object}}}],
+  conversion: {strategy: Webhook, webhook: {conversionReviewVersions: [v1], clientConfig: {url: 'https://127.0.0.1:0/'}}}}}
+---
+{apiVersion: example.com/v1, kind: Gate, metadata: {name: gate}}
+---
+{apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingAdmissionPolicy, metadata: {name: keep}, spec: {
+  matchConstraints: {resourceRules: [{apiGroups: [''], apiVersions: [v1], operations: [DELETE], resources: [secrets]}]},
+  validations: [{expression: 'false', message: protected}]}}
+---
+{apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingAdmissionPolicyBinding, metadata: {name: keep},
+  spec: {policyName: keep, validationActions: [Deny]}}
+---
+{apiVersion: v1, kind: Namespace, metadata: {name: shop}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: orders, namespace: shop}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: owned, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: gone, uid: u}]}}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: owner}}
+";
+
+#[test]
+fn a_policy_stops_cascading_deletions_and_a_dead_conversion_webhook_does_not() {
+    host::run_test(async || {
+        let mut cluster = TestCluster::start(ClusterConfig::new(1, 0)).await?;
+        cluster
+            .stoa_with_stdin(&["apply", "-f", "-"], PROTECTED)
+            .await?
+            .ok()?;
+        // A new leader lists every kind.
+        cluster.kill("s1").await?;
+        cluster.restart("s1")?;
+        cluster.wait_servers_ready().await?;
+        let stoa = async |line: &str| cluster.stoa(&Vec::from_iter(line.split(' '))).await?.ok();
+        stoa("delete configmap/owner --cascade=foreground").await?;
+        stoa("delete namespace/shop --wait=false").await?;
+        for line in ["get events", "get namespace/shop -o yaml"] {
+            wait::until(line, TIMEOUT, async || {
+                let text = stoa(line).await?;
+                error::ensure(text.contains("protected"), || text.clone())
+            })
+            .await?;
+        }
+        stoa("get secret/owned").await?;
+        stoa("get secret/orders -n shop").await?;
+        stoa("delete validatingadmissionpolicybinding/keep").await?;
+        stoa("wait --for=delete secret/owned namespace/shop --timeout=60s").await?;
+        cluster.finish();
+        Ok(())
+    });
+}

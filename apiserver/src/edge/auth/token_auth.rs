@@ -210,11 +210,13 @@ fn verify_uncached(
         .ok_or(TokenRejection::MissingDependency)
 }
 
-/// An object and its revision; none if it is missing or being deleted.
+/// An object and its revision; none if it is missing or being deleted. A Pod counts while it stops: its
+/// grace period becomes 0 when its containers have ended.
 fn live_object((view, vault): (&StoreView, &Vault), key: &Bytes) -> Option<(Value, u64)> {
     let item = vault.open(view.get(key)?);
     let object = object::decode(&item);
-    let stays = !metadata::is_deleting(&object);
+    let is_stopping = object["metadata"]["deletionGracePeriodSeconds"].as_u64() > Some(0);
+    let stays = is_stopping || !metadata::is_deleting(&object);
     stays.then_some((object, item.mod_revision))
 }
 
