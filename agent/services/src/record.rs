@@ -74,6 +74,9 @@ pub(crate) struct ServiceRecord {
     /// The ports that have an `appProtocol`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) app_protocols: Vec<(u16, BackendProtocol)>,
+    /// Whether it has no selector, so that no controller marks its endpoints as terminating.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_manual: bool,
 }
 
 /// One EndpointSlice.
@@ -111,6 +114,7 @@ impl ServiceRecord {
         };
         Self {
             uid: service.uid().unwrap_or_default(),
+            is_manual: spec.selector.iter().flatten().next().is_none(),
             target,
             ports: spec.ports.iter().flatten().filter_map(port).collect(),
             frontend: Arc::new(frontend),

@@ -311,7 +311,9 @@ impl JoinedService {
     }
 
     fn ready_uids(&self) -> impl Iterator<Item = &String> {
-        let staying = self.ready_hosts().filter(|host| !host.is_terminating);
+        let staying = self
+            .ready_hosts()
+            .filter(|host| !host.is_terminating && !self.record.is_manual);
         staying.filter_map(|host| host.target_uid.as_ref())
     }
 

@@ -9,7 +9,10 @@ use crate::route::EndpointScope::{self, Cluster, Local};
 
 fn web(name: &str) -> Service {
     let ports = json!([{"name": "http", "port": 80}, {"name": "other", "port": 81}]);
-    service(name, json!({"clusterIP": "10.96.0.5", "ports": ports}))
+    service(
+        name,
+        json!({"clusterIP": "10.96.0.5", "ports": ports, "selector": {"app": "web"}}),
+    )
 }
 
 fn selected(table: &RoutingTable, scope: EndpointScope) -> String {
@@ -79,6 +82,14 @@ fn unapproved_external_ips_get_no_traffic() {
     let held = json!({"type": "ExternalIPsUnapproved", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"});
     web.status = serde_json::from_value(json!({"conditions": [held]})).unwrap();
     assert_eq!(count(web), 0);
+}
+
+#[test]
+fn a_stop_does_not_wait_for_an_endpoint_that_no_controller_marks() {
+    let mut manual = web("web");
+    manual.spec.as_mut().unwrap().selector = None;
+    let table = table([manual], [slice("web-1", 8, &["10.0.0.1"])]);
+    assert!(!table.is_ready_endpoint("10.0.0.1:8"));
 }
 
 #[test]
