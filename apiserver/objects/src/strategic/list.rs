@@ -55,24 +55,33 @@ pub(super) fn merge(
     let Some(present) = present.as_array_mut() else {
         return Ok(());
     };
+    let stored: Vec<Value> = present.iter().map(|it| identity(it, key).clone()).collect();
     if key.is_empty() {
         add_primitives(present, entries);
     } else {
-        let stored: Vec<Value> = present.iter().map(|entry| entry[key].clone()).collect();
         merge_by_key(context, present, entries, key, order)?;
-        if order.is_none() {
-            order_as_patched(present, &stored, entries, key);
-        }
+    }
+    if order.is_none() {
+        order_as_patched(present, &stored, entries, key);
     }
     sort(context, present, key, order)
+}
+
+/// The value of an entry's merge key. A list of primitives has none.
+fn identity<'a>(entry: &'a Value, key: &str) -> &'a Value {
+    if key.is_empty() { entry } else { &entry[key] }
 }
 
 /// Orders a list as upstream does without `$setElementOrder`: the patch's entries keep their order,
 /// and another entry goes before one of them only if it was stored before it. A new entry therefore
 /// comes first. `stored` are the merge keys before the patch.
 fn order_as_patched(present: &mut Vec<Value>, stored: &[Value], entries: &[Value], key: &str) {
-    let in_patch = |entry: &Value| entries.iter().position(|own| own[key] == entry[key]);
-    let in_stored = |entry: &Value| stored.iter().position(|own| *own == entry[key]);
+    let in_patch = |entry: &Value| {
+        entries
+            .iter()
+            .position(|own| identity(own, key) == identity(entry, key))
+    };
+    let in_stored = |entry: &Value| stored.iter().position(|own| own == identity(entry, key));
     let (mut patched, others): (Vec<_>, Vec<_>) =
         present.drain(..).partition(|it| in_patch(it).is_some());
     patched.sort_by_cached_key(in_patch);
@@ -199,13 +208,7 @@ fn sort(
             context.path
         )));
     };
-    let id = |entry: &Value| {
-        if key.is_empty() {
-            Some(entry.clone())
-        } else {
-            entry.get(key).cloned()
-        }
-    };
+    let id = |entry: &Value| Some(identity(entry, key).clone()).filter(|it| !it.is_null());
     let wanted: Vec<Value> = order.iter().filter_map(id).collect();
     let mut taken = vec![false; wanted.len()];
     // Entries may share a merge key: the second such entry takes the key's second position in the

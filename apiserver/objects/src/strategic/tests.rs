@@ -63,10 +63,10 @@ fn maps_and_their_directives() {
 fn primitive_lists_merge_as_sets() {
     let object = json!({"metadata": {"finalizers": ["a", "b"]}});
     for (patch, expected) in [
-        (json!({"finalizers": ["c", "a"]}), json!(["a", "b", "c"])),
+        (json!({"finalizers": ["c", "a"]}), json!(["c", "a", "b"])),
         (
             json!({"$deleteFromPrimitiveList/finalizers": ["a"], "finalizers": ["c"]}),
-            json!(["b", "c"]),
+            json!(["c", "b"]),
         ),
         (
             json!({"$setElementOrder/finalizers": ["c", "b", "a"], "finalizers": ["c"]}),
