@@ -58,7 +58,9 @@ impl Applier<'_> {
         let declared = self.scope.owned(self.type_, config);
         let last = managed_fields.replace_applied(&self.writer, declared);
         let merged = merge(self.type_, live.clone(), config);
-        let new = prune(self.type_, merged, &last, &managed_fields.owned());
+        let pruned = prune(self.type_, merged, &last, &managed_fields.owned());
+        // A map or list that the configuration empties has gone with its last entry.
+        let new = merge(self.type_, pruned, config);
         let changes = self.scope.changes(self.type_, Some(live), &new);
         if !force {
             let conflicts = managed_fields.conflicts(&self.writer, &changes);

@@ -193,6 +193,7 @@ impl ApplyModel {
         }
         let owned = next.owners.values().flatten().cloned().collect();
         next.object = prune(type_, &next.object, &last, &owned);
+        next.object.extend(config.clone());
         let (set, _) = changes(&self.object, &next.object);
         let others = next.owners.iter().filter(|(manager, _)| **manager != key);
         let conflicts: Vec<String> = others

@@ -9,8 +9,10 @@ pub(super) const SERVICE_ACCOUNT: ResourceStrategy = ResourceStrategy {
     ..ResourceStrategy::new(id_of::<ServiceAccount>())
 };
 
-/// Drops everything but the name from each reference to a Secret, as Kubernetes does.
+/// Drops empty lists, and everything but the name from each reference to a Secret, as Kubernetes does.
 fn complete(account: &mut ServiceAccount) {
+    account.secrets.take_if(|list| list.is_empty());
+    account.image_pull_secrets.take_if(|list| list.is_empty());
     for secret in account.secrets.iter_mut().flatten() {
         *secret = ObjectReference {
             name: secret.name.take(),

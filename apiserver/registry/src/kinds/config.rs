@@ -8,7 +8,7 @@ use manifests::schema::FieldErrorReason;
 use manifests::validate::base64 as rules;
 use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::draft::DraftObject;
 use crate::kinds::{ResourceStrategy, id_of};
@@ -40,8 +40,15 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
 );
 
-/// Rewrites all base64 in canonical form, as Go does by decoding and re-encoding it.
+fn is_empty(data: &Value) -> bool {
+    data.is_null() || data.as_object().is_some_and(Map::is_empty)
+}
+
+/// Drops empty data and rewrites all base64 in canonical form, as Go does by decoding and re-encoding it.
 fn reencode(object: &mut Value, field: &str, kind: &str) -> Result<(), StatusError> {
+    if let Some(fields) = object.as_object_mut() {
+        fields.retain(|name, value| name == "metadata" || !is_empty(value));
+    }
     let fields = object.get_mut(field).and_then(Value::as_object_mut);
     let mut wrong = Vec::new();
     for (key, value) in fields.into_iter().flatten() {
@@ -167,7 +174,7 @@ fn check_immutable(object: &Value, old: &Value) -> Vec<StatusCause> {
     }
     if old.get("immutable") == Some(&Value::Bool(true)) {
         for field in ["data", "binaryData", "immutable"] {
-            if old.get(field) != object.get(field) {
+            if old.get(field).filter(|it| !is_empty(it)) != object.get(field) {
                 const TEXT: &str = "field is immutable when `immutable` is set";
                 causes.push(StatusCause::forbidden(field, TEXT));
             }
