@@ -26,7 +26,7 @@ pub(crate) mod webhooks;
 
 pub(crate) mod aggregation;
 
-pub(crate) mod connect;
+pub(crate) mod unstored;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -379,7 +379,7 @@ impl ApiEngine {
 fn is_dry_run(write: &ObjectWrite) -> bool {
     match &write.action {
         WriteAction::Create if write.subresource == "eviction" => {
-            verbs::eviction::options(write).is_ok_and(|options| options.is_dry_run())
+            verbs::eviction::options(&write.input.value).is_ok_and(|options| options.is_dry_run())
         }
         WriteAction::Delete(options) => options.is_dry_run(),
         WriteAction::Create

@@ -7,9 +7,13 @@
 
 mod api_services;
 
+mod budgets;
+
 mod certificates;
 
 mod definitions;
+
+mod derived;
 
 mod names;
 
@@ -127,6 +131,8 @@ fn all_reconcilers(ca: CaSet, issuer: Arc<Issuer>) -> Vec<Box<dyn StoreReconcile
         Box::new(names::DefinitionNamingReconciler),
         Box::new(roles::RoleAggregationReconciler),
         Box::new(nodes::MissingNodeReconciler),
+        Box::new(derived::UnmarkedObjectReconciler),
+        Box::new(budgets::CustomScaleReconciler),
         Box::new(pod_frameworks::PodFrameworkReconciler::default()),
         Box::new(network::NetworkObjectsReconciler),
         Box::new(services::ServiceAdoptionReconciler),

@@ -86,8 +86,8 @@ impl ConnectionFlags {
             ..Default::default()
         };
         let unusable = || CliError::new(format!("the kubeconfig {origin} cannot be used"));
-        let known = kubeconfig::servers(&kubeconfig, self.context.as_deref());
-        let proxy = kubeconfig::take_proxy(&mut kubeconfig, self.context.as_deref());
+        let known = client::kubeconfig::servers(&kubeconfig, self.context.as_deref());
+        let proxy = client::kubeconfig::take_proxy(&mut kubeconfig, self.context.as_deref());
         let proxy = proxy.map(|url| Proxy::parse(&url)).transpose();
         let proxy = proxy.map_err(|e| unusable().with_cause(format!("invalid proxy-url: {e}")))?;
         let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &options)
@@ -131,11 +131,7 @@ impl ConnectionFlags {
             });
             return parsed.collect();
         }
-        // Ignore invalid alternates: the kubeconfig may come from anywhere, and its main server is
-        // enough.
-        let others = known.iter().filter_map(|url| url.parse::<Uri>().ok());
-        let others = others.filter(|url| url != primary && url.scheme() == primary.scheme());
-        Ok(std::iter::once(primary.clone()).chain(others).collect())
+        Ok(client::kubeconfig::with_alternates(primary, known))
     }
 
     /// Finds and reads the kubeconfig.

@@ -5,16 +5,12 @@ use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use apiserver::pki::SERVERS_EXTENSION;
 use kube::config::{Kubeconfig, KubeconfigError};
 
 use crate::exit::{CliError, CliResult};
 
 /// Default data directory of `stoa up`. Other commands look for a kubeconfig in it.
 pub(crate) const UP_DATA_DIR: &str = "stoa-data";
-
-/// Placeholder proxy URL. Without one, kube reads the proxy environment variables by its own rules.
-const PLACEHOLDER_PROXY: &str = "http://none";
 
 /// A kubeconfig and where it came from.
 #[derive(Debug)]
@@ -98,48 +94,10 @@ fn merge_all(all: Vec<Kubeconfig>) -> Result<Kubeconfig, KubeconfigError> {
         })
 }
 
-/// Returns the name of the context's cluster.
-fn cluster_name<'a>(kubeconfig: &'a Kubeconfig, context: Option<&str>) -> Option<&'a str> {
-    let context = context.or(kubeconfig.current_context.as_deref())?;
-    let mut contexts = kubeconfig.contexts.iter();
-    let context = contexts.find(|named| named.name == context)?;
-    Some(&context.context.as_ref()?.cluster)
-}
-
-/// Returns all server URLs of the context's cluster. They are stored in a kubeconfig extension,
-/// which kubectl preserves.
-pub(crate) fn servers(kubeconfig: &Kubeconfig, context: Option<&str>) -> Vec<String> {
-    let extension = || {
-        let name = cluster_name(kubeconfig, context)?;
-        let mut clusters = kubeconfig.clusters.iter();
-        let cluster = clusters
-            .find(|named| named.name == name)?
-            .cluster
-            .as_ref()?;
-        let mut extensions = cluster.extensions.iter().flatten();
-        let found = extensions.find(|named| named.name == SERVERS_EXTENSION)?;
-        found.extension.get("servers")?.as_array()
-    };
-    let urls = extension().into_iter().flatten();
-    urls.filter_map(|url| url.as_str().map(str::to_owned))
-        .collect()
-}
-
-/// Removes and returns the `proxy-url` of the context's cluster.
-pub(crate) fn take_proxy(kubeconfig: &mut Kubeconfig, context: Option<&str>) -> Option<String> {
-    let cluster = cluster_name(kubeconfig, context)?.to_owned();
-    let mut clusters = kubeconfig.clusters.iter_mut();
-    let cluster = clusters.find(|named| named.name == cluster)?;
-    let url = cluster
-        .cluster
-        .as_mut()?
-        .proxy_url
-        .replace(PLACEHOLDER_PROXY.to_owned());
-    url.filter(|url| !url.is_empty())
-}
-
 #[cfg(test)]
 mod tests {
+    use client::kubeconfig::{servers, take_proxy};
+
     use super::*;
 
     fn file(name: &str, server: &str, more: &str) -> String {
@@ -252,7 +210,7 @@ mod tests {
         take_proxy(&mut config, None);
         assert_eq!(
             take_proxy(&mut config, None).as_deref(),
-            Some(PLACEHOLDER_PROXY)
+            Some("http://none")
         );
     }
 }

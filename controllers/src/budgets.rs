@@ -7,13 +7,11 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use manifests::lifecycle::TaskState;
+use manifests::wire::{DESIRED_CUSTOM_REPLICAS, DESIRED_REPLICAS};
 
 use crate::model::{CachedTask, ObjectKey, ObjectName, RawObject};
 use crate::object_cache::{AssumedEvictions, ObjectCache};
 use rule::BudgetRule;
-
-/// The annotation in which the workload controllers record how many Pods the owners want.
-const DESIRED_REPLICAS: &str = "stoa.dev/desired-replicas";
 
 /// A snapshot of all disruption budgets. Build a new one for each pass. Building it scans the tasks
 /// of each namespace that has budgets, so it costs nothing if there are no budgets.
@@ -38,14 +36,16 @@ pub(crate) struct DisruptionBudget {
 
 impl DisruptionBudget {
     fn new(budget: &RawObject<PodDisruptionBudget>) -> Self {
+        let annotations = budget.object.metadata.annotations.as_ref();
+        let wanted = [DESIRED_REPLICAS, DESIRED_CUSTOM_REPLICAS]
+            .into_iter()
+            .filter_map(|key| annotations?.get(key)?.parse().ok());
         Self {
             key: budget.key.clone(),
             rule: BudgetRule::from_spec(budget.object.spec.as_ref()),
             expected: 0,
             healthy: 0,
-            owners_want: (budget.object.metadata.annotations.as_ref())
-                .and_then(|all| all.get(DESIRED_REPLICAS)?.parse().ok())
-                .unwrap_or(0),
+            owners_want: wanted.fold(0, i32::saturating_add),
         }
     }
 

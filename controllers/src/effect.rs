@@ -84,10 +84,14 @@ impl QueuedWrite {
     }
 }
 
-/// Of the controllers' writes, only new objects and rewritten members of groups pass webhooks.
+/// Of the controllers' writes, only new objects, rewritten members of groups and collected garbage pass webhooks.
 fn may_call_webhook(operation: &TransactionOperation) -> bool {
     match operation.subresource.as_deref() {
         Some(subresource) => subresource == MEMBER_SUBRESOURCE,
+        None if operation.verb == TransactionVerb::Delete => operation
+            .body
+            .get(manifests::wire::DELETING_CONTROLLER)
+            .is_some(),
         None => matches!(
             operation.verb,
             TransactionVerb::Create | TransactionVerb::Apply

@@ -47,6 +47,10 @@ pub mod selector;
 
 pub mod feasibility;
 
+pub mod accept;
+
+pub mod derived;
+
 pub mod entitlement;
 
 pub mod storage;

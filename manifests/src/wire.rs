@@ -31,6 +31,16 @@ pub use shared_names::{
 /// choose the code and the reason of the `Status` themselves.
 pub const DYNAMIC_ADMISSION_CAUSE: &str = "DynamicAdmission";
 
+/// The field of DeleteOptions in which the garbage collector and the namespace controller give the
+/// name of their service account in Kubernetes. Admission then sees the deletion as that account's.
+pub const DELETING_CONTROLLER: &str = "controller";
+
+/// The annotation of a PodDisruptionBudget with the replicas that the built-in workloads of its Pods want.
+pub const DESIRED_REPLICAS: &str = "stoa.dev/desired-replicas";
+
+/// Like [`DESIRED_REPLICAS`], for owners of custom kinds that have the subresource `scale`.
+pub const DESIRED_CUSTOM_REPLICAS: &str = "stoa.dev/desired-custom-replicas";
+
 /// The kubelet's page that lists the Pods of its node.
 pub const PODS_PAGE: &str = "/pods";
 

@@ -101,6 +101,22 @@ pub fn deserialize<T: serde::de::DeserializeOwned>(
         .map_err(|error| StatusError::bad_request(format!("{what} cannot be decoded: {error}")))
 }
 
+/// Writes each whole number without a fraction, as Go does. It cannot decode `50.0` into an integer.
+pub fn normalize_numbers(value: &mut Value) {
+    match value {
+        Value::Number(number) => {
+            let float = number.as_f64().filter(|_| number.is_f64());
+            if let Some(whole) = float.filter(|it| it.fract() == 0.0 && it.abs() < i64::MAX as f64)
+            {
+                *number = (whole as i64).into();
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(normalize_numbers),
+        Value::Object(fields) => fields.values_mut().for_each(normalize_numbers),
+        Value::Null | Value::Bool(_) | Value::String(_) => {}
+    }
+}
+
 /// Parses JSON. serde_json bounds the depth at 128.
 fn parse_json(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
     let mut duplicates = Vec::new();

@@ -174,6 +174,7 @@ fn validate_converted(
     restore_metadata(before, &mut after).map_err(|problem| {
         conversion_error(before, &format!("returned invalid metadata: {problem}"))
     })?;
+    crate::body::normalize_numbers(&mut after);
     Ok(after)
 }
 

@@ -63,19 +63,16 @@ impl ValidationRules {
         causes
     }
 
-    /// Evaluates all rules, including transition rules if there is an old object. Skips the
-    /// evaluation if no field that the rules read has changed, which is the case for most status
-    /// updates.
+    /// Returns false if no field that the rules read has changed.
+    #[must_use]
+    pub fn reads_change(&self, object: &Json, old: &Json) -> bool {
+        let read = self.fields_read.as_ref();
+        read.is_none_or(|read| read.iter().any(|f| old.get(f) != object.get(f)))
+    }
+
+    /// Evaluates all rules, including transition rules if there is an old object.
     #[must_use]
     pub fn check(&self, object: &Json, old: Option<&Json>) -> Vec<StatusCause> {
-        let same = |old: &Json| {
-            self.fields_read
-                .as_ref()
-                .is_some_and(|read| read.iter().all(|f| old.get(f) == object.get(f)))
-        };
-        if old.is_some_and(same) {
-            return Vec::new();
-        }
         let mut causes = Vec::new();
         let subject = evaluate::RuleSubject {
             schema: &self.schema,
@@ -213,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_evaluated_only_if_their_fields_changed() {
+    fn rules_know_whether_their_fields_changed() {
         let rule = json!([{"rule": "self.spec.n > 1", "message": "too small"}]);
         let schema = json!({"type": "object", "x-kubernetes-validations": rule, "properties": {
             "spec": {"type": "object", "properties": {"n": {"type": "integer"}}},
@@ -222,7 +219,8 @@ mod tests {
         let rules = ValidationRules::compile(&schema, "s").unwrap().unwrap();
         let object = |n: i64, state: &str| json!({"spec": {"n": n}, "status": {"state": state}});
         assert_eq!(rules.check(&object(1, "a"), None).len(), 1);
-        assert_eq!(rules.check(&object(1, "b"), Some(&object(1, "a"))), []);
+        assert!(!rules.reads_change(&object(1, "b"), &object(1, "a")));
+        assert!(rules.reads_change(&object(0, "a"), &object(1, "a")));
         assert_eq!(
             rules.check(&object(0, "a"), Some(&object(1, "a")))[0].field,
             "<nil>"

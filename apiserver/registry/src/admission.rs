@@ -31,4 +31,6 @@ pub(crate) mod type_checking;
 
 pub(crate) mod variables;
 
+pub(crate) mod versioned;
+
 pub(crate) mod webhooks;

@@ -21,7 +21,7 @@ mod member;
 
 pub mod apply;
 
-pub(crate) mod fields;
+pub mod fields;
 
 pub mod delete;
 
@@ -75,8 +75,8 @@ pub struct PlannedResult {
 pub enum ResultBody {
     /// The object stored under a key.
     Stored(Bytes),
-    /// The last state of an object that was removed.
-    Removed(Bytes, Value),
+    /// This value, with the revision that wrote or removed the key.
+    Versioned(Bytes, Value),
     /// This value.
     Value(Value),
 }

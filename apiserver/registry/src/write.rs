@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, Pod};
+use manifests::accept::GangId;
 use manifests::kinds::GROUP;
 use objects::body::{BodyMediaType, ParsedBody, deserialize};
 use objects::managed::field_manager::FieldManager;
@@ -14,7 +15,7 @@ use objects::registry::{ResourceDescriptor, ResourceRegistry};
 use objects::status::StatusError;
 use objects::user::{AGENTS, RequestAttributes, User};
 use objects::{keys, metadata, partial};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::admission::snapshot::AdmissionSnapshot;
@@ -29,9 +30,7 @@ use crate::task_fields::TaskFields;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LaunchedGang {
     pub(crate) namespace: String,
-    pub(crate) name: String,
-    /// For a gang of Pods, its size.
-    pub(crate) pod_count: Option<usize>,
+    pub(crate) id: GangId,
 }
 
 /// Finalizer that makes the garbage collector strip owner references first.
@@ -158,6 +157,8 @@ pub struct WriteContext<'a> {
     pub now: Timestamp,
     /// Generates uids and names.
     pub ids: IdSequence,
+    /// The name of the object that is being created, if the server has generated it.
+    pub generated_name: Option<String>,
     /// Set while an object is recreated from an agent's inventory. It gets this uid, and no quota
     /// refuses it, because it already uses its resources.
     pub adopted_uid: Option<String>,
@@ -196,6 +197,7 @@ impl<'a> WriteContext<'a> {
             authorizer,
             now,
             ids: IdSequence::new(seed),
+            generated_name: None,
             adopted_uid: None,
             queued_count: 0,
             launched_gangs: BTreeMap::new(),
@@ -337,7 +339,7 @@ impl WriteContext<'_> {
 }
 
 /// DeleteOptions.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Options {
     /// Conditions on the object.
@@ -351,10 +353,13 @@ pub struct Options {
     pub grace_period_seconds: Option<i64>,
     /// `["All"]`.
     pub dry_run: Option<Vec<String>>,
+    /// See [`manifests::wire::DELETING_CONTROLLER`]. It counts only in the controllers' requests.
+    #[serde(skip_serializing)]
+    pub controller: Option<String>,
 }
 
 /// The preconditions of a deletion.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Preconditions {
     /// The expected uid.

@@ -44,7 +44,7 @@ pub(crate) fn dry_run_results(staged: &StagedTxn, results: Vec<PlannedResult>) -
     let finals = results.into_iter().map(|result| {
         let object = match result.body {
             ResultBody::Stored(key) => staged.preview(&key),
-            ResultBody::Removed(_, value) | ResultBody::Value(value) => {
+            ResultBody::Versioned(_, value) | ResultBody::Value(value) => {
                 ResponseObject::Value(value)
             }
         };
@@ -76,7 +76,7 @@ pub(crate) fn committed_results(
                 Some(item) => ResponseObject::Stored(item),
                 None => ResponseObject::Value(Value::Null),
             },
-            ResultBody::Removed(key, value) => {
+            ResultBody::Versioned(key, value) => {
                 let at = commit.revision(key, revisions);
                 ResponseObject::Value(with_resource_version(value.clone(), at))
             }
@@ -106,7 +106,7 @@ pub(crate) fn earlier_attempt_results(
                 }
                 Some(_) | None => ResponseObject::Value(Value::Null),
             },
-            ResultBody::Removed(_, value) | ResultBody::Value(value) => {
+            ResultBody::Versioned(_, value) | ResultBody::Value(value) => {
                 ResponseObject::Value(value.clone())
             }
         };

@@ -25,6 +25,7 @@ mod containers;
 
 mod groups;
 
+mod operators;
 mod owners;
 
 mod inputs;

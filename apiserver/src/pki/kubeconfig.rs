@@ -3,13 +3,10 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+pub use client::kubeconfig::SERVERS_EXTENSION;
 use serde_json::{Value, json};
 
 use super::{CertAndKey, ClusterCa};
-
-/// The kubeconfig cluster extension that lists all servers. kubectl uses one server and ignores
-/// extensions; `stoa` fails over to the next server when one is unreachable.
-pub const SERVERS_EXTENSION: &str = "stoa.dev/servers";
 
 /// A kubeconfig (YAML) with embedded certificates, so that the file can be copied elsewhere.
 #[must_use]

@@ -10,14 +10,18 @@ use objects::{keys, metadata, object};
 use registry::rbac::parse::aggregation_selectors;
 use registry::rbac::{GROUP, PolicyRule, RbacIndex};
 use registry::staged_txn::StagedTxn;
+use registry::verbs::fields;
 use registry::write::WriteContext;
-use serde_json::Value;
+use serde_json::{Value, json};
 use store::{KvItem, StoreView};
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::leader_api::LeaderApi;
 
 const ROLES: &str = "clusterroles";
+
+/// The field manager of the rules, as in Kubernetes.
+const MANAGER: &str = "clusterrole-aggregation-controller";
 
 /// All roles are reconciled together, because any role may aggregate any other.
 #[derive(Clone, Copy, Debug)]
@@ -43,10 +47,23 @@ impl StoreReconciler for RoleAggregationReconciler {
 }
 
 async fn aggregate(engine: &dyn LeaderApi) -> Result<(), StatusError> {
-    let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
+    let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
+        let resource = context
+            .registry
+            .by_plural(GROUP, ROLES)
+            .ok_or_else(StatusError::no_such_resource)?;
         let view = staged.view().clone();
-        for (item, object) in stale_roles(&view, &engine.rules(&view)) {
+        for (item, rules) in stale_roles(&view, &engine.rules(&view)) {
             let _guarded = staged.read(&item.key);
+            let mut object = object::decode(&item);
+            fields::take_over(
+                &resource,
+                &mut object,
+                &json!({"rules": rules}),
+                MANAGER,
+                context.now,
+            );
+            object["rules"] = rules;
             staged.put(&item.key, object);
         }
         Ok(Vec::new())
@@ -57,19 +74,18 @@ async fn aggregate(engine: &dyn LeaderApi) -> Result<(), StatusError> {
         .map(|_committed| ())
 }
 
-/// Returns the aggregated roles whose stored rules are out of date, each with the object to store.
+/// Returns the aggregated roles whose stored rules are out of date, each with its new rules.
 fn stale_roles(view: &StoreView, rules: &Arc<RbacIndex>) -> Vec<(KvItem, Value)> {
     let prefix = keys::resource_prefix(GROUP, ROLES);
     let changed = view.prefix(&prefix).filter_map(|item| {
-        let mut object = object::decode(&item);
+        let object = object::decode(&item);
         let wanted = rules.cluster_role(metadata::text(&object, "name"))?;
         if aggregation_selectors(&object).is_empty()
             || PolicyRule::from_role(&object)[..] == wanted[..]
         {
             return None;
         }
-        object["rules"] = serde_json::to_value(&wanted[..]).ok()?;
-        Some((item, object))
+        Some((item, json!(wanted[..])))
     });
     changed.collect()
 }

@@ -235,6 +235,24 @@ async fn an_agent_gets_tokens_only_for_its_own_pods() {
     let path = core("serviceaccounts/own/token");
     let (code, reply) = raw(&client, "POST", &path, &[JSON], body).await;
     assert_eq!(code, 403, "{reply}");
+
+    // A token lasts while its Pod stops.
+    let body = json!({"spec": {"boundObjectRef": bound}}).to_string();
+    let (_, reply) = raw(&client, "POST", &path, &[JSON], body).await;
+    let bearer = format!("Bearer {}", reply["status"]["token"].as_str().unwrap());
+    let anonymous = server.anonymous().await;
+    for (grace_s, expected) in [(30, 200), (0, 401)] {
+        raw(
+            &admin,
+            "DELETE",
+            &core(&format!("pods/t?gracePeriodSeconds={grace_s}")),
+            &[],
+            "",
+        )
+        .await;
+        let (code, _) = raw(&anonymous, "GET", "/api", &[("authorization", &bearer)], "").await;
+        assert_eq!(code, expected);
+    }
     server.stop().await;
 }
 

@@ -598,3 +598,39 @@ async fn webhook_configuration_is_validated() {
     );
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_policy_sees_and_changes_the_version_that_it_names() {
+    let (server, client, _converter) = ready().await;
+    let rule = json!({"apiGroups": ["example.com"], "apiVersions": ["v2"], "operations": ["CREATE"], "resources": ["gates"]});
+    let expression =
+        "[JSONPatch{op: 'replace', path: '/spec/address', value: object.spec.address + '0'}]";
+    let policy = json!({
+        "matchConstraints": {"resourceRules": [rule]}, "reinvocationPolicy": "Never", "failurePolicy": "Ignore",
+        "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": expression}}],
+    });
+    for (plural, spec) in [
+        ("policies", policy),
+        ("policybindings", json!({"policyName": "p"})),
+    ] {
+        let path = format!("/apis/admissionregistration.k8s.io/v1/mutatingadmission{plural}");
+        send(
+            &client,
+            "POST",
+            &path,
+            JSON,
+            json!({"metadata": {"name": "p"}, "spec": spec}).to_string(),
+        )
+        .await;
+    }
+    let created = send(
+        &client,
+        "POST",
+        V1,
+        JSON,
+        gate("v1", "a", &json!({"host": "h", "port": "8"})),
+    )
+    .await;
+    assert_eq!(created["spec"], json!({"host": "h", "port": "80"}));
+    server.stop().await;
+}

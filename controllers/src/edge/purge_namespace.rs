@@ -5,6 +5,8 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, ListParams, PostParams};
 use kube::discovery::{Discovery, Scope, verbs};
 use kube::{Client, Error};
+use manifests::wire::DELETING_CONTROLLER;
+use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::model::{NamespaceContents, PartialObject, RemainingObjects};
@@ -90,11 +92,7 @@ async fn delete_all(api: &Api<DynamicObject>) -> Result<(RemainingObjects, Optio
     if terminating.len() == found.count {
         return Ok((found, None));
     }
-    let (delete_params, list_params) = (DeleteParams::background(), ListParams::default());
-    let refused = api
-        .delete_collection(&delete_params, &list_params)
-        .await
-        .err();
+    let refused = delete(api, None).await.err();
     if refused.is_some() {
         // Deleting a collection is all-or-nothing. Delete individually, so that one protected
         // object does not block the rest.
@@ -111,11 +109,30 @@ async fn delete_each(api: &Api<DynamicObject>, objects: &[&PartialObject]) {
             deletions.spawn(async move {
                 // Ignore this error: the caller already reports the error from deleting the whole
                 // collection.
-                api.delete(&name, &DeleteParams::background()).await.ok();
+                delete(&api, Some(&name)).await.ok();
             });
         }
         while deletions.join_next().await.is_some() {}
     }
+}
+
+/// Deletes one object or all, subject to admission.
+async fn delete(api: &Api<DynamicObject>, name: Option<&str>) -> Result<(), Error> {
+    let collection = kube::core::Request::new(api.resource_url());
+    let request = match name {
+        Some(name) => collection.delete(name, &DeleteParams::background()),
+        None => collection.delete_collection(&DeleteParams::background(), &ListParams::default()),
+    };
+    let options =
+        json!({"propagationPolicy": "Background", DELETING_CONTROLLER: "namespace-controller"});
+    let request = request
+        .map_err(Error::BuildRequest)?
+        .map(|_| options.to_string().into_bytes());
+    api.clone()
+        .into_client()
+        .request_text(request)
+        .await
+        .map(drop)
 }
 
 /// Lists the remaining objects.

@@ -37,6 +37,14 @@ pub struct CachedMeta {
 }
 
 impl CachedMeta {
+    /// Hides the owner of a derived object, which the server removes itself, from the garbage collector.
+    pub(super) fn without_owners_if(mut self, is_derived: bool) -> Self {
+        if is_derived {
+            self.owners = Vec::new();
+        }
+        self
+    }
+
     /// Whether the object with this uid is one of the owners.
     #[must_use]
     pub(crate) fn is_owned_by(&self, uid: &str) -> bool {

@@ -49,9 +49,11 @@ where
     type Kind = K;
 
     fn parse(object: K, _now_ms: u64) -> Self {
+        let is_derived = K::kind(&()) == "Volume"
+            && manifests::derived::has_persistent_volume_owner(object.meta());
         Self {
             key: from::key(object.meta()),
-            meta: from::meta(object.meta()),
+            meta: from::meta(object.meta()).without_owners_if(is_derived),
             object,
         }
     }

@@ -101,6 +101,12 @@ impl Allocator {
             cache.frameworks.get(&target.framework),
             cache.agents.get(&target.agent),
         );
+        let described = agent.filter(|_| framework.is_some_and(|it| !it.is_mesos));
+        let labels = described.map(|agent| {
+            let mut all = agent.attributes.clone();
+            all.retain(|key, _| !agent.offered_attributes.contains_key(key));
+            all
+        });
         let spec = OfferSpec {
             framework: target.framework.name.to_string(),
             shared_with: sharers.iter().map(|of| of.name.to_string()).collect(),
@@ -109,6 +115,8 @@ impl Allocator {
             resources: offer.resources.clone().into_regular().to_list(),
             revocable: offer.resources.has_revocable(),
             attributes: agent.map_or_else(BTreeMap::new, |of| of.offered_attributes.clone()),
+            labels: labels.unwrap_or_default(),
+            missing_abilities: described.map_or_else(Vec::new, |of| of.abilities.missing_names()),
             reservation: target.source.as_ref().map(ToString::to_string),
             reserved: self.offered_reservations(cache, offer),
             volumes: match framework.is_some_and(|framework| framework.is_mesos) {

@@ -34,6 +34,9 @@ use crate::object_cache::{CacheChange, KindCache, ObjectCache, RESOURCE_TYPES};
 /// Maximum owners per lookup batch.
 const LOOKUPS_MAX: usize = 256;
 
+/// Added to the delay before a deletion is retried that admission has rejected, which may last for ever.
+pub(super) const FORBIDDEN_DELAY_MS: u64 = 4_000;
+
 /// The ownership graph and the garbage collector's state.
 #[derive(Debug, Default)]
 pub(super) struct GarbageCollector {
@@ -116,7 +119,10 @@ impl Reconciler for GarbageCollector {
         // An object that is already deleted needs no retry.
         let gone = |rejection: &WriteRejection| rejection.code == 404;
         let succeeded = outcome.as_ref().err().is_none_or(gone);
-        self.work_queue.write_completed(about, succeeded, now_ms);
+        let is_forbidden = outcome.as_ref().is_err_and(|it| it.code == 403);
+        let delay_ms = u64::from(is_forbidden) * FORBIDDEN_DELAY_MS;
+        self.work_queue
+            .write_completed(about, succeeded, now_ms + delay_ms);
     }
 }
 

@@ -6,6 +6,7 @@
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use manifests::selector::matches_labels;
+use manifests::wire::DESIRED_REPLICAS;
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
@@ -13,8 +14,6 @@ use crate::controller::{SyncContext, WorkloadController};
 use crate::kind_store::ObjectVersions;
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
-
-const ANNOTATION: &str = "stoa.dev/desired-replicas";
 
 /// Reconciles the annotation of the budget with the key's name.
 #[derive(Debug, Default)]
@@ -59,10 +58,10 @@ impl WorkloadController for BudgetScaleController {
         if let Some(budget) = context.cache.budgets.get(key) {
             let wanted = desired_replicas(budget, context.cache);
             let wanted = (wanted > 0).then(|| wanted.to_string());
-            if budget.annotation(ANNOTATION) != wanted.as_deref() {
+            if budget.annotation(DESIRED_REPLICAS) != wanted.as_deref() {
                 plan.patch(
                     budget,
-                    json!({ "metadata": { "annotations": { ANNOTATION: wanted } } }),
+                    json!({ "metadata": { "annotations": { DESIRED_REPLICAS: wanted } } }),
                 );
             }
         }
@@ -131,7 +130,7 @@ mod tests {
         fixture.put("statefulsets", workload("db", json!([])));
         let plan = fixture.reconcile("b");
         assert_eq!(
-            plan.operations[0].body["metadata"]["annotations"][ANNOTATION],
+            plan.operations[0].body["metadata"]["annotations"][DESIRED_REPLICAS],
             "3"
         );
     }

@@ -20,6 +20,7 @@ mod duplicate_host;
 mod exec;
 mod external;
 mod formats;
+mod framework_library;
 mod gangs;
 mod isolation;
 mod jobs;

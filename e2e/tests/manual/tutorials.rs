@@ -57,7 +57,8 @@ const NOT_RUN: [&str; 5] = [
 ];
 
 /// What the test has in place of a build, a package and a registry.
-const REPLACEMENTS: [(&str, &str); 5] = [
+const REPLACEMENTS: [(&str, &str); 6] = [
+    ("cargo run -p stoa-framework --example ", "examples/"),
     ("cargo run -p stoa-client --example ", "examples/"),
     ("cargo run -- ", "stoa "),
     ("/usr/share/doc/stoa/", "manifests/"),

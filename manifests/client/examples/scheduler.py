@@ -2,6 +2,8 @@
 
 Usage: python3 scheduler.py FRAMEWORK. docs/use/frameworks.md explains it.
 """
+import json
+import re
 import sys
 from decimal import Decimal
 from typing import Any
@@ -30,24 +32,38 @@ def choose(offer: Object, pending: list[Object]) -> list[str]:
     return chosen
 
 
-def respond(api: client.CustomObjectsApi, offer: Object, names: list[str]) -> None:
-    """Accepts the offer with these tasks, or declines it if there are none."""
+def respond(api: client.CustomObjectsApi, offer: Object, pending: list[Object]) -> None:
+    """Accepts the offer, or declines it if no task can use it."""
+    while True:
+        names = choose(offer, pending)
+        causes = send(api, offer, names)
+        # An accept is refused as a whole. Leave out the tasks that it names, such as one that waits for its retry.
+        refused = {names[int(n)] for cause in causes for n in re.findall(r"^tasks\[(\d+)", cause.get("field", ""))}
+        if not refused:
+            return
+        pending = [task for task in pending if task["metadata"]["name"] not in refused]
+
+
+def send(api: client.CustomObjectsApi, offer: Object, names: list[str]) -> list[Object]:
+    """Accepts the offer with these tasks, or declines it if there are none. Returns the causes of a refusal."""
     verb, body = ("accept", {"tasks": [{"name": name} for name in names]}) if names else ("decline", {})
     path = f"/apis/stoa.dev/v1/namespaces/default/offers/{offer['metadata']['name']}/{verb}"
     url = api.api_client.configuration.host + path
     response = api.api_client.call_api("POST", url, {"Content-Type": "application/json"}, body | {"refuseSeconds": 1})
-    text = response.read().decode()
+    result = json.loads(response.read())
     if response.status == 200:
         for name in names:
             print(f"launched {name} on {offer['spec']['agent']}", flush=True)
-    elif response.status not in (404, 409):  # With these, the offer has ended, and another will follow.
-        sys.exit(f"cannot {verb} the offer: {text}")
+        return []
+    print(f"cannot {verb}: {result['message']}", file=sys.stderr)
+    return list(result.get("details", {}).get("causes", []))
 
 
 def pending_tasks(api: client.CustomObjectsApi, framework: str) -> list[Object]:
+    """Returns the pending tasks, without those of gangs, which must be launched together."""
     fields = f"spec.framework={framework},status.state=Pending"
     found: Any = api.list_namespaced_custom_object(*WHERE, "tasks", field_selector=fields)
-    return list(found["items"])
+    return [it for it in found["items"] if "group" not in it["spec"] and "gang" not in it["spec"].get("pod", {})]
 
 
 def run(api: client.CustomObjectsApi, framework: str) -> None:
@@ -55,7 +71,7 @@ def run(api: client.CustomObjectsApi, framework: str) -> None:
     for event in watch.Watch().stream(api.list_namespaced_custom_object, *WHERE, "offers", field_selector=fields):
         offer = event["object"]
         if event["type"] == "ADDED" and offer.get("status", {}).get("phase", "Open") == "Open":
-            respond(api, offer, choose(offer, pending_tasks(api, framework)))
+            respond(api, offer, pending_tasks(api, framework))
             if not pending_tasks(api, framework):
                 return
 

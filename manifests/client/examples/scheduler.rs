@@ -1,5 +1,5 @@
 //! A scheduler: launches the pending tasks of a framework, the largest first, and exits when none is
-//! left. `docs/use/frameworks.md` explains it.
+//! left. It uses only kube-rs and the kinds, and launches no gangs. `stoa-framework` does much more.
 //!
 //! `cargo run -p stoa-client --example scheduler FRAMEWORK`
 #![allow(clippy::print_stdout, reason = "an example prints what it does")]
@@ -11,6 +11,7 @@ use futures::TryStreamExt;
 use kube::api::{ListParams, PostParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, ResourceExt};
+use manifests::accept::{GangId, check_pending};
 use manifests::kinds::{Offer, OfferPhase, Task};
 use manifests::resources::Resources;
 use serde_json::{Value, json};
@@ -43,10 +44,24 @@ fn needs(task: &Task) -> Resources {
     task.spec.resources.exact().unwrap_or_default()
 }
 
+/// Uses the time of the offer, which is on the server's clock.
+fn can_start(offer: &Offer, task: &Task) -> bool {
+    let now = offer
+        .creation_timestamp()
+        .map(|it| it.0)
+        .unwrap_or_default();
+    let status = task.status.clone().unwrap_or_default();
+    let is_deleting = task.metadata.deletion_timestamp.is_some();
+    GangId::of(&task.spec).is_none()
+        && check_pending(&task.name_any(), is_deleting, &task.spec, &status, now).is_ok()
+}
+
 /// Returns the names of the tasks to launch: the largest first, as many as fit.
 fn choose(offer: &Offer, mut pending: Vec<Task>) -> Vec<String> {
     let mut left = offer.spec.resources.exact().unwrap_or_default();
     let mut chosen = Vec::new();
+    // An accept is refused as a whole, for example if one of its tasks waits for a retry.
+    pending.retain(|task| can_start(offer, task));
     pending.sort_by_key(|task| Reverse(needs(task).get("cpus")));
     for task in pending {
         if let Ok(rest) = left.checked_sub(&needs(&task)) {

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 
+use kube::core::response::StatusCause;
 use manifests::codec;
 use manifests::wire::DYNAMIC_ADMISSION_CAUSE;
 use serde_json::Value;
@@ -31,6 +32,8 @@ pub struct FailureStatus {
     pub message: String,
     /// The `field` of each of its causes, such as `operations[3].spec.command`.
     pub fields: Vec<String>,
+    /// Its causes.
+    pub causes: Vec<StatusCause>,
     /// True if an admission webhook or policy may have rejected the request.
     pub is_dynamic_admission: bool,
 }
@@ -48,7 +51,13 @@ impl FailureStatus {
             code,
             reason: text(&status["reason"]).unwrap_or_else(|| format!("HTTP {code}")),
             message: text(&status["message"]).unwrap_or_else(plain),
-            fields: causes.filter_map(|cause| text(&cause["field"])).collect(),
+            fields: causes
+                .clone()
+                .filter_map(|cause| text(&cause["field"]))
+                .collect(),
+            causes: causes
+                .filter_map(|cause| codec::from_value(cause).ok())
+                .collect(),
             is_dynamic_admission: codec::from_value(&status)
                 .is_ok_and(|it| is_dynamic_admission(&it)),
         }
@@ -58,18 +67,17 @@ impl FailureStatus {
 impl From<kube::core::Status> for FailureStatus {
     fn from(status: kube::core::Status) -> Self {
         let is_dynamic_admission = is_dynamic_admission(&status);
-        let causes = status
-            .details
-            .into_iter()
-            .flat_map(|details| details.causes);
+        let causes = status.details.map(|it| it.causes).unwrap_or_default();
         Self {
             code: status.code,
             reason: status.reason,
             message: status.message,
             fields: causes
-                .map(|cause| cause.field)
+                .iter()
+                .map(|cause| cause.field.clone())
                 .filter(|field| !field.is_empty())
                 .collect(),
+            causes,
             is_dynamic_admission,
         }
     }
@@ -224,8 +232,10 @@ mod tests {
             reason: "Conflict".into(),
             message: "no".into(),
             fields: vec!["guards[1]".into(), "operations[0].spec".into()],
+            causes: failure.causes.clone(),
             is_dynamic_admission: false,
         };
+        assert_eq!(failure.causes[1].reason, "x");
         assert_eq!(failure, expected);
         let plain = FailureStatus::from_response(404, b"404 page not found\n");
         assert_eq!(plain.to_string(), "404 page not found");

@@ -38,6 +38,8 @@ pub mod rate_limit;
 
 mod servers;
 
+pub mod kubeconfig;
+
 pub mod pin;
 
 pub mod proxy;

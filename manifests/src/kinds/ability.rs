@@ -104,6 +104,21 @@ impl FromIterator<Ability> for AbilitySet {
 }
 
 impl AbilitySet {
+    /// Returns the names of the features that the set lacks.
+    #[must_use]
+    pub fn missing_names(self) -> Vec<String> {
+        let missing = Ability::ALL
+            .into_iter()
+            .filter(|one| self.0 & 1 << *one as u8 == 0);
+        missing.map(|one| one.name().to_owned()).collect()
+    }
+
+    /// Returns all features but the named ones.
+    #[must_use]
+    pub fn without(names: &[String]) -> Self {
+        Self(Self::all().0 & !Self::from_reported(Some(names)).0)
+    }
+
     /// Returns the set of all abilities.
     #[must_use]
     pub fn all() -> Self {

@@ -65,6 +65,13 @@ pub struct OfferSpec {
     #[serde(default)]
     #[schemars(skip_serializing_if = "BTreeMap::is_empty")]
     pub attributes: BTreeMap<String, String>,
+    /// The labels of the agent's Node, which constraints and node affinity also match. Not for a
+    /// Mesos framework.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// The features that the agent lacks, such as `Images`. Not for a Mesos framework.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_abilities: Vec<String>,
     /// The reservation (`namespace/name`) these resources come from, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reservation: Option<String>,

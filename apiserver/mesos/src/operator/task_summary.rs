@@ -207,6 +207,7 @@ fn details(task: &Task, info: Option<&Value>) -> Value {
         }
         None => {
             let labels = task.metadata.labels.iter().flatten();
+            let labels = labels.filter(|(key, _)| *key != manifests::derived::NO_BACKUP_LABEL);
             let labels = labels.map(|(key, value)| json!({"key": key, "value": value}));
             let labels: Vec<Value> = labels.collect();
             if !labels.is_empty() {

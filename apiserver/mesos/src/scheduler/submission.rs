@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use client::FailureStatus;
+use manifests::accept::RefusalCause;
 use manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
 };
@@ -102,6 +103,10 @@ impl AcceptSubmission {
             Some(write) => return refuse(vec![&write.name]),
             None if failure.is_guard_failure() && is_stale => return AcceptFailure::Outdated,
             None => {}
+        }
+        let unavailable = RefusalCause::AgentUnavailable.reason();
+        if failure.causes.iter().any(|it| it.reason == unavailable) {
+            return AcceptFailure::InvalidOffers;
         }
         let names = self
             .acceptance

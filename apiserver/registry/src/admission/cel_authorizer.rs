@@ -18,18 +18,22 @@ pub(crate) struct AdmissionAuthorizer {
     pub authorizer: Authorizer,
 }
 
-impl cel::CelAuthorizer for AdmissionAuthorizer {
-    fn service_account(&self, namespace: &str, name: &str) -> Arc<dyn cel::CelAuthorizer> {
-        let groups = [
+/// Returns the user of a service account.
+pub(crate) fn service_account(namespace: &str, name: &str) -> User {
+    User {
+        name: rbac::service_account(namespace, name),
+        groups: vec![
             SERVICE_ACCOUNTS.to_owned(),
             format!("{SERVICE_ACCOUNTS}:{namespace}"),
-        ];
+        ],
+        ..User::default()
+    }
+}
+
+impl cel::CelAuthorizer for AdmissionAuthorizer {
+    fn service_account(&self, namespace: &str, name: &str) -> Arc<dyn cel::CelAuthorizer> {
         Arc::new(Self {
-            user: User {
-                name: rbac::service_account(namespace, name),
-                groups: groups.into(),
-                ..User::default()
-            },
+            user: service_account(namespace, name),
             authorizer: self.authorizer.clone(),
         })
     }

@@ -3,11 +3,12 @@
 //! Rules, texts and budgets: Kubernetes' `pkg/admission/plugin/policy/validating/validator.go`.
 
 use cel::{OBJECT_COST_MAX, Value};
-use objects::registry::{ResourceDescriptor, ResourceRegistry};
+use objects::registry::ResourceRegistry;
 
 use super::expression::{Expression, ExpressionError};
 use super::inputs::{Inputs, PolicyVariables, RequestData, params};
 use super::policy::{AdmissionPolicy, BoundPolicy, Compiled};
+use super::versioned::VersionedObjects;
 use crate::staged_txn::StagedTxn;
 
 /// Longest message that an expression may compute, as in Kubernetes.
@@ -64,7 +65,7 @@ pub(super) fn evaluate_binding(
     staged: &mut StagedTxn,
     bound: &BoundPolicy<'_>,
     registry: &ResourceRegistry,
-    matched: &ResourceDescriptor,
+    matched: &VersionedObjects,
 ) -> Result<Vec<PolicyResult>, String> {
     let BoundPolicy {
         policy,

@@ -18,6 +18,7 @@ use super::policy::{AdmissionPolicy, Compiled, PolicyBinding};
 use super::review;
 use super::snapshot::str_field;
 use super::variables::{namespace_schema, request_schema};
+use super::versioned::VersionedObjects;
 use crate::admission::cel_authorizer::AdmissionAuthorizer;
 use crate::authorize::Authorizer;
 use crate::staged_txn::StagedTxn;
@@ -52,23 +53,19 @@ impl RequestData {
     pub fn new(
         staged: &mut StagedTxn,
         attrs: &AdmissionRequest<'_>,
-        matched: &ResourceDescriptor,
+        matched: &VersionedObjects,
     ) -> Self {
-        let mut request = review::request(attrs, matched);
-        if let Some(map) = request.as_object_mut() {
-            map.remove("object");
-            map.remove("oldObject");
-        }
         let around = attrs.namespace.and_then(|name| namespace(staged, name));
-        let (object, old) = (
-            with_type_meta(attrs.object, matched),
-            with_type_meta(attrs.old, matched),
-        );
         Self {
-            request,
+            request: review::attributes(attrs, matched),
             namespace: around.map_or(Json::Null, |one| (*one).clone()),
             resource: Arc::new(resource_attributes(attrs)),
-            ..Self::from_objects(object, old, attrs.user.clone(), attrs.authorizer.clone())
+            ..Self::from_objects(
+                matched.object.clone(),
+                matched.old.clone(),
+                attrs.user.clone(),
+                attrs.authorizer.clone(),
+            )
         }
     }
 }

@@ -10,6 +10,7 @@ use objects::registry::{ResourceDescriptor, ResourceRegistry};
 use objects::user::User;
 use serde_json::Value;
 
+use super::webhook_calls::WebhookCalls;
 use crate::authorize::Authorizer;
 
 /// A request as admission sees it.
@@ -31,6 +32,12 @@ pub struct AdmissionRequest<'a> {
     pub authorizer: &'a Authorizer,
     /// True if nothing will be stored.
     pub dry_run: bool,
+    /// CreateOptions, UpdateOptions or DeleteOptions. Null for a connection.
+    pub options: &'a Value,
+    /// The generated name of a new object, while mutations can still choose another. They do not see it.
+    pub generated_name: Option<&'a str>,
+    /// The results of conversion webhooks.
+    pub calls: Option<&'a WebhookCalls>,
     /// The object as it will be stored; none for a deletion.
     pub object: Option<&'a Value>,
     /// The stored object; none for a creation.
@@ -348,6 +355,9 @@ mod tests {
                 user: &user,
                 authorizer: &Authorizer::default(),
                 dry_run: false,
+                options: &Value::Null,
+                generated_name: None,
+                calls: None,
                 object: None,
                 old: None,
             };
@@ -388,6 +398,9 @@ mod tests {
             user: &user,
             authorizer: &authorizer,
             dry_run: false,
+            options: &Value::Null,
+            generated_name: None,
+            calls: None,
             object,
             old,
         };

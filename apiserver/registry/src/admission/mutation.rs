@@ -1,6 +1,8 @@
 //! MutatingAdmissionPolicy: changes an object by the expressions of policies. Matching, parameters
 //! and variables are those of a validating policy.
 
+use std::sync::Arc;
+
 use cel::OBJECT_COST_MAX;
 use json_patch::PatchOperation;
 use manifests::codec;
@@ -13,10 +15,30 @@ use super::evaluation::conditions_match;
 use super::inputs::{Inputs, RequestData, params};
 use super::matching::AdmissionRequest;
 use super::policy::{self, AdmissionPolicy, BoundPolicy, PolicyMutation};
+use super::versioned::{PatchApplier, VersionedObjects};
 use crate::staged_txn::StagedTxn;
 
-/// Applies a JSON patch to an object, and defaults the result.
-type PatchApplier<'a> = &'a dyn Fn(&Value, &Value) -> Result<Value, StatusError>;
+/// Why a binding has no result.
+enum MutationFailure {
+    /// A conversion webhook has yet to respond.
+    Undecided,
+    Failed(String),
+}
+
+impl From<String> for MutationFailure {
+    fn from(problem: String) -> Self {
+        Self::Failed(problem)
+    }
+}
+
+impl From<StatusError> for MutationFailure {
+    fn from(failure: StatusError) -> Self {
+        match failure.is_webhook_pending() {
+            true => Self::Undecided,
+            false => Self::Failed(failure.message().to_owned()),
+        }
+    }
+}
 
 /// The mutating policies on their way through one request.
 pub(crate) struct PolicyMutator<'a> {
@@ -94,11 +116,14 @@ impl<'a> PolicyMutator<'a> {
             };
             match self.apply_binding(staged, &bound, &matched, object.clone()) {
                 Ok(changed) => *object = changed,
+                Err(MutationFailure::Undecided) => return Err(StatusError::webhook_pending()),
                 Err(_) if policy.fails_open => {}
-                Err(problem) => return Err(bound.denial("MutatingAdmissionPolicy", &problem, "")),
+                Err(MutationFailure::Failed(problem)) => {
+                    return Err(bound.denial("MutatingAdmissionPolicy", &problem, ""));
+                }
             }
         }
-        Ok(!bindings.is_empty())
+        Ok(true)
     }
 
     /// Each mutation sees the result of the previous one.
@@ -106,9 +131,9 @@ impl<'a> PolicyMutator<'a> {
         &self,
         staged: &mut StagedTxn,
         bound: &BoundPolicy<'_>,
-        matched: &ResourceDescriptor,
+        matched: &Arc<ResourceDescriptor>,
         mut object: Value,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, MutationFailure> {
         let policy = bound.policy;
         for param in params(staged, policy, bound.binding, self.registry, bound.request)? {
             for (n, mutation) in policy.mutations.iter().enumerate() {
@@ -116,7 +141,8 @@ impl<'a> PolicyMutator<'a> {
                     object: Some(&object),
                     ..self.request
                 };
-                let data = RequestData::new(staged, &request, matched);
+                let seen = request.in_version(Arc::clone(matched))?;
+                let data = RequestData::new(staged, &request, &seen);
                 let mut inputs = Inputs::new(&data, param.as_ref());
                 if n == 0 && !conditions_match(&policy.conditions, &mut inputs)? {
                     break;
@@ -124,38 +150,34 @@ impl<'a> PolicyMutator<'a> {
                 inputs.set_budget(OBJECT_COST_MAX);
                 let result = inputs.evaluate_to_json(&mutation.expression, &policy.variables);
                 let result = result.map_err(|error| error.to_string())?;
-                object = self.apply_result(mutation, object, &result)?;
+                if let Some(patch) = to_patch(mutation, &seen, result)? {
+                    object = (self.apply)(&object, &seen, &patch)?;
+                }
             }
         }
         Ok(object)
     }
+}
 
-    fn apply_result(
-        &self,
-        mutation: &PolicyMutation,
-        object: Value,
-        result: &Value,
-    ) -> Result<Value, String> {
-        let applied = if mutation.is_json_patch {
-            if has_failing_test(&object, result) {
-                return Ok(object);
-            }
-            (self.apply)(&object, result)
-        } else {
-            let type_ = self.request.resource.stored().merge_type();
-            let problems = validate::problems(type_, result);
-            if !result.is_object() || !problems.is_empty() {
-                let problems = validate::join_problems(&problems);
-                return Err(format!("the result is not a valid Object: {problems}"));
-            }
-            let merged = merge::merge(type_, object.clone(), result);
-            (self.apply)(
-                &object,
-                &json!([{"op": "replace", "path": "", "value": merged}]),
-            )
-        };
-        applied.map_err(|failure| failure.message().to_owned())
+/// Returns the JSON patch for the result of a mutation's expression, unless its precondition fails.
+fn to_patch(
+    mutation: &PolicyMutation,
+    seen: &VersionedObjects,
+    result: Value,
+) -> Result<Option<Value>, String> {
+    if mutation.is_json_patch {
+        return Ok(Some(result).filter(|patch| !has_failing_test(&seen.object, patch)));
     }
+    let type_ = seen.kind().merge_type();
+    let problems = validate::problems(type_, &result);
+    if !result.is_object() || !problems.is_empty() {
+        let problems = validate::join_problems(&problems);
+        return Err(format!("the result is not a valid Object: {problems}"));
+    }
+    let merged = merge::merge(type_, seen.object.clone(), &result);
+    Ok(Some(
+        json!([{"op": "replace", "path": "", "value": merged}]),
+    ))
 }
 
 /// A `test` at the start of a patch is its precondition: if it fails, the patch changes nothing.

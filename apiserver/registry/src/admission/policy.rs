@@ -257,6 +257,10 @@ pub(crate) fn validate(
         let Some((matched, bindings)) = matching_bindings(staged, policy, registry, request) else {
             continue;
         };
+        let matched = match request.in_version(matched) {
+            Err(failure) if policy.fails_open && !failure.is_webhook_pending() => continue,
+            converted => converted?,
+        };
         for binding in bindings {
             let bound = BoundPolicy {
                 policy,
@@ -279,7 +283,7 @@ pub(crate) fn validate(
     }
 }
 
-/// If the policy matches the request, returns the matched version of the resource, and the bindings
+/// If a binding matches the request, returns the matched version of the resource, and the bindings
 /// that match too.
 pub(super) fn matching_bindings<'p>(
     staged: &mut StagedTxn,
@@ -296,7 +300,8 @@ pub(super) fn matching_bindings<'p>(
         (own.has_no_rule() || own.resource(request, registry).is_some())
             && selected(staged, own, request)
     });
-    Some((matched, bindings.collect()))
+    let bindings: Vec<_> = bindings.collect();
+    (!bindings.is_empty()).then_some((matched, bindings))
 }
 
 fn selected(

@@ -9,7 +9,8 @@ use objects::user::User;
 use objects::{byte_fields, partial, partial_structs};
 use serde_json::{Value, json};
 
-use super::matching::{AdmissionRequest, with_type_meta};
+use super::matching::AdmissionRequest;
+use super::versioned::VersionedObjects;
 
 /// The response of a webhook.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -44,29 +45,33 @@ partial_structs! {
 /// Maximum number of warnings passed from one response to the client.
 const WARNINGS_MAX: usize = 16;
 
-/// The `request` without a uid. `matched` is the version of the resource that the webhook's rules
-/// name.
+/// The `request` without a uid.
 #[must_use]
-pub(crate) fn request(attrs: &AdmissionRequest<'_>, matched: &ResourceDescriptor) -> Value {
+pub(crate) fn request(attrs: &AdmissionRequest<'_>, matched: &VersionedObjects) -> Value {
+    let mut request = attributes(attrs, matched);
+    request["object"] = matched.object.clone();
+    request["oldObject"] = matched.old.clone();
+    request
+}
+
+/// The `request` without a uid and objects.
+#[must_use]
+pub(crate) fn attributes(attrs: &AdmissionRequest<'_>, matched: &VersionedObjects) -> Value {
     let kind =
         |d: &ResourceDescriptor| json!({"group": d.group, "version": d.version, "kind": d.kind});
     let resource = |d: &ResourceDescriptor| json!({"group": d.group, "version": d.version, "resource": d.plural});
-    let options = match attrs.operation {
-        "CREATE" => "CreateOptions",
-        "UPDATE" => "UpdateOptions",
-        _ => "DeleteOptions",
+    let requested_kind = matched.own_kind.as_ref().unwrap_or(attrs.resource);
+    let name = if attrs.generated_name.is_some() {
+        ""
+    } else {
+        attrs.name
     };
-    let options = (attrs.operation != "CONNECT")
-        .then(|| json!({"kind": options, "apiVersion": "meta.k8s.io/v1"}));
     let mut request = json!({
-        "kind": kind(matched), "resource": resource(matched),
-        "requestKind": kind(attrs.resource), "requestResource": resource(attrs.resource),
-        "name": attrs.name, "operation": attrs.operation, "userInfo": user_info(attrs.user),
-        "object": with_type_meta(attrs.object, matched), "oldObject": with_type_meta(attrs.old, matched),
-        "dryRun": attrs.dry_run,
-        "options": options,
+        "kind": kind(matched.kind()), "resource": resource(&matched.resource),
+        "requestKind": kind(requested_kind), "requestResource": resource(attrs.resource),
+        "name": name, "operation": attrs.operation, "userInfo": user_info(attrs.user),
+        "dryRun": attrs.dry_run, "options": attrs.options,
     });
-
     if !attrs.subresource.is_empty() {
         request["subResource"] = attrs.subresource.into();
         request["requestSubResource"] = attrs.subresource.into();
@@ -160,7 +165,8 @@ fn patch(response: &ResponseFields<'_>, mutating: bool) -> Result<Option<Value>,
         (patch, "JSONPatch") => {
             let patch: Value =
                 codec::from_slice(patch).map_err(|error| undecodable(error.to_string()))?;
-            Ok(Some(patch).filter(|patch| patch.as_array().is_none_or(|ops| !ops.is_empty())))
+            // Go encodes an empty list of operations as null.
+            Ok(Some(patch).filter(|patch| !patch.is_null() && *patch != json!([])))
         }
         (_, other) => Err(format!(
             "webhook returned invalid response.patchType of {other:?}"

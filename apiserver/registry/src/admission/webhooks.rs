@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use objects::metadata;
-use objects::registry::{ResourceDescriptor, ResourceRegistry};
+use objects::registry::ResourceRegistry;
 use objects::status::StatusError;
 use objects::webhook::WebhookClientConfig;
 use serde_json::Value;
@@ -15,6 +15,7 @@ use super::matching::{AdmissionMatcher, AdmissionRequest};
 use super::policy::{self, Compiled};
 use super::review::{self, AdmissionResponse};
 use super::snapshot::str_field;
+use super::versioned::{PatchApplier, VersionedObjects};
 use super::webhook_calls::{WebhookCall, WebhookCalls, WebhookResult};
 use crate::staged_txn::StagedTxn;
 
@@ -66,17 +67,17 @@ impl AdmissionWebhook {
         hooks.map(one).collect()
     }
 
-    /// Returns the resource in the version that this webhook's rules match, or `None` if the
+    /// Returns the objects in the version that this webhook's rules match, or `None` if the
     /// request does not match.
     ///
     /// # Errors
     /// 403 if a match condition cannot be evaluated, unless the webhook fails open.
-    fn matched_resource(
+    fn matched_objects(
         &self,
         request: &AdmissionRequest<'_>,
         registry: &ResourceRegistry,
         staged: &mut StagedTxn,
-    ) -> Result<Option<Arc<ResourceDescriptor>>, StatusError> {
+    ) -> Result<Option<VersionedObjects>, StatusError> {
         let Some(matched) = self.matcher.resource(request, registry) else {
             return Ok(None);
         };
@@ -87,6 +88,7 @@ impl AdmissionWebhook {
         {
             return Ok(None);
         }
+        let matched = request.in_version(matched)?;
         if self.conditions.is_empty() {
             return Ok(Some(matched));
         }
@@ -160,7 +162,7 @@ pub(crate) fn validate(
 ) -> Result<Vec<String>, StatusError> {
     let (mut results, mut decided) = (Vec::new(), true);
     for hook in dispatch.hooks {
-        if let Some(matched) = hook.matched_resource(attrs, dispatch.registry, dispatch.staged)? {
+        if let Some(matched) = hook.matched_objects(attrs, dispatch.registry, dispatch.staged)? {
             let request = review::request(attrs, &matched);
             let known = dispatch
                 .calls
@@ -190,7 +192,7 @@ pub(crate) fn validate(
 pub(crate) fn mutate(
     dispatch: &mut WebhookDispatch<'_>,
     request: &AdmissionRequest<'_>,
-    apply: &dyn Fn(&Value, &Value) -> Result<Value, StatusError>,
+    apply: PatchApplier<'_>,
 ) -> Result<(Option<Value>, Vec<String>), StatusError> {
     let (mut changed, mut warnings): (Option<Value>, Vec<String>) = (None, Vec::new());
     let (mut invoked, mut again) = (BTreeSet::new(), BTreeSet::new());
@@ -209,13 +211,13 @@ pub(crate) fn mutate(
                     ..*request
                 },
             )?;
-            let MutationStep::Allowed(patch, hook_warnings) = step else {
+            let MutationStep::Allowed(seen, patch, hook_warnings) = step else {
                 continue;
             };
             warnings.extend(hook_warnings);
             if let Some(patch) = patch {
                 let present = present.ok_or_else(|| not_modifiable(hook))?;
-                let patched = apply(present, &patch)?;
+                let patched = apply(present, &seen, &patch)?;
                 if patched != *present {
                     again.extend(std::mem::take(&mut invoked));
                     changed = Some(patched);
@@ -241,8 +243,8 @@ fn not_modifiable(hook: &AdmissionWebhook) -> StatusError {
 enum MutationStep {
     /// The request does not match, or the call failed and the webhook fails open.
     Skipped,
-    /// The webhook allows the request, with this patch and these warnings.
-    Allowed(Option<Value>, Vec<String>),
+    /// The webhook allows these objects, with this patch and these warnings.
+    Allowed(Box<VersionedObjects>, Option<Value>, Vec<String>),
 }
 
 fn call_mutating(
@@ -250,7 +252,7 @@ fn call_mutating(
     hook: &Arc<AdmissionWebhook>,
     attrs: &AdmissionRequest<'_>,
 ) -> Result<MutationStep, StatusError> {
-    let Some(matched) = hook.matched_resource(attrs, dispatch.registry, dispatch.staged)? else {
+    let Some(matched) = hook.matched_objects(attrs, dispatch.registry, dispatch.staged)? else {
         return Ok(MutationStep::Skipped);
     };
     let request = review::request(attrs, &matched);
@@ -259,9 +261,11 @@ fn call_mutating(
         .get_or_queue(WebhookCall::new(hook, request, true));
     let result = result.ok_or_else(StatusError::webhook_pending)?;
     Ok(match outcome_of(hook, &result)? {
-        WebhookOutcome::Allowed(verdict) => {
-            MutationStep::Allowed(verdict.patch.clone(), verdict.warnings.clone())
-        }
+        WebhookOutcome::Allowed(verdict) => MutationStep::Allowed(
+            Box::new(matched),
+            verdict.patch.clone(),
+            verdict.warnings.clone(),
+        ),
         WebhookOutcome::Ignored => MutationStep::Skipped,
     })
 }

@@ -3,7 +3,7 @@
 
 mod defaults;
 
-mod app_armor;
+pub(crate) mod app_armor;
 
 mod validate;
 

@@ -3,11 +3,13 @@
 //! The server records an author for each workload, and admits what a controller creates for it as
 //! if that user had. The record is stored beside the object, so no client can read, copy or forge it.
 
-use std::collections::BTreeSet;
+mod harmless_change;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use k8s_openapi::api::apps::v1::ControllerRevision;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use manifests::codec;
 use manifests::kinds::Author;
@@ -20,6 +22,7 @@ use objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use self::harmless_change::WorkloadChange;
 use crate::kinds::pod::template;
 use crate::plugins::pod::new_task_spec;
 use crate::plugins::{AdmissionAttributes, security};
@@ -55,6 +58,9 @@ struct AuthorRecord {
     /// What this author or an earlier one lacked of the permissions that decide a Pod's confinement.
     /// Otherwise an administrator who restarts a tenant's Deployment would run it unconfined.
     withheld: BTreeSet<String>,
+    /// The `nodeSelector` that the author gave a Job. A queue may narrow it, and restore it.
+    #[serde(rename = "nodeSelector")]
+    node_selector: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Deserialize)]
@@ -179,7 +185,7 @@ fn act_as(context: &mut WriteContext<'_>, record: AuthorRecord) {
     });
 }
 
-/// If a write changes what a workload runs, or when, checks the template as the requester's Pod and
+/// If a write changes what the Pods of a workload may do, checks the template as the requester's Pod and
 /// records the requester as the author.
 ///
 /// # Errors
@@ -200,8 +206,16 @@ pub(crate) fn admit(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
     // Anyone can make a Deployment adopt an idle ReplicaSet, so its controller starts none unchecked.
     let is_started = |old: &Value| context.on_behalf_of.is_some() && old["spec"]["replicas"] == 0;
     let is_same = |old: &Value| {
+        let record =
+            || staged.peek::<AuthorRecord>(&keys::workload_author(metadata::text(old, "uid")));
+        let change = WorkloadChange {
+            context,
+            path,
+            old,
+            new: object,
+        };
         old["spec"] == object["spec"]
-            || !is_started(old) && keeps_author(&old["spec"], &object["spec"])
+            || !is_started(old) && change.is_harmless(record().and_then(|it| it.node_selector))
     };
     if old.is_some_and(|old| is_own || is_same(old)) {
         return Ok(());
@@ -256,38 +270,15 @@ fn record_author(
         groups,
     };
     // The store's encoding expects the header of an object.
-    let record = json!({
+    let mut record = json!({
         "kind": "Author", "apiVersion": "internal", "metadata": {"name": metadata::text(object, "name")},
         "author": author, "withheld": withheld,
     });
+    if object["kind"] == "Job" {
+        let given = object["spec"]["template"]["spec"]["nodeSelector"].as_object();
+        record["nodeSelector"] = given.cloned().unwrap_or_default().into();
+    }
     staged.put(&key, record);
-}
-
-/// Returns true if a change only scales, restarts or pauses a workload. An autoscaler or an operator can
-/// then do that to a workload whose template it could not write.
-fn keeps_author(old: &Value, new: &Value) -> bool {
-    let mut fields = [old, new]
-        .into_iter()
-        .filter_map(Value::as_object)
-        .flatten();
-    fields.all(|(field, _)| {
-        old[field] == new[field]
-            || matches!(&**field, "replicas" | "parallelism")
-            || matches!(&**field, "paused" | "suspend") && new[field] == true
-            || field == "template" && without_restart(&old[field]) == without_restart(&new[field])
-    })
-}
-
-/// Returns a template without the annotation of `kubectl rollout restart`.
-fn without_restart(template: &Value) -> Option<PodTemplateSpec> {
-    let mut template: PodTemplateSpec = codec::from_value(template).ok()?;
-    let annotations = template
-        .metadata
-        .get_or_insert_default()
-        .annotations
-        .get_or_insert_default();
-    annotations.remove("kubectl.kubernetes.io/restartedAt");
-    Some(template)
 }
 
 /// Returns true for the group and plural of a kind whose controller creates Pods.

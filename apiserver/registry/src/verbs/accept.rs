@@ -20,6 +20,7 @@ mod mesos_origin;
 use std::sync::Arc;
 
 use bind::{AcceptedOffers, StoredOffer};
+use manifests::accept::{AcceptRefusal, RefusalCause};
 use manifests::codec;
 use manifests::kinds::{Acceptance, AcceptedTask, GROUP, OfferSpec};
 use objects::body::ParsedBody;
@@ -46,7 +47,7 @@ pub(crate) fn accept(
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
-    let offer = StoredOffer::decode(versions::existing(staged, write, context)?)?;
+    let offer = read_offer(staged, write, context)?;
     let tasks = context
         .registry
         .by_plural(GROUP, "tasks")
@@ -91,6 +92,17 @@ pub(crate) fn accept(
     Ok(PlannedResult::stored(write, 200, write.key(), warnings))
 }
 
+fn read_offer(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+) -> Result<StoredOffer, StatusError> {
+    match versions::existing(staged, write, context) {
+        Err(failure) if failure.code() == 404 => Err(with_cause(failure, RefusalCause::OfferEnded)),
+        found => StoredOffer::decode(found?),
+    }
+}
+
 /// Stages the bound tasks, their claims and the accepted offers.
 fn store(
     staged: &mut StagedTxn,
@@ -99,8 +111,11 @@ fn store(
     bound: bind::BindResult,
 ) -> Result<(), StatusError> {
     let namespace = write.namespace.as_deref();
-    for mut task in bound.tasks {
-        bind_claims(staged, context, &mut task)?;
+    for (n, mut task) in bound.tasks.into_iter().enumerate() {
+        bind_claims(staged, context, &mut task).map_err(|failure| {
+            with_cause(failure, RefusalCause::ClaimUnavailable)
+                .with_path_prefix(&format!("tasks[{n}]"))
+        })?;
         let key = keys::object(GROUP, "tasks", namespace, metadata::text(&task, "name"));
         staged.put(&key, task);
     }
@@ -128,6 +143,7 @@ fn additional_offers(
     for (n, name) in acceptance.offers.iter().enumerate() {
         let offer = staged.read(&keys::for_object(resource, namespace, name));
         let offer = offer.ok_or_else(|| StatusError::not_found(&resource.group_resource(), name));
+        let offer = offer.map_err(|failure| with_cause(failure, RefusalCause::OfferEnded));
         let offer = offer.and_then(|offer| {
             context.check_owner(staged, resource, &offer)?;
             StoredOffer::decode(offer)
@@ -146,9 +162,9 @@ pub(crate) fn decline(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
-    let offer = StoredOffer::decode(versions::existing(staged, write, context)?)?;
+    let offer = read_offer(staged, write, context)?;
     let (refusal, warnings) = body::refusal(write)?;
-    bind::check_open(&offer, context.now).map_err(|refusal| bind_failure(write, refusal))?;
+    bind::check_open(&offer, context.now).map_err(|refusal| conflict(write, refusal))?;
     let seconds = bind::refuse_seconds(refusal.refuse_seconds);
     let declined = offer.with_status(json!({"phase": "Declined", "refuseSeconds": seconds}));
     let key = write.key();
@@ -188,16 +204,17 @@ impl AcceptContext<'_> {
             return self.new_task(staged, wanted, context);
         };
         let key = keys::for_object(self.tasks, self.write.namespace.as_deref(), name);
+        let changed = |failure| with_cause(failure, RefusalCause::TaskNotPending);
         let task = staged
             .read(&key)
-            .ok_or_else(|| StatusError::not_found(&self.tasks.group_resource(), name))?;
+            .ok_or_else(|| changed(StatusError::not_found(&self.tasks.group_resource(), name)))?;
         // Another task may have taken the parent's name since this one was created.
         let namespace = self.write.namespace.as_deref().unwrap_or_default();
         parent::check(staged, namespace, context, &task)?;
         match &wanted.resource_version {
-            Some(version) if version != metadata::text(&task, "resourceVersion") => {
-                Err(StatusError::modified(&self.tasks.group_resource(), name))
-            }
+            Some(version) if version != metadata::text(&task, "resourceVersion") => Err(changed(
+                StatusError::modified(&self.tasks.group_resource(), name),
+            )),
             Some(_) | None => Ok(((*task).clone(), Vec::new())),
         }
     }
@@ -256,11 +273,31 @@ impl AcceptContext<'_> {
 fn bind_failure(write: &ObjectWrite, refusal: bind::BindError) -> StatusError {
     let (resource, name) = (&write.resource, write.name.as_str());
     match refusal {
-        bind::BindError::Stale(text) => {
-            StatusError::conflict(&resource.group_resource(), name, &text)
-        }
+        bind::BindError::Stale(refusal) => conflict(write, refusal),
         bind::BindError::Invalid(causes) => {
             StatusError::invalid(&resource.group, &resource.kind, name, causes)
         }
     }
+}
+
+fn conflict(write: &ObjectWrite, refusal: AcceptRefusal) -> StatusError {
+    let failure = StatusError::conflict(
+        &write.resource.group_resource(),
+        &write.name,
+        &refusal.message,
+    );
+    failure.with_causes(vec![StatusCause {
+        reason: refusal.cause.reason(),
+        message: refusal.message,
+        field: refusal.field,
+    }])
+}
+
+fn with_cause(failure: StatusError, cause: RefusalCause) -> StatusError {
+    let cause = StatusCause {
+        reason: cause.reason(),
+        message: failure.message().to_owned(),
+        field: String::new(),
+    };
+    failure.with_causes(vec![cause])
 }

@@ -29,7 +29,7 @@ use manifests::kinds::{
 use objects::registry::builtin::{CRD_GROUP, CRD_PLURAL, admission};
 use objects::status::StatusError;
 
-pub use self::dynamic::{connect, delete};
+pub use self::dynamic::{connect, delete, subresource};
 use self::step::AdmittedWrites::{All, Create, Object};
 use self::step::{AdmissionStep, CONFIGURED, step};
 use super::{update, validation};

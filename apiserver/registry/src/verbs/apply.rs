@@ -52,7 +52,9 @@ pub(crate) fn run(
         return create_object(staged, write, context);
     }
     let old = versions::existing(staged, write, context)?;
-    merge_into(staged, write, &old, config, context)
+    let mut config = config.clone();
+    validation::normalize_numbers(&write.resource, &mut config);
+    merge_into(staged, write, &old, &config, context)
 }
 
 /// Checks that the body has the URL's kind and version, and no managedFields.

@@ -90,7 +90,7 @@ fn with_object(
     old: Option<Arc<Value>>,
 ) -> PlannedResult {
     let body = match (result.body, old) {
-        (ResultBody::Value(_), Some(old)) => ResultBody::Removed(write.key(), Value::clone(&old)),
+        (ResultBody::Value(_), Some(old)) => ResultBody::Versioned(write.key(), Value::clone(&old)),
         (body, _) => body,
     };
     PlannedResult { body, ..result }

@@ -126,6 +126,7 @@ fn set_system_metadata(
     context: &mut WriteContext<'_>,
 ) -> Result<(), StatusError> {
     let base = metadata::text(object, "generateName").to_owned();
+    context.generated_name = None;
     if metadata::text(object, "name").is_empty() {
         if base.is_empty() {
             let cause = StatusCause::required("metadata.name", "name or generateName is required");
@@ -133,6 +134,7 @@ fn set_system_metadata(
             return Err(StatusError::invalid(group, kind, "", vec![cause]));
         }
         let name = context.ids.name(&base);
+        context.generated_name = Some(name.clone());
         metadata::map_mut(object).insert("name".into(), name.into());
     }
     let uid = context
@@ -187,9 +189,9 @@ pub(crate) fn store(
     check_definition(staged, write)?;
     (kinds::strategy(write.resource.id()).on_create)(staged, context, &mut object);
     let base = metadata::text(&object, "generateName").to_owned();
-    // A name given in the request is the one that was authorised and admitted, so it is never
-    // replaced.
-    let generated = write.name.is_empty() && metadata::text(&write.input.value, "name").is_empty();
+    // A name from the request or a webhook is the one that was authorised and admitted, so it is
+    // never replaced.
+    let generated = context.generated_name.as_deref() == Some(metadata::text(&object, "name"));
     for attempt in 0..NAME_ATTEMPTS {
         let name = metadata::text(&object, "name").to_owned();
         let key = keys::for_object(&write.resource, write.namespace.as_deref(), &name);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use k8s_openapi::api::core::v1::Pod;
 use objects::status::{self, GroupResource, StatusError};
 use objects::{keys, metadata};
 use serde_json::Value;
@@ -12,7 +13,7 @@ use crate::kinds::{self, ObjectDeletion};
 use crate::plugins::workload;
 use crate::staged_txn::StagedTxn;
 use crate::verbs::admit;
-use crate::write::{FOREGROUND, ORPHAN, ObjectWrite, Options, WriteContext};
+use crate::write::{FOREGROUND, ORPHAN, ObjectWrite, Options, WriteAction, WriteContext};
 
 /// Deletes the named object.
 ///
@@ -32,12 +33,13 @@ pub fn run(
         return Err(write.resource.forbidden(&old, text));
     }
     let warnings = admit::delete(staged, write, context, &old)?;
-    if let Some(primary) = paired::primary_of(write, &old, context)? {
+    if let Some(mut primary) = paired::primary_of(write, &old, context)? {
         // The write's own object follows when the plan is completed.
         let options = Options {
             preconditions: None,
             ..options.clone()
         };
+        primary.action = WriteAction::Delete(options.clone());
         let result = run(staged, &primary, &options, context)?;
         let warnings = [warnings, result.warnings].concat();
         return Ok(PlannedResult::stored(write, 200, write.key(), warnings));
@@ -46,7 +48,7 @@ pub fn run(
     Ok(PlannedResult { warnings, ..result })
 }
 
-fn check_preconditions(
+pub(super) fn check_preconditions(
     write: &ObjectWrite,
     options: &Options,
     old: &Value,
@@ -78,7 +80,7 @@ fn check_preconditions(
 }
 
 /// Marks the object, or removes it if nothing keeps it.
-fn mark_or_remove(
+pub(super) fn mark_or_remove(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     options: &Options,
@@ -119,10 +121,11 @@ fn mark_or_remove(
     }
     remove(staged, &key);
     let resource = Arc::clone(&write.resource);
-    let body = if resource.returns_deleted {
-        // Return the object unmodified: one that is removed immediately never gets a
-        // deletionTimestamp.
-        ResultBody::Removed(key, old.clone())
+    let body = if resource.is::<Pod>() {
+        ResultBody::Versioned(key, object)
+    } else if resource.returns_deleted {
+        // Only a Pod gets a deletionTimestamp when it is removed at once.
+        ResultBody::Versioned(key, old.clone())
     } else {
         ResultBody::Value(status::deleted(
             &resource.group_resource(),

@@ -15,7 +15,7 @@ use objects::status::{StatusCause, StatusError};
 use objects::{keys, metadata};
 use serde_json::{Value, json};
 
-use super::{PlannedResult, ResultBody, delete, versions};
+use super::{PlannedResult, ResultBody, admit, delete, versions};
 use crate::draft;
 use crate::kinds::pod::pair::read_task;
 use crate::kinds::pod::status;
@@ -26,8 +26,8 @@ use crate::write::{ObjectWrite, Options, WriteContext};
 ///
 /// # Errors
 /// 400, 422.
-pub fn options(write: &ObjectWrite) -> Result<Options, StatusError> {
-    Options::parse(&write.input.value["deleteOptions"], &Params::default())
+pub fn options(eviction: &Value) -> Result<Options, StatusError> {
+    Options::parse(&eviction["deleteOptions"], &Params::default())
 }
 
 /// Evicts the Pod.
@@ -39,8 +39,22 @@ pub(super) fn evict(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
-    let options = options(write)?;
+    let body = write.input.value.clone();
+    let (eviction, warnings) = admit::subresource(
+        staged,
+        write,
+        context,
+        ("policy/v1", "Eviction"),
+        body,
+        None,
+    )?;
+    let options = options(&eviction)?;
     let mut stored = Value::clone(&*versions::existing(staged, write, context)?);
+    delete::check_preconditions(write, &options, &stored)?;
+    if options.is_dry_run() && !context.admission.dry_run {
+        // A webhook has made it a dry run.
+        return Ok(success(write, warnings));
+    }
     let mut pod: Pod = draft::decode(&stored)?;
     let phase = pod.status.as_ref().and_then(|own| own.phase.as_deref());
     let task = read_task(staged, &stored).filter(|_| !metadata::is_deleting(&stored));
@@ -63,11 +77,10 @@ pub(super) fn evict(
             context.now,
         );
         draft::encode_into(&mut stored, &pod);
-        staged.put(&write.key(), stored);
+        staged.put(&write.key(), stored.clone());
     }
-    let deletion = ObjectWrite::deletion(&write.resource, write.namespace.as_deref(), &write.name);
-    let result = delete::run(staged, &deletion, &options, context)?;
-    Ok(success(write, result.warnings))
+    delete::mark_or_remove(staged, write, &options, &stored, context)?;
+    Ok(success(write, warnings))
 }
 
 /// The response to a subresource that creates no object.

@@ -1,15 +1,20 @@
 //! Updates `metadata.managedFields` before an object is stored. For server-side apply, `apply.rs`
 //! has done it already.
 
+use jiff::Timestamp;
 use objects::body::BodyMediaType;
-use objects::managed::apply::same_except_managed_fields;
+use objects::managed::apply::{Applier, same_except_managed_fields};
 use objects::managed::managers::{ManagedFields, ManagerWrite, is_reset};
 use objects::metadata;
+use objects::registry::ResourceDescriptor;
 use serde_json::Value;
 
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
 const FIELD: &str = "managedFields";
+
+/// The manager of the replicas that an autoscaler has set. Tools are configured to ignore its fields by this name.
+const AUTOSCALER: &str = "kube-controller-manager";
 
 fn is_applied(write: &ObjectWrite) -> bool {
     write.action == WriteAction::Patch(BodyMediaType::Apply)
@@ -45,7 +50,7 @@ pub(crate) fn on_update(
     let before = old["metadata"].get(FIELD);
     let owners = if is_applied(write) {
         after_apply(old, new, given)
-    } else if context.field_manager.tracked {
+    } else if context.field_manager.tracked || write.subresource == "scale" {
         after_tracked_update(write, old, new, given, context)
     } else {
         after_system_update(write, old, new)
@@ -117,7 +122,7 @@ fn after_tracked_update(
     ManagedFieldsUpdate::Replace(managed_fields.encode())
 }
 
-/// Handles a write by the cluster's own components: they own no fields, but other managers lose the
+/// Handles a write by the cluster's own components: they own no other fields, but other managers lose the
 /// fields that they change. Their most frequent write, a status that no other manager owns, is
 /// skipped.
 fn after_system_update(write: &ObjectWrite, old: &Value, new: &Value) -> ManagedFieldsUpdate {
@@ -143,6 +148,33 @@ fn after_system_update(write: &ObjectWrite, old: &Value, new: &Value) -> Managed
     }
 }
 
+/// Makes a controller the owner of the fields in `config`, which it is about to write to `object`. An object
+/// without managers gets none.
+pub fn take_over(
+    resource: &ResourceDescriptor,
+    object: &mut Value,
+    config: &Value,
+    manager: &str,
+    now: Timestamp,
+) {
+    let before = ManagedFields::decode(object["metadata"].get(FIELD));
+    let applier = Applier {
+        type_: resource.merge_type(),
+        scope: resource.write_scope(""),
+        writer: ManagerWrite {
+            manager,
+            api_version: &resource.api_version(),
+            subresource: "",
+            now: &metadata::format_time(now),
+        },
+    };
+    if let Some(before) = before.ok().filter(|it| !it.is_empty())
+        && let Ok((_, after)) = applier.apply(object, config, before, true)
+    {
+        put(object, after.encode());
+    }
+}
+
 /// Calls `with` for the manager of a write.
 pub(crate) fn with_manager<T>(
     write: &ObjectWrite,
@@ -150,7 +182,10 @@ pub(crate) fn with_manager<T>(
     with: impl FnOnce(&ManagerWrite<'_>) -> T,
 ) -> T {
     with(&ManagerWrite {
-        manager: context.field_manager.name,
+        manager: match !context.field_manager.tracked && write.subresource == "scale" {
+            true => AUTOSCALER,
+            false => context.field_manager.name,
+        },
         api_version: &write.resource.api_version(),
         subresource: &write.subresource,
         now: &metadata::format_time(context.now),

@@ -18,6 +18,8 @@ pub(crate) mod claim_binding;
 
 pub mod attachment;
 
+pub mod derived;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -89,7 +91,7 @@ pub fn complete(
         if let ResultBody::Stored(key) = &result.body
             && let Some(last) = removed.get(key)
         {
-            result.body = ResultBody::Removed(key.clone(), object::decode(last));
+            result.body = ResultBody::Versioned(key.clone(), object::decode(last));
         }
     }
     Ok(results)

@@ -2,11 +2,12 @@
 //! the three-way merge of `stoa apply`.
 
 use json_patch::PatchOperation;
+use manifests::codec;
 use objects::body::{BodyMediaType, ParsedBody};
 use objects::object::{DEPTH_MAX, depth};
 use objects::status::{StatusCause, StatusError};
 use objects::strategic::{self, three_way};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::{PlannedResult, create, task_status, update, validation, versions};
 use crate::staged_txn::StagedTxn;
@@ -133,7 +134,11 @@ pub fn apply_to(
     }
 }
 
-fn json_patch(write: &ObjectWrite, patch: &Value, object: &mut Value) -> Result<(), StatusError> {
+pub(super) fn json_patch(
+    write: &ObjectWrite,
+    patch: &Value,
+    object: &mut Value,
+) -> Result<(), StatusError> {
     let count = patch.as_array().map_or(0, Vec::len);
     if count > OPERATIONS_MAX {
         let text = format!(
@@ -141,12 +146,14 @@ fn json_patch(write: &ObjectWrite, patch: &Value, object: &mut Value) -> Result<
         );
         return Err(StatusError::too_large(text));
     }
-    let operations: Vec<PatchOperation> =
-        serde_json::from_value(patch.clone()).map_err(|error| {
-            StatusError::bad_request(format!("the JSON patch does not decode: {error}"))
-        })?;
+    let undecodable =
+        |error| StatusError::bad_request(format!("the JSON patch does not decode: {error}"));
+    let operations: Option<Vec<Map<String, Value>>> =
+        codec::from_value(patch).map_err(undecodable)?;
     let mut budget = COPIED_BYTES_MAX;
-    for (n, operation) in operations.iter().enumerate() {
+    for (n, given) in operations.into_iter().flatten().enumerate() {
+        let operation: &PatchOperation =
+            &codec::from_value(&to_standard(given, object)).map_err(undecodable)?;
         // One at a time, because the cost of a copy depends on the operations before it.
         check_limits(operation, object, &mut budget)?;
         if is_null_test_on_missing_path(operation, object) {
@@ -160,6 +167,31 @@ fn json_patch(write: &ObjectWrite, patch: &Value, object: &mut Value) -> Result<
         })?;
     }
     Ok(())
+}
+
+/// Rewrites what Kubernetes accepts despite RFC 6902: an operation without a value, a negative index, and
+/// the replacement of an absent key.
+fn to_standard(mut operation: Map<String, Value>, object: &Value) -> Value {
+    operation.entry("value").or_insert(Value::Null);
+    let mut operation = Value::Object(operation);
+    let path = operation["path"].as_str().unwrap_or_default().to_owned();
+    let Some((parent, last)) = path.rsplit_once('/') else {
+        return operation;
+    };
+    let from_end = last.strip_prefix('-').and_then(|it| it.parse().ok());
+    match (object.pointer(parent), from_end) {
+        (Some(Value::Object(_)), _) if operation["op"] == "replace" => {
+            operation["op"] = "add".into()
+        }
+        (Some(Value::Array(items)), Some(from_end)) => {
+            let length = items.len() + usize::from(operation["op"] == "add");
+            if let Some(index) = length.checked_sub(from_end) {
+                operation["path"] = format!("{parent}/{index}").into();
+            }
+        }
+        _ => {}
+    }
+    operation
 }
 
 /// True for a test for null at a missing path. It succeeds in Kubernetes, unlike in RFC 6902;

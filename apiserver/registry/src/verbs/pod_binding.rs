@@ -5,7 +5,7 @@ use manifests::names;
 use objects::status::{GroupResource, StatusError};
 use serde_json::{Value, json};
 
-use super::{PlannedResult, eviction, validation, versions};
+use super::{PlannedResult, admit, eviction, validation, versions};
 use crate::draft::{self, DraftObject};
 use crate::kinds::ObjectChange;
 use crate::staged_txn::StagedTxn;
@@ -22,7 +22,10 @@ pub(crate) fn bind(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
-    let binding: Binding = draft::decode(&write.input.value)?;
+    let body = write.input.value.clone();
+    let (body, warnings) =
+        admit::subresource(staged, write, context, ("v1", "Binding"), body, None)?;
+    let binding: Binding = draft::decode(&body)?;
     let is_node = binding
         .target
         .kind
@@ -34,7 +37,7 @@ pub(crate) fn bind(
         .filter(|name| is_node && names::dns_subdomain(name).is_none());
     let target = target.ok_or_else(|| StatusError::bad_request("target must name a Node"))?;
     let stored = versions::existing(staged, write, context)?;
-    let mut pod: Pod = draft::decode(&with_binding_metadata(write, context, &stored)?)?;
+    let mut pod: Pod = draft::decode(&with_binding_metadata(write, context, &body, &stored)?)?;
     let expected = binding
         .metadata
         .resource_version
@@ -57,7 +60,7 @@ pub(crate) fn bind(
         None => {
             spec.node_name = Some(target);
             staged.put(&write.key(), json!(pod));
-            return Ok(eviction::success(write, Vec::new()));
+            return Ok(eviction::success(write, warnings));
         }
     };
     Err(StatusError::conflict(
@@ -71,11 +74,12 @@ pub(crate) fn bind(
 fn with_binding_metadata(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
+    binding: &Value,
     stored: &Value,
 ) -> Result<Value, StatusError> {
     let mut pod = stored.clone();
     for field in ["labels", "annotations"] {
-        let given = write.input.value["metadata"][field].as_object();
+        let given = binding["metadata"][field].as_object();
         for (name, value) in given.into_iter().flatten() {
             pod["metadata"][field][name] = value.clone();
         }

@@ -1,17 +1,17 @@
 //! `/scale`: the autoscaling/v1 Scale subresource, which exposes an object's number of replicas.
 
-use std::sync::Arc;
-
 use objects::body::BodyMediaType;
 use objects::metadata;
 use objects::registry::{ResourceDescriptor, ResourceOrigin, ScalePaths};
 use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
-use super::{PlannedResult, ResultBody, apply as apply_verb, patch, update, versions};
+use super::{PlannedResult, ResultBody, admit, apply as apply_verb, patch, update, versions};
 use crate::kinds;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
+
+const KIND: (&str, &str) = ("autoscaling/v1", "Scale");
 
 /// The Scale of an object.
 ///
@@ -72,47 +72,69 @@ pub(crate) fn write(
 ) -> Result<PlannedResult, StatusError> {
     let resource = &write.resource;
     let old = versions::existing(staged, write, context)?;
-    if write.action == WriteAction::Patch(BodyMediaType::Apply) {
-        return apply(staged, write, &old, context);
-    }
-    let mut scale = read(resource, &old)?;
-    match write.action {
-        WriteAction::Patch(media) => _ = patch::apply_to(write, media, &mut scale)?,
-        WriteAction::Create
-        | WriteAction::Update
-        | WriteAction::RewriteMember
-        | WriteAction::Apply
-        | WriteAction::Delete(_) => {
-            scale = write.input.value.clone();
+    // A write can set a number that the object lacks.
+    let before = read(resource, &old).or_else(|_| {
+        let mut zero = Value::clone(&old);
+        json_patch::merge(&mut zero, &changed_fields(write, &Value::Null)?);
+        read(resource, &zero)
+    })?;
+    let scale = requested(write, &before)?;
+    let (scale, mut warnings) =
+        admit::subresource(staged, write, context, KIND, scale, Some(&before))?;
+    // An apply that omits the number does not come to own it.
+    let applies_number = write.action == WriteAction::Patch(BodyMediaType::Apply)
+        && !write.input.value["spec"]["replicas"].is_null();
+    let result = match applies_number {
+        true => {
+            apply_verb::merge_into(staged, write, &old, &configuration(write, &scale)?, context)?
         }
-    }
-    let replicas = replicas(write, &scale)?;
-    let mut new = (*old).clone();
-    let path = paths(resource)?.spec.replace('.', "/");
-    if let Some(field) = new.pointer_mut(&path) {
-        *field = replicas.into();
-    }
-    let version = metadata::text(&scale, "resourceVersion");
-    metadata::map_mut(&mut new).insert("resourceVersion".into(), version.into());
-    let result = update::replace(staged, write, &old, new.clone(), Vec::new(), context)?;
-    // The new version is known only after the commit.
-    metadata::map_mut(&mut new).remove("resourceVersion");
-    let body = ResultBody::Value(read(resource, &new)?);
+        false => {
+            let mut new = Value::clone(&old);
+            json_patch::merge(&mut new, &changed_fields(write, &scale)?);
+            update::replace(staged, write, &old, new, Vec::new(), context)?
+        }
+    };
+    let mut after = before;
+    after["spec"]["replicas"] = replicas(write, &scale)?.into();
+    warnings.extend(result.warnings);
     Ok(PlannedResult {
-        body,
-        resource: Arc::clone(resource),
+        body: ResultBody::Versioned(write.key(), after),
+        warnings,
         ..result
     })
 }
 
+/// Returns the Scale that the request wants.
+fn requested(write: &ObjectWrite, before: &Value) -> Result<Value, StatusError> {
+    let mut scale = before.clone();
+    let WriteAction::Patch(media) = write.action else {
+        scale["spec"]["replicas"] = 0.into();
+        json_patch::merge(&mut scale, &write.input.value);
+        return Ok(scale);
+    };
+    if media == BodyMediaType::Apply {
+        apply_verb::check_kind(KIND.0, KIND.1, &write.input.value)?;
+        json_patch::merge(&mut scale, &write.input.value);
+    } else {
+        patch::apply_to(write, media, &mut scale)?;
+    }
+    Ok(scale)
+}
+
 fn replicas(write: &ObjectWrite, scale: &Value) -> Result<i64, StatusError> {
-    let replicas = scale.pointer("/spec/replicas").and_then(Value::as_i64);
-    let replicas = replicas.unwrap_or(0);
-    if replicas >= 0 {
-        return Ok(replicas);
+    let given = &scale["spec"]["replicas"];
+    let number = if given.is_null() {
+        Some(0.0)
+    } else {
+        given.as_f64()
+    };
+    if let Some(number) =
+        number.filter(|it| it.fract() == 0.0 && (0.0..=i32::MAX.into()).contains(it))
+    {
+        return Ok(number as i64);
     }
     let detail = "should be a non-negative integer";
-    let cause = StatusCause::invalid("spec.replicas", &replicas.into(), detail);
+    let cause = StatusCause::invalid("spec.replicas", given, detail);
     Err(StatusError::invalid(
         "autoscaling",
         "Scale",
@@ -121,33 +143,27 @@ fn replicas(write: &ObjectWrite, scale: &Value) -> Result<i64, StatusError> {
     ))
 }
 
-/// Applies a Scale as a configuration of the object that contains only the number.
-fn apply(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    old: &Arc<Value>,
-    context: &WriteContext<'_>,
-) -> Result<PlannedResult, StatusError> {
-    let resource = &write.resource;
-    let scale = &write.input.value;
-    apply_verb::check_kind("autoscaling/v1", "Scale", scale)?;
+/// Returns a configuration of the object that contains only the number.
+fn configuration(write: &ObjectWrite, scale: &Value) -> Result<Value, StatusError> {
+    let mut config = changed_fields(write, scale)?;
+    config["apiVersion"] = write.resource.api_version().into();
+    config["kind"] = write.resource.kind.as_str().into();
+    Ok(config)
+}
+
+/// Returns the number at its path in the object, and the version that the request expects.
+fn changed_fields(write: &ObjectWrite, scale: &Value) -> Result<Value, StatusError> {
     let number = Value::from(replicas(write, scale)?);
-    let names = paths(resource)?
+    let names = paths(&write.resource)?
         .spec
         .split('.')
         .filter(|name| !name.is_empty());
-    let mut config = names
+    let mut fields = names
         .rev()
         .fold(number, |below, name| json!({ name: below }));
-    config["apiVersion"] = resource.api_version().into();
-    config["kind"] = resource.kind.as_str().into();
     let version = metadata::text(scale, "resourceVersion");
     if !version.is_empty() {
-        config["metadata"] = json!({"resourceVersion": version});
+        fields["metadata"] = json!({"resourceVersion": version});
     }
-    let result = apply_verb::merge_into(staged, write, old, &config, context)?;
-    let mut new = Value::clone(&*versions::existing(staged, write, context)?);
-    metadata::map_mut(&mut new).remove("resourceVersion");
-    let body = ResultBody::Value(read(resource, &new)?);
-    Ok(PlannedResult { body, ..result })
+    Ok(fields)
 }

@@ -284,7 +284,7 @@ fn store(
         let resource = Arc::clone(&write.resource);
         return Ok(PlannedResult {
             code: 200,
-            body: ResultBody::Removed(key, new),
+            body: ResultBody::Versioned(key, new),
             resource,
             warnings,
         });

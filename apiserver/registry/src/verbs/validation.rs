@@ -3,7 +3,7 @@
 //! adds admission.
 
 use manifests::{schema, validate};
-use objects::body::ParsedBody;
+use objects::body::{self, ParsedBody};
 use objects::params::FieldValidation;
 use objects::registry::{ResourceDescriptor, ResourceOrigin};
 use objects::status::{StatusCause, StatusError};
@@ -34,10 +34,18 @@ pub fn decode(
     metadata::decode(&mut object, &mut unknown)?;
     (kinds::strategy(resource.id()).default_by_name)(&mut object);
     unknown.extend(prune_and_default(resource, &mut object));
+    normalize_numbers(resource, &mut object);
     resource.to_stored(&mut object);
     let kind = (&*resource.kind, &*resource.version);
     let warnings = report_fields(kind, &unknown, &input.duplicates, validation)?;
     Ok((object, warnings))
+}
+
+/// Normalizes the numbers of a custom resource, which is served as it is stored.
+pub(super) fn normalize_numbers(resource: &ResourceDescriptor, object: &mut Value) {
+    if resource.origin == ResourceOrigin::Definition && !is_stoa_kind(resource) {
+        body::normalize_numbers(object);
+    }
 }
 
 /// Returns the warnings for the unknown and duplicate fields of a body of this kind and version.
@@ -197,7 +205,10 @@ fn schema_errors(
     if found.is_empty()
         || !is_stoa_kind(resource) && !found.iter().any(|error| error.reason.blocks_cel_rules())
     {
-        let own = resource.rules();
+        // Our transition rules hold for an unchanged value, so most status updates need none of them.
+        let own = resource.rules().filter(|rules| {
+            !is_stoa_kind(resource) || old.is_none_or(|old| rules.reads_change(object, old))
+        });
         let broken = own.map_or(Vec::new(), |rules| rules.check(object, old));
         return found
             .into_iter()

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::conversion::PendingConversion;
 use objects::status::StatusError;
 use objects::{keys, metadata};
 use serde_json::Value;
 
+use crate::admission::versioned::convert_by_webhook;
 use crate::kinds;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteContext};
@@ -96,12 +96,7 @@ fn convert(
         family.prune(&mut object);
         return Ok(object);
     }
-    let webhook_calls = context.admission.webhook_calls;
-    let webhook_calls = webhook_calls
-        .ok_or_else(|| StatusError::internal("no conversion webhook can be called here"))?;
-    let known =
-        webhook_calls.get_or_queue_conversion(PendingConversion::new(&write.resource, to, &object));
-    known.ok_or_else(StatusError::webhook_pending)?
+    convert_by_webhook(&write.resource, context.admission.webhook_calls, to, object)
 }
 
 /// Checks that the request knows the present definition. Readers assume that an object written

@@ -140,7 +140,10 @@ impl ConfigResponseBuilder<'_> {
             return TaskConfigResult::NotYours;
         };
         let wanted = referenced_objects(&TaskReferences::from_spec(&spec));
-        let labels: BTreeMap<String, String> = field_or_default(&metadata, "labels");
+        let mut labels: BTreeMap<String, String> = field_or_default(&metadata, "labels");
+        if spec.pod.is_some() {
+            labels.remove(manifests::derived::NO_BACKUP_LABEL);
+        }
         let annotations = field_or_default(&metadata, "annotations");
         let version = self.version(&requested.namespace, &wanted, &[&labels, &annotations]);
         if version == requested.seen {

@@ -17,7 +17,7 @@ use super::resources::RequestInfo;
 use super::{agent_proxy, exec};
 use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
-use crate::engine::connect::ConnectRequest;
+use crate::engine::unstored::UnstoredRequest;
 
 const CLAIMS: &str = "persistentvolumeclaims";
 
@@ -54,13 +54,13 @@ pub(super) async fn handle(
     let claim = read(context, ("", CLAIMS), namespace, name).await?;
     let claim =
         claim.ok_or_else(|| StatusError::not_found(&GroupResource::new("", CLAIMS), name))?;
-    Box::pin(context.engine.admit_connect(ConnectRequest {
+    Box::pin(context.engine.admit_connect(UnstoredRequest {
         user: &info.user,
         plural: "pods",
         namespace: Some(namespace),
         name: &format!("claim:{name}"),
         subresource: "exec",
-        options: json!({
+        object: json!({
             "kind": "PodExecOptions", "container": "", "command": ["stoa", "claim", direction, name],
             "stdin": direction == "import", "stdout": true, "stderr": true, "tty": false,
         }),

@@ -26,7 +26,7 @@ use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::upgrade::{ProtocolUpgrade, header_tokens};
 use crate::edge::transport::websocket::{BEARER_PREFIX, PROTOCOL, check_origin};
-use crate::engine::connect::ConnectRequest;
+use crate::engine::unstored::UnstoredRequest;
 
 /// Returns the RBAC verb required for this path, or `None` if it is not exec, attach or
 /// port-forward. A GET opens a WebSocket and can do as much as the POST of older clients, so both
@@ -78,13 +78,13 @@ pub(super) async fn admit(
     if !is_pod_task(task) {
         return Ok(());
     }
-    let admitted = context.engine.admit_connect(ConnectRequest {
+    let admitted = context.engine.admit_connect(UnstoredRequest {
         user: &info.user,
         plural: "pods",
         namespace: info.path.namespace.as_deref(),
         name: info.path.name.as_deref().unwrap_or_default(),
         subresource,
-        options,
+        object: options,
     });
     Box::pin(admitted).await
 }

@@ -28,8 +28,8 @@ use crate::ambient;
 use crate::edge::auth::console_sessions;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
-use crate::engine::connect::ConnectRequest;
 use crate::engine::service_backends::{self, PortForwarder, TaskPort};
+use crate::engine::unstored::UnstoredRequest;
 
 /// The number of segments in `/api/v1/namespaces/NAMESPACE/pods/NAME/proxy`.
 const PREFIX_SEGMENTS: usize = 7;
@@ -73,13 +73,13 @@ pub(super) async fn handle(
     } else {
         "ServiceProxyOptions"
     };
-    let admitted = context.engine.admit_connect(ConnectRequest {
+    let admitted = context.engine.admit_connect(UnstoredRequest {
         user: &info.user,
         plural: &info.path.resource,
         namespace: info.path.namespace.as_deref(),
         name,
         subresource: "proxy",
-        options: json!({"kind": kind, "path": path}),
+        object: json!({"kind": kind, "path": path}),
     });
     Box::pin(admitted).await?;
     let to = match info.path.is_pod() {

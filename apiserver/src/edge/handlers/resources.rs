@@ -25,7 +25,7 @@ use crate::edge::audit::AuditRecord;
 use crate::edge::auth::access_grant::{AccessGrant, Authentication};
 use crate::edge::context::ApiContext;
 use crate::edge::flow_control::RequestPermit;
-use crate::edge::transport::negotiate::{self, ResponseKind};
+use crate::edge::transport::negotiate::{self, Representation, ResponseKind};
 use crate::edge::transport::request_info::{self, ResourcePath};
 use crate::edge::transport::response::{self, ResponseFormat};
 use crate::edge::transport::websocket;
@@ -79,7 +79,7 @@ pub(crate) async fn handle(
         return Box::pin(stoa_routes::handle(context, info, request)).await;
     }
     let resource = match find_resource(context, &info) {
-        Ok(resource) => resource,
+        Ok(resource) => without_needless_conversion(resource, &info, &request),
         Err(failure) => {
             return Box::pin(aggregation::forward_or(context, info, request, failure)).await;
         }
@@ -94,6 +94,29 @@ pub(crate) async fn handle(
     tokio::time::timeout(limit, call)
         .await
         .map_err(|_elapsed| late())?
+}
+
+/// The garbage collector reads the metadata of every kind, and no deletion with dependents ends before it
+/// has. A conversion cannot change what it reads, so a webhook that is down must not hold it up.
+fn without_needless_conversion(
+    resource: Arc<ResourceDescriptor>,
+    info: &RequestInfo,
+    request: &Request,
+) -> Arc<ResourceDescriptor> {
+    if resource.webhook().is_none()
+        || !info.user.is_system()
+        || request.method() != http::Method::GET
+    {
+        return resource;
+    }
+    let accept = header_text(request.headers(), header::ACCEPT);
+    match negotiate::accept(accept, ResponseKind::Watch) {
+        Ok((_, Representation::Partial)) => Arc::new(ResourceDescriptor {
+            crd_versions: None,
+            ..ResourceDescriptor::clone(&resource)
+        }),
+        Ok(_) | Err(_) => resource,
+    }
 }
 
 /// Some routes need the permission of another.

@@ -27,6 +27,7 @@ use crate::authn::issuer::TokenParams;
 use crate::authn::request::{BoundObjectReference, TokenRequestSpec};
 use crate::edge::context::ApiContext;
 use crate::edge::transport::{negotiate, response};
+use crate::engine::unstored::UnstoredRequest;
 
 /// Handles a TokenRequest.
 pub(crate) async fn handle(
@@ -44,9 +45,30 @@ pub(crate) async fn handle(
             info.verb,
         ));
     }
-    let body = read_body(context, request).await?;
-    let (spec, warnings) = TokenRequestSpec::parse(&body, namespace, name)?;
+    let mut body = read_body(context, request).await?;
+    let (given, _) = TokenRequestSpec::parse(&body, namespace, name)?;
+    // Admission sees the default lifetime.
+    if body["spec"]["expirationSeconds"].is_null() {
+        json_patch::merge(
+            &mut body,
+            &json!({"spec": {"expirationSeconds": given.lifetime_s()}}),
+        );
+    }
     context.store().barrier().await?;
+    let admitted = context.engine.admit_token_request(
+        UnstoredRequest {
+            user: &info.user,
+            plural: "serviceaccounts",
+            namespace: Some(namespace),
+            name,
+            subresource: "token",
+            object: body,
+        },
+        &info.params,
+    );
+    let (body, of_admission) = Box::pin(admitted).await?;
+    let (spec, mut warnings) = TokenRequestSpec::parse(&body, namespace, name)?;
+    warnings.extend(of_admission);
     let view = context.store().view();
     check_pod(&view, &info.user, (namespace, name), &spec)?;
     let objects = token_objects((&view, context.engine.vault()), namespace, name, &spec)?;

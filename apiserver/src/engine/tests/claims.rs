@@ -142,3 +142,21 @@ async fn a_volume_is_protected_until_its_data_is_lost() {
     }
     write(&fixture, deletion).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_persistent_volume_owns_only_data_that_goes_with_it() {
+    let fixture = claim_and_tasks("Delete").await;
+    let name = provision(&fixture).await;
+    let owner = || {
+        let key = objects::keys::object("stoa.dev", "volumes", Some("kube-system"), &name);
+        let volume = objects::object::decode(&fixture.engine.store().view().get(&key).unwrap());
+        volume["metadata"]["ownerReferences"][0]["kind"].clone()
+    };
+    for (policy, expected) in [("Retain", "Namespace"), ("Delete", "PersistentVolume")] {
+        let patch = json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
+        fixture.merge(VOLUMES, &name, "", patch).await.unwrap();
+        assert_eq!(owner(), expected);
+    }
+    remove(&fixture, VOLUMES, &name).await;
+    assert_eq!(owner(), "Namespace");
+}

@@ -43,7 +43,7 @@ async fn start(fixture: &EngineFixture, name: &str) {
     report(fixture, name, "Running", json!({"running": {}})).await;
 }
 
-async fn evict(fixture: &EngineFixture, name: &str) -> Result<Value, StatusError> {
+pub(super) async fn evict(fixture: &EngineFixture, name: &str) -> Result<Value, StatusError> {
     let body = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
     let reply = fixture.object("pods", |call| {
         call.name = Some(name.into());

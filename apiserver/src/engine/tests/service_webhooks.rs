@@ -12,8 +12,8 @@ use tokio::net::TcpStream;
 
 use super::rig::{EngineFixture, config_map, task};
 use super::webhooks::TestWebhookServer;
-use crate::engine::connect::ConnectRequest;
 use crate::engine::service_backends::{PortForwarder, TaskPort};
+use crate::engine::unstored::UnstoredRequest;
 
 /// The port of the webhook's task, which exists only behind [`TestAgent`].
 const TASK_PORT: i32 = 8443;
@@ -149,13 +149,13 @@ async fn a_connection_is_admitted_with_its_options() {
         .await;
     let user = User::new("jane", "people");
     let connect = |subresource| {
-        rig.engine.admit_connect(ConnectRequest {
+        rig.engine.admit_connect(UnstoredRequest {
             user: &user,
             plural: "pods",
             namespace: Some("default"),
             name: "p",
             subresource,
-            options: json!({"kind": "PodAttachOptions", "stdin": true}),
+            object: json!({"kind": "PodAttachOptions", "stdin": true}),
         })
     };
     connect("exec").await.unwrap();

@@ -54,6 +54,9 @@ fn respond(path: &str, request: &Value) -> Option<Vec<u8>> {
                 .map_or(0, |n| n.parse().unwrap());
             patch(json!([{"op": "add", "path": "/data/n", "value": (n + 1).to_string()}]))
         }
+        "/null" => patch(Value::Null),
+        "/name" => patch(json!([{"op": "replace", "path": "/metadata/name", "value": "chosen"}])),
+        "/seven" => patch(json!([{"op": "replace", "path": "/spec/replicas", "value": 7}])),
         "/garbage" => return Some(b"\x00\xffno json".to_vec()),
         "/stranger" => json!({"allowed": true, "uid": "somebody else"}),
         _ => return None,
@@ -63,6 +66,12 @@ fn respond(path: &str, request: &Value) -> Option<Vec<u8>> {
     }
     let review = json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response});
     Some(review.to_string().into())
+}
+
+/// Returns the fields of a webhook that gets all requests for these resources.
+pub(super) fn rules(resources: &[&str]) -> Value {
+    let rule = json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": resources});
+    json!({"rules": [rule], "timeoutSeconds": 30})
 }
 
 /// Changes nothing but the version.
@@ -195,7 +204,13 @@ impl TestWebhookServer {
             .unwrap();
     }
 
-    async fn mutating(&self, fixture: &EngineFixture, name: &str, paths: &[&str], more: Value) {
+    pub(super) async fn mutating(
+        &self,
+        fixture: &EngineFixture,
+        name: &str,
+        paths: &[&str],
+        more: Value,
+    ) {
         let own = self.configuration("MutatingWebhookConfiguration", name, paths, &more);
         fixture
             .create("mutatingwebhookconfigurations", own)
@@ -203,7 +218,7 @@ impl TestWebhookServer {
             .unwrap();
     }
 
-    fn received(&self) -> Vec<Value> {
+    pub(super) fn received(&self) -> Vec<Value> {
         std::mem::take(&mut self.received.lock().unwrap())
     }
 }

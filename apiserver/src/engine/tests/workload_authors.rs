@@ -6,6 +6,7 @@ use registry::authorize::policy;
 use serde_json::{Value, json};
 
 use super::rig::EngineFixture;
+use super::webhooks::{TestWebhookServer, rules};
 use super::workloads::workload;
 use crate::engine::ApiEngine;
 
@@ -83,11 +84,21 @@ async fn a_template_needs_the_permissions_of_its_pods() {
     let annotated = |key: &str| json!({"template": {"metadata": {"annotations": {key: "now"}}}});
 
     for (subresource, spec, is_allowed) in [
-        ("", annotated("other"), false),
+        ("", annotated("other"), true),
+        (
+            "",
+            json!({"template": {"metadata": {"annotations": {"stoa.dev/pool": "p"}}}}),
+            false,
+        ),
+        (
+            "",
+            json!({"template": {"spec": {"nodeSelector": {"host": "a"}}}}),
+            false,
+        ),
         ("", annotated("kubectl.kubernetes.io/restartedAt"), true),
         ("scale", json!({"replicas": 2}), true),
         ("", json!({"paused": true}), true),
-        ("", json!({"paused": false}), false),
+        ("", json!({"paused": false}), true),
         ("scale", json!({"replicas": 0}), true),
         ("scale", json!({"replicas": 1}), true),
     ] {
@@ -100,6 +111,50 @@ async fn a_template_needs_the_permissions_of_its_pods() {
             "{spec}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_queue_starts_a_job_but_cannot_change_what_it_does() {
+    let mut fixture = fixture().await;
+    let env = json!([{"name": "RUN", "valueFrom": {"fieldRef": {"fieldPath": "metadata.annotations['run']"}}}]);
+    let mut job = workload("jobs", mounting());
+    job["spec"]["suspend"] = true.into();
+    job["spec"]["template"]["spec"]["nodeSelector"] = json!({"rack": "r1"});
+    job["spec"]["template"]["spec"]["containers"][0]["env"] = env;
+    fixture.create_as(admin(), "jobs", job).await.unwrap();
+    let hooks = TestWebhookServer::start().await;
+    let annotated = |key: &str| json!({"template": {"metadata": {"annotations": {key: "x"}}}});
+    let selecting = |labels: Value| json!({"template": {"spec": {"nodeSelector": labels}}});
+    for (spec, is_allowed) in [
+        (selecting(json!({"flavor": "spot"})), true),
+        (selecting(json!({"flavor": null})), true),
+        (selecting(json!({"rack": "r2"})), false),
+        (annotated("run"), false),
+        (annotated("before-the-injector"), true),
+        (annotated("injector.example.com/image"), false),
+        (annotated("kueue.x-k8s.io/workload"), true),
+        (json!({"suspend": false}), true),
+    ] {
+        if spec == annotated("injector.example.com/image") {
+            fixture.user = admin();
+            hooks
+                .mutating(&fixture, "m", &["/allow"], rules(&["pods"]))
+                .await;
+        }
+        fixture.user = jane();
+        let result = fixture.merge("jobs", "w", "", json!({"spec": spec})).await;
+        assert_eq!(
+            result.err().map(|it| it.code()),
+            (!is_allowed).then_some(403),
+            "{spec}"
+        );
+    }
+    fixture.user = admin();
+    let pod = pod_of(&fixture.get("jobs", "w").await.unwrap(), "p");
+    fixture
+        .create_as(User::controllers(), "pods", pod)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]

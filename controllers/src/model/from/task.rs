@@ -181,7 +181,7 @@ impl Cacheable for CachedTask {
             unreachable_timeout: lifecycle::UnreachableTimeout::from_spec(&spec),
             retry_base_attempt: lifecycle::retry_count_start(&status),
             capped_backoff_end_ms: lifecycle::overlong_backoff(&spec, &status, now_ms),
-            meta: meta(&kind.metadata),
+            meta: meta(&kind.metadata).without_owners_if(spec.pod.is_some()),
             framework: framework_key(&key, &spec.framework),
             shape,
             claims: claim_references(spec.volumes),

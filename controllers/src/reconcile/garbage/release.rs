@@ -101,11 +101,11 @@ impl GarbageCollector {
         meta: &CachedMeta,
     ) -> Vec<ReconcileWrite> {
         let blocking = self.blocking_dependents(cache, object, meta);
+        let mut writes = self.delete_non_blocking(cache, meta);
         if blocking.is_empty() {
             let free = writes::remove_finalizer(object, meta, FOREGROUND_FINALIZER);
-            return vec![reconcile_write(object, free)];
+            writes.push(reconcile_write(object, free));
         }
-        let mut writes = Vec::new();
         for (one, dependent) in blocking {
             if !dependent.deleting {
                 let operation = self.check_owners(cache, &one, &dependent);
@@ -131,6 +131,22 @@ impl GarbageCollector {
             }
         }
         writes
+    }
+
+    /// The owner does not wait for these dependents, but another finalizer may keep it until they are gone.
+    fn delete_non_blocking(
+        &mut self,
+        cache: &ObjectCache,
+        owner: &CachedMeta,
+    ) -> Vec<ReconcileWrite> {
+        let dependents = self.dependents.get(&owner.uid).cloned().unwrap_or_default();
+        let deletions = dependents.iter().filter_map(|one| {
+            let meta = self.meta(cache, one).filter(|meta| !meta.deleting)?.clone();
+            let mut references = meta.owners.iter();
+            references.find(|it| it.uid == owner.uid && it.block_owner_deletion != Some(true))?;
+            Some(reconcile_write(one, self.check_owners(cache, one, &meta)?))
+        });
+        deletions.collect()
     }
 
     fn orphan(
@@ -231,7 +247,7 @@ impl GarbageCollector {
     ) -> Vec<ReconcileWrite> {
         let mut writes = Vec::new();
         for (object, text) in std::mem::take(&mut self.reports.pending) {
-            let Some(meta) = self.meta(cache, &object).filter(|meta| meta.deleting) else {
+            let Some(meta) = self.meta(cache, &object) else {
                 continue;
             };
             let uid = meta.uid.clone();

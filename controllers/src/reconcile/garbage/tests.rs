@@ -249,22 +249,6 @@ fn dependent_with_another_owner_survives_foreground_deletion() {
 }
 
 #[test]
-fn non_blocking_dependent_is_deleted_after_its_owner() {
-    let mut fixture = GarbageFixture::new();
-    let mut owner = reference("root");
-    owner["blockOwnerDeletion"] = false.into();
-    let leaf = partial_meta("leaf", "uid-leaf", &json!({ "ownerReferences": [owner] }));
-    let secrets = fixture.secrets.clone();
-    fixture
-        .garbage
-        .apply_metadata_event(&secrets, &ListWatchEvent::Item(leaf));
-    fixture.config_map(ListWatchEvent::Item, &terminating(&[FOREGROUND_FINALIZER]));
-    assert_eq!(fixture.writes(), ["Patch root"]);
-    fixture.config_map(ListWatchEvent::Deleted, &json!({}));
-    assert_eq!(fixture.writes(), ["Delete leaf"]);
-}
-
-#[test]
 fn ownership_cycle_does_not_deadlock() {
     // Each owns the other, and both are in foreground deletion.
     let mut fixture = GarbageFixture::new();
@@ -356,4 +340,20 @@ fn a_claim_is_deleted_only_in_the_version_that_named_its_owner() {
         let deletion = writes::delete(&object, &partial.meta, false);
         assert_eq!(deletion.body["preconditions"]["resourceVersion"], version);
     }
+}
+
+#[test]
+fn foreground_deletion_deletes_a_dependent_that_does_not_block_it() {
+    let mut fixture = GarbageFixture::new();
+    let mut owner = reference("root");
+    owner["blockOwnerDeletion"] = false.into();
+    let secret = partial_meta("leaf", "uid-leaf", &json!({"ownerReferences": [owner]}));
+    fixture
+        .garbage
+        .apply_metadata_event(&fixture.secrets, &ListWatchEvent::Item(secret));
+    fixture.config_map(
+        ListWatchEvent::Item,
+        &terminating(&[FOREGROUND_FINALIZER, "example.com/hold"]),
+    );
+    assert_eq!(fixture.writes(), ["Delete leaf", "Patch root"]);
 }

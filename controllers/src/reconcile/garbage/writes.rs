@@ -3,6 +3,7 @@
 use client::recorder::{EventReport, event_operation, event_source, object_reference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use manifests::bundle::{TransactionOperation, TransactionVerb};
+use manifests::wire::DELETING_CONTROLLER;
 use serde_json::{Value, json};
 
 use crate::model::{CachedMeta, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectRef};
@@ -31,6 +32,7 @@ pub(super) fn delete(
     let version = (object.resource_type.kind == "PersistentVolumeClaim").then_some(meta.version);
     let mut operation = ops::delete_target(ops::object_target(object), &meta.uid, version);
     operation.body["propagationPolicy"] = policy.into();
+    operation.body[DELETING_CONTROLLER] = "generic-garbage-collector".into();
     operation
 }
 

@@ -58,6 +58,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
         ],
     ),
     ("stoa-client", &["stoa-manifests"]),
+    ("stoa-framework", &["stoa-manifests", "stoa-client"]),
     ("stoa-mesos-listener", &[]),
     (
         "stoa-master",

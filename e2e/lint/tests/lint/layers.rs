@@ -77,7 +77,7 @@ const TABLES: &[LayerTable] = &[
             &[
                 "clock", "error", "backoff", "servers", "pin", "proxy", "channel",
             ],
-            &["transaction", "list_watch", "rate_limit"],
+            &["transaction", "list_watch", "rate_limit", "kubeconfig"],
             &["raw_objects", "reflector", "index", "recorder"],
             &["edge"],
         ],

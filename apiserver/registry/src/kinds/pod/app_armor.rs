@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{AppArmorProfile, Pod};
 use manifests::validate::causes::FieldCauses;
 
 /// It is followed by the name of a container.
-const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
+pub(crate) const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 /// Copies each annotation of a new Pod to the `appArmorProfile` of its container.
 pub(super) fn apply_annotations(pod: &mut Pod, causes: &mut FieldCauses) {

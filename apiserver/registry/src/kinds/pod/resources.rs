@@ -1,6 +1,6 @@
 //! The requests and limits of a Pod: their validation and its quality of service class.
 
-use k8s_openapi::api::core::v1::{PodSpec, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use manifests::names;
 use manifests::resources::{Milli, QuantityError};
 
@@ -10,6 +10,9 @@ use crate::kinds::quantity::{Quantities, amount};
 
 /// The resources that need no domain in their name, and whose limit may exceed the request.
 const STANDARD: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
+
+/// No agent has these resources. Charts list them with the amount 0.
+const HUGE_PAGES: &str = "hugepages-";
 
 /// Returns `Guaranteed`, `Burstable` or `BestEffort`.
 #[must_use]
@@ -71,8 +74,8 @@ pub(in crate::kinds) fn validate_amounts(
     for (name, quantity) in list.into_iter().flatten() {
         let path = format!("{path}[{name}]");
         let is_standard = STANDARD.contains(&name.as_str());
-        if name.starts_with("hugepages-") {
-            causes.unsupported(&path, true, "leave it out");
+        if name.starts_with(HUGE_PAGES) {
+            causes.unsupported(&path, !amount(quantity).is_zero(), "leave it out");
         } else if !is_standard && !name.contains('/') {
             causes.invalid(
                 &path,
@@ -165,6 +168,15 @@ pub(super) fn validate_pod_level(causes: &mut FieldCauses, path: &str, spec: &Po
         if own.map(Milli::as_u128).sum::<u128>() > amount(request).as_u128() {
             let text = "must be greater than or equal to the sum of the containers' requests";
             causes.invalid(format!("{path}.resources.requests[{name}]"), request, text);
+        }
+    }
+}
+
+/// Validation allows only an amount of zero, and a Task has no such resource.
+pub(super) fn remove_huge_pages(container: &mut Container) {
+    if let Some(own) = &mut container.resources {
+        for list in own.requests.iter_mut().chain(&mut own.limits) {
+            list.retain(|name, _| !name.starts_with(HUGE_PAGES));
         }
     }
 }

@@ -51,7 +51,7 @@ pub(crate) struct PodAnnotations {
 }
 
 impl PodAnnotations {
-    pub(crate) const POOL: &str = "stoa.dev/pool";
+    pub(crate) const POOL: &str = manifests::accept::POOL_ANNOTATION;
     const BID: &str = "stoa.dev/bid";
     const EXPECTED_DURATION: &str = "stoa.dev/expected-duration";
     const REVOCABLE: &str = "stoa.dev/revocable";
@@ -253,6 +253,7 @@ fn task_container(
     if runs_processes(spec) {
         container.image = None;
     }
+    super::resources::remove_huge_pages(&mut container);
     for port in container.ports.iter_mut().flatten() {
         if port
             .name

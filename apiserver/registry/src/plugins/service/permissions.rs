@@ -115,7 +115,7 @@ pub(super) fn check_endpoints(
     )
 }
 
-/// True if the address names a running Pod of the namespace, and only that Pod has it.
+/// True if the address names a Pod of the namespace that has not ended, and only that Pod has it.
 fn is_own_pod(staged: &StagedTxn, namespace: Option<&str>, listed: &ListedAddress<'_>) -> bool {
     let target = listed
         .target
@@ -127,7 +127,7 @@ fn is_own_pod(staged: &StagedTxn, namespace: Option<&str>, listed: &ListedAddres
         .is_some_and(|(spec, status)| {
             let shares_host = spec.host_network == Some(true) || runs_processes(&spec);
             !shares_host
-                && status.phase.as_deref() == Some("Running")
+                && matches!(status.phase.as_deref(), Some("Pending" | "Running"))
                 && status.pod_ip.as_deref() == Some(listed.address)
                 && status.pod_ip != status.host_ip
         })

@@ -8,20 +8,17 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Toleration;
-use manifests::duration::Span;
-use manifests::feasibility::{
-    AgentProperties, Infeasibility, TaskRequirements, maintenance_conflict, tolerates_cordon,
-};
+use manifests::accept::{RefusalCause, check_agent};
+use manifests::feasibility::{AgentProperties, maintenance_conflict, tolerates_cordon};
 use manifests::kinds::agent::DISK_PRESSURE;
 use manifests::kinds::{
     AbilitySet, Agent, AgentPhase, AgentSpec, AgentStatus, GROUP, OfferSpec, TaskSpec,
 };
-use manifests::resources::{CPUS, MEM};
 use objects::keys;
 use objects::status::StatusCause;
 use serde::Deserialize;
 
-use super::bind::{BindError, TaskToBind};
+use super::bind::{BindError, TaskToBind, invalid_cause};
 use crate::staged_txn::StagedTxn;
 
 /// The agent of an offer, and what the accepting framework and the offer's pool tolerate.
@@ -86,45 +83,30 @@ impl OfferedAgent {
         let now_ms = u64::try_from(now.as_millisecond()).unwrap_or(0);
         let mut causes = Vec::new();
         for (n, task) in tasks.iter().enumerate() {
-            let requirements = self.requirements(&task.spec);
-            let stale = |phrase: &str| {
-                let (task, agent) = (task.name(), &self.name);
-                BindError::Stale(format!("task {task} cannot start: agent {agent} {phrase}"))
+            let stale = |problem: &str| {
+                let text = format!("task {} cannot start: {problem}", task.name());
+                BindError::stale_task(n, RefusalCause::AgentUnavailable.because(text))
             };
-            if let Some(phrase) = self.closure(&requirements, now_ms) {
-                return Err(stale(&phrase));
+            if let Some(phrase) = self.closure(&task.spec, now_ms) {
+                return Err(stale(&format!("agent {} {phrase}", self.name)));
             }
-            let (field, phrase) = match self.properties().check(&requirements) {
-                Err(taint @ Infeasibility::Tainted(_)) => return Err(stale(&taint.to_string())),
-                Err(unmet @ Infeasibility::Constraint(_)) => (
-                    "spec.constraints",
-                    format!("does not suit a task that {unmet}"),
-                ),
-                Err(unmet @ Infeasibility::Affinity) => ("spec.affinity", unmet.to_string()),
-                Err(
-                    unmet @ (Infeasibility::MissingAbility(_)
-                    | Infeasibility::NetworkUnavailable(_)),
-                ) => ("spec", unmet.to_string()),
-                Ok(()) => {
-                    let expected_ms = task.spec.expected_duration.map(Span::ms);
-                    match maintenance_conflict(&self.spec.maintenance, expected_ms, now_ms) {
-                        Some(phrase) => ("spec.expectedDuration", phrase),
-                        None => continue,
-                    }
+            let tolerations = self.tolerations.each_ref().map(Vec::as_slice);
+            let windows = &self.spec.maintenance;
+            match check_agent(&self.properties(), windows, &task.spec, tolerations, now) {
+                Err(taint) if taint.cause == RefusalCause::AgentUnavailable => {
+                    return Err(stale(&taint.message));
                 }
-            };
-            let text = format!("agent {} {phrase}", self.name);
-            causes.push(StatusCause::invalid_because(
-                format!("tasks[{n}].{field}"),
-                text,
-            ));
+                Err(refusal) => causes.push(invalid_cause(&format!("tasks[{n}]."), &refusal)),
+                Ok(()) => {}
+            }
         }
         Ok(causes)
     }
 
     /// Returns a phrase about the agent if it takes no new task with these tolerations.
-    fn closure(&self, task: &TaskRequirements<'_>, now_ms: u64) -> Option<String> {
-        let ignores_cordon = task.tolerations.into_iter().any(tolerates_cordon);
+    fn closure(&self, task: &TaskSpec, now_ms: u64) -> Option<String> {
+        let mut tolerations = self.tolerations.iter().chain([&task.tolerations]);
+        let ignores_cordon = tolerations.any(|list| tolerates_cordon(list));
         let mut conditions = self.status.conditions.iter();
         let phrase = if self.is_deleting {
             "is being deleted"
@@ -149,22 +131,6 @@ impl OfferedAgent {
             abilities: AbilitySet::from_reported(self.status.abilities.as_deref()),
             taints: &self.spec.taints,
             conditions: &self.status.conditions,
-        }
-    }
-
-    fn requirements<'a>(&'a self, task: &'a TaskSpec) -> TaskRequirements<'a> {
-        let [of_framework, of_pool] = &self.tolerations;
-        let requests = task.resources.exact().unwrap_or_default();
-        TaskRequirements {
-            constraints: &task.constraints,
-            abilities: AbilitySet::required_by(task),
-            is_bridged: task
-                .network
-                .as_ref()
-                .is_some_and(|own| own.mode == "Bridge"),
-            affinity: task.affinity.as_deref(),
-            tolerations: [&task.tolerations, of_framework, of_pool],
-            has_requests: [CPUS, MEM].iter().any(|name| !requests.get(name).is_zero()),
         }
     }
 }

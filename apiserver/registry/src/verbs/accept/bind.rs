@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use manifests::accept::{self, AcceptRefusal, POOL_ANNOTATION, RefusalCause};
 use manifests::codec;
 use manifests::kinds::{
     Acceptance, Launched, OfferPhase, OfferSpec, OfferStatus, TaskSpec, TaskStatus,
 };
-use manifests::lifecycle::{self, TaskState};
 use manifests::resources::Resources;
 use manifests::schema::FieldErrorReason;
 use objects::metadata;
@@ -19,7 +19,6 @@ use super::agent::{self, OfferedAgent};
 use super::fit;
 
 use super::placement::{TaskPlacement, status_before};
-use crate::kinds::pod::task::PodAnnotations;
 use crate::write::LaunchedGang;
 
 /// The default `refuse_seconds` of the offer filter, as in Mesos.
@@ -93,8 +92,8 @@ pub(crate) struct BindResult {
 /// Why nothing is bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BindError {
-    /// Offers or tasks have changed since the caller read them.
-    Stale(String),
+    /// Offers or tasks have changed since the caller read them. The field is one of the request.
+    Stale(AcceptRefusal),
     /// The request is invalid.
     Invalid(Vec<StatusCause>),
 }
@@ -134,14 +133,14 @@ pub(crate) fn bind(
     acceptance: &Acceptance,
     now: Timestamp,
 ) -> Result<BindResult, BindError> {
-    check_open(accepted.offer, now)?;
+    check_open(accepted.offer, now).map_err(BindError::Stale)?;
     for (n, offer) in accepted.additional.iter().enumerate() {
-        check_open(offer, now).map_err(|refusal| refusal.for_offer(n))?;
+        check_open(offer, now).map_err(|refusal| BindError::stale_offer(n, &refusal))?;
     }
     let tasks = tasks.into_iter().enumerate().map(TaskToBind::decode);
     let tasks: Vec<TaskToBind> = tasks.collect::<Result<_, _>>()?;
-    for TaskToBind { task, spec, before } in &tasks {
-        check_pending(task, spec, before, now)?;
+    for (n, TaskToBind { task, spec, before }) in tasks.iter().enumerate() {
+        check_pending(task, spec, before, now).map_err(|it| BindError::stale_task(n, it))?;
     }
     let mut causes = Vec::new();
     let offered_resources = fit::offered_total(accepted, &mut causes);
@@ -190,12 +189,26 @@ pub(crate) fn bind(
 }
 
 impl BindError {
-    /// Attributes the error to the n-th additional offer.
-    fn for_offer(self, n: usize) -> Self {
-        match self {
-            Self::Stale(text) => Self::Stale(format!("offers[{n}]: {text}")),
-            Self::Invalid(causes) => Self::Invalid(causes),
-        }
+    fn stale_offer(n: usize, refusal: &AcceptRefusal) -> Self {
+        let field = format!("offers[{n}]");
+        Self::Stale(
+            refusal
+                .cause
+                .because(format!("{field}: {refusal}"))
+                .at(field),
+        )
+    }
+
+    pub(super) fn stale_task(n: usize, refusal: AcceptRefusal) -> Self {
+        Self::Stale(refusal.at(format!("tasks[{n}]")))
+    }
+}
+
+/// Returns the cause of a 422. The refusal's field is appended to `prefix`.
+pub(super) fn invalid_cause(prefix: &str, refusal: &AcceptRefusal) -> StatusCause {
+    StatusCause {
+        reason: refusal.cause.reason(),
+        ..StatusCause::invalid_because(format!("{prefix}{}", refusal.field), refusal)
     }
 }
 
@@ -236,19 +249,19 @@ fn mark_accepted(
 /// Checks that the offer is open.
 ///
 /// # Errors
-/// `Stale`.
-pub(crate) fn check_open(offer: &StoredOffer, now: Timestamp) -> Result<(), BindError> {
-    if offer.phase != OfferPhase::Open {
-        let text = format!("the offer is {:?}, no longer Open", offer.phase);
-        return Err(BindError::Stale(text));
-    }
-    if metadata::is_deleting(&offer.object) {
-        return Err(BindError::Stale("the offer is being withdrawn".to_owned()));
-    }
-    match offer.spec.expires_at.as_ref().map(|at| at.0) {
-        Some(at) if at <= now => Err(BindError::Stale(format!("the offer expired at {at}"))),
-        Some(_) | None => Ok(()),
-    }
+/// `OfferEnded`.
+pub(crate) fn check_open(offer: &StoredOffer, now: Timestamp) -> Result<(), AcceptRefusal> {
+    let expiry = offer.spec.expires_at.as_ref().map(|at| at.0);
+    let text = if offer.phase != OfferPhase::Open {
+        format!("the offer is {:?}, no longer Open", offer.phase)
+    } else if metadata::is_deleting(&offer.object) {
+        "the offer is being withdrawn".to_owned()
+    } else if let Some(at) = expiry.filter(|at| *at <= now) {
+        format!("the offer expired at {at}")
+    } else {
+        return Ok(());
+    };
+    Err(RefusalCause::OfferEnded.because(text))
 }
 
 /// Applies Mesos's default and maximum to `refuse_seconds`.
@@ -266,26 +279,9 @@ pub(super) fn check_pending(
     spec: &TaskSpec,
     before: &TaskStatus,
     now: Timestamp,
-) -> Result<(), BindError> {
+) -> Result<(), AcceptRefusal> {
     let name = metadata::text(task, "name");
-    let stale = |text: String| Err(BindError::Stale(format!("task {name} {text}")));
-    if before.state != TaskState::Pending {
-        return stale(format!("is {}, not Pending", before.state));
-    }
-    if metadata::is_deleting(task) || spec.killed {
-        return stale("is being killed or deleted".to_owned());
-    }
-    if spec.pod.as_ref().is_some_and(|pod| pod.gated) {
-        return stale("runs a Pod that has scheduling gates or waits for a binding".to_owned());
-    }
-    let now_ms = u64::try_from(now.as_millisecond()).unwrap_or(0);
-    match &before.not_before {
-        // A backoff longer than the task's policy allows comes from a wrong clock, and is ignored.
-        Some(at) if at.0 > now && lifecycle::overlong_backoff(spec, before, now_ms).is_none() => {
-            stale(format!("waits until {} before its next run", at.0))
-        }
-        Some(_) | None => Ok(()),
-    }
+    accept::check_pending(name, metadata::is_deleting(task), spec, before, now)
 }
 
 /// Checks that every offer was made for the framework, or is shared with it.
@@ -317,11 +313,9 @@ fn check_tasks(accepted: &AcceptedOffers<'_>, tasks: &[TaskToBind], causes: &mut
             let path = format!("tasks[{n}].spec.framework");
             causes.push(StatusCause::invalid(path, &json!(spec.framework), &text));
         }
-        let named = &task["metadata"]["annotations"][PodAnnotations::POOL];
-        if spec.pod.is_some() && named.as_str().is_some_and(|named| named != pool) {
-            let path = format!("tasks[{n}].metadata.annotations[{}]", PodAnnotations::POOL);
-            let text = format!("the offer is for pool {pool:?}");
-            causes.push(StatusCause::invalid(path, named, &text));
+        let named = task["metadata"]["annotations"][POOL_ANNOTATION].as_str();
+        if let Err(refusal) = accept::check_pool(spec, named, pool) {
+            causes.push(invalid_cause(&format!("tasks[{n}]."), &refusal));
         }
         if !uids.insert(metadata::text(task, "uid")) {
             let text = format!("Duplicate value: {:?}", metadata::text(task, "name"));
@@ -336,6 +330,8 @@ fn check_tasks(accepted: &AcceptedOffers<'_>, tasks: &[TaskToBind], causes: &mut
 
 #[cfg(test)]
 mod tests {
+    use manifests::lifecycle;
+
     use super::super::placement::AGENT_FINALIZER;
     use super::*;
 

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::bind::check_pending;
-use super::bind_failure;
+use super::conflict;
 use super::placement::{TaskPlacement, status_before};
 use crate::staged_txn::StagedTxn;
 use crate::verbs::PlannedResult;
@@ -98,7 +98,7 @@ pub(crate) fn bind(
     let before = status_before(&task)
         .map_err(|error| invalid("status", format!("Invalid value: {error}")))?;
     check_pending(&task, &spec, &before, context.now)
-        .map_err(|refusal| bind_failure(write, refusal))?;
+        .map_err(|refusal| conflict(write, refusal))?;
     let requested = spec.resources.exact().map_err(|problems| {
         let first = problems.first().map(ToString::to_string);
         invalid("spec.resources", first.unwrap_or_default())

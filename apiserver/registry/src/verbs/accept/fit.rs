@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use manifests::accept::RefusalCause;
 use manifests::kinds::{OfferSpec, Task, TaskSpec, TaskStatus};
 use manifests::lifecycle::TaskState;
 use manifests::ports::{self, TaskAllocation};
@@ -12,7 +13,7 @@ use manifests::resources::{Ranges, ResourceShortfall, Resources};
 use manifests::schema::FieldErrorReason;
 use objects::status::StatusCause;
 
-use super::bind::{AcceptedOffers, StoredOffer, TaskToBind};
+use super::bind::{AcceptedOffers, StoredOffer, TaskToBind, invalid_cause};
 
 /// Returns the sum of the accepted offers' resources.
 pub(super) fn offered_total(
@@ -117,7 +118,10 @@ fn fit(
             .map(ResourceShortfall::to_string)
             .collect();
         let text = format!("{} of what was offered", shortfalls.join("; "));
-        StatusCause::invalid_because("spec.resources", text)
+        invalid_cause(
+            "spec.resources",
+            &RefusalCause::InsufficientResources.because(text),
+        )
     })
 }
 
@@ -211,7 +215,7 @@ mod tests {
                 .iter()
                 .map(|c| format!("{}: {}", c.field, c.message))
                 .collect()),
-            Err(BindError::Stale(text)) => Err(vec![text]),
+            Err(BindError::Stale(refusal)) => Err(vec![refusal.message]),
         }
     }
 

@@ -1,42 +1,67 @@
-//! The steps of admission that administrators configure: policies and webhooks.
+//! The steps of admission that administrators configure: policies and webhooks. They see the request
+//! that Kubernetes would show them, and not the write that it causes.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use objects::body::BodyMediaType;
 use objects::status::StatusError;
 use objects::user::{AGENTS, User};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::admission::matching::{AdmissionRequest, name_of};
 use crate::admission::mutation::PolicyMutator;
-use crate::admission::policy;
 use crate::admission::snapshot::AdmissionSnapshot;
+use crate::admission::versioned::{PatchApplier, VersionedObjects};
 use crate::admission::webhook_calls::WebhookCalls;
 use crate::admission::webhooks::{self, AdmissionWebhook, WebhookDispatch};
+use crate::admission::{cel_authorizer, policy};
 use crate::kinds;
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
-use crate::verbs::readmit;
+use crate::verbs::{patch, readmit};
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
+
+/// The policies and webhooks on their way through one write.
+struct DynamicAdmission<'a> {
+    write: &'a ObjectWrite,
+    context: &'a WriteContext<'a>,
+    snapshot: &'a AdmissionSnapshot,
+    calls: &'a WebhookCalls,
+    user: Cow<'a, User>,
+    old: Option<&'a Value>,
+    operation: &'static str,
+    options: Value,
+}
 
 /// Runs the mutating policies and webhooks. Returns the object if they have changed it.
 pub(super) fn mutate(request: &mut AdmissionAttributes<'_>) -> Result<Option<Value>, StatusError> {
-    let (write, context, object) = (request.write, request.context, Some(&*request.object));
-    let Some(sources) = sources_for(write, context) else {
+    let Some(admission) = DynamicAdmission::of_object(request) else {
         return Ok(None);
     };
-    let (changed, warnings) =
-        run_mutating(request.staged, write, context, sources, object, request.old)?;
+    let DynamicAdmission {
+        write,
+        context,
+        old,
+        ..
+    } = admission;
+    let review = AdmissionRequest {
+        generated_name: context.generated_name.as_deref().filter(|_| old.is_none()),
+        ..admission.request(Some(&request.object))
+    };
+    let apply = |present: &Value, seen: &VersionedObjects, patch: &Value| {
+        let object = review.convert_back(&seen.resource, patched(write, seen, patch)?)?;
+        readmit::decode_mutated(write, context, present, old, object)
+    };
+    let (changed, warnings) = admission.mutate(request.staged, &review, &apply)?;
     request.warnings.extend(warnings);
     Ok(changed)
 }
 
 /// Runs the validating policies and webhooks.
 pub(super) fn validate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let (write, context) = (request.write, request.context);
-    if let Some(sources) = sources_for(write, context) {
-        let review = admission_request(write, context, Some(&request.object), request.old);
-        let warnings = run_validating(request.staged, context, sources, &review)?;
+    if let Some(admission) = DynamicAdmission::of_object(request) {
+        let warnings = admission.validate(request.staged, Some(&request.object))?;
         request.warnings.extend(warnings);
     }
     Ok(())
@@ -52,13 +77,40 @@ pub fn delete(
     context: &WriteContext<'_>,
     old: &Value,
 ) -> Result<Vec<String>, StatusError> {
-    let Some(admission) = sources_for(write, context) else {
+    let Some(admission) = DynamicAdmission::new(write, context, Some(old)) else {
         return Ok(Vec::new());
     };
-    let (_, mut warnings) = run_mutating(staged, write, context, admission, None, Some(old))?;
-    let request = admission_request(write, context, None, Some(old));
-    warnings.extend(run_validating(staged, context, admission, &request)?);
-    Ok(warnings)
+    admission.run(staged, None).map(|(_, warnings)| warnings)
+}
+
+/// Runs admission on the body of a subresource that has a kind of its own, such as a Scale. Returns the
+/// final body, and warnings.
+///
+/// # Errors
+/// 400 if the body is no object. Admission rejects it.
+pub fn subresource(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    (api_version, kind): (&str, &str),
+    mut body: Value,
+    old: Option<&Value>,
+) -> Result<(Value, Vec<String>), StatusError> {
+    let Some(admission) = DynamicAdmission::new(write, context, old) else {
+        return Ok((body, Vec::new()));
+    };
+    if !body.is_object() && !body.is_null() {
+        return Err(StatusError::bad_request(format!(
+            "the body must be an object of the kind {kind}"
+        )));
+    }
+    let metadata = json!({"name": write.name, "namespace": write.namespace});
+    json_patch::merge(
+        &mut body,
+        &json!({"apiVersion": api_version, "kind": kind, "metadata": metadata}),
+    );
+    let (changed, warnings) = admission.run(staged, Some(&body))?;
+    Ok((changed.unwrap_or(body), warnings))
 }
 
 /// Runs admission on a connection, whose options are the body of `write`.
@@ -70,32 +122,27 @@ pub fn connect(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
 ) -> Result<(), StatusError> {
-    let Some((snapshot, calls)) = sources_for(write, context) else {
+    let Some(admission) = DynamicAdmission::new(write, context, None) else {
         return Ok(());
     };
-    let request = AdmissionRequest {
+    let admission = DynamicAdmission {
         operation: "CONNECT",
-        name: &write.name,
-        ..admission_request(write, context, Some(&write.input.value), None)
+        options: Value::Null,
+        ..admission
     };
-    let refuse = |_: &Value, _: &Value| {
-        Err(StatusError::forbidden_text(
+    match admission.run(staged, Some(&write.input.value))? {
+        (Some(_), _) => Err(StatusError::forbidden_text(
             "a webhook may not change the options of a connection",
-        ))
-    };
-    with_dispatch(staged, context, calls, &snapshot.mutating, |dispatch| {
-        webhooks::mutate(dispatch, &request, &refuse)
-    })?;
-    run_validating(staged, context, (snapshot, calls), &request).map(drop)
+        )),
+        (None, _) => Ok(()),
+    }
 }
-
-type AdmissionSources<'a> = (&'a AdmissionSnapshot, &'a WebhookCalls);
 
 /// The webhooks and policies for this write.
 pub(super) fn sources_for<'a>(
     write: &ObjectWrite,
     context: &'a WriteContext<'_>,
-) -> Option<AdmissionSources<'a>> {
+) -> Option<(&'a AdmissionSnapshot, &'a WebhookCalls)> {
     let stored = context.admission.snapshot?;
     let snapshot = context.staged_admission.as_ref().unwrap_or(stored);
     let applies = snapshot.applies_to(&write.resource) && !is_exempt(write, context.user);
@@ -114,13 +161,14 @@ fn is_exempt(write: &ObjectWrite, user: &User) -> bool {
         // All that an agent may write to a Volume itself is the removal of its finalizer.
         return is_report || resource.kind == "Volume";
     }
-    // Finalizers, retries, evictions, drains and garbage collection.
+    // Finalizers, retries, evictions and drains.
     let is_lifecycle = match write.action {
         WriteAction::Create
         | WriteAction::RewriteMember
         | WriteAction::Apply
         | WriteAction::Patch(BodyMediaType::Apply) => false,
-        WriteAction::Update | WriteAction::Patch(_) | WriteAction::Delete(_) => true,
+        WriteAction::Update | WriteAction::Patch(_) => true,
+        WriteAction::Delete(ref options) => options.controller.is_none(),
     };
     user.is_system() && (is_report || is_lifecycle)
 }
@@ -134,111 +182,198 @@ fn forbidden_for_controllers(context: &WriteContext<'_>, failure: StatusError) -
     StatusError::forbidden_text(failure.message())
 }
 
-fn admission_request<'a>(
-    write: &'a ObjectWrite,
-    context: &'a WriteContext<'_>,
-    object: Option<&'a Value>,
-    old: Option<&'a Value>,
-) -> AdmissionRequest<'a> {
-    AdmissionRequest {
-        operation: match (object, old) {
-            (None, _) => "DELETE",
-            (Some(_), None) => "CREATE",
-            (Some(_), Some(_)) => "UPDATE",
-        },
-        resource: &write.resource,
-        subresource: &write.subresource,
-        namespace: write
-            .namespace
-            .as_deref()
-            .filter(|_| write.resource.namespaced),
-        name: name_of(object, old),
-        user: context.requester(),
-        authorizer: &context.authorizer,
-        dry_run: context.admission.dry_run,
-        object,
-        old,
+/// Applies a mutation's patch to the object that it has seen. The kind cannot change.
+fn patched(
+    write: &ObjectWrite,
+    seen: &VersionedObjects,
+    patch: &Value,
+) -> Result<Value, StatusError> {
+    let mut object = seen.object.clone();
+    patch::json_patch(write, patch, &mut object)
+        .map_err(|it| StatusError::internal(it.message()))?;
+    if !object.is_object() {
+        return Err(StatusError::internal(
+            "the result of a mutation's patch is no object",
+        ));
     }
+    for field in ["apiVersion", "kind"] {
+        object[field] = seen.object[field].clone();
+    }
+    Ok(object)
 }
 
-/// Calls `run` with a dispatch over these webhooks.
-fn with_dispatch<T>(
-    staged: &mut StagedTxn,
-    context: &WriteContext<'_>,
-    calls: &WebhookCalls,
-    hooks: &[Arc<AdmissionWebhook>],
-    run: impl FnOnce(&mut WebhookDispatch<'_>) -> Result<T, StatusError>,
-) -> Result<T, StatusError> {
-    run(&mut WebhookDispatch {
-        hooks,
-        calls,
-        registry: context.registry,
-        staged,
-    })
-}
-
-fn run_mutating(
-    staged: &mut StagedTxn,
+/// Returns the operation of a write, and its options.
+fn operation(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
-    (snapshot, webhook_calls): AdmissionSources<'_>,
-    object: Option<&Value>,
-    old: Option<&Value>,
-) -> Result<(Option<Value>, Vec<String>), StatusError> {
-    let attrs = admission_request(write, context, object, old);
-    let apply =
-        |present: &Value, patch: &Value| readmit::patched(write, context, present, old, patch);
-    let refused = |failure| forbidden_for_controllers(context, failure);
-    let call_webhooks = |staged: &mut StagedTxn, object: Option<&Value>| {
-        let request = AdmissionRequest { object, ..attrs };
-        with_dispatch(
-            staged,
-            context,
-            webhook_calls,
-            &snapshot.mutating,
-            |dispatch| webhooks::mutate(dispatch, &request, &apply),
-        )
+    is_new: bool,
+) -> (&'static str, Value) {
+    let manager = context.field_manager;
+    let named = json!({"fieldManager": manager.tracked.then_some(manager.name)});
+    let (operation, kind, given) = if let WriteAction::Delete(options) = &write.action {
+        let mut options = options.clone();
+        options.propagation_policy.take_if(|it| it.is_empty());
+        ("DELETE", "DeleteOptions", json!(options))
+    } else if is_new {
+        ("CREATE", "CreateOptions", named)
+    } else {
+        ("UPDATE", "UpdateOptions", named)
     };
-    let policies = &snapshot.mutating_policies;
-    let Some(given) = object.filter(|_| !policies.is_empty()) else {
-        return call_webhooks(staged, object).map_err(refused);
-    };
-    let mutator = PolicyMutator {
-        policies,
-        registry: context.registry,
-        request: attrs,
-        apply: &apply,
-    };
-    let mut present = given.clone();
-    let again = mutator.invoke(staged, &mut present).map_err(refused)?;
-    let (changed, warnings) = call_webhooks(staged, Some(&present)).map_err(refused)?;
-    let mut present = changed.unwrap_or(present);
-    mutator
-        .reinvoke(staged, &again, &mut present)
-        .map_err(refused)?;
-    Ok((Some(present).filter(|present| present != given), warnings))
+    let mut options = json!({"apiVersion": "meta.k8s.io/v1", "kind": kind});
+    // A merge leaves out what is null.
+    json_patch::merge(&mut options, &given);
+    if context.admission.dry_run {
+        options["dryRun"] = json!(["All"]);
+    }
+    (operation, options)
 }
 
-fn run_validating(
-    staged: &mut StagedTxn,
-    context: &WriteContext<'_>,
-    (snapshot, webhook_calls): AdmissionSources<'_>,
-    attrs: &AdmissionRequest<'_>,
-) -> Result<Vec<String>, StatusError> {
-    let policies = &snapshot.policies;
-    let refused = |failure| forbidden_for_controllers(context, failure);
-    let mut warnings = webhook_calls
-        .with_annotations(|annotations| {
-            policy::validate(staged, policies, context.registry, attrs, annotations)
+impl<'a> DynamicAdmission<'a> {
+    /// Returns `None` if no policy or webhook applies.
+    fn new(
+        write: &'a ObjectWrite,
+        context: &'a WriteContext<'a>,
+        old: Option<&'a Value>,
+    ) -> Option<Self> {
+        let (snapshot, calls) = sources_for(write, context)?;
+        let mut user = Cow::Borrowed(context.requester());
+        if let WriteAction::Delete(options) = &write.action
+            && let Some(name) = options
+                .controller
+                .as_ref()
+                .filter(|_| context.user.is_system())
+        {
+            user = Cow::Owned(cel_authorizer::service_account("kube-system", name).authenticated());
+        }
+        let (operation, options) = operation(write, context, old.is_none());
+        Some(Self {
+            write,
+            context,
+            snapshot,
+            calls,
+            user,
+            old,
+            operation,
+            options,
         })
-        .map_err(refused)?;
-    let webhook_warnings = with_dispatch(
-        staged,
-        context,
-        webhook_calls,
-        &snapshot.validating,
-        |dispatch| webhooks::validate(dispatch, attrs),
-    );
-    warnings.extend(webhook_warnings.map_err(refused)?);
-    Ok(warnings)
+    }
+
+    /// A write of `scale` was admitted as a Scale.
+    fn of_object(request: &AdmissionAttributes<'a>) -> Option<Self> {
+        Self::new(request.write, request.context, request.old)
+            .filter(|_| request.write.subresource != "scale")
+    }
+
+    fn request<'b>(&'b self, object: Option<&'b Value>) -> AdmissionRequest<'b> {
+        let write = self.write;
+        AdmissionRequest {
+            operation: self.operation,
+            resource: &write.resource,
+            subresource: &write.subresource,
+            namespace: write
+                .namespace
+                .as_deref()
+                .filter(|_| write.resource.namespaced),
+            name: if write.name.is_empty() {
+                name_of(object, self.old)
+            } else {
+                &write.name
+            },
+            user: &self.user,
+            authorizer: &self.context.authorizer,
+            dry_run: self.context.admission.dry_run,
+            options: &self.options,
+            generated_name: None,
+            calls: Some(self.calls),
+            object,
+            old: self.old,
+        }
+    }
+
+    fn dispatch<'b>(
+        &'b self,
+        staged: &'b mut StagedTxn,
+        hooks: &'b [Arc<AdmissionWebhook>],
+    ) -> WebhookDispatch<'b> {
+        WebhookDispatch {
+            hooks,
+            calls: self.calls,
+            registry: self.context.registry,
+            staged,
+        }
+    }
+
+    /// Runs both phases on an object that is not stored. Returns it if it has changed, and warnings.
+    fn run(
+        &self,
+        staged: &mut StagedTxn,
+        object: Option<&Value>,
+    ) -> Result<(Option<Value>, Vec<String>), StatusError> {
+        let apply =
+            |_: &Value, seen: &VersionedObjects, patch: &Value| patched(self.write, seen, patch);
+        let (changed, mut warnings) = self.mutate(staged, &self.request(object), &apply)?;
+        warnings.extend(self.validate(staged, changed.as_ref().or(object))?);
+        Ok((changed, warnings))
+    }
+
+    fn mutate(
+        &self,
+        staged: &mut StagedTxn,
+        request: &AdmissionRequest<'_>,
+        apply: PatchApplier<'_>,
+    ) -> Result<(Option<Value>, Vec<String>), StatusError> {
+        let refused = |failure| forbidden_for_controllers(self.context, failure);
+        let call_webhooks = |staged: &mut StagedTxn, object: Option<&Value>| {
+            let request = AdmissionRequest { object, ..*request };
+            webhooks::mutate(
+                &mut self.dispatch(staged, &self.snapshot.mutating),
+                &request,
+                apply,
+            )
+            .map_err(refused)
+        };
+        let policies = &self.snapshot.mutating_policies;
+        let Some(given) = request
+            .object
+            .filter(|_| !policies.is_empty() && self.operation != "CONNECT")
+        else {
+            return call_webhooks(staged, request.object);
+        };
+        let mutator = PolicyMutator {
+            policies,
+            registry: self.context.registry,
+            request: *request,
+            apply,
+        };
+        let mut present = given.clone();
+        let again = mutator.invoke(staged, &mut present).map_err(refused)?;
+        let (changed, warnings) = call_webhooks(staged, Some(&present))?;
+        let mut present = changed.unwrap_or(present);
+        mutator
+            .reinvoke(staged, &again, &mut present)
+            .map_err(refused)?;
+        Ok((Some(present).filter(|present| present != given), warnings))
+    }
+
+    fn validate(
+        &self,
+        staged: &mut StagedTxn,
+        object: Option<&Value>,
+    ) -> Result<Vec<String>, StatusError> {
+        let request = self.request(object);
+        let refused = |failure| forbidden_for_controllers(self.context, failure);
+        let of_policies = self.calls.with_annotations(|annotations| {
+            policy::validate(
+                staged,
+                &self.snapshot.policies,
+                self.context.registry,
+                &request,
+                annotations,
+            )
+        });
+        let mut warnings = of_policies.map_err(refused)?;
+        let mut dispatch = self.dispatch(staged, &self.snapshot.validating);
+        warnings.extend(webhooks::validate(&mut dispatch, &request).map_err(refused)?);
+        Ok(warnings)
+    }
 }

@@ -71,6 +71,7 @@ pub(super) fn sync(
         let versions = [stored(staged, &key), read(staged, &key)];
         claims.extend(versions.iter().flatten().filter_map(claim_key_of));
         sync_volume(staged, context, name, removed);
+        super::derived::mark_volume(staged, name);
         if let Some(claim) = claim_of_deleted_data(staged, name) {
             let text = format!("it has the data of the claim {claim}; delete that claim instead");
             let resource = GroupResource::new(GROUP, "volumes");
@@ -228,7 +229,7 @@ fn phase(
 }
 
 /// Returns the provisioner that must delete a released volume.
-fn deleting_provisioner(volume: &PersistentVolume) -> Option<String> {
+pub(super) fn deleting_provisioner(volume: &PersistentVolume) -> Option<String> {
     let policy = &volume.spec.as_ref()?.persistent_volume_reclaim_policy;
     let annotations = volume.metadata.annotations.as_ref()?;
     let provisioner = annotations.get(PROVISIONED_BY_ANNOTATION).cloned();

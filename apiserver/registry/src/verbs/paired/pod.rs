@@ -7,6 +7,7 @@ use bytes::Bytes;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
+use manifests::derived::{NO_BACKUP_LABEL, exclude_from_backup};
 use manifests::kinds::{Agent, GROUP, Task, TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
 use objects::keys;
@@ -14,6 +15,7 @@ use objects::object::{self, FieldNames, ObjectText};
 use objects::status::{GroupResource, StatusError};
 use serde_json::{Value, json};
 
+use super::derived::mark_task;
 use super::{RemovedObjects, new_metadata, pod_framework, remove};
 use crate::kinds::pod::pair::{read_task_at, task_key, updated_task_spec};
 use crate::kinds::pod::{DEFAULT_SCHEDULER, status, task};
@@ -288,7 +290,14 @@ fn update_spec(task: &mut Task, pod: &Pod) {
 
 /// Copies the labels, annotations and scheduling gates.
 fn update_task(task: &mut Task, pod: &Pod) {
-    task.metadata.labels.clone_from(&pod.metadata.labels);
+    let before = std::mem::replace(&mut task.metadata.labels, pod.metadata.labels.clone());
+    if before.is_some_and(|labels| labels.contains_key(NO_BACKUP_LABEL)) {
+        exclude_from_backup(&mut task.metadata);
+    }
+    mark_task(
+        &mut task.metadata,
+        pod.metadata.uid.as_deref().unwrap_or_default(),
+    );
     task.metadata
         .annotations
         .clone_from(&pod.metadata.annotations);
@@ -338,8 +347,10 @@ fn new_task(
     spec.framework = pod_framework::choose(staged, context, pod)?;
     let queued_at = context.now + SignedDuration::from_micros(context.queued_count);
     context.queued_count += 1;
+    let mut metadata = new_metadata(context, Some(namespace), name);
+    exclude_from_backup(&mut metadata);
     Ok(Task {
-        metadata: new_metadata(context, Some(namespace), name),
+        metadata,
         spec,
         status: Some(TaskStatus {
             queued_at: Some(MicroTime(queued_at)),

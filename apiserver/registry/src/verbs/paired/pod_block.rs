@@ -163,7 +163,9 @@ fn claim_block(
             if !range.is_ok_and(|range| range.has_block(prefix, block)) {
                 return Err(invalid(&format!("must be a /{prefix} of {}", spec.cidr)));
             }
-            new_metadata(context, None, &PodBlock::name_for(block))
+            let mut new = new_metadata(context, None, &PodBlock::name_for(block));
+            manifests::derived::exclude_from_backup(&mut new);
+            new
         }
     };
     let routing = json!(status.pod_routing.as_deref().unwrap_or("Auto"));

@@ -1,0 +1,135 @@
+//! `SchedulerLease`: lets one instance of a scheduler act at a time.
+//!
+//! Clocks are never compared: a standby takes over when it has seen no change for [`DURATION`], and the
+//! holder has given up before that.
+
+use std::time::Duration;
+
+use client::{Api, ApiRequestError, error_chain};
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use kube::api::PostParams;
+use kube::core::ObjectMeta;
+use kube::{Client, Resource, ResourceExt};
+use manifests::kinds::Framework;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+/// These three are client-go's defaults.
+const DURATION: Duration = Duration::from_secs(15);
+const RENEW_DEADLINE: Duration = Duration::from_secs(10);
+const RETRY_PERIOD: Duration = Duration::from_secs(2);
+
+/// Leaves the client the time to fail over past two frozen servers.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(40);
+
+pub(super) struct SchedulerLease {
+    api: Api<Lease>,
+    holder: String,
+    /// The Lease as it is created.
+    initial: Lease,
+    /// The last state that was read, and when it was first seen.
+    seen: Option<(Lease, Instant)>,
+    held_until: Instant,
+}
+
+impl SchedulerLease {
+    pub(super) fn new(client: &Client, framework: &Framework) -> Self {
+        let host = std::env::var("HOSTNAME").unwrap_or_else(|_| "scheduler".to_owned());
+        let metadata = ObjectMeta {
+            name: Some(format!("scheduler-{}", framework.name_any())),
+            owner_references: Some(Vec::from_iter(framework.owner_ref(&()))),
+            ..ObjectMeta::default()
+        };
+        Self {
+            api: Api::namespaced(client.clone(), &framework.namespace().unwrap_or_default()),
+            holder: format!("{host}-{}-{:x}", std::process::id(), client::random_u64()),
+            initial: Lease {
+                metadata,
+                spec: None,
+            },
+            seen: None,
+            held_until: Instant::now(),
+        }
+    }
+
+    /// Waits until this instance holds the lease.
+    pub(super) async fn acquire(&mut self) -> Result<(), ApiRequestError> {
+        loop {
+            match timeout(ATTEMPT_TIMEOUT, self.try_acquire()).await {
+                Ok(Ok(true)) if Instant::now() < self.held_until => return Ok(()),
+                Ok(Err(error)) if error.is_transient() => {
+                    tracing::debug!(error = error_chain(&error), "cannot acquire the lease")
+                }
+                Ok(Err(error)) if error.code() != Some(409) => return Err(error),
+                Ok(_) | Err(_) => {}
+            }
+            sleep(RETRY_PERIOD).await;
+        }
+    }
+
+    /// Renews the lease. Returns once it is lost, or was deleted with its Framework.
+    pub(super) async fn hold(&mut self) {
+        loop {
+            let deadline = self.held_until;
+            let renewal = async {
+                sleep(RETRY_PERIOD).await;
+                self.write_if_held(true).await
+            };
+            if matches!(timeout_at(deadline, renewal).await, Ok(Ok(false)) | Err(_)) {
+                return;
+            }
+        }
+    }
+
+    /// Lets another instance take over at once. After a failure, it waits for the lease's end.
+    pub(super) async fn release(&mut self) {
+        let _may_fail = timeout(RETRY_PERIOD, self.write_if_held(false)).await;
+    }
+
+    async fn try_acquire(&mut self) -> Result<bool, ApiRequestError> {
+        let lease = self.read().await?.unwrap_or_else(|| self.initial.clone());
+        self.seen.take_if(|(before, _)| *before != lease);
+        let (_, since) = self
+            .seen
+            .get_or_insert_with(|| (lease.clone(), Instant::now()));
+        if since.elapsed() < DURATION && holder(&lease).is_some_and(|it| *it != self.holder) {
+            return Ok(false);
+        }
+        self.write(lease, true).await.map(|()| true)
+    }
+
+    async fn write_if_held(&mut self, keeps: bool) -> Result<bool, ApiRequestError> {
+        match self.read().await? {
+            Some(lease) if holder(&lease) == Some(&self.holder) => {
+                self.write(lease, keeps).await.map(|()| true)
+            }
+            Some(_) | None => Ok(false),
+        }
+    }
+
+    async fn read(&self) -> Result<Option<Lease>, ApiRequestError> {
+        Ok(self.api.get_opt(&self.initial.name_any()).await?)
+    }
+
+    async fn write(&mut self, mut lease: Lease, keeps: bool) -> Result<(), ApiRequestError> {
+        let sent = Instant::now();
+        lease.spec = Some(LeaseSpec {
+            holder_identity: keeps.then(|| self.holder.clone()),
+            lease_duration_seconds: DURATION.as_secs().try_into().ok(),
+            renew_time: Some(MicroTime(Timestamp::now())),
+            ..LeaseSpec::default()
+        });
+        let params = PostParams::default();
+        match lease.metadata.uid {
+            Some(_) => self.api.replace(&lease.name_any(), &params, &lease).await?,
+            None => self.api.create(&params, &lease).await?,
+        };
+        self.held_until = sent + RENEW_DEADLINE;
+        Ok(())
+    }
+}
+
+fn holder(lease: &Lease) -> Option<&String> {
+    lease.spec.as_ref()?.holder_identity.as_ref()
+}

@@ -1,0 +1,175 @@
+//! `AgentOffer`: the resources of one agent that a scheduler may use, and its response.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kube::ResourceExt;
+use manifests::accept::{POOL_ANNOTATION, check_agent, check_pool};
+use manifests::feasibility::AgentProperties;
+use manifests::kinds::{AbilitySet, Offer, OfferSpec, Task};
+use manifests::ports;
+use manifests::resources::Resources;
+
+use crate::{AcceptRefusal, RefusalCause, TaskUnit};
+
+/// An offer takes no further unit once it has this many tasks, so that its accept fits in a transaction.
+const TASKS_MAX: usize = 256;
+
+/// The outstanding offers of one agent, pool and reservation, as one.
+///
+/// ```
+/// use stoa_framework::kinds::{Offer, OfferSpec, Task, TaskSpec};
+/// use stoa_framework::{AgentOffer, RefusalCause, TaskUnit};
+///
+/// let mut offered = OfferSpec::default();
+/// offered.resources.insert("cpus", "3");
+/// let mut offer = AgentOffer::new(&Offer::new("offer", offered), Default::default());
+///
+/// let mut spec = TaskSpec::default();
+/// spec.resources.insert("cpus", "2");
+/// let [first, second] = ["a", "b"].map(|name| TaskUnit::new(Task::new(name, spec.clone())));
+///
+/// assert!(offer.fits(&second));
+/// offer.accept(&first).unwrap();
+/// assert_eq!(offer.accept(&second).unwrap_err().cause, RefusalCause::InsufficientResources);
+/// ```
+#[derive(Debug)]
+pub struct AgentOffer {
+    spec: OfferSpec,
+    /// What constraints match.
+    attributes: BTreeMap<String, String>,
+    now: Timestamp,
+    /// The names of the Offers.
+    pub(crate) names: Vec<String>,
+    pub(crate) free: Resources,
+    pub(crate) tasks: Vec<Arc<Task>>,
+    /// Whether it has only a part of some gang.
+    pub(crate) is_joint: bool,
+    pub(crate) declined_for: Option<Duration>,
+    /// What the server has lately refused on this agent, by the task's name.
+    pub(crate) refused: BTreeMap<String, AcceptRefusal>,
+}
+
+impl AgentOffer {
+    /// Wraps an Offer. The driver does that, so only a scheduler's own tests need this.
+    #[must_use]
+    pub fn new(offer: &Offer, now: Timestamp) -> Self {
+        let mut attributes = offer.spec.labels.clone();
+        attributes.extend(offer.spec.attributes.clone());
+        Self {
+            spec: offer.spec.clone(),
+            attributes,
+            now,
+            names: vec![offer.name_any()],
+            free: offer.spec.resources.exact().unwrap_or_default(),
+            tasks: Vec::new(),
+            is_joint: false,
+            declined_for: None,
+            refused: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the agent, its attributes, the pool and the reservation.
+    #[must_use]
+    pub const fn spec(&self) -> &OfferSpec {
+        &self.spec
+    }
+
+    /// Returns the resources that the accepted tasks leave.
+    #[must_use]
+    pub const fn free(&self) -> &Resources {
+        &self.free
+    }
+
+    /// Returns true if [`Self::accept`] would succeed.
+    #[must_use]
+    pub fn fits(&self, unit: &TaskUnit) -> bool {
+        self.free_after(unit).is_ok()
+    }
+
+    /// Launches all tasks of a unit on this agent. It can be called for several units.
+    ///
+    /// # Errors
+    /// The rule by which the server would refuse it. Only the server knows claims, quotas and policies,
+    /// and what has changed since the offer: see [`crate::FrameworkScheduler::on_refusal`].
+    pub fn accept(&mut self, unit: &TaskUnit) -> Result<(), AcceptRefusal> {
+        self.free = self.free_after(unit)?;
+        self.tasks.extend(unit.tasks.iter().cloned());
+        unit.is_launched.set(true);
+        Ok(())
+    }
+
+    /// Returns the free resources at once. They are not offered again for this time, unless another
+    /// task becomes ready to start.
+    pub const fn decline(&mut self, refuse: Duration) {
+        self.declined_for = Some(refuse);
+    }
+
+    pub(crate) fn merge(&mut self, other: &Offer) {
+        self.names.push(other.name_any());
+        self.free = self
+            .free
+            .saturating_add(&other.spec.resources.exact().unwrap_or_default());
+        self.spec.resources = self.free.to_list();
+    }
+
+    fn free_after(&self, unit: &TaskUnit) -> Result<Resources, AcceptRefusal> {
+        unit.check()?;
+        unit.check_agent(&self.spec.agent)?;
+        let mut tasks = unit.tasks();
+        tasks.try_fold(self.free.clone(), |free, task| self.take(&free, task, unit))
+    }
+
+    /// Returns what one task of a unit leaves of `free`.
+    pub(crate) fn take(
+        &self,
+        free: &Resources,
+        task: &Task,
+        unit: &TaskUnit,
+    ) -> Result<Resources, AcceptRefusal> {
+        if self.declined_for.is_some() {
+            return Err(RefusalCause::OfferEnded.because("the offer is declined"));
+        }
+        if self.tasks.len() >= TASKS_MAX {
+            return Err(RefusalCause::InsufficientResources
+                .because(format!("the offer has {TASKS_MAX} tasks already")));
+        }
+        let requested = task.spec.resources.exact();
+        let requested = requested.map_err(|all| resource_refusal(RefusalCause::Invalid, &all))?;
+        let taken = ports::allocate(&task.spec, requested, free, &unit.fixed_ports)
+            .map_err(|all| resource_refusal(RefusalCause::InsufficientResources, &all))?;
+        self.check_suits(task)?;
+        Ok(free.saturating_sub(&taken.resources))
+    }
+
+    fn check_suits(&self, task: &Task) -> Result<(), AcceptRefusal> {
+        // A framework gets offers only from agents whose taints it tolerates.
+        let agent = AgentProperties {
+            name: &self.spec.agent,
+            attributes: &self.attributes,
+            abilities: AbilitySet::without(&self.spec.missing_abilities),
+            taints: &[],
+            conditions: &[],
+        };
+        check_agent(
+            &agent,
+            self.spec.maintenance.as_slice(),
+            &task.spec,
+            [&[], &[]],
+            self.now,
+        )?;
+        let pool = task.annotations().get(POOL_ANNOTATION);
+        check_pool(&task.spec, pool.map(String::as_str), &self.spec.pool)?;
+        self.refused
+            .get(&task.name_any())
+            .cloned()
+            .map_or(Ok(()), Err)
+    }
+}
+
+fn resource_refusal(cause: RefusalCause, problems: &[impl ToString]) -> AcceptRefusal {
+    let texts: Vec<_> = problems.iter().map(ToString::to_string).collect();
+    cause.because(texts.join("; ")).at("spec.resources")
+}

@@ -1,0 +1,252 @@
+//! Rounds of a first-fit scheduler on given objects.
+
+use manifests::codec::from_value;
+use manifests::kinds::GroupPlacement;
+
+use super::*;
+
+#[derive(Default)]
+struct RecordingScheduler {
+    causes: BTreeMap<String, RefusalCause>,
+    events: Vec<String>,
+    script: Option<fn(&mut Round<'_>)>,
+}
+
+impl FrameworkScheduler for RecordingScheduler {
+    fn schedule(&mut self, round: &mut Round<'_>) {
+        for unit in &round.pending {
+            let refusal = unit.first_fit(&mut round.offers).err();
+            self.causes
+                .extend(refusal.map(|it| (unit.name(), it.cause)));
+        }
+        self.script.inspect(|script| script(round));
+    }
+
+    fn on_update(&mut self, task: &Task) {
+        self.events
+            .push(format!("{} {}", task.name_any(), progress(task).state));
+    }
+
+    fn on_refusal(&mut self, name: &str, refusal: &AcceptRefusal) {
+        self.events.push(format!("{name} {:?}", refusal.cause));
+    }
+}
+
+#[derive(Default)]
+struct SchedulerSessionFixture {
+    session: DriverSession,
+    scheduler: RecordingScheduler,
+    requests: Vec<DriverRequest>,
+}
+
+fn at(second: i64) -> Timestamp {
+    Timestamp::from_second(second).unwrap()
+}
+
+fn object(name: &str, mut spec: Value, more: &Value) -> Value {
+    spec.as_object_mut()
+        .unwrap()
+        .extend(more.as_object().cloned().unwrap_or_default());
+    json!({"metadata": {"name": name, "uid": name}, "spec": spec})
+}
+
+impl SchedulerSessionFixture {
+    fn new() -> Self {
+        let mut it = Self::default();
+        it.session.framework.name = "f".to_owned();
+        it.session.on_offer(&ListWatchUpdate::Synced("1".into()));
+        it.session.on_group(&ListWatchUpdate::Synced("1".into()));
+        it.session
+            .on_reservation(&ListWatchUpdate::Synced("1".into()));
+        it.session
+            .on_task(&ListWatchUpdate::Synced("1".into()), &mut it.scheduler);
+        it
+    }
+
+    fn offer(&mut self, name: &str, agent: &str, cpus: u32) {
+        let spec =
+            json!({"framework": "f", "pool": "p", "agent": agent, "resources": {"cpus": cpus}});
+        let offer = object(
+            name,
+            spec,
+            &json!({"labels": {"disk": "ssd"}, "missingAbilities": ["Images"]}),
+        );
+        self.session
+            .on_offer(&ListWatchUpdate::Item(from_value(&offer).unwrap()));
+    }
+
+    fn task(&mut self, name: &str, spec: &Value, status: Value) {
+        let mut task = object(
+            name,
+            json!({"framework": "f", "resources": {"cpus": 1}}),
+            spec,
+        );
+        task["status"] = status;
+        let update = ListWatchUpdate::Item(from_value(&task).unwrap());
+        self.session.on_task(&update, &mut self.scheduler);
+    }
+
+    fn pending(&mut self, name: &str, spec: &Value) {
+        self.task(name, spec, json!({"state": "Pending"}));
+    }
+
+    fn group(&mut self, placement: GroupPlacement) {
+        let tasks = json!([{"name": "a", "spec": {}}, {"name": "b", "spec": {}}]);
+        let group = object(
+            "g",
+            json!({"framework": "f", "tasks": tasks}),
+            &json!({"placement": placement}),
+        );
+        self.session
+            .on_group(&ListWatchUpdate::Item(from_value(&group).unwrap()));
+    }
+
+    /// Runs a round, and describes each transaction.
+    fn step(&mut self, second: i64) -> Vec<String> {
+        self.requests = self.session.step(&mut self.scheduler, at(second));
+        let describe = |request: &DriverRequest| {
+            let first = &request.operations[0];
+            let accepts = request.accepted.iter().map(|offer| {
+                let tasks = Vec::from_iter(offer.tasks.iter().map(|it| it.name_any()));
+                format!("{}: {}", offer.names.join("+"), tasks.join(" "))
+            });
+            match (first.subresource.as_deref(), &*first.target.resource) {
+                (Some("accept"), _) => Vec::from_iter(accepts).join(", "),
+                (Some(other), _) => format!("{other} {}", first.target.name),
+                (None, "frameworks") => {
+                    format!("suppressed {}", first.body["spec"]["demand"]["suppressed"])
+                }
+                (None, _) => format!("{:?} {}", first.verb, first.target.name),
+            }
+        };
+        self.requests.iter().map(describe).collect()
+    }
+
+    fn reject(&mut self, reason: &str, field: &str) {
+        let status = json!({"details": {"causes": [{"reason": reason, "field": field}]}});
+        let failure = FailureStatus::from_response(409, status.to_string().as_bytes());
+        self.session
+            .on_rejected(&self.requests[0], &failure, &mut self.scheduler, at(0));
+    }
+}
+
+#[test]
+fn a_task_that_cannot_start_does_not_hold_up_others() {
+    let mut it = SchedulerSessionFixture::new();
+    let on =
+        |disk| json!({"constraints": [{"attribute": "disk", "operator": "In", "values": [disk]}]});
+    it.offer("o", "a1", 4);
+    it.task(
+        "a",
+        &Value::Null,
+        json!({"state": "Pending", "attempt": 1, "notBefore": at(1).to_string()}),
+    );
+    it.pending("b", &json!({"resources": {"cpus": 5}}));
+    it.pending("c", &json!({"image": "busybox"}));
+    it.pending("d", &on("hdd"));
+    it.pending("e", &on("ssd"));
+    assert_eq!(it.step(0), ["o: e"]);
+    let causes = Vec::from_iter(it.scheduler.causes.values().map(|it| it.reason()));
+    assert_eq!(
+        causes,
+        [
+            "TaskInBackoff",
+            "InsufficientResources",
+            "AgentUnsuitable",
+            "AgentUnsuitable"
+        ]
+    );
+    assert_eq!(it.step(1), ["o: a e"]);
+}
+
+#[test]
+fn a_gang_starts_whole_in_one_transaction() {
+    let mut it = SchedulerSessionFixture::new();
+    let member = json!({"group": "g"});
+    it.group(GroupPlacement::Spread);
+    it.offer("o1", "a1", 1);
+    it.pending("g-a", &member);
+    assert!(it.step(0).is_empty());
+    assert_eq!(it.scheduler.causes["g-a"], RefusalCause::IncompleteGang);
+    it.pending("g-b", &member);
+    assert!(it.step(0).is_empty());
+    it.offer("o2", "a2", 1);
+    assert_eq!(it.step(0), ["o1: g-a, o2: g-b"]);
+    it.group(GroupPlacement::SameAgent);
+    assert!(it.step(0).is_empty());
+    it.offer("o3", "a2", 1);
+    assert_eq!(it.step(0), ["o2+o3: g-a g-b"]);
+    it.task(
+        "g-a",
+        &json!({"group": "g", "agent": "a2"}),
+        json!({"state": "Running"}),
+    );
+    assert_eq!(it.step(0), ["o2+o3: g-b"]);
+}
+
+#[test]
+fn the_next_round_leaves_out_what_the_server_has_refused() {
+    let mut it = SchedulerSessionFixture::new();
+    it.offer("o1", "a1", 2);
+    it.offer("o2", "a1", 2);
+    it.pending("a", &Value::Null);
+    it.pending("b", &Value::Null);
+    assert_eq!(it.step(0), ["o1+o2: a b"]);
+    it.reject("ClaimUnavailable", "operations[0].tasks[1]");
+    assert_eq!(it.step(0), ["o1+o2: a"]);
+    it.reject("OfferEnded", "operations[0].offers[0]");
+    assert_eq!(it.step(10), ["o1: a b"]);
+    assert_eq!(
+        it.scheduler.events[2..],
+        ["b ClaimUnavailable", "o2 OfferEnded"]
+    );
+}
+
+#[test]
+fn a_launched_task_is_not_pending_while_the_watch_is_behind() {
+    let mut it = SchedulerSessionFixture::new();
+    it.offer("o1", "a1", 1);
+    it.pending("a", &Value::Null);
+    it.pending("b", &Value::Null);
+    assert_eq!(it.step(0), ["o1: a"]);
+    it.session.on_applied(&it.requests[0], at(0));
+    it.offer("o2", "a2", 1);
+    it.task(
+        "a",
+        &Value::Null,
+        json!({"state": "Pending", "message": "older"}),
+    );
+    assert!(it.step(0).is_empty());
+    it.task("a", &Value::Null, json!({"state": "Staging"}));
+    assert_eq!(it.step(0), ["o2: b"]);
+    assert_eq!(it.scheduler.events, ["a Pending", "b Pending", "a Staging"]);
+}
+
+#[test]
+fn offers_are_suppressed_until_a_task_can_start() {
+    let mut it = SchedulerSessionFixture::new();
+    it.offer("o", "a1", 1);
+    assert!(it.step(0).is_empty());
+    assert_eq!(it.step(2), ["suppressed true", "decline o"]);
+    it.pending("a", &Value::Null);
+    assert_eq!(it.step(3), ["suppressed false"]);
+    it.reject("Conflict", "");
+    assert_eq!(it.step(4), ["suppressed false"]);
+    assert!(it.step(5).is_empty());
+}
+
+#[test]
+fn reserving_and_killing_can_be_repeated_in_every_round() {
+    let mut it = SchedulerSessionFixture::new();
+    it.pending("a", &Value::Null);
+    it.scheduler.script = Some(|round| {
+        round.reserve("r", ReservationSpec::default());
+        round.unreserve("absent");
+        round.kill("a");
+    });
+    assert_eq!(it.step(0), ["Create r", "Patch a"]);
+    let created = from_value(&it.requests[0].operations[0].body).unwrap();
+    it.session.on_reservation(&ListWatchUpdate::Item(created));
+    it.pending("a", &json!({"killed": true}));
+    assert!(it.step(0).is_empty());
+}

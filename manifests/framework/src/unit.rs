@@ -1,0 +1,151 @@
+//! `TaskUnit`: a single task, or the tasks of a gang, which start together.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kube::ResourceExt;
+use manifests::accept::GangId;
+use manifests::kinds::Task;
+use manifests::ports;
+use manifests::resources::{Ranges, Resources};
+
+use crate::{AcceptRefusal, AgentOffer, RefusalCause};
+
+/// Tasks that are launched all or not at all: one task, a TaskGroup, or a gang of Pods.
+#[derive(Debug)]
+pub struct TaskUnit {
+    /// Never empty.
+    pub(crate) tasks: Vec<Arc<Task>>,
+    pub(crate) fixed_ports: Ranges,
+    /// Why it cannot start on any agent.
+    pub(crate) blocked: Option<AcceptRefusal>,
+    pub(crate) colocation: Option<GangColocation>,
+    pub(crate) is_launched: Cell<bool>,
+}
+
+/// The rule of a TaskGroup with the placement `SameAgent`.
+#[derive(Clone, Debug)]
+pub(crate) struct GangColocation {
+    pub(crate) gang: GangId,
+    /// The agent on which some of its tasks run.
+    pub(crate) agent: Option<String>,
+}
+
+impl TaskUnit {
+    /// A new task, which the accept creates. `spec.framework` may be empty. Give it a name that follows
+    /// from its work, and look for that with [`crate::Round::task`] first: it then runs exactly once.
+    #[must_use]
+    pub fn new(mut task: Task) -> Self {
+        task.metadata.uid = None;
+        task.metadata.resource_version = None;
+        Self::of(vec![Arc::new(task)], None)
+    }
+
+    pub(crate) fn of(tasks: Vec<Arc<Task>>, blocked: Option<AcceptRefusal>) -> Self {
+        Self {
+            fixed_ports: ports::fixed_ports(tasks.iter().map(|task| &task.spec)),
+            tasks,
+            blocked,
+            colocation: None,
+            is_launched: Cell::new(false),
+        }
+    }
+
+    /// Returns the tasks. There is at least one.
+    pub fn tasks(&self) -> impl Iterator<Item = &Task> {
+        self.tasks.iter().map(AsRef::as_ref)
+    }
+
+    /// Returns the name of the first task.
+    #[must_use]
+    pub fn name(&self) -> String {
+        self.tasks[0].name_any()
+    }
+
+    /// Returns the sum of the tasks' requests.
+    #[must_use]
+    pub fn resources(&self) -> Resources {
+        let each = self
+            .tasks()
+            .filter_map(|task| task.spec.resources.exact().ok());
+        each.fold(Resources::default(), |sum, own| sum.saturating_add(&own))
+    }
+
+    /// Checks that the unit can start, given a suitable offer.
+    ///
+    /// # Errors
+    /// A task is in backoff or gated, the gang is incomplete, or an offer has accepted the unit.
+    pub fn check(&self) -> Result<(), AcceptRefusal> {
+        if self.is_launched.get() {
+            return Err(RefusalCause::TaskNotPending
+                .because(format!("task {} is launched already", self.name())));
+        }
+        self.blocked.clone().map_or(Ok(()), Err)
+    }
+
+    /// Launches the unit on the first offer that it fits. If there is none, and a gang may use several
+    /// agents, each task goes to the first offer that it fits.
+    ///
+    /// # Errors
+    /// The refusal of the last offer. No offer has changed.
+    pub fn first_fit(&self, offers: &mut [AgentOffer]) -> Result<(), AcceptRefusal> {
+        self.check()?;
+        match first_success(offers.iter_mut().map(|offer| offer.accept(self))) {
+            Err(_) if self.tasks.len() > 1 && self.colocation.is_none() => self.spread(offers),
+            accepted => accepted,
+        }
+    }
+
+    pub(crate) fn check_agent(&self, offered: &str) -> Result<(), AcceptRefusal> {
+        match &self.colocation {
+            Some(GangColocation {
+                gang,
+                agent: Some(own),
+            }) if own != offered => Err(gang.needs_one_agent()),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn spread(&self, offers: &mut [AgentOffer]) -> Result<(), AcceptRefusal> {
+        let mut planned = BTreeMap::<usize, (Resources, Vec<Arc<Task>>)>::new();
+        let mut tasks = self.tasks.clone();
+        // Tasks with the fewest choices go first, so that others do not take their place.
+        tasks.sort_by_cached_key(|task| {
+            offers
+                .iter()
+                .filter(|it| it.take(&it.free, task, self).is_ok())
+                .count()
+        });
+        for task in tasks {
+            let (n, left) = first_success(offers.iter().enumerate().map(|(n, offer)| {
+                let free = planned.get(&n).map_or(&offer.free, |(free, _)| free);
+                Ok((n, offer.take(free, &task, self)?))
+            }))?;
+            let (free, own) = planned.entry(n).or_default();
+            *free = left;
+            own.push(task);
+        }
+        for (n, (free, tasks)) in planned {
+            let offer = &mut offers[n];
+            offer.free = free;
+            offer.tasks.extend(tasks);
+            offer.is_joint = true;
+        }
+        self.is_launched.set(true);
+        Ok(())
+    }
+}
+
+fn first_success<T>(
+    attempts: impl Iterator<Item = Result<T, AcceptRefusal>>,
+) -> Result<T, AcceptRefusal> {
+    let mut last = None;
+    for attempt in attempts {
+        match attempt {
+            Ok(value) => return Ok(value),
+            Err(refusal) => last = Some(refusal),
+        }
+    }
+    Err(last.unwrap_or_else(|| RefusalCause::InsufficientResources.because("there is no offer")))
+}

@@ -1,0 +1,233 @@
+//! The rules by which the server refuses the accept of an offer. A scheduler can apply them first.
+
+mod gang;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Toleration;
+
+pub use self::gang::{GangId, GangMember};
+use crate::duration::Span;
+use crate::feasibility::{AgentProperties, Infeasibility, TaskRequirements, maintenance_conflict};
+use crate::kinds::{AbilitySet, Maintenance, TaskSpec, TaskStatus};
+use crate::lifecycle::{self, TaskState};
+use crate::resources::{CPUS, MEM};
+
+/// The annotation with which a Pod names its pool.
+pub const POOL_ANNOTATION: &str = "stoa.dev/pool";
+
+/// Why an accept is refused. It is the `reason` of a cause in the response's `details`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RefusalCause {
+    /// The offer was accepted, declined or withdrawn, or has expired.
+    OfferEnded,
+    /// The task was launched, changed, killed or deleted.
+    TaskNotPending,
+    /// The task waits for its next retry.
+    TaskInBackoff,
+    /// The task's Pod has scheduling gates.
+    TaskGated,
+    /// The agent is now cordoned, unreachable or in maintenance, or has a taint that is not tolerated.
+    AgentUnavailable,
+    /// The offer does not meet the task's constraints, node affinity, features, pool or expected duration.
+    AgentUnsuitable,
+    /// The offer lacks resources or ports.
+    InsufficientResources,
+    /// A claim of the task cannot be used on the agent.
+    ClaimUnavailable,
+    /// A gang would start in part, or on several agents although it needs one.
+    IncompleteGang,
+    /// Another task has the name of a new one.
+    AlreadyExists,
+    /// A permission, quota, policy or webhook forbids it.
+    Forbidden,
+    /// The request or a new task is invalid.
+    Invalid,
+}
+
+/// A rule that an accept breaks.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+#[non_exhaustive]
+pub struct AcceptRefusal {
+    /// The rule.
+    pub cause: RefusalCause,
+    /// The path of the task's field that breaks it, or empty.
+    pub field: String,
+    /// What is wrong.
+    pub message: String,
+}
+
+impl RefusalCause {
+    const ALL: [Self; 12] = [
+        Self::OfferEnded,
+        Self::TaskNotPending,
+        Self::TaskInBackoff,
+        Self::TaskGated,
+        Self::AgentUnavailable,
+        Self::AgentUnsuitable,
+        Self::InsufficientResources,
+        Self::ClaimUnavailable,
+        Self::IncompleteGang,
+        Self::AlreadyExists,
+        Self::Forbidden,
+        Self::Invalid,
+    ];
+
+    /// Returns the `reason` in a response.
+    #[must_use]
+    pub const fn reason(self) -> &'static str {
+        match self {
+            Self::OfferEnded => "OfferEnded",
+            Self::TaskNotPending => "TaskNotPending",
+            Self::TaskInBackoff => "TaskInBackoff",
+            Self::TaskGated => "TaskGated",
+            Self::AgentUnavailable => "AgentUnavailable",
+            Self::AgentUnsuitable => "AgentUnsuitable",
+            Self::InsufficientResources => "InsufficientResources",
+            Self::ClaimUnavailable => "ClaimUnavailable",
+            Self::IncompleteGang => "IncompleteGang",
+            Self::AlreadyExists => "AlreadyExists",
+            Self::Forbidden => "Forbidden",
+            Self::Invalid => "Invalid",
+        }
+    }
+
+    /// Returns the cause that has this `reason`.
+    #[must_use]
+    pub fn from_reason(reason: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|one| one.reason() == reason)
+    }
+
+    /// Returns a refusal with this cause.
+    #[must_use]
+    pub fn because(self, message: impl Into<String>) -> AcceptRefusal {
+        AcceptRefusal {
+            cause: self,
+            field: String::new(),
+            message: message.into(),
+        }
+    }
+}
+
+impl AcceptRefusal {
+    /// Names the field that breaks the rule.
+    #[must_use]
+    pub fn at(self, field: impl Into<String>) -> Self {
+        Self {
+            field: field.into(),
+            ..self
+        }
+    }
+}
+
+/// Checks that a task can start now, on whichever agent.
+///
+/// # Errors
+/// It is not pending, is gated or is in backoff.
+pub fn check_pending(
+    name: &str,
+    is_deleting: bool,
+    spec: &TaskSpec,
+    status: &TaskStatus,
+    now: Timestamp,
+) -> Result<(), AcceptRefusal> {
+    let refuse =
+        |cause: RefusalCause, text: &str| Err(cause.because(format!("task {name} {text}")));
+    if status.state != TaskState::Pending {
+        return refuse(
+            RefusalCause::TaskNotPending,
+            &format!("is {}, not Pending", status.state),
+        );
+    }
+    if is_deleting || spec.killed {
+        return refuse(RefusalCause::TaskNotPending, "is being killed or deleted");
+    }
+    if spec.pod.as_ref().is_some_and(|pod| pod.gated) {
+        return refuse(
+            RefusalCause::TaskGated,
+            "runs a Pod that has scheduling gates or waits for a binding",
+        );
+    }
+    match &status.not_before {
+        // A backoff longer than the task's policy allows comes from a wrong clock, and is ignored.
+        Some(at) if at.0 > now && lifecycle::overlong_backoff(spec, status, ms(now)).is_none() => {
+            refuse(
+                RefusalCause::TaskInBackoff,
+                &format!("waits until {} before its next run", at.0),
+            )
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Checks that an agent with these maintenance windows suits a task. `tolerations` are those of the
+/// framework and of the pool.
+///
+/// # Errors
+/// `AgentUnavailable` for a taint, and otherwise `AgentUnsuitable`.
+pub fn check_agent(
+    agent: &AgentProperties<'_>,
+    windows: &[Maintenance],
+    task: &TaskSpec,
+    tolerations: [&[Toleration]; 2],
+    now: Timestamp,
+) -> Result<(), AcceptRefusal> {
+    let requests = task.resources.exact().unwrap_or_default();
+    let requirements = TaskRequirements {
+        constraints: &task.constraints,
+        abilities: AbilitySet::required_by(task),
+        is_bridged: task
+            .network
+            .as_ref()
+            .is_some_and(|own| own.mode == "Bridge"),
+        affinity: task.affinity.as_deref(),
+        tolerations: [&task.tolerations, tolerations[0], tolerations[1]],
+        has_requests: [CPUS, MEM].iter().any(|name| !requests.get(name).is_zero()),
+    };
+    let name = agent.name;
+    let (field, phrase) = match agent.check(&requirements) {
+        Err(taint @ Infeasibility::Tainted(_)) => {
+            return Err(RefusalCause::AgentUnavailable.because(format!("agent {name} {taint}")));
+        }
+        Err(unmet @ Infeasibility::Constraint(_)) => (
+            "spec.constraints",
+            format!("does not suit a task that {unmet}"),
+        ),
+        Err(unmet @ Infeasibility::Affinity) => ("spec.affinity", unmet.to_string()),
+        Err(unmet @ (Infeasibility::MissingAbility(_) | Infeasibility::NetworkUnavailable(_))) => {
+            ("spec", unmet.to_string())
+        }
+        Ok(()) => {
+            match maintenance_conflict(windows, task.expected_duration.map(Span::ms), ms(now)) {
+                Some(phrase) => ("spec.expectedDuration", phrase),
+                None => return Ok(()),
+            }
+        }
+    };
+    Err(RefusalCause::AgentUnsuitable
+        .because(format!("agent {name} {phrase}"))
+        .at(field))
+}
+
+/// Checks that a Pod's task gets an offer of the pool in its [`POOL_ANNOTATION`], if it has one.
+///
+/// # Errors
+/// `AgentUnsuitable`.
+pub fn check_pool(
+    task: &TaskSpec,
+    named: Option<&str>,
+    offered: &str,
+) -> Result<(), AcceptRefusal> {
+    let Some(named) = named.filter(|named| task.pod.is_some() && *named != offered) else {
+        return Ok(());
+    };
+    let text = format!("{named:?}: the offer is for pool {offered:?}");
+    Err(RefusalCause::AgentUnsuitable
+        .because(text)
+        .at(format!("metadata.annotations[{POOL_ANNOTATION}]")))
+}
+
+fn ms(time: Timestamp) -> u64 {
+    u64::try_from(time.as_millisecond()).unwrap_or(0)
+}

@@ -1,0 +1,148 @@
+//! A request must launch all of a gang, unless the gang runs already.
+
+use std::collections::BTreeSet;
+
+use super::{AcceptRefusal, RefusalCause};
+use crate::kinds::{GroupPlacement, Task, TaskGroup, TaskSpec};
+use crate::lifecycle::TaskState;
+
+/// What a framework does to launch a whole gang.
+const ADVICE: &str = "launch them in one accept, or in one transaction of several accepts";
+
+/// The most tasks that a message names.
+const NAMES_MAX: usize = 8;
+
+/// A TaskGroup or a gang of Pods, within a namespace.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct GangId {
+    /// Its name.
+    pub name: String,
+    /// For a gang of Pods, its size.
+    pub pod_count: Option<usize>,
+}
+
+/// A task of a gang, after the request.
+#[derive(Clone, Debug)]
+pub struct GangMember {
+    /// The task's name.
+    pub name: String,
+    /// Its state.
+    pub state: TaskState,
+    /// Its agent.
+    pub agent: Option<String>,
+    /// The request has not changed it.
+    pub is_earlier: bool,
+}
+
+impl GangId {
+    /// Returns the gang of a task, if it has one.
+    #[must_use]
+    pub fn of(task: &TaskSpec) -> Option<Self> {
+        let pods = task.pod.as_ref().and_then(|pod| pod.gang.as_ref());
+        Some(Self {
+            name: pods.map(|own| &own.name).or(task.group.as_ref())?.clone(),
+            pod_count: pods.map(|own| own.size as usize),
+        })
+    }
+
+    /// Returns `None` if the task is of another gang, or is being stopped.
+    #[must_use]
+    pub fn member(&self, task: &Task, is_earlier: bool) -> Option<GangMember> {
+        let is_stopping = task.spec.killed || task.metadata.deletion_timestamp.is_some();
+        (Self::of(&task.spec).as_ref() == Some(self) && !is_stopping).then(|| GangMember {
+            name: task.metadata.name.clone().unwrap_or_default(),
+            state: task.status.as_ref().map(|it| it.state).unwrap_or_default(),
+            agent: task.spec.agent.clone(),
+            is_earlier,
+        })
+    }
+
+    /// Checks the tasks of a TaskGroup. `exists` and `member` look a task up by its name.
+    ///
+    /// # Errors
+    /// It starts in part, or on several agents although it needs one.
+    pub fn check_group(
+        &self,
+        group: &TaskGroup,
+        exists: &dyn Fn(&str) -> bool,
+        member: &dyn Fn(&str) -> Option<GangMember>,
+    ) -> Result<(), AcceptRefusal> {
+        let name = &self.name;
+        let known = group.status.iter().flat_map(|status| &status.members);
+        let ended: BTreeSet<_> = known
+            .filter(|it| it.ended.is_some())
+            .map(|it| &it.name)
+            .collect();
+        let entries = group.spec.tasks.iter().filter(|entry| !entry.spec.killed);
+        let members = entries.filter_map(|entry| {
+            let name = format!("{name}-{}", entry.name);
+            if exists(&name) {
+                return member(&name);
+            }
+            // The controller has yet to create it.
+            (!ended.contains(&entry.name)).then_some(GangMember {
+                name,
+                state: TaskState::Pending,
+                agent: None,
+                is_earlier: true,
+            })
+        });
+        let members: Vec<_> = members.collect();
+        let active = members.iter().filter(|own| own.state.is_active());
+        let agents: BTreeSet<_> = active.map(|own| &own.agent).collect();
+        if group.spec.placement == GroupPlacement::SameAgent && agents.len() > 1 {
+            return Err(self.needs_one_agent());
+        }
+        let pending = members.iter().filter(|own| own.state == TaskState::Pending);
+        let mut missing: Vec<_> = pending.map(|own| &*own.name).take(NAMES_MAX + 1).collect();
+        if let Some(last) = missing.get_mut(NAMES_MAX) {
+            *last = "and more";
+        }
+        if missing.is_empty() || members.iter().any(GangMember::was_running) {
+            return Ok(());
+        }
+        Err(RefusalCause::IncompleteGang.because(format!(
+            "the tasks of group {name} start together, but {} would not; {ADVICE}",
+            missing.join(", ")
+        )))
+    }
+
+    /// Returns the refusal of a group with the placement `SameAgent` that would use several.
+    #[must_use]
+    pub fn needs_one_agent(&self) -> AcceptRefusal {
+        RefusalCause::IncompleteGang.because(format!(
+            "the tasks of group {} must run on one agent",
+            self.name
+        ))
+    }
+
+    /// Checks the tasks of a gang of Pods.
+    ///
+    /// # Errors
+    /// Too few of them start.
+    pub fn check_pods(&self, members: &[GangMember]) -> Result<(), AcceptRefusal> {
+        let size = self.pod_count.unwrap_or(0);
+        let count = members.iter().filter(|it| it.has_started()).count();
+        if count >= size || members.iter().any(GangMember::was_running) {
+            return Ok(());
+        }
+        Err(RefusalCause::IncompleteGang.because(format!(
+            "the {size} Pods of gang {} start together, not {count}; {ADVICE}",
+            self.name
+        )))
+    }
+}
+
+impl GangMember {
+    /// Returns true if it ran before the request. A task of its gang that has failed then restarts alone.
+    #[must_use]
+    pub fn was_running(&self) -> bool {
+        self.is_earlier && self.state.is_active()
+    }
+
+    /// Returns true if it counts towards the size of a gang of Pods.
+    #[must_use]
+    pub fn has_started(&self) -> bool {
+        self.state.is_active() || self.state == TaskState::Finished
+    }
+}
