@@ -56,7 +56,7 @@ enum E2eCommand {
     /// Benchmark a Deployment's rollouts against Kubernetes, and how soon an endpoint's change is in
     /// an agent's rules.
     BenchWorkloads(cli::bench_workloads::Args),
-    /// Compare the defaults and validation of Pods, and the workload controllers, with Kubernetes.
+    /// Compare the defaults and validation of Pods, the workload controllers, or sequences of writes with Kubernetes.
     Compare(cli::compare::Args),
     /// Run unmodified Apache Mesos frameworks while servers, executors and agents are killed.
     #[command(subcommand)]

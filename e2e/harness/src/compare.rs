@@ -1,8 +1,9 @@
 //! Compares how two API servers default and validate Pods. Each creates the manifests in `compare/`
 //! as a dry run. `kube_apiserver.jsonl` records the responses of kube-apiserver 1.34.
-//! [`workloads`] compares their workload controllers.
+//! [`workloads`] compares their workload controllers, and [`requests`] their verbs and admission.
 
 mod history;
+pub mod requests;
 mod snapshot;
 pub mod workloads;
 

@@ -1,8 +1,8 @@
-//! `stoa-e2e compare`: compares the defaults and validation of Pods, and the workload
-//! controllers, with those of Kubernetes.
+//! `stoa-e2e compare`: compares the defaults and validation of Pods, the workload controllers, and
+//! sequences of writes with those of Kubernetes.
 #![expect(clippy::print_stdout, reason = "this command prints its results")]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use harness::simulated_nodes::{ClusterSystem, SimulatedNodes};
@@ -25,7 +25,11 @@ pub(crate) struct Args {
     /// Steps of each history.
     #[arg(long, default_value_t = 12)]
     steps: usize,
-    /// Seed of the first history.
+    /// Instead of all that, send this many random sequences of writes. The peer gets a namespace, a
+    /// CRD and two webhooks, and must run on this host.
+    #[arg(long, value_name = "N", requires = "peer", conflicts_with_all = ["record", "histories", "steps"])]
+    sequences: Option<u32>,
+    /// Seed of the first history or sequence.
     #[arg(long, default_value_t = 0)]
     seed: u32,
 }
@@ -35,6 +39,9 @@ pub(crate) struct Args {
 /// # Errors
 /// Fails if a server cannot be started or reached.
 pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
+    if let Some((peer, count)) = args.peer.as_ref().zip(args.sequences) {
+        return Box::pin(run_sequences(peer, args.seed.into(), count.into())).await;
+    }
     let peer_client = match &args.peer {
         Some(path) => Some(connect::from_kubeconfig(path).await?),
         None => None,
@@ -71,4 +78,21 @@ pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
     Ok(ExitCode::from(u8::from(
         !differences.is_empty() || !failures.is_empty(),
     )))
+}
+
+async fn run_sequences(peer: &Path, first: u64, count: u64) -> TestResult<ExitCode> {
+    let peer = connect::from_kubeconfig(peer).await?;
+    let cluster = TestCluster::start(ClusterConfig::new(1, 0)).await?;
+    let report =
+        compare::requests::run(cluster.client("s1").await?, peer, first..first + count).await?;
+    cluster.finish();
+    for script in &report.scripts {
+        println!("{script}\n");
+    }
+    let (sent, accepted) = report.requests;
+    println!(
+        "{} of {count} sequences differ; {sent} requests, {accepted} accepted; {} sequences ended at an intended difference",
+        report.differing, report.ended_early
+    );
+    Ok(ExitCode::from(u8::from(report.differing > 0)))
 }
