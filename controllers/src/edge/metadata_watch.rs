@@ -111,7 +111,7 @@ async fn resource_types(client: &Client) -> Result<Vec<Arc<ResourceType>>, Error
     let discovery = Discovery::new(client.clone()).run_aggregated().await?;
     let resources = discovery
         .groups()
-        .flat_map(kube::discovery::ApiGroup::recommended_resources);
+        .flat_map(kube::discovery::ApiGroup::resources_by_stability);
     let fit = resources.filter(|(_, capabilities)| {
         [verbs::LIST, verbs::WATCH, verbs::DELETE]
             .iter()

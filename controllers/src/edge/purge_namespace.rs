@@ -72,14 +72,14 @@ async fn namespaced_resources(client: &Client) -> Result<Vec<ApiResource>, Error
     let discovery = Discovery::new(client.clone()).run_aggregated().await?;
     let resources = discovery
         .groups()
-        .flat_map(kube::discovery::ApiGroup::recommended_resources);
+        .flat_map(kube::discovery::ApiGroup::resources_by_stability);
     let fit = resources.filter(|(_, capabilities)| {
         capabilities.scope == Scope::Namespaced
             && capabilities.supports_operation(verbs::LIST)
             && capabilities.supports_operation(verbs::DELETE)
     });
     let mut resources: Vec<ApiResource> = fit.map(|(resource, _)| resource).collect();
-    resources.sort_by_key(|resource| !(resource.group.is_empty() && resource.plural == PODS));
+    resources.sort_by_cached_key(|it| (it.group.clone(), it.plural != PODS, it.plural.clone()));
     Ok(resources)
 }
 

@@ -98,7 +98,7 @@ async fn finalizers_remaining(namespaces: &Api<Namespace>) -> TestResult<String>
     Ok(found.and_then(|found| found.message).unwrap_or_default())
 }
 
-/// Nothing listens on port 0, so no Gate can be converted.
+/// Nothing listens on port 0, so no Gate can be converted. A Widget lacks the highest version of its group.
 const PROTECTED: &str = r"
 {apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: gates.example.com}, spec: {
   group: example.com, scope: Namespaced, names: {kind: Gate, plural: gates},
@@ -122,6 +122,14 @@ const PROTECTED: &str = r"
 {apiVersion: v1, kind: Secret, metadata: {name: owned, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: gone, uid: u}]}}
 ---
 {apiVersion: v1, kind: ConfigMap, metadata: {name: owner}}
+---
+{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: widgets.example.com}, spec: {
+  group: example.com, scope: Namespaced, names: {kind: Widget, plural: widgets},
+  versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]}}
+---
+{apiVersion: example.com/v1, kind: Widget, metadata: {name: owner}}
+---
+{apiVersion: example.com/v1, kind: Widget, metadata: {name: front, namespace: shop}}
 ";
 
 #[test]
@@ -137,7 +145,7 @@ fn a_policy_stops_cascading_deletions_and_a_dead_conversion_webhook_does_not() {
         cluster.restart("s1")?;
         cluster.wait_servers_ready().await?;
         let stoa = async |line: &str| cluster.stoa(&Vec::from_iter(line.split(' '))).await?.ok();
-        stoa("delete configmap/owner --cascade=foreground").await?;
+        stoa("delete configmap/owner widget/owner --cascade=foreground").await?;
         stoa("delete namespace/shop --wait=false").await?;
         for line in ["get events", "get namespace/shop -o yaml"] {
             wait::until(line, TIMEOUT, async || {
@@ -150,6 +158,7 @@ fn a_policy_stops_cascading_deletions_and_a_dead_conversion_webhook_does_not() {
         stoa("get secret/orders -n shop").await?;
         stoa("delete validatingadmissionpolicybinding/keep").await?;
         stoa("wait --for=delete secret/owned namespace/shop --timeout=60s").await?;
+        assert_eq!(stoa("get widgets -A -o name").await?, "");
         cluster.finish();
         Ok(())
     });
