@@ -31,6 +31,10 @@
 - pattern: '-scale stored.owners.\w/Update/.*f:replicas: Stoa \{\}, peer absent'
   diverges: true
 
+# Two managers can share 0 replicas, like any other number. Kubernetes takes the second 0 for a change.
+- pattern: ' apply-scale code: Stoa 200, peer 409.* for .*"replicas":0'
+  diverges: true
+
 # Replacing the status changes no metadata, and so no owner of it. Kubernetes drops the owners.
 - pattern: '^Widget replace-status .*owners.*f:metadata.*peer absent'
   diverges: true
