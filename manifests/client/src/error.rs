@@ -33,7 +33,7 @@ pub struct FailureStatus {
     /// The `field` of each of its causes, such as `operations[3].spec.command`.
     pub fields: Vec<String>,
     /// Its causes.
-    pub causes: Vec<StatusCause>,
+    pub causes: Box<[StatusCause]>,
     /// True if an admission webhook or policy may have rejected the request.
     pub is_dynamic_admission: bool,
 }
@@ -77,7 +77,7 @@ impl From<kube::core::Status> for FailureStatus {
                 .map(|cause| cause.field.clone())
                 .filter(|field| !field.is_empty())
                 .collect(),
-            causes,
+            causes: causes.into(),
             is_dynamic_admission,
         }
     }

@@ -125,7 +125,7 @@ impl LocatedRefusal {
         let causes = if failure.causes.is_empty() {
             &whole[..]
         } else {
-            &failure.causes
+            &*failure.causes
         };
         causes
             .iter()
