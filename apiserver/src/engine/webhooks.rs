@@ -1,38 +1,30 @@
 //! The HTTPS client for admission and conversion webhooks, with connection pooling.
 
-mod connector;
-
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use connector::{WebhookConnector, WebhookRoute};
+use client::edge::dialler::DialledStream;
+use client::edge::outgoing::{self, OutgoingClient, OutgoingDialFn, OutgoingError, ServerTrust};
 use http::{Request, header};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use http_body_util::Full;
+use hyper::body::Incoming;
 use objects::conversion;
 use objects::status::StatusError;
-use objects::webhook::WebhookClientConfig;
+use objects::webhook::{WebhookClientConfig, WebhookService};
 use registry::admission::review;
 use registry::admission::webhook_calls::{WebhookCall, WebhookCallKey, WebhookResult};
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
+use rustls::ClientConfig;
 use serde_json::Value;
 use store::ReplicatedStore;
 use tokio::sync::Semaphore;
+use tower::BoxError;
 
 use super::ApiEngine;
-use super::service_backends::{self, PortForwarder};
+use super::service_backends::{self, PortForwarder, TaskPort};
 use crate::ambient;
 use crate::pki::keys::FrontProxyCerts;
-use client::edge::dialler::AcceptAnyCertificate;
-use hyper::body::Incoming;
-use objects::webhook::WebhookService;
 
 /// Maximum number of concurrent calls on one replica. Further calls wait, and the wait counts
 /// towards their timeout.
@@ -44,14 +36,16 @@ const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of cached clients. There is one per CA bundle and route.
 const CLIENTS_MAX: usize = 64;
 
-/// Files in which systems keep public root certificates.
-const SYSTEM_ROOTS: [&str; 3] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/cert.pem",
-];
-
-type WebhookHttpClient = legacy::Client<HttpsConnector<WebhookConnector>, Full<Bytes>>;
+/// Where the connections to a webhook go. TLS is always for the host of its URL.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum WebhookRoute {
+    /// To the host of its URL, through the environment's proxy.
+    Url,
+    /// To this `host:port`, an endpoint of its Service.
+    Address(String),
+    /// Through an agent, to an endpoint of its Service.
+    Task(TaskPort),
+}
 
 /// How a peer is verified, and what it is shown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,7 +63,7 @@ pub(crate) struct WebhookClient(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     slots: Semaphore,
-    clients: Mutex<BTreeMap<(CallTls, WebhookRoute), WebhookHttpClient>>,
+    clients: Mutex<BTreeMap<(CallTls, WebhookRoute), OutgoingClient>>,
     /// Holds the Services and their endpoints.
     store: ReplicatedStore,
     forwarder: OnceLock<Arc<dyn PortForwarder>>,
@@ -83,14 +77,16 @@ impl ApiEngine {
 
     /// Reads a document over HTTPS. `roots` is as in [`CallTls`].
     pub(crate) async fn fetch(&self, url: &str, roots: &[u8]) -> Result<Bytes, String> {
-        let request = Request::get(url)
-            .body(Full::default())
-            .map_err(|error| error.to_string())?;
+        let url = url.parse().map_err(|error| format!("{url}: {error}"))?;
         let tls = CallTls {
             roots: Some(roots.to_owned()),
             front_proxy_of: None,
         };
-        read_body(self.webhooks.send(None, &tls, request).await?).await
+        let client = self.webhooks.client(&tls, WebhookRoute::Url)?;
+        client
+            .get(url, RESPONSE_BYTES_MAX)
+            .await
+            .map_err(|error| error.to_string())
     }
 }
 
@@ -218,10 +214,10 @@ impl WebhookClient {
     ) -> Result<http::Response<Incoming>, String> {
         let mut failures = Vec::new();
         for route in self.routes(service)? {
-            match self.client(tls, route)?.request(request.clone()).await {
+            match self.client(tls, route)?.send(request.clone()).await {
                 Ok(response) => return Ok(response),
-                Err(error) if error.is_connect() => failures.push(error_chain(&error)),
-                Err(error) => return Err(error_chain(&error)),
+                Err(error @ OutgoingError::Connect(_)) => failures.push(error.to_string()),
+                Err(error) => return Err(error.to_string()),
             }
         }
         Err(failures.join("; "))
@@ -249,7 +245,7 @@ impl WebhookClient {
     }
 
     /// The client that trusts these roots, and connects along this route.
-    fn client(&self, tls: &CallTls, route: WebhookRoute) -> Result<WebhookHttpClient, String> {
+    fn client(&self, tls: &CallTls, route: WebhookRoute) -> Result<OutgoingClient, String> {
         let mut clients = self
             .0
             .clients
@@ -260,7 +256,8 @@ impl WebhookClient {
             return Ok(client.clone());
         }
         let forwarder = self.0.forwarder.get().cloned();
-        let client = build_client(tls, WebhookConnector { route, forwarder })?;
+        let config = tls.config().map_err(|error| error.to_string())?;
+        let client = OutgoingClient::for_calls(config, route.into_dial_fn(forwarder));
         if clients.len() >= CLIENTS_MAX {
             // Running calls keep their own clients.
             clients.clear();
@@ -271,15 +268,8 @@ impl WebhookClient {
 }
 
 pub(super) async fn read_body(response: http::Response<Incoming>) -> Result<Bytes, String> {
-    let code = response.status();
-    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
-        .collect()
-        .await;
-    let body = body.map_err(|error| error.to_string())?.to_bytes();
-    if !code.is_success() {
-        return Err(format!("the server responded with {code}"));
-    }
-    Ok(body)
+    let body = outgoing::read_body(response, RESPONSE_BYTES_MAX).await;
+    body.map_err(|error| error.to_string())
 }
 
 fn uid() -> String {
@@ -287,63 +277,35 @@ fn uid() -> String {
     uid.into_uuid().to_string()
 }
 
-fn build_client(peer: &CallTls, tcp: WebhookConnector) -> Result<WebhookHttpClient, String> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let tls = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?;
-    let tls = match &peer.roots {
-        Some(bundle) => tls.with_root_certificates(roots(bundle)?),
-        None => tls
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate)),
-    };
-    let tls = match &peer.front_proxy_of {
-        Some(ca_key) => {
-            let with_certificate = || -> Result<_, tower::BoxError> {
-                let own = FrontProxyCerts::derive(ca_key)?.client;
-                Ok(tls.with_client_auth_cert(own.chain()?, own.private_key()?)?)
-            };
-            with_certificate().map_err(|error| error.to_string())?
-        }
-        None => tls.with_no_client_auth(),
-    };
-    let connector = HttpsConnectorBuilder::new()
-        .with_tls_config(tls)
-        .https_only()
-        .enable_http1()
-        .enable_http2()
-        .wrap_connector(tcp);
-    // The timer closes idle connections, each of which may hold one of an agent's streams.
-    Ok(legacy::Client::builder(TokioExecutor::new())
-        .pool_timer(TokioTimer::new())
-        .build(connector))
-}
-
-fn roots(bundle: &[u8]) -> Result<RootCertStore, String> {
-    let system;
-    let pem = if bundle.is_empty() {
-        let found = SYSTEM_ROOTS
-            .into_iter()
-            .map(Path::new)
-            .find_map(|path| std::fs::read(path).ok());
-        system = found.ok_or("this host has no trusted CA certificates; set caBundle")?;
-        &system
-    } else {
-        bundle
-    };
-    let mut roots = RootCertStore::empty();
-    let (added, _) = roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem).flatten());
-    if added == 0 {
-        return Err("caBundle contains no usable certificate".to_owned());
+impl CallTls {
+    fn config(&self) -> Result<ClientConfig, BoxError> {
+        let builder = match &self.roots {
+            Some(bundle) => ServerTrust::from_bundle(bundle)?.into_builder(),
+            None => ServerTrust::unverified().into_builder(),
+        };
+        let Some(ca_key) = &self.front_proxy_of else {
+            return Ok(builder.with_no_client_auth());
+        };
+        let own = FrontProxyCerts::derive(ca_key)?.client;
+        Ok(builder.with_client_auth_cert(own.chain()?, own.private_key()?)?)
     }
-    Ok(roots)
 }
 
-fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let links = std::iter::successors(Some(error), |error| error.source());
-    links
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(": ")
+impl WebhookRoute {
+    fn into_dial_fn(self, forwarder: Option<Arc<dyn PortForwarder>>) -> Option<OutgoingDialFn> {
+        match self {
+            Self::Url => None,
+            Self::Address(address) => Some(Arc::new(move || {
+                let url = format!("https://{address}").parse();
+                Box::pin(async move { outgoing::dial(url?).await })
+            })),
+            Self::Task(port) => Some(Arc::new(move || {
+                let (forwarder, port) = (forwarder.clone(), port.clone());
+                Box::pin(async move {
+                    let forwarder = forwarder.ok_or("this server reaches no agents")?;
+                    Ok(Box::new(forwarder.forward(&port).await?) as Box<dyn DialledStream>)
+                })
+            })),
+        }
+    }
 }

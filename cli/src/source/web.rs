@@ -3,17 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use client::edge::proxy::{self, from_env};
-use http::header::LOCATION;
-use http::{Request, Response, Uri};
-use http_body_util::{BodyExt, Limited};
-use kube::client::Body;
+use client::edge::outgoing::{OutgoingClient, ServerTrust};
 use tokio::runtime::Builder;
 
 use crate::exit::{CliError, CliResult};
-
-/// Maximum number of redirects, as in Go.
-const REDIRECTS_MAX: usize = 10;
 
 /// Timeout for the whole download.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,7 +26,7 @@ pub(super) fn download(address: &str) -> CliResult<Vec<u8>> {
     let reading = || -> CliResult<Vec<u8>> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
-            let read = tokio::time::timeout(TIMEOUT, get_following_redirects(address));
+            let read = tokio::time::timeout(TIMEOUT, get(address));
             let late = |_| Err(read_error_with(address, "timed out after one minute"));
             read.await.unwrap_or_else(late)
         })
@@ -52,74 +45,15 @@ fn read_error_with(address: &str, reason: &str) -> CliError {
     CliError::new(format!("{address} cannot be read: {reason}"))
 }
 
-async fn get_following_redirects(address: &str) -> CliResult<Vec<u8>> {
-    let mut uri: Uri = address
+async fn get(address: &str) -> CliResult<Vec<u8>> {
+    let url = address
         .parse()
         .map_err(|e| read_error(address).with_cause(e))?;
-    for _ in 0..=REDIRECTS_MAX {
-        let response = get(&uri)
-            .await
-            .map_err(|e| read_error(address).with_cause(e))?;
-        let status = response.status();
-        if status.is_success() {
-            let body = Limited::new(response.into_body(), BYTES_MAX)
-                .collect()
-                .await;
-            let body = body.map_err(|e| read_error(address).with_cause(e))?;
-            return Ok(body.to_bytes().to_vec());
-        }
-        let next = response
-            .headers()
-            .get(LOCATION)
-            .filter(|_| status.is_redirection());
-        let Some(next) = next.and_then(|next| next.to_str().ok()) else {
-            return Err(read_error_with(
-                address,
-                &format!("the server returned {status}"),
-            ));
-        };
-        uri = resolve_redirect(&uri, next).ok_or_else(|| {
-            read_error_with(
-                address,
-                &format!("refusing to follow the redirect to {next}"),
-            )
-        })?;
-    }
-    Err(read_error_with(address, "too many redirects"))
-}
-
-async fn get(uri: &Uri) -> Result<Response<Body>, Box<dyn std::error::Error + Send + Sync>> {
-    let server = Uri::builder()
-        .scheme(uri.scheme_str().unwrap_or("https"))
-        .authority(uri.authority().map_or("", |host| host.as_str()))
-        .path_and_query("/")
-        .build()?;
-    let proxy = from_env(&server);
-    let mut config = kube::Config::new(server);
-    config.default_retry = false;
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let request = Request::get(path).body(Body::empty())?;
-    let client = match proxy {
-        None => kube::Client::try_from(config)?,
-        Some(proxy) => proxy::client(config, proxy)?,
-    };
-    Ok(client.send(request).await?)
-}
-
-/// Resolves a redirect. Refuses to go from HTTPS to HTTP.
-fn resolve_redirect(from: &Uri, location: &str) -> Option<Uri> {
-    let scheme = from.scheme_str()?;
-    let server = format!("{scheme}://{}", from.authority()?);
-    let dir = from.path().rsplit_once('/').map_or("", |(dir, _)| dir);
-    let text = match location {
-        whole if whole.contains("://") => whole.to_owned(),
-        other_server if other_server.starts_with("//") => format!("{scheme}:{other_server}"),
-        path if path.starts_with('/') => format!("{server}{path}"),
-        relative => format!("{server}{dir}/{relative}"),
-    };
-    let uri: Uri = text.parse().ok()?;
-    let is_safe = uri.scheme_str() == Some("https") || scheme == "http";
-    is_safe.then_some(uri)
+    let client = OutgoingClient::new(ServerTrust::host_and(Vec::new()));
+    let body = client.get(url, BYTES_MAX).await;
+    Ok(body
+        .map_err(|e| read_error_with(address, &e.to_string()))?
+        .into())
 }
 
 #[cfg(test)]
@@ -156,8 +90,6 @@ mod tests {
 
     #[test]
     fn files_are_read_and_redirections_followed() {
-        // Another test of this process may have installed it.
-        _ = rustls::crypto::ring::default_provider().install_default();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = format!("http://{}", listener.local_addr().unwrap());
         let paths = ["/d/a.yaml", "/round", "/end"];
@@ -168,28 +100,6 @@ mod tests {
         assert_eq!(found.unwrap(), b"kind: Task\n");
         assert!(round.unwrap_err().contains("too many redirects"));
         assert!(missing.unwrap_err().contains("returned 404 Not Found"));
-    }
-
-    #[test]
-    fn redirects_never_downgrade_to_http() {
-        let table = [
-            ("https://a/x/y", "z", Some("https://a/x/z")),
-            ("https://a/x/y", "/z?q=1", Some("https://a/z?q=1")),
-            ("https://a", "z", Some("https://a/z")),
-            ("https://a/x", "//b/z", Some("https://b/z")),
-            ("https://a/x", "https://b/z", Some("https://b/z")),
-            ("https://a/x", "http://b/z", None),
-            ("http://a/x", "http://b/z", Some("http://b/z")),
-            ("https://a/x", "file:///etc/passwd", None),
-        ];
-        for (from, location, expected) in table {
-            let found = resolve_redirect(&from.parse().unwrap(), location);
-            assert_eq!(
-                found,
-                expected.map(|uri| uri.parse().unwrap()),
-                "{location}"
-            );
-        }
     }
 
     #[test]

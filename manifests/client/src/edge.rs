@@ -16,6 +16,8 @@ pub mod event_writer;
 
 pub mod exchange;
 
+mod exec_plugin;
+
 pub mod failover;
 
 pub mod list_watch;
@@ -23,6 +25,8 @@ pub mod list_watch;
 pub mod join;
 
 pub mod objects;
+
+pub mod outgoing;
 
 pub mod proxy;
 

@@ -12,6 +12,7 @@ use http::{Method, Request, Response, StatusCode, header};
 use kube::client::Body;
 use tower::{BoxError, Service};
 
+use super::exec_plugin::ExecPlugin;
 use super::proxy;
 use crate::clock::causes;
 use crate::error::ApiRequestError;
@@ -60,7 +61,21 @@ impl ServerEndpoint {
 ///
 /// # Errors
 /// The credentials are unusable.
-pub fn client(endpoints: Vec<ServerEndpoint>) -> Result<kube::Client, kube::Error> {
+pub fn client(mut endpoints: Vec<ServerEndpoint>) -> Result<kube::Client, kube::Error> {
+    let user = endpoints.first().map(|it| &it.config.auth_info);
+    let Some(plugin) = user
+        .map_or(Ok(None), ExecPlugin::start)
+        .map_err(kube::Error::Service)?
+    else {
+        return connect(endpoints);
+    };
+    for endpoint in &mut endpoints {
+        plugin.replace_in(&mut endpoint.config.auth_info);
+    }
+    Ok(plugin.wrap(connect(endpoints)?))
+}
+
+fn connect(endpoints: Vec<ServerEndpoint>) -> Result<kube::Client, kube::Error> {
     let Some((first, others)) = endpoints.split_first() else {
         return Err(kube::Error::Service("no server is configured".into()));
     };

@@ -27,10 +27,11 @@ use tokio_util::io::InspectReader;
 use tower::{BoxError, Service, ServiceBuilder, ServiceExt, service_fn};
 
 use crate::proxy::{Proxy, ProxyEnv, ProxyProtocol};
-use connection::{ProxiedConnection, ProxyStream};
+pub(super) use connection::ProxiedConnection;
+use connection::ProxyStream;
 
 /// Default timeout for connecting through the proxy.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why connecting through a proxy failed.
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +61,6 @@ pub fn client(mut config: kube::Config, proxy: Proxy) -> Result<kube::Client, ku
     let is_plain = config.cluster_url.scheme_str() == Some("http");
     if let Some(header) = authorization(&proxy)
         && is_plain
-        && proxy.protocol != ProxyProtocol::Socks
     {
         // Plain HTTP has no CONNECT request, so every request carries the header.
         let name = HeaderName::from_static("proxy-authorization");
@@ -82,6 +82,20 @@ pub fn client(mut config: kube::Config, proxy: Proxy) -> Result<kube::Client, ku
     Ok(kube::Client::new(service, config.default_namespace))
 }
 
+/// Opens one connection. `tls` verifies an HTTPS proxy.
+pub(super) async fn connect(
+    proxy: Proxy,
+    tls: Arc<rustls::ClientConfig>,
+    server: Uri,
+) -> Result<ProxiedConnection, ProxyConnectError> {
+    let route = ProxyRoute {
+        tls: (proxy.protocol == ProxyProtocol::Https).then(|| tls.into()),
+        timeout: CONNECT_TIMEOUT,
+        proxy,
+    };
+    ProxyConnector(Arc::new(route)).call(server).await
+}
+
 /// Returns the TLS connector for an HTTPS proxy. Like kubectl, it trusts the cluster's CAs, or the
 /// system roots if the cluster has none. No client certificate is sent.
 fn tls_connector(
@@ -97,9 +111,10 @@ fn tls_connector(
     Ok(Some(TlsConnector::from(Arc::new(tls))))
 }
 
-/// Returns the value of `Proxy-Authorization`, if the proxy has credentials.
-fn authorization(proxy: &Proxy) -> Option<HeaderValue> {
-    let encoded = STANDARD.encode(proxy.credentials.as_ref()?);
+/// Returns the value of `Proxy-Authorization`, if an HTTP proxy has credentials.
+pub(super) fn authorization(proxy: &Proxy) -> Option<HeaderValue> {
+    let is_http = proxy.protocol != ProxyProtocol::Socks;
+    let encoded = STANDARD.encode(proxy.credentials.as_ref().filter(|_| is_http)?);
     let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
     value.set_sensitive(true);
     Some(value)

@@ -7,25 +7,21 @@ use std::task::{Context, Poll};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
 
-/// A bidirectional byte stream: TCP or TLS.
-pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+use crate::edge::dialler::DialledStream;
 
 /// A connection to the proxy.
-pub(super) type ProxyStream = Box<dyn Duplex>;
+pub(super) type ProxyStream = Box<dyn DialledStream>;
 
 /// A connection through the proxy.
-pub(super) struct ProxiedConnection {
+pub(in crate::edge) struct ProxiedConnection {
     stream: TokioIo<ProxyStream>,
     is_forward_proxy: bool,
 }
 
 impl ProxiedConnection {
     /// Wraps a tunnel that ends at the server.
-    pub(super) fn tunnel(stream: ProxyStream) -> Self {
+    pub(in crate::edge) fn tunnel(stream: ProxyStream) -> Self {
         let stream = TokioIo::new(stream);
         Self {
             stream,
