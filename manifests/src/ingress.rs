@@ -35,6 +35,8 @@ pub struct IngressSettings {
     pub redirects: Redirects,
     /// Whether the paths that are not `Exact` are regular expressions.
     pub has_regex_paths: bool,
+    /// Whether `use-regex` says so. A rewrite implies it too.
+    pub uses_regex: bool,
     /// What replaces the path of a request.
     pub rewrite: Option<UrlTemplate>,
     /// The size of the largest request body.
@@ -107,6 +109,7 @@ impl IngressSettings {
             only_https: read_only_https(&mut from),
             rate_limit: ClientRateLimit::read(&mut from),
             has_regex_paths: is_regex || rewrite.is_some(),
+            uses_regex: is_regex,
             rewrite,
             body_bytes_max: from
                 .take("proxy-body-size", size)
@@ -178,11 +181,17 @@ impl IngressSettings {
     }
 }
 
-/// Compiles a path as ingress-nginx does: it matches the start of a request's path, in either case.
+/// Compiles a path. It matches the start of a request's path, in either case.
 #[must_use]
 pub fn path_regex(path: &str) -> Option<Regex> {
-    let mut builder = RegexBuilder::new(&format!("^(?:{path})"));
-    // A request's path is ASCII, and Unicode's classes would exceed the limit.
+    location_regex(&format!("(?:{path})"))
+}
+
+/// Compiles a path as ingress-nginx does, which anchors only its first alternative.
+#[must_use]
+pub fn location_regex(path: &str) -> Option<Regex> {
+    let mut builder = RegexBuilder::new(&format!("^{path}"));
+    // nginx matches bytes, and Unicode's classes would exceed the limit.
     builder.unicode(false).case_insensitive(true);
     builder
         .size_limit(REGEX_BYTES_MAX)

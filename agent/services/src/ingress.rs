@@ -1,4 +1,4 @@
-//! The Ingress's decisions: `hosts.rs` finds the rule and the certificate for a host, `request.rs` and
+//! The Ingress's decisions: `hosts.rs` and `locations.rs` find the rule and the certificate, `request.rs` and
 //! `path.rs` rewrite a request, `policy.rs` and `passwords.rs` apply the annotations, and `warnings.rs`
 //! explains what is not served.
 
@@ -12,6 +12,8 @@ pub(crate) mod path;
 pub(crate) mod request;
 
 pub(crate) mod rules;
+
+mod locations;
 
 pub(crate) mod hosts;
 

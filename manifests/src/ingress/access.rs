@@ -47,6 +47,8 @@ pub struct ExternalAuth {
     pub sign_in: Option<UrlTemplate>,
     /// The parameter of `sign_in` that says where to return to.
     pub return_parameter: String,
+    /// The headers that `auth-snippet` sets on the request.
+    pub request_headers: Vec<(String, UrlTemplate)>,
     /// The headers of the response that the backend gets.
     pub response_headers: Vec<String>,
 }
@@ -198,6 +200,7 @@ impl ExternalAuth {
             return_parameter: from
                 .take("auth-signin-redirect-param", token)
                 .unwrap_or_else(|| "rd".to_owned()),
+            request_headers: from.take("auth-snippet", set_headers).unwrap_or_default(),
             response_headers: from
                 .take("auth-response-headers", |text| list(text, token))
                 .unwrap_or_default(),
@@ -237,6 +240,28 @@ impl AuthUrl {
             ))?,
         })
     }
+}
+
+/// Parses a snippet that only sets headers, as those of Authelia and authentik do.
+fn set_headers(text: &str) -> Result<Vec<(String, UrlTemplate)>, &'static str> {
+    let lines = text.lines().filter(|line| !line.trim().starts_with('#'));
+    let directives = lines.flat_map(|line| line.split(';'));
+    directives
+        .filter(|directive| !directive.trim().is_empty())
+        .map(
+            |directive| match Vec::from_iter(directive.split_whitespace())[..] {
+                ["proxy_set_header", name, value]
+                    if name.to_ascii_lowercase().starts_with("x-") =>
+                {
+                    Ok((
+                        token(name)?,
+                        UrlTemplate::parse(value.trim_matches(['"', '\'']))?,
+                    ))
+                }
+                _ => Err("may have only `proxy_set_header X-NAME VALUE;`"),
+            },
+        )
+        .collect()
 }
 
 fn ranges(text: &str) -> Result<Vec<IpNet>, &'static str> {

@@ -27,6 +27,8 @@ pub enum UrlVariable {
     RequestUri,
     /// The same, escaped for use in a query.
     EscapedRequestUri,
+    /// The method.
+    Method,
     /// A group of the path's regular expression.
     Capture(usize),
 }
@@ -57,6 +59,23 @@ impl UrlTemplate {
         })
     }
 
+    /// Whether it is this text, without variables.
+    #[must_use]
+    pub fn is_text(&self, text: &str) -> bool {
+        self.parts.is_empty() && self.end == text
+    }
+
+    /// Whether it starts with a scheme, whatever a client sends.
+    #[must_use]
+    pub fn is_url(&self) -> bool {
+        let start = match self.parts.first() {
+            Some((before, UrlVariable::Scheme)) if before.is_empty() => return true,
+            Some((before, _)) => before,
+            None => &self.end,
+        };
+        start.starts_with("http://") || start.starts_with("https://")
+    }
+
     /// Returns the text. `push` appends the value of a variable.
     pub fn expand(&self, push: impl Fn(UrlVariable, &mut String)) -> String {
         let mut text = String::new();
@@ -74,6 +93,7 @@ impl UrlVariable {
             "scheme" | "pass_access_scheme" => Self::Scheme,
             "host" => Self::Host,
             "http_host" | "best_http_host" => Self::HttpHost,
+            "request_method" => Self::Method,
             "uri" => Self::Path,
             "args" | "query_string" => Self::Query,
             "is_args" => Self::QueryMark,
@@ -81,7 +101,7 @@ impl UrlVariable {
             "escaped_request_uri" => Self::EscapedRequestUri,
             _ => Self::Capture(name.parse().ok().ok_or(
                 "may have only the variables $1 to $9, $scheme, $host, $http_host, $uri, $args, $is_args, \
-                 $request_uri and $escaped_request_uri",
+                 $request_method, $request_uri and $escaped_request_uri",
             )?),
         })
     }

@@ -123,3 +123,30 @@ fn a_wildcard_origin_stands_for_one_label() {
         );
     }
 }
+
+#[test]
+fn an_auth_snippet_may_only_set_headers() {
+    for (snippet, is_served) in [
+        ("proxy_set_header X-Forwarded-Host $http_host;\n", true),
+        (
+            "# Authelia\nproxy_set_header X-Forwarded-Method \"$request_method\";",
+            true,
+        ),
+        ("proxy_set_header Host other;", false),
+        ("proxy_set_header X-A b; deny all;", false),
+    ] {
+        let ingress = json!({"metadata": {"annotations": {
+            "nginx.ingress.kubernetes.io/auth-url": "http://a",
+            "nginx.ingress.kubernetes.io/auth-snippet": snippet,
+        }}});
+        let settings = IngressSettings::new(&serde_json::from_value(ingress).unwrap());
+        assert_eq!(
+            settings.effect(),
+            (!is_served).then_some(ProblemEffect::PathsClosed)
+        );
+        assert_eq!(
+            settings.access.external.unwrap().request_headers.len(),
+            usize::from(is_served)
+        );
+    }
+}

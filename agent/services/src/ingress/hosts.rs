@@ -13,8 +13,9 @@ use manifests::ingress::{BasicAuth, ProblemEffect};
 use manifests::wire::{ANY_HOST, DEFAULT_HOST, is_builtin_ingress};
 use serde::{Deserialize, Serialize};
 
+use super::locations::HostLocations;
 use super::path;
-use super::rules::{IngressPathRule, IngressRecord, PathKind};
+use super::rules::{IngressPathRule, IngressRecord, IngressTarget, PathKind};
 
 /// The Ingresses of the built-in class. An update recomputes only the hosts that it touches.
 #[derive(Debug, Default)]
@@ -33,8 +34,11 @@ pub(crate) struct IngressTable {
 #[derive(Debug, Default)]
 pub(super) struct VirtualHost {
     pub(super) namespace: String,
-    /// In order of precedence.
+    /// In the order of the Ingress specification.
     pub(super) paths: Vec<Arc<IngressPathRule>>,
+    /// Set if an annotation needs them.
+    locations: Option<HostLocations>,
+    has_access_rules: bool,
     default_backend: Option<Arc<IngressPathRule>>,
     /// A rule of an Ingress whose problem closes the whole host. It then matches every path.
     closing: Option<Arc<IngressPathRule>>,
@@ -120,10 +124,13 @@ impl IngressTable {
     /// Returns the rule for a request. `path` is in normal form.
     pub(crate) fn rule(&self, host: &str, path: &str) -> Option<&Arc<IngressPathRule>> {
         let find = |path: &str| {
-            let by_path = self.matching(host).find_map(|host| {
-                host.closing
-                    .as_ref()
-                    .or_else(|| host.paths.iter().find(|rule| rule.matches(path)))
+            // Only the request's own host ends the search with its default.
+            let by_path = self.matching(host).enumerate().find_map(|(index, host)| {
+                let found = || {
+                    host.rule(path)
+                        .filter(|rule| index == 0 || rule.host != DEFAULT_HOST)
+                };
+                host.closing.as_ref().or_else(found)
             });
             by_path.or_else(|| {
                 self.matching(host)
@@ -131,10 +138,28 @@ impl IngressTable {
             })
         };
         // A backend may merge slashes and drop parameters, and must not then see a path that is restricted.
-        let restricted = path::with_plain_slashes(path).and_then(|path| find(&path));
-        restricted
-            .filter(|rule| rule.origin.is_restricted())
-            .or_else(|| find(path))
+        let found = find(path);
+        let Some(plain) = path::with_plain_slashes(path) else {
+            return found;
+        };
+        match (
+            found,
+            find(&plain).filter(|rule| rule.origin.is_restricted()),
+        ) {
+            (Some(one), Some(other)) if one.origin.is_restricted() => {
+                // No one rule enforces the access rules of both.
+                let is_same = one.origin.settings.access == other.origin.settings.access;
+                found.filter(|_| is_same && !other.origin.is_closed())
+            }
+            (_, restricted) => restricted.or(found),
+        }
+    }
+
+    /// Whether the host has locations, and nginx would refuse the path or read it unlike its normal form.
+    pub(crate) fn is_ambiguous(&self, host: &str, sent: &str, normal: &str) -> bool {
+        !path::is_plain(sent)
+            && self.matching(host).any(|host| host.locations.is_some())
+            && path::decode(sent).is_none_or(|it| Some(it) != path::decode(normal))
     }
 
     /// Whether an Ingress names this host, or a wildcard for it.
@@ -193,7 +218,7 @@ impl IngressTable {
             namespace: owner.clone(),
             ..VirtualHost::default()
         };
-        let mut canaries = Vec::new();
+        let (mut canaries, mut with_rules) = (Vec::new(), Vec::new());
         for (_, key) in claims.iter().filter(|(_, key)| key.0 == *owner) {
             let record = self.ingresses.records().get(key)?;
             let (settings, paths) = (
@@ -211,25 +236,12 @@ impl IngressTable {
                 canaries.extend(paths);
                 continue;
             }
+            with_rules.extend(record.rule_hosts.contains(host).then_some(&**record));
             merged.paths.extend(paths.cloned().map(Arc::new));
             if merged.default_backend.is_none() {
                 merged.default_backend.clone_from(&record.default_backend);
             }
         }
-        if merged
-            .paths
-            .iter()
-            .any(|rule| rule.origin.settings.has_regex_paths)
-        {
-            merged
-                .paths
-                .iter_mut()
-                .for_each(|rule| Arc::make_mut(rule).widen_to_regex());
-        }
-        // The sort is stable, so the oldest of equal rules comes first.
-        merged
-            .paths
-            .sort_by_key(|rule| Reverse((rule.kind == PathKind::Exact, rule.path.len())));
         for canary in canaries {
             if let Some(rule) = merged
                 .paths
@@ -241,7 +253,54 @@ impl IngressTable {
                     .get_or_insert_with(|| Box::new(canary.clone()));
             }
         }
+        merged.order(host, &with_rules, self.hosts.get(host));
         Some(merged)
+    }
+}
+
+impl VirtualHost {
+    /// Sorts the rules, and builds the locations. `records` have a rule for the host, and come oldest first.
+    fn order(&mut self, name: &str, records: &[&IngressRecord], previous: Option<&Self>) {
+        if records.iter().any(|it| it.origin.needs_locations()) {
+            // As in ingress-nginx, the oldest Ingress has the paths without a rule.
+            let default = records.first().filter(|_| name != ANY_HOST).map(|oldest| {
+                let rule = oldest.default_backend.as_deref().cloned();
+                Arc::new(IngressPathRule {
+                    host: DEFAULT_HOST.to_owned(),
+                    ..rule.unwrap_or_else(|| IngressPathRule::without_backend(&oldest.origin))
+                })
+            });
+            let previous = previous.and_then(|host| host.locations.as_ref());
+            self.locations = Some(HostLocations::new(&self.paths, default.as_ref(), previous));
+            self.has_access_rules = records.iter().any(|it| it.origin.is_restricted());
+            self.paths
+                .sort_by(|a, b| b.written_path.cmp(&a.written_path));
+        }
+        // The sort is stable, so the oldest of equal rules comes first.
+        self.paths
+            .sort_by_key(|rule| Reverse((rule.kind == PathKind::Exact, rule.path.len())));
+    }
+
+    fn rule(&self, path: &str) -> Option<&Arc<IngressPathRule>> {
+        let specified = || self.paths.iter().find(|rule| rule.matches(path));
+        let Some(locations) = &self.locations else {
+            return specified();
+        };
+        let Some(found) = path::decode(path).and_then(|path| locations.find(&path)) else {
+            return specified();
+        };
+        let redirects = &found.origin.settings.redirects;
+        if redirects.all.is_some() || redirects.app_root.is_some() && path == "/" {
+            return Some(found);
+        }
+        // nginx can hide a rule behind a wider location. That must neither open its path, nor end in 404.
+        let has_no_backend = found.backend == IngressTarget::None;
+        if !has_no_backend && !self.has_access_rules || found.origin.is_restricted() {
+            return Some(found);
+        }
+        specified()
+            .filter(|rule| has_no_backend || rule.origin.is_restricted())
+            .or(Some(found))
     }
 }
 

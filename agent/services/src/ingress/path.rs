@@ -1,6 +1,10 @@
 //! Request paths. The backend gets the same normal form that chose it, so no spelling of a path
 //! reaches what another rule covers.
 
+use std::borrow::Cow;
+
+use percent_encoding::percent_decode_str;
+
 /// Decodes unreserved characters and removes dot segments (RFC 3986, 6.2.2).
 ///
 /// Returns `None` for a relative path, and for a `..` that only some backends would see: beside an
@@ -31,6 +35,32 @@ pub(crate) fn is_plain(path: &str) -> bool {
     path.starts_with('/') && !path.contains('%') && !path.contains("..") && !path.contains("/.")
 }
 
+/// Returns the path that nginx matches: decoded, with merged slashes and without dot segments.
+///
+/// Returns `None` where nginx refuses it, and for a final line feed, before which only nginx's `$` matches.
+pub(crate) fn decode(path: &str) -> Option<Cow<'_, [u8]>> {
+    if is_plain(path) && !path.contains("//") {
+        return Some(path.as_bytes().into());
+    }
+    let bytes = Vec::from_iter(percent_decode_str(path));
+    let has_invalid_escape = bytes.len() + 2 * path.matches('%').count() != path.len();
+    if has_invalid_escape || bytes.contains(&0) || bytes.ends_with(b"\n") {
+        return None;
+    }
+    let (mut decoded, mut is_directory) = (Vec::new(), true);
+    for segment in bytes.split(|byte| *byte == b'/') {
+        is_directory = matches!(segment, b"" | b"." | b"..");
+        if segment == b".." {
+            decoded.truncate(decoded.iter().rposition(|byte| *byte == b'/')?);
+        } else if !is_directory {
+            decoded.push(b'/');
+            decoded.extend(segment);
+        }
+    }
+    decoded.extend(is_directory.then_some(b'/'));
+    Some(decoded.into())
+}
+
 /// Decodes and merges slashes and backslashes, and drops `;` parameters, as some backends do. Returns
 /// `None` if that changes nothing.
 pub(crate) fn with_plain_slashes(path: &str) -> Option<String> {
@@ -42,7 +72,7 @@ pub(crate) fn with_plain_slashes(path: &str) -> Option<String> {
     let names = elements(&decoded).filter_map(|element| element.split(';').next());
     let kept = names.filter(|name| !["", "."].contains(name));
     let mut merged: String = kept.flat_map(|element| ["/", element]).collect();
-    merged.extend(decoded.ends_with('/').then_some('/'));
+    merged.extend(decoded.trim_end_matches('.').ends_with('/').then_some('/'));
     Some(merged).filter(|merged| merged != path)
 }
 

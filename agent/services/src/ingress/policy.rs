@@ -9,7 +9,7 @@ use manifests::ingress::{
     AccessRules, Canary, CookieAffinity, CorsPolicy, ExternalAuth, HttpsRedirect, Redirects,
     UrlTemplate, UrlVariable,
 };
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 
 use super::path;
 use super::request::{ClientRequest, IngressRefusal, normal_target};
@@ -21,6 +21,23 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
+
+/// What nginx escapes again in a group of the decoded path.
+const IN_PATH: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'"')
+    .add(b'#')
+    .add(b'%')
+    .add(b'<')
+    .add(b'>')
+    .add(b'?')
+    .add(b'\\')
+    .add(b'^')
+    .add(b'`')
+    .add(b'{')
+    .add(b'|')
+    .add(b'}');
+const IN_QUERY: &AsciiSet = &IN_PATH.add(b'&').add(b'+').add(b';');
 
 /// CAs fetch these paths over plain HTTP.
 pub(crate) const ACME_PATH: &str = "/.well-known/acme-challenge/";
@@ -119,21 +136,33 @@ pub(crate) fn other_redirect(
     request: &ClientRequest,
 ) -> Option<IngressReply> {
     let redirects = &rule.origin.settings.redirects;
+    if let Some(root) = &redirects.app_root
+        && path::decode(request.target.path()).is_some_and(|path| *path == *b"/")
+    {
+        return Some(IngressReply::redirect(
+            302,
+            &with_query(root.clone(), request),
+        ));
+    }
     if let Some((status, location)) = &redirects.all {
         return Some(IngressReply::redirect(
             *status,
             &expand(location, rule, request),
         ));
     }
-    let root = redirects
-        .app_root
-        .as_ref()
-        .filter(|_| request.target.path() == "/")?;
-    let query = request.target.query().map(|query| format!("?{query}"));
-    Some(IngressReply::redirect(
-        302,
-        &format!("{root}{}", query.unwrap_or_default()),
-    ))
+    let location = expand(rule.rewrite().filter(|it| it.is_url())?, rule, request);
+    Some(IngressReply::redirect(302, &with_query(location, request)))
+}
+
+/// As in nginx, the client's query follows that of the annotation, unless that ends in `?`.
+fn with_query(mut target: String, request: &ClientRequest) -> String {
+    if target.ends_with('?') {
+        target.pop();
+    } else if let Some(query) = request.target.query() {
+        target.push(if target.contains('?') { '&' } else { '?' });
+        target += query;
+    }
+    target
 }
 
 /// Returns the redirect to the page for signing in, with the URL to return to.
@@ -177,14 +206,18 @@ pub(crate) fn expand(
         &request.target,
         path::with_plain_slashes(request.target.path()),
     );
+    let decoded = [Some(target.path()), plain.as_deref()].map(|path| path::decode(path?));
     let captures = match &rule.kind {
-        PathKind::Regex(regex) => [Some(target.path()), plain.as_deref()]
-            .into_iter()
-            .find_map(|path| regex.captures(path?.as_bytes())),
+        PathKind::Regex(regex) => decoded
+            .iter()
+            .flatten()
+            .find_map(|path| regex.captures(path))
+            .or_else(|| regex.captures(target.path().as_bytes())),
         PathKind::Exact | PathKind::Prefix | PathKind::Start => None,
     };
     template.expand(|variable, text| match variable {
         UrlVariable::Scheme => *text += request.scheme(),
+        UrlVariable::Method => *text += request.method.as_str(),
         UrlVariable::Host => *text += &request.host,
         UrlVariable::HttpHost => *text += request.host_header.to_str().unwrap_or_default(),
         UrlVariable::Path => *text += target.path(),
@@ -196,7 +229,15 @@ pub(crate) fn expand(
         }
         UrlVariable::Capture(index) => {
             let group = captures.as_ref().and_then(|all| all.get(index));
-            text.extend(group.map(|group| String::from_utf8_lossy(group.as_bytes())));
+            let escaped = if text.contains('?') {
+                IN_QUERY
+            } else {
+                IN_PATH
+            };
+            text.extend(percent_encode(
+                group.map_or(&[], |it| it.as_bytes()),
+                escaped,
+            ));
         }
     })
 }
@@ -211,23 +252,12 @@ pub(crate) fn rewrite_for_backend(
     request: &ClientRequest,
 ) -> Result<(), IngressRefusal> {
     let settings = &rule.origin.settings;
-    if let Some(template) = &settings.rewrite {
+    if let Some(template) = rule.rewrite() {
         let mut text = expand(template, rule, request);
         if !text.starts_with('/') {
             text.insert(0, '/');
         }
-        // As in nginx, the client's query follows that of the annotation, unless that ends in `?`.
-        match (text.strip_suffix('?'), request.target.query()) {
-            (Some(without_query), _) => text.truncate(without_query.len()),
-            (None, Some(query)) => {
-                text = format!(
-                    "{text}{}{query}",
-                    if text.contains('?') { '&' } else { '?' }
-                )
-            }
-            (None, None) => {}
-        }
-        let target = text
+        let target = with_query(text, request)
             .parse::<Uri>()
             .ok()
             .filter(|uri| normal_target(uri).as_ref() == Some(uri));

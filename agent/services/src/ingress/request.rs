@@ -34,6 +34,7 @@ pub(crate) struct ClientRequest {
     pub(crate) host: String,
     /// The value of `Host`.
     pub(crate) host_header: HeaderValue,
+    pub(crate) method: Method,
     /// The path and the query.
     pub(crate) target: Uri,
     /// The client, also behind trusted proxies.
@@ -84,6 +85,7 @@ pub(crate) fn rewrite(
     let mut request = ClientRequest {
         host,
         host_header,
+        method: head.method.clone(),
         target: head.uri.clone(),
         client: origin.ip,
         is_https: origin.is_tls,

@@ -8,7 +8,7 @@ use client::recorder::{EventReport, object_reference};
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
 use kube::ResourceExt;
 use manifests::ingress::{
-    AccessRules, BackendProtocol, IngressSettings, ProblemEffect, path_regex,
+    AccessRules, BackendProtocol, IngressSettings, ProblemEffect, UrlTemplate, path_regex,
 };
 use manifests::wire::{
     ANY_HOST, SharedName, ingress_certificates, ingress_conflicts, ingress_hosts,
@@ -31,6 +31,8 @@ pub(crate) struct IngressRecord {
     pub(crate) hosts: BTreeSet<String>,
     /// The hosts that it needs and waits for.
     pub(crate) conflicts: Vec<SharedName>,
+    /// The hosts of its rules, also of those without paths.
+    pub(crate) rule_hosts: BTreeSet<String>,
     pub(crate) paths: Vec<IngressPathRule>,
     pub(crate) default_backend: Option<Arc<IngressPathRule>>,
     /// Each host with the name of its Secret.
@@ -51,6 +53,8 @@ pub(crate) struct RuleOrigin {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct IngressPathRule {
     pub(crate) host: String,
+    /// As in the Ingress, or `/` if that has none.
+    pub(crate) written_path: String,
     /// In normal form, unless it is a regular expression. A prefix has no final slash.
     pub(crate) path: String,
     pub(crate) kind: PathKind,
@@ -80,9 +84,17 @@ impl PartialEq for PathKind {
 /// A backend, in the namespace of its Ingress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum IngressTarget {
-    NamedPort { service: String, name: String },
-    NumberedPort { service: String, number: i32 },
+    NamedPort {
+        service: String,
+        name: String,
+    },
+    NumberedPort {
+        service: String,
+        number: i32,
+    },
     Resource,
+    /// For the paths that no rule has.
+    None,
 }
 
 /// Why a backend has no Service port.
@@ -107,7 +119,11 @@ impl IngressRecord {
             settings: IngressSettings::new(ingress),
             state: RequestState::default(),
         });
-        let rule = |host: &str, (path, kind), backend| IngressPathRule {
+        let rule = |host: &str, written: Option<&str>, (path, kind), backend| IngressPathRule {
+            written_path: written
+                .filter(|it| !it.is_empty())
+                .unwrap_or("/")
+                .to_owned(),
             host: host.to_owned(),
             path,
             kind,
@@ -119,13 +135,24 @@ impl IngressRecord {
         for own in spec.rules.iter().flatten() {
             let host = own.host.as_deref().unwrap_or(ANY_HOST);
             let all = own.http.iter().flat_map(|http| &http.paths);
-            paths.extend(
-                all.filter_map(|one| Some(rule(host, compared(one, &origin)?, &one.backend))),
-            );
+            paths.extend(all.filter_map(|one| {
+                Some(rule(
+                    host,
+                    one.path.as_deref(),
+                    compared(one, &origin)?,
+                    &one.backend,
+                ))
+            }));
         }
         let default_backend = spec.default_backend.as_ref();
-        let default_backend = default_backend
-            .map(|backend| Arc::new(rule(ANY_HOST, (String::new(), PathKind::Prefix), backend)));
+        let default_backend = default_backend.map(|backend| {
+            Arc::new(rule(
+                ANY_HOST,
+                None,
+                (String::new(), PathKind::Prefix),
+                backend,
+            ))
+        });
         let awaited = SharedName::awaited_by(&ingress.metadata);
         let hosts = ingress_hosts(ingress).into_iter().map(str::to_owned);
         let hosts = hosts.filter(|host| !awaited.contains(&SharedName::Host(host.clone())));
@@ -137,6 +164,12 @@ impl IngressRecord {
                 .map_or(0, |at| at.0.as_second()),
             hosts: hosts.collect(),
             conflicts: ingress_conflicts(ingress),
+            rule_hosts: spec
+                .rules
+                .iter()
+                .flatten()
+                .map(|it| it.host.as_deref().unwrap_or(ANY_HOST).to_owned())
+                .collect(),
             paths,
             default_backend,
             certificates: certificates
@@ -155,7 +188,7 @@ fn compared(rule: &HTTPIngressPath, origin: &RuleOrigin) -> Option<(String, Path
     let text = path::normalize(text).unwrap_or_else(|| text.to_owned());
     Some(match &*rule.path_type {
         "Exact" => (text, PathKind::Exact),
-        // Its author expects it to cover all that it does in nginx.
+        // Its author may expect it to cover what a location of nginx does.
         "ImplementationSpecific" if origin.is_restricted() && !text.ends_with('/') => {
             (text, PathKind::Start)
         }
@@ -186,6 +219,15 @@ impl RuleOrigin {
         self.settings.access != AccessRules::default() || self.is_closed()
     }
 
+    /// Whether it has an annotation whose meaning depends on how nginx chooses a location.
+    pub(crate) fn needs_locations(&self) -> bool {
+        let redirects = &self.settings.redirects;
+        self.is_restricted()
+            || self.settings.has_regex_paths
+            || redirects.all.is_some()
+            || redirects.app_root.is_some()
+    }
+
     /// Whether it has an access rule that is not enforced.
     pub(crate) fn is_closed(&self) -> bool {
         self.settings.effect() > Some(ProblemEffect::Ignored)
@@ -197,23 +239,19 @@ impl IngressPathRule {
     pub(super) fn without_backend(origin: &Arc<RuleOrigin>) -> Self {
         Self {
             host: String::new(),
+            written_path: "/".to_owned(),
             path: String::new(),
             kind: PathKind::Prefix,
-            backend: IngressTarget::Resource,
+            backend: IngressTarget::None,
             origin: Arc::clone(origin),
             canary: None,
         }
     }
 
-    /// In nginx, one Ingress with regular expressions turns all paths of its host into them. A restricted
-    /// path must then cover no less than there.
-    pub(super) fn widen_to_regex(&mut self) {
-        if matches!(self.kind, PathKind::Prefix | PathKind::Start)
-            && self.origin.is_restricted()
-            && let Some(regex) = path_regex(&self.path)
-        {
-            self.kind = PathKind::Regex(regex);
-        }
+    /// Returns what replaces the path. As in ingress-nginx, a target that equals the path replaces nothing.
+    pub(crate) fn rewrite(&self) -> Option<&UrlTemplate> {
+        let target = self.origin.settings.rewrite.as_ref();
+        target.filter(|target| !target.is_text(&self.written_path))
     }
 
     /// `path` is in normal form.
@@ -221,7 +259,8 @@ impl IngressPathRule {
         match &self.kind {
             PathKind::Exact => self.path == path,
             PathKind::Start => path.starts_with(&self.path),
-            PathKind::Regex(regex) => regex.is_match(path.as_bytes()),
+            PathKind::Regex(regex) if self.path.contains('%') => regex.is_match(path.as_bytes()),
+            PathKind::Regex(regex) => path::decode(path).is_some_and(|it| regex.is_match(&it)),
             PathKind::Prefix => {
                 let mut requested = path::elements(path);
                 path::elements(&self.path).all(|element| requested.next() == Some(element))
@@ -261,7 +300,7 @@ impl IngressTarget {
     pub(crate) fn service(&self) -> &str {
         match self {
             Self::NamedPort { service, .. } | Self::NumberedPort { service, .. } => service,
-            Self::Resource => "",
+            Self::Resource | Self::None => "",
         }
     }
 
@@ -287,7 +326,7 @@ impl IngressTarget {
         let route = routes.find(|route| match self {
             Self::NamedPort { name, .. } => route.name == *name,
             Self::NumberedPort { number, .. } => i32::from(route.id.port) == *number,
-            Self::Resource => false,
+            Self::Resource | Self::None => false,
         });
         let route = route.ok_or(BackendProblem::NoPort)?;
         let protocol = service

@@ -115,7 +115,7 @@ fn backend_problems(
             IngressTarget::NumberedPort { service, number } => {
                 format!("backend {service}:{number}: {problem}")
             }
-            IngressTarget::Resource => problem.to_owned(),
+            IngressTarget::Resource | IngressTarget::None => problem.to_owned(),
         };
         Some(("BackendUnavailable", message))
     })

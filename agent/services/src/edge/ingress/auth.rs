@@ -94,48 +94,63 @@ pub(super) fn remove_identity_headers(access: &AccessRules, head: &mut Parts) {
     }
 }
 
-/// Returns the cookies that the authentication service has for the client.
-pub(super) async fn authenticate(
-    context: &IngressContext,
-    rule: &IngressPathRule,
-    request: &ClientRequest,
-    head: &mut Parts,
-) -> Result<Vec<HeaderValue>, IngressReply> {
-    let access = &rule.origin.settings.access;
-    let mut cookies = Vec::new();
-    let by_password = match &access.basic {
-        Some(basic) => Some(
-            check_password(
-                context,
-                rule,
-                basic,
-                head.headers.get(AUTHORIZATION).cloned(),
-            )
-            .await,
-        ),
-        None => None,
-    };
-    let is_verified = matches!(by_password, Some(Ok(())));
-    if !access.needs_only_one || access.external.is_none() {
-        by_password.transpose()?;
+/// What the checks of a rule and of its canary have found.
+#[derive(Default)]
+pub(super) struct IngressAuthentication {
+    cookies: Vec<HeaderValue>,
+    has_password: bool,
+}
+
+impl IngressAuthentication {
+    pub(super) async fn check(
+        &mut self,
+        context: &IngressContext,
+        rule: &IngressPathRule,
+        request: &ClientRequest,
+        head: &mut Parts,
+    ) -> Result<(), IngressReply> {
+        let access = &rule.origin.settings.access;
+        let by_password = match &access.basic {
+            Some(basic) => Some(
+                check_password(
+                    context,
+                    rule,
+                    basic,
+                    head.headers.get(AUTHORIZATION).cloned(),
+                )
+                .await,
+            ),
+            None => None,
+        };
+        let is_verified = matches!(by_password, Some(Ok(())));
+        if !access.needs_only_one || access.external.is_none() {
+            by_password.transpose()?;
+        }
+        if let Some(external) = access
+            .external
+            .as_ref()
+            .filter(|_| !(access.needs_only_one && is_verified))
+        {
+            let checked = Box::pin(check_with_service(context, rule, external, (request, head)));
+            self.cookies.extend(checked.await?);
+        }
+        self.has_password |= is_verified;
+        Ok(())
     }
-    if let Some(external) = access
-        .external
-        .as_ref()
-        .filter(|_| !(access.needs_only_one && is_verified))
-    {
-        cookies = Box::pin(check_with_service(context, rule, external, (request, head))).await?;
+
+    /// Returns the cookies that the authentication service has for the client.
+    pub(super) fn finish(self, head: &mut Parts) -> Vec<HeaderValue> {
+        // As in ingress-nginx, the backend does not get the password.
+        if self.has_password
+            && head
+                .headers
+                .get(AUTHORIZATION)
+                .is_some_and(|it| passwords::credentials(it.as_bytes()).is_some())
+        {
+            head.headers.remove(AUTHORIZATION);
+        }
+        self.cookies
     }
-    // As in ingress-nginx, the backend does not get the password.
-    if is_verified
-        && head
-            .headers
-            .get(AUTHORIZATION)
-            .is_some_and(|it| passwords::credentials(it.as_bytes()).is_some())
-    {
-        head.headers.remove(AUTHORIZATION);
-    }
-    Ok(cookies)
 }
 
 async fn check_password(
@@ -276,6 +291,10 @@ fn question(
         ("x-auth-request-redirect", &target),
     ] {
         head.headers.insert(name, value.try_into().ok()?);
+    }
+    for (name, value) in &auth.request_headers {
+        let value = policy::expand(value, rule, request).try_into().ok()?;
+        head.headers.insert(name.parse::<HeaderName>().ok()?, value);
     }
     Some(head)
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use client::edge::dialler::DialledStream;
+use client::edge::outgoing::ServerTrust;
 use client::reflector::{Reflector, WatchedKey};
 use http::request::Parts;
 use http::{Request, response};
@@ -14,8 +15,8 @@ use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, ServiceCIDR};
 use manifests::ingress::{AuthHost, AuthUrl, BackendProtocol};
 use manifests::kinds::pod_network::PodNetwork;
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
 use serde::{Deserialize, Serialize};
 use tokio::net::lookup_host;
 use tokio::sync::watch;
@@ -228,7 +229,8 @@ fn served_rule(
     head: &mut Parts,
 ) -> Result<Arc<IngressPathRule>, &'static str> {
     head.uri = normal_target(&head.uri).ok_or("its path is not valid")?;
-    let served = forward::find_rule(context, host, head.uri.path()).map_err(|refusal| refusal.1)?;
+    let served =
+        forward::find_rule(context, host, &head.uri, &head.uri).map_err(|refusal| refusal.1)?;
     if served.origin.is_closed()
         || check_source(&served.origin.settings.access, request.client) != SourceVerdict::Allowed
     {
@@ -320,12 +322,9 @@ fn is_of_host(ip: IpAddr) -> bool {
 }
 
 static VERIFYING_TLS: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let builder =
-        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-    let builder = builder
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default versions");
-    Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
+    Arc::new(
+        ServerTrust::host_and(Vec::new())
+            .into_builder()
+            .with_no_client_auth(),
+    )
 });

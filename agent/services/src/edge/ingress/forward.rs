@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use http::header::{CONNECTION, CONTENT_TYPE, ORIGIN, SET_COOKIE, UPGRADE};
 use http::request::Parts;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body_util::{Either, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
@@ -19,7 +19,7 @@ use super::{IngressContext, auth};
 use crate::edge::ambient::{lock, now};
 use crate::ingress::policy::{self, IngressReply, SourceVerdict};
 use crate::ingress::request::{ClientRequest, IngressRefusal, rewrite, strip_hop_by_hop};
-use crate::ingress::rules::IngressPathRule;
+use crate::ingress::rules::{IngressPathRule, IngressTarget};
 use crate::route::EndpointScope;
 
 const STARTING: IngressRefusal = unavailable("the agent has not read the Ingresses yet");
@@ -31,6 +31,11 @@ const CLOSED: IngressRefusal = unavailable(
 const NO_RULE: IngressRefusal = IngressRefusal(
     StatusCode::NOT_FOUND,
     "no Ingress has a rule for this host and path",
+);
+
+const AMBIGUOUS_PATH: IngressRefusal = IngressRefusal(
+    StatusCode::BAD_REQUEST,
+    "the path has an invalid escape, or an ambiguous `..`",
 );
 
 const FORBIDDEN_SOURCE: IngressRefusal = IngressRefusal(
@@ -137,6 +142,7 @@ async fn forward(
     } else {
         body.size_hint().exact()
     };
+    let sent = head.uri.clone();
     let request = &*progress.request.insert(rewrite(
         &mut head,
         &connection.origin,
@@ -145,7 +151,7 @@ async fn forward(
     )?);
     let main = &**progress
         .rule
-        .insert(find_rule(context, &request.host, request.target.path())?);
+        .insert(find_rule(context, &request.host, &sent, &request.target)?);
     let settings = &main.origin.settings;
     if !connection.has_namespace() {
         *lock(&connection.permit) = context
@@ -169,10 +175,9 @@ async fn forward(
         interim,
         ..target(context, main, canary)?
     };
-    settings
-        .idle_timeout
-        .into_iter()
-        .for_each(|timeout| connection.allow_silence(timeout));
+    if let Some(timeout) = settings.idle_timeout {
+        connection.allow_silence(timeout);
+    }
     let client_upgrade = client_upgrade.filter(|_| head.headers.contains_key(UPGRADE));
     let body = Either::Left(Limited::new(
         body,
@@ -229,13 +234,17 @@ fn pass_on(
 pub(super) fn find_rule(
     context: &IngressContext,
     host: &str,
-    path: &str,
+    sent: &Uri,
+    normal: &Uri,
 ) -> Result<Arc<IngressPathRule>, IngressRefusal> {
     let ingresses = lock(&context.table);
     if !ingresses.is_usable() {
         return Err(STARTING);
     }
-    ingresses.rule(host, path).cloned().ok_or(NO_RULE)
+    if ingresses.is_ambiguous(host, sent.path(), normal.path()) {
+        return Err(AMBIGUOUS_PATH);
+    }
+    ingresses.rule(host, normal.path()).cloned().ok_or(NO_RULE)
 }
 
 /// Applies the access rules and the redirects, and returns the cookies for the client.
@@ -248,7 +257,7 @@ async fn admit(
     let has_own_rules = |canary: &&IngressPathRule| {
         canary.origin.is_closed() || canary.origin.settings.access != main.origin.settings.access
     };
-    let mut cookies = Vec::new();
+    let mut outcome = auth::IngressAuthentication::default();
     for rule in [Some(main), canary.filter(has_own_rules)]
         .into_iter()
         .flatten()
@@ -256,10 +265,10 @@ async fn admit(
         let verdict = check(context, rule, request, (head, connection))?;
         auth::remove_identity_headers(&rule.origin.settings.access, head);
         if verdict == SourceVerdict::NeedsAuthentication {
-            cookies.extend(Box::pin(auth::authenticate(context, rule, request, head)).await?);
+            Box::pin(outcome.check(context, rule, request, head)).await?;
         }
     }
-    Ok(cookies)
+    Ok(outcome.finish(head))
 }
 
 /// Applies the annotations that need no other party.
@@ -348,6 +357,9 @@ pub(super) fn target<'a>(
     main: &'a IngressPathRule,
     canary: Option<&IngressPathRule>,
 ) -> Result<BackendTarget<'a>, IngressRefusal> {
+    if main.backend == IngressTarget::None {
+        return Err(NO_RULE);
+    }
     let (services, settings) = (context.handle.table(), &main.origin.settings);
     if !services.is_usable() {
         return Err(STARTING);

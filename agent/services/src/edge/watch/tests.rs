@@ -10,7 +10,7 @@ use crate::fixtures::{NODE, service, slice};
 #[tokio::test]
 async fn a_subscriber_gets_everything_and_then_the_differences() {
     let (cluster, client) = MockCluster::start().await;
-    let spec = json!({"clusterIP": "10.96.0.5", "ports": [{"port": 80}]});
+    let spec = json!({"clusterIP": "10.96.0.5", "ports": [{"port": 80}], "selector": {"a": "b"}});
     let [db, web] = ["db", "web"].map(|name| service(name, spec.clone()));
     let slices = json!([slice("web-1", 8, &["10.0.0.1"])]);
     let lists = [("services", json!([db, web])), ("endpointslices", slices)];

@@ -95,6 +95,18 @@ versions regex.test/v[0-9]/private>web:80 whitelist-source-range=10.0.0.0/8
 rate a.test/rate>web:80 limit-rpm=1 limit-burst-multiplier=1
 login a.test/login>web:80 auth-type=basic auth-secret=users
 challenge a.test/.well-known/acme-challenge/x>web:80 auth-type=basic auth-secret=users
+same same.test/>web:80 rewrite-target=/
+catch-all shop.test/?(.*)>web:80 rewrite-target=/$1
+shop shop.test/admin>web:80 whitelist-source-range=10.0.0.0/8
+umlaut a.test/büro>web:80 whitelist-source-range=10.0.0.0/8
+exact =a.test/exact>web:80 whitelist-source-range=10.0.0.0/8
+hidden =shop.test/k>web:80 whitelist-source-range=10.0.0.0/8
+wildcard *.wild.test/>web:80
+own own.wild.test/app>web:80 app-root=/app
+away away.test/(.*)>web:80 rewrite-target=https://new.test/$1
+authelia a.test/method>web:80 auth-url=http://$host/auth auth-signin=https://l.test?rm=$request_method ssl-redirect=false
+realm realm.test/>web:80 auth-type=basic auth-secret=users
+other-realm realm.test/>web:80 auth-type=basic auth-secret=users auth-realm=New canary=true canary-weight=100
 main canary.test/>web:80
 canary canary.test/>gone:80 canary=true canary-weight=100
 ";
@@ -144,6 +156,18 @@ GET a.test/host => 500
 GET a.test/protected => 500
 OPTIONS a.test/cors Origin:https://x.app.test => 204 | access-control-allow-origin: https://x.app.test | max-age: 1728000
 GET a.test/cors Origin:https://evil.test => 200 | vary: origin | !access-control-allow
+GET same.test/api/orders?id=1 => 200 | </api/orders?id=1>
+GET shop.test/admin/users => 403
+GET shop.test/k => 403
+GET shop.test/a%20b%3F%3A => 200 | </a%20b%3F:>
+GET shop.test/a//../admin => 400
+GET a.test/b%C3%BCro => 403
+GET a.test/exact/x => 403
+GET own.wild.test/other => 404
+GET own.wild.test/ => 302 | location: /app
+GET away.test/x?y => 302 | location: https://new.test/x?y
+PUT a.test/method => 302 | location: https://l.test?rm=PUT&rd=
+GET realm.test/ Authorization:Basic_amFuZTpzZWNyZXQ= => 200 | !authorization
 GET canary.test/ => 200
 "#;
 
