@@ -318,7 +318,7 @@ fn options(args: Args) -> CliResult<::agent::Options> {
         export_pod_logs: args.export_pod_logs,
         keep_free_bytes: args.keep_free,
         csi_timeout: std::time::Duration::from_millis(args.csi_timeout.ms()),
-        registries: args.registries.into_options(),
+        registries: args.registries.into_options()?,
         networks: NetworkOptions {
             subnet: args.task_subnet.unwrap_or_default(),
             is_host_local: args.task_subnet.is_some() || args.borrowed,

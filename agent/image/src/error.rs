@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use http::StatusCode;
+use client::edge::outgoing::FailedResponse;
 use runtime::StartBlocker;
+use runtime::edge::files::is_disk_full;
 
 use crate::fetch::error::FetchError;
 
@@ -109,8 +110,8 @@ pub enum ImageErrorKind {
     Denied {
         /// The registry.
         host: String,
-        /// The HTTP status.
-        code: StatusCode,
+        /// Its status and text.
+        code: FailedResponse,
     },
     /// The registry refused the image to a task that has pull Secrets.
     #[error("{refusal} ({secrets})")]
@@ -119,7 +120,7 @@ pub enum ImageErrorKind {
         refusal: Box<ImageErrorKind>,
         /// Which Secrets were tried, and why the others were not.
         secrets: String,
-        /// Whether one of the Secrets does not exist yet.
+        /// Whether one of the Secrets does not exist yet, or a credential provider has failed.
         is_missing: bool,
     },
     /// The registry's rate limit was reached.
@@ -196,10 +197,10 @@ impl ImageErrorKind {
     pub(crate) fn from_fetch_error(error: &FetchError, at: &str) -> Self {
         let at = at.to_owned();
         match error {
-            FetchError::HttpStatus(code) => match code.as_u16() {
+            FetchError::HttpStatus(code) => match code.status.as_u16() {
                 401 | 403 => Self::Denied {
                     host: at,
-                    code: *code,
+                    code: code.clone(),
                 },
                 404 => Self::NotFound { at },
                 429 => Self::RateLimited {
@@ -228,6 +229,7 @@ impl ImageErrorKind {
                 wanted: format!("sha256:{wanted}"),
             },
             FetchError::NoSpace { free } => Self::NoSpace { free: *free },
+            FetchError::Disk { source, .. } if is_disk_full(source) => Self::NoSpace { free: 0 },
             FetchError::UnpackFailed(reason) => {
                 Self::Malformed(format!("a layer cannot be unpacked: {reason}"))
             }
@@ -240,7 +242,10 @@ impl ImageErrorKind {
 
     /// Returns a function that wraps an I/O error from the local operation that `what` describes.
     pub(crate) fn host(what: &str) -> impl FnOnce(std::io::Error) -> Self {
-        move |error| Self::Host(format!("the agent cannot {what}: {error}"))
+        move |error| match is_disk_full(&error) {
+            true => Self::NoSpace { free: 0 },
+            false => Self::Host(format!("the agent cannot {what}: {error}")),
+        }
     }
 }
 
@@ -250,7 +255,8 @@ mod tests {
 
     #[test]
     fn errors_say_how_to_fix_them() {
-        let responded = |code| FetchError::HttpStatus(StatusCode::from_u16(code).unwrap());
+        let responded =
+            |code| FetchError::HttpStatus(http::StatusCode::from_u16(code).unwrap().into());
         for (problem, may_pass, part) in [
             (responded(404), false, "h.io has no such image"),
             (responded(401), false, "imagePullSecrets"),

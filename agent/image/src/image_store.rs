@@ -16,6 +16,8 @@ const RETENTION_MS: u64 = 7 * 24 * 3_600_000;
 pub enum ImageGcPressure {
     /// No pressure: unused images are removed by age.
     None,
+    /// A pull lacks space: the half of the unused images that has been unused for longest is removed.
+    Pull,
     /// Disk pressure: all unused images are removed.
     Disk,
 }
@@ -24,7 +26,7 @@ pub enum ImageGcPressure {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ImageNameRecord {
-    /// The name as the task gives it.
+    /// The name that was resolved.
     pub(crate) name: String,
     /// The image ID: the digest of its configuration.
     pub(crate) id: Digest,
@@ -44,20 +46,35 @@ impl ImageNameRecord {
     }
 }
 
-/// Returns the key of an `ImageNameRecord`. The key depends on the credentials, so an image pulled
-/// with credentials is only found by tasks that have the same credentials.
-pub(crate) fn key(name: &str, credentials: Option<&str>) -> String {
-    let whole = format!("{}\n{name}", credentials.unwrap_or_default());
+/// What a pull looks for in the store.
+#[derive(Clone)]
+pub(crate) struct ImageLookup {
+    /// With its registry and its tag or digest.
+    pub(crate) name: String,
+    /// As in the task. Release 0.2.0 recorded images under this name.
+    pub(crate) written_name: String,
+    /// The uid of a pull Secret, if there is one, and then its `user:password`. Empty text stands for everybody.
+    pub(crate) holders: Vec<String>,
+}
+
+/// Returns the key of an `ImageNameRecord`, which only that holder finds.
+pub(crate) fn key(name: &str, holder: &str) -> String {
+    let whole = format!("{holder}\n{name}");
     Digest::compute(whole.as_bytes()).hex().to_owned()
 }
 
 /// The group of pulls that may use a stored layer without downloading it: all of them.
 pub(crate) const PUBLIC_ACCESS: &str = "public";
 
-/// Returns the group of pulls that can download whatever this pull can: those with the same
-/// credentials for the same registry, or all if it has none.
-pub(crate) fn access_key(host: &str, credentials: Option<&str>) -> String {
-    credentials.map_or_else(|| PUBLIC_ACCESS.to_owned(), |_| key(host, credentials))
+/// Returns the groups of pulls that can download whatever this pull can: those with the same credentials
+/// for the registry, and those to which it shows the repository as the same user. Without credentials, all can.
+pub(crate) fn access_keys(image: &RegistryReference, credentials: Option<&str>) -> Vec<String> {
+    let Some(credentials) = credentials else {
+        return vec![PUBLIC_ACCESS.to_owned()];
+    };
+    let user = credentials.split(':').next().unwrap_or_default();
+    let repository = format!("{}/{}", image.host, image.repository);
+    vec![key(&image.host, credentials), key(&repository, user)]
 }
 
 /// An image on disk.
@@ -76,12 +93,16 @@ pub(crate) fn removable(
     pressure: ImageGcPressure,
     now_ms: u64,
 ) -> Vec<Digest> {
-    let is_old = |image: &&ImageUsage| match pressure {
-        ImageGcPressure::None => image.used_ms.saturating_add(RETENTION_MS) < now_ms,
-        ImageGcPressure::Disk => true,
-    };
-    let free = images.iter().filter(|image| !used.contains(&image.id));
-    free.filter(is_old).map(|image| image.id.clone()).collect()
+    let mut unused = Vec::from_iter(images.iter().filter(|image| !used.contains(&image.id)));
+    unused.sort_by_key(|image| image.used_ms);
+    match pressure {
+        ImageGcPressure::None => {
+            unused.retain(|image| image.used_ms.saturating_add(RETENTION_MS) < now_ms)
+        }
+        ImageGcPressure::Pull => unused.truncate(unused.len().div_ceil(2)),
+        ImageGcPressure::Disk => {}
+    }
+    unused.iter().map(|image| image.id.clone()).collect()
 }
 
 #[cfg(test)]
@@ -106,13 +127,17 @@ mod tests {
         );
         let all = [id("old"), id("young")];
         assert_eq!(removable(&kept, &used, ImageGcPressure::Disk, now_ms), all);
+        assert_eq!(
+            removable(&kept, &used, ImageGcPressure::Pull, now_ms),
+            [id("old")]
+        );
         // Setting the clock back removes nothing.
         assert!(removable(&kept, &used, ImageGcPressure::None, 0).is_empty());
     }
 
     #[test]
     fn the_credentials_are_part_of_the_key() {
-        assert_ne!(key("a", None), key("a", Some("u:p")));
-        assert_eq!(key("a", None).len(), 64);
+        assert_ne!(key("a", ""), key("a", "u:p"));
+        assert_eq!(key("a", "").len(), 64);
     }
 }

@@ -1,7 +1,7 @@
 //! What the agent downloads for a run: images, from registries and archives into a store of unpacked
 //! layers, and the files of its `uris`. The same tar code exports and imports volumes.
 //!
-//! It starts no process. Only `edge` opens connections and writes files.
+//! Only `edge` opens connections, writes files and runs credential providers.
 //!
 //! Start reading at `edge.rs` for images, and at `edge/fetch.rs` for files.
 //!
@@ -17,6 +17,7 @@ pub(crate) mod digest;
 pub(crate) mod error;
 pub mod name;
 
+pub mod credential_provider;
 pub mod loaded;
 pub mod login;
 pub(crate) mod manifest;

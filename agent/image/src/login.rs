@@ -20,6 +20,8 @@ use super::name::RegistryReference;
 pub struct PullSecret {
     /// The name of the Secret or file.
     pub name: String,
+    /// The uid of the Secret. Empty for a file, and with servers of release 0.2.0.
+    pub uid: String,
     /// Its credentials, or why it has none.
     pub content: PullSecretContent,
 }
@@ -41,6 +43,7 @@ impl PullSecret {
         let config = DockerConfig::parse(bytes);
         Self {
             name: name.to_owned(),
+            uid: String::new(),
             content: config.map_or(PullSecretContent::Invalid, PullSecretContent::Config),
         }
     }
@@ -96,7 +99,7 @@ enum DockerConfigFile {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct DockerAuthEntry {
+pub(crate) struct DockerAuthEntry {
     username: Option<String>,
     password: Option<String>,
     /// `user:password` in base64.
@@ -124,15 +127,30 @@ impl DockerConfig {
         let logins = match text {
             DockerConfigFile::New { auths } | DockerConfigFile::Old(auths) => auths,
         };
+        Some(Self::new(logins))
+    }
+
+    /// Returns each `user:password` for an image, that of the longest registry key first.
+    pub(crate) fn credentials_for(&self, image: &RegistryReference) -> Vec<String> {
+        let mut logins = Vec::from_iter(
+            self.0
+                .iter()
+                .filter(|(key, _)| matches_registry(key, image)),
+        );
+        logins.sort_by_key(|(key, _)| Reverse(key.len()));
+        logins.into_iter().map(|(_, login)| login.clone()).collect()
+    }
+
+    pub(crate) fn new(logins: BTreeMap<String, DockerAuthEntry>) -> Self {
         let found = logins.into_iter().filter_map(|(registry, login)| {
             Some((normalize_registry(&registry), login.credentials()?))
         });
-        Some(Self(found.collect()))
+        Self(found.collect())
     }
 }
 
 /// Normalises a registry key. Docker's client writes `https://index.docker.io/v1/` for Docker Hub.
-fn normalize_registry(registry: &str) -> String {
+pub(crate) fn normalize_registry(registry: &str) -> String {
     let rest = registry
         .split_once("://")
         .map_or(registry, |(_, rest)| rest);
@@ -167,7 +185,7 @@ pub(crate) fn credentials<'a>(
 
 /// Whether the image matches a registry key: a host, which may contain `*` wildcards, and an
 /// optional path prefix.
-fn matches_registry(registry: &str, image: &RegistryReference) -> bool {
+pub(crate) fn matches_registry(registry: &str, image: &RegistryReference) -> bool {
     let (host, path) = match registry.split_once('/') {
         Some((host, path)) => (host, Some(path)),
         None => (registry, None),
@@ -254,10 +272,14 @@ fn parse_parameters(text: &str) -> BTreeMap<String, String> {
     found
 }
 
-/// Builds the URL that issues a token for a scope.
-pub(crate) fn token_url(realm: &str, service: Option<&str>, scope: &str) -> String {
+/// Builds the URL that issues a token for these scopes.
+pub(crate) fn token_url<'a>(
+    realm: &str,
+    service: Option<&str>,
+    scopes: impl IntoIterator<Item = &'a str>,
+) -> String {
     let sign = if realm.contains('?') { '&' } else { '?' };
-    let scope = percent_encode(scope);
+    let scope = Vec::from_iter(scopes.into_iter().map(percent_encode)).join("&scope=");
     let service = service.map(|service| format!("service={}&", percent_encode(service)));
     format!("{realm}{sign}{}scope={scope}", service.unwrap_or_default())
 }
@@ -367,7 +389,7 @@ mod tests {
             Challenge::preferred(both.into_iter()),
             Some(bearer("https://a/t", None))
         );
-        let address = token_url("https://a/t", Some("r s&t"), "repository:library/a:pull");
+        let address = token_url("https://a/t", Some("r s&t"), ["repository:library/a:pull"]);
         assert_eq!(
             address,
             "https://a/t?service=r%20s%26t&scope=repository:library/a:pull"

@@ -43,7 +43,7 @@ pub(crate) struct OciDescriptor {
     pub(crate) size: u64,
     /// The platform that the referenced image is built for.
     #[serde(default)]
-    platform: Option<Platform>,
+    pub(crate) platform: Option<Platform>,
     #[serde(default)]
     annotations: Option<BTreeMap<String, String>>,
 }
@@ -193,7 +193,7 @@ impl Platform {
     /// Ranks an image's platform for this host; lower is better. Returns `None` if the image cannot
     /// run on this host.
     fn rank(&self, offered: &Self) -> Option<usize> {
-        if offered.os != self.os || offered.architecture != self.architecture {
+        if !self.has_architecture_of(offered) {
             return None;
         }
         let variants: &[&str] = match self.architecture.as_str() {
@@ -211,6 +211,12 @@ impl Platform {
         variants.iter().position(|known| *known == variant)
     }
 
+    /// Some tools write the kernel's name of the architecture.
+    fn has_architecture_of(&self, offered: &Self) -> bool {
+        let named = Self::from_rust_arch(&offered.architecture.to_lowercase().replace('-', "_"));
+        offered.os.eq_ignore_ascii_case(&self.os) && named.architecture == self.architecture
+    }
+
     fn display_name(&self) -> String {
         let Self {
             os, architecture, ..
@@ -222,8 +228,8 @@ impl Platform {
     }
 }
 
-/// Picks the image for this host from an index. If the index has only one entry and that entry
-/// names no platform, it is accepted. Its platform is checked later, from the image configuration.
+/// Picks the image for this host from an index. Otherwise the first entry that
+/// names no platform is accepted. Its platform is checked later, from the image configuration.
 ///
 /// # Errors
 /// No image matches.
@@ -240,9 +246,7 @@ pub(crate) fn select_for_platform<'a>(
     if let Some(best) = fitting.min_by_key(rank) {
         return Ok(best);
     }
-    if let [one] = offered
-        && one.platform.is_none()
-    {
+    if let Some(one) = offered.iter().find(|one| one.platform.is_none()) {
         return Ok(one);
     }
     let platforms = offered.iter().filter_map(|one| one.platform.as_ref());
@@ -321,7 +325,10 @@ impl ParsedImageConfig {
     ///
     /// # Errors
     /// It is malformed, or the image is for another platform.
-    pub(crate) fn parse(bytes: &[u8], host_platform: &Platform) -> Result<Self, ImageErrorKind> {
+    pub(crate) fn parse(
+        bytes: &[u8],
+        host_platform: Option<&Platform>,
+    ) -> Result<Self, ImageErrorKind> {
         let fields: ConfigFields = codec::from_slice(bytes).map_err(|error| {
             ImageErrorKind::Malformed(format!("its configuration cannot be read: {error}"))
         })?;
@@ -332,8 +339,8 @@ impl ParsedImageConfig {
         };
         let is_known = !platform.os.is_empty() && !platform.architecture.is_empty();
         if is_known
-            && (&platform.os, &platform.architecture)
-                != (&host_platform.os, &host_platform.architecture)
+            && let Some(host_platform) =
+                host_platform.filter(|it| !it.has_architecture_of(&platform))
         {
             return Err(ImageErrorKind::OtherPlatform {
                 offered: platform.display_name(),
@@ -526,8 +533,9 @@ mod tests {
             },
         });
         let bytes = config.to_string();
-        let found = ParsedImageConfig::parse(bytes.as_bytes(), &Platform::from_rust_arch("x86_64"))
-            .unwrap();
+        let found =
+            ParsedImageConfig::parse(bytes.as_bytes(), Some(&Platform::from_rust_arch("x86_64")))
+                .unwrap();
         let expected = ImageConfig {
             entrypoint: vec!["/run".to_owned()],
             cmd: vec![],
@@ -544,7 +552,7 @@ mod tests {
             (expected, vec![Digest::compute(b"a")])
         );
         let fault =
-            ParsedImageConfig::parse(bytes.as_bytes(), &Platform::from_rust_arch("aarch64"))
+            ParsedImageConfig::parse(bytes.as_bytes(), Some(&Platform::from_rust_arch("aarch64")))
                 .unwrap_err();
         assert!(fault.to_string().contains("is for linux/amd64"), "{fault}");
     }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use super::credential_provider::CredentialProvider;
 use super::error::ImageErrorKind;
 use super::login::{PullSecret, PullSecretContent, credentials};
 use super::name::RegistryReference;
@@ -19,6 +20,8 @@ pub struct RegistryOptions {
     pub mirrors: Vec<RegistryMirror>,
     /// The directory of private CA certificates, as `HOST[:PORT]/*.crt`.
     pub certs_dir: PathBuf,
+    /// The programs that have credentials for all tasks of this agent.
+    pub credential_providers: Vec<CredentialProvider>,
 }
 
 impl RegistryOptions {
@@ -32,6 +35,7 @@ impl Default for RegistryOptions {
             plain_http: Vec::new(),
             mirrors: Vec::new(),
             certs_dir: PathBuf::from(Self::CERTS_DIR),
+            credential_providers: Vec::new(),
         }
     }
 }
@@ -80,6 +84,8 @@ pub(crate) struct PullSource {
     pub(crate) image: RegistryReference,
     /// `user:password`.
     pub(crate) credentials: Option<String>,
+    /// Who may use the image afterwards, as in `ImageLookup`.
+    pub(crate) holders: Vec<String>,
     pub(crate) is_mirror: bool,
 }
 
@@ -106,6 +112,7 @@ impl RegistryOptions {
             sources.extend(logins.map(|login| PullSource {
                 image: image.clone(),
                 credentials: login.map(str::to_owned),
+                holders: holders(secrets, &image, login),
                 is_mirror,
             }));
         }
@@ -118,6 +125,18 @@ impl RegistryOptions {
     }
 }
 
+fn holders(secrets: &[PullSecret], image: &RegistryReference, login: Option<&str>) -> Vec<String> {
+    let has_login = |it: &&PullSecret| it.logins(image).any(|(_, own)| Some(&**own) == login);
+    let secret = secrets
+        .iter()
+        .find(has_login)
+        .filter(|it| !it.uid.is_empty());
+    let uid = secret.map(|it| it.uid.clone());
+    uid.into_iter()
+        .chain([login.unwrap_or_default().to_owned()])
+        .collect()
+}
+
 /// Returns true for a registry on loopback, where traffic cannot be intercepted.
 fn is_loopback(host: &str) -> bool {
     let name = match host.rsplit_once(':') {
@@ -128,13 +147,14 @@ fn is_loopback(host: &str) -> bool {
     name == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
-/// Adds to a registry's refusal what became of each of the task's Secrets.
+/// Adds to a registry's refusal what became of each of the task's Secrets, and why providers have failed.
 pub(crate) fn explain_refusal(
     error: ImageErrorKind,
     image: &RegistryReference,
     secrets: &[PullSecret],
+    provider_failures: &[String],
 ) -> ImageErrorKind {
-    if secrets.is_empty() || !error.is_refusal() {
+    if secrets.is_empty() && provider_failures.is_empty() || !error.is_refusal() {
         return error;
     }
     let describe = |secret: &PullSecret| {
@@ -148,8 +168,13 @@ pub(crate) fn explain_refusal(
     let is_missing = |secret: &PullSecret| secret.content == PullSecretContent::Missing;
     ImageErrorKind::WithSecrets {
         refusal: Box::new(error),
-        secrets: secrets.iter().map(describe).collect::<Vec<_>>().join("; "),
-        is_missing: secrets.iter().any(is_missing),
+        secrets: secrets
+            .iter()
+            .map(describe)
+            .chain(provider_failures.iter().cloned())
+            .collect::<Vec<_>>()
+            .join("; "),
+        is_missing: secrets.iter().any(is_missing) || !provider_failures.is_empty(),
     }
 }
 

@@ -88,6 +88,7 @@ impl ConfigSources {
             let invalid = || VolumeConfigError::Invalid(format!("the secret {name} is not Base64"));
             let bytes = codec::from_value(&serde_json::json!(keys)).ok();
             let secret = ConfigData {
+                uid: String::new(),
                 text: BTreeMap::new(),
                 bytes: bytes.ok_or_else(invalid)?,
             };
@@ -145,11 +146,15 @@ impl ConfigSources {
             let Ok(Some(secret)) = self.object(ConfigObjectKind::Secret, name, None) else {
                 return PullSecret {
                     name: name.clone(),
+                    uid: String::new(),
                     content: PullSecretContent::Missing,
                 };
             };
             let config = value(secret, ".dockercfg").or(value(secret, ".dockerconfigjson"));
-            PullSecret::parse(name, config.unwrap_or_default())
+            PullSecret {
+                uid: secret.uid.clone(),
+                ..PullSecret::parse(name, config.unwrap_or_default())
+            }
         };
         let named = names.iter().filter(|name| !name.is_empty());
         named.map(read).collect()

@@ -16,10 +16,12 @@ fn sources() -> ConfigSources {
     let word = |text: &str| text.to_owned();
     let binary = ByteString(vec![0xff, 0]);
     let map = ConfigData {
+        uid: String::new(),
         text: [(word("A"), word("a")), (word("app.conf"), word("x=1"))].into(),
         bytes: [(word("BIN"), binary.clone())].into(),
     };
     let secret = ConfigData {
+        uid: String::new(),
         text: BTreeMap::new(),
         bytes: [
             (word("PASSWORD"), ByteString(b"$(A)".to_vec())),
@@ -29,6 +31,7 @@ fn sources() -> ConfigSources {
         .into(),
     };
     let old = ConfigData {
+        uid: String::new(),
         text: BTreeMap::new(),
         bytes: [(word(".dockercfg"), ByteString(b"{}".to_vec()))].into(),
     };

@@ -4,7 +4,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use ::agent::{RegistryMirror, RegistryOptions};
+use ::agent::{CredentialProvider, RegistryMirror, RegistryOptions};
+
+use crate::exit::{CliError, CliResult};
 
 /// How an agent reaches image registries.
 #[derive(Debug, clap::Args)]
@@ -33,6 +35,22 @@ pub(crate) struct RegistryFlags {
         value_name = "DIR"
     )]
     registry_certs: PathBuf,
+    /// A kubelet's CredentialProviderConfig, whose programs return credentials for registries
+    #[arg(
+        long,
+        env = "STOA_IMAGE_CREDENTIAL_PROVIDER_CONFIG",
+        value_name = "FILE",
+        requires = "image_credential_provider_bin_dir"
+    )]
+    image_credential_provider_config: Option<PathBuf>,
+    /// Directory with those programs
+    #[arg(
+        long,
+        env = "STOA_IMAGE_CREDENTIAL_PROVIDER_BIN_DIR",
+        value_name = "DIR",
+        requires = "image_credential_provider_config"
+    )]
+    image_credential_provider_bin_dir: Option<PathBuf>,
 }
 
 /// A mirror, and the text that it was parsed from.
@@ -48,11 +66,37 @@ impl FromStr for MirrorFlag {
 }
 
 impl RegistryFlags {
-    pub(super) fn into_options(self) -> RegistryOptions {
-        RegistryOptions {
+    pub(super) fn into_options(self) -> CliResult<RegistryOptions> {
+        Ok(RegistryOptions {
+            credential_providers: self.credential_providers()?,
             plain_http: self.plain_registry,
             mirrors: self.registry_mirror.into_iter().map(|it| it.0).collect(),
             certs_dir: self.registry_certs,
+        })
+    }
+
+    fn credential_providers(&self) -> CliResult<Vec<CredentialProvider>> {
+        let (Some(file), Some(dir)) = (
+            &self.image_credential_provider_config,
+            &self.image_credential_provider_bin_dir,
+        ) else {
+            return Ok(Vec::new());
+        };
+        let unusable = || {
+            CliError::usage(format!(
+                "cannot use --image-credential-provider-config {}",
+                file.display()
+            ))
+        };
+        let text = std::fs::read(file).map_err(|error| unusable().with_cause(error))?;
+        let all = CredentialProvider::parse_config(&text, &std::path::absolute(dir)?)
+            .map_err(|error| unusable().with_cause(error))?;
+        match all.iter().find(|it| !it.program.is_file()) {
+            Some(missing) => {
+                Err(unusable()
+                    .with_cause(format!("there is no program {}", missing.program.display())))
+            }
+            None => Ok(all),
         }
     }
 
@@ -66,12 +110,24 @@ impl RegistryFlags {
             .registry_mirror
             .iter()
             .map(|it| format!("--registry-mirror={}", it.1));
-        let mut certs = OsString::from("--registry-certs=");
-        certs.push(&self.registry_certs);
+        let paths = [
+            ("--registry-certs=", Some(&self.registry_certs)),
+            (
+                "--image-credential-provider-config=",
+                self.image_credential_provider_config.as_ref(),
+            ),
+            (
+                "--image-credential-provider-bin-dir=",
+                self.image_credential_provider_bin_dir.as_ref(),
+            ),
+        ];
+        let paths = paths.into_iter().filter_map(|(flag, path)| {
+            Some(OsString::from_iter([flag.as_ref(), path?.as_os_str()]))
+        });
         plain
             .chain(mirrors)
             .map(OsString::from)
-            .chain([certs])
+            .chain(paths)
             .collect()
     }
 }

@@ -78,6 +78,9 @@ pub struct ConfigData {
     /// `binaryData` of a ConfigMap, or `data` of a Secret.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub bytes: BTreeMap<String, ByteString>,
+    /// The uid of a pull Secret.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub uid: String,
 }
 
 /// Shows only the keys, so that Secret values never reach a log.

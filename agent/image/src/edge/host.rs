@@ -40,9 +40,9 @@ const fn amd64_level() -> Option<u8> {
     None
 }
 
-/// Reads the certificates of the `*.crt` files in a registry's directory, in DER. They are read for
+/// Reads the certificates of the `*.crt` files in a registry's directory. They are read for
 /// every pull, so that a new CA needs no restart.
-pub(super) fn private_cas(dir: &Path) -> Result<Vec<Vec<u8>>, ImageErrorKind> {
+pub(super) fn private_cas(dir: &Path) -> Result<Vec<CertificateDer<'static>>, ImageErrorKind> {
     let unreadable = |path: &Path, reason: String| {
         let path = path.display();
         ImageErrorKind::Host(format!("the agent cannot read the CA in {path}: {reason}"))
@@ -60,7 +60,7 @@ pub(super) fn private_cas(dir: &Path) -> Result<Vec<Vec<u8>>, ImageErrorKind> {
         if read.is_empty() {
             return Err(unreadable(&path, "it has no PEM certificate".to_owned()));
         }
-        found.extend(read.iter().map(|one| one.to_vec()));
+        found.extend(read);
     }
     Ok(found)
 }

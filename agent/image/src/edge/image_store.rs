@@ -12,6 +12,7 @@
 //! - `drafts/`: entries that are being created or deleted. Emptied when the agent starts.
 
 mod loaded;
+mod names;
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -22,7 +23,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use manifests::codec;
 use runtime::RunId;
 use runtime::container_spec::UnpackedImage;
 use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
@@ -118,22 +118,6 @@ impl ImageStore {
         StagingPath(self.dir.join("drafts").join(number.to_string()))
     }
 
-    /// Returns the record of an image reference.
-    pub(super) fn record(&self, key: &str) -> Option<ImageNameRecord> {
-        let bytes = fs::read(self.dir.join("names").join(key)).ok()?;
-        codec::from_slice(&bytes).ok()
-    }
-
-    /// Records the image that a reference resolves to, at the end of a pull. The image is then
-    /// durable, so that its Pods start after a power cut even if the registry does not.
-    pub(super) fn write_record(&self, key: &str, record: &ImageNameRecord) -> io::Result<()> {
-        let bytes = serde_json::to_vec(record)?;
-        let name = self.dir.join("names").join(key);
-        self.write(&name, &bytes)?;
-        File::open(name)?.sync_all()?;
-        File::open(self.configs_dir().join(record.id.hex()))?.sync_all()
-    }
-
     /// Returns an image if it is complete, and marks it as used by the run.
     pub(super) fn acquire(
         &self,
@@ -185,11 +169,13 @@ impl ImageStore {
         self.dir.join("layers").join(chain.hex())
     }
 
-    /// Returns true if a pull with this access key may use a stored layer without downloading it.
+    /// Returns true if a pull with these access keys may use a stored layer without downloading it.
     /// Anyone can name the digest of a private layer in an image on their own registry.
-    pub(super) fn may_reuse(&self, chain: &Digest, access_key: Option<&str>) -> bool {
+    pub(super) fn may_reuse(&self, chain: &Digest, access_keys: &[String]) -> bool {
         let dir = self.dir.join("access").join(chain.hex());
-        access_key.is_none_or(|key| dir.join(PUBLIC_ACCESS).exists() || dir.join(key).exists())
+        access_keys.is_empty()
+            || dir.join(PUBLIC_ACCESS).exists()
+            || access_keys.iter().any(|key| dir.join(key).exists())
     }
 
     /// Records that a pull with this access key has downloaded and verified a layer. A record that
@@ -235,6 +221,15 @@ impl ImageStore {
         // holding `refs_lock`.
         drop(detached);
         Ok(())
+    }
+
+    /// Removes the older unused images. Returns false if there are none.
+    pub(super) fn free_space(&self) -> io::Result<bool> {
+        let before = self.list_dir("configs")?;
+        self.collect_garbage(ImageGcPressure::Pull, &[])?;
+        Ok(before
+            .iter()
+            .any(|id| !self.configs_dir().join(id).exists()))
     }
 
     /// Removes unused images and moves their unreferenced layers to staging paths.
@@ -327,7 +322,7 @@ impl ImageStore {
     /// Returns an image's config, or `None` if it is missing or does not match its digest.
     fn config(&self, id: &Digest) -> Option<ParsedImageConfig> {
         let bytes = fs::read(self.configs_dir().join(id.hex())).ok()?;
-        let config = ParsedImageConfig::parse(&bytes, &self.platform).ok();
+        let config = ParsedImageConfig::parse(&bytes, None).ok();
         config.filter(|_| Digest::compute(&bytes) == *id)
     }
 

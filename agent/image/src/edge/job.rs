@@ -31,6 +31,9 @@ use crate::fetch::progress::{FetchProgress, FetchStage};
 /// Maximum number of layers of one image fetched concurrently.
 const CONCURRENCY: usize = 4;
 
+/// The usual space for a download and its unpacked files, as a multiple of the download.
+const SPACE_PER_PACKED_BYTE: u64 = 3;
+
 /// State shared by all layer fetches of one image.
 pub(super) struct LayerPullJob {
     pub(super) store: Arc<ImageStore>,
@@ -63,8 +66,38 @@ impl Drop for StagedLayer {
 }
 
 impl LayerPullJob {
-    /// Fetches all missing layers.
+    /// Fetches all missing layers, and removes unused images if the disk space is short.
     pub(super) async fn run(self: &Arc<Self>) -> Result<(), ImageErrorKind> {
+        let layers = chain_ids(&self.image.diff_ids)
+            .into_iter()
+            .zip(self.image.origin.sizes());
+        let missing = layers.filter(|(chain, _)| !self.store.layer_path(chain).exists());
+        let sizes = Vec::from_iter(missing.map(|(_, size)| size));
+        let packed = sizes.iter().copied().fold(0, u64::saturating_add);
+        let needed = packed.saturating_mul(SPACE_PER_PACKED_BYTE);
+        while self.budget.check_fits(needed).is_err() && self.free_space().await {}
+        // A download stays until it is unpacked. One that cannot fit must not fill the disk first.
+        if let (LayerOrigin::Registry(..), Some(largest)) = (&self.image.origin, sizes.iter().max())
+        {
+            let fits = self.budget.check_fits(largest.saturating_mul(2));
+            fits.map_err(|error| self.image_error(&error))?;
+        }
+        loop {
+            let fetched = self.fetch_missing().await;
+            if !matches!(fetched, Err(ImageErrorKind::NoSpace { .. })) || !self.free_space().await {
+                return fetched;
+            }
+        }
+    }
+
+    /// Returns false if no image is unused.
+    async fn free_space(&self) -> bool {
+        with_store(&self.store, ImageStore::free_space)
+            .await
+            .unwrap_or(false)
+    }
+
+    async fn fetch_missing(self: &Arc<Self>) -> Result<(), ImageErrorKind> {
         let chains = chain_ids(&self.image.diff_ids);
         let pending = stream::iter(chains.clone().into_iter().enumerate());
         let pending = pending.map(|(index, chain)| {
@@ -93,9 +126,9 @@ impl LayerPullJob {
         chain: &Digest,
     ) -> Result<Option<StagedLayer>, ImageErrorKind> {
         let lock = self.layer_locks.lock(chain.hex()).await;
-        let (own, key) = (chain.clone(), self.image.origin.access_key());
+        let (own, keys) = (chain.clone(), self.image.origin.access_keys());
         let found = with_store(&self.store, move |store| {
-            let may_reuse = store.may_reuse(&own, key.as_deref());
+            let may_reuse = store.may_reuse(&own, &keys);
             Ok((store.layer_path(&own).is_dir(), may_reuse))
         });
         let found = found.await.map_err(ImageErrorKind::host("look up a layer"));
@@ -106,7 +139,7 @@ impl LayerPullJob {
         // The check of a stored layer needs no lock, and a slow registry must not delay other pulls.
         let lock = (!is_stored).then_some(lock);
         let unpacked = self.unpack_layer(index, lock).await?;
-        if let Some(key) = self.image.origin.access_key() {
+        for key in self.image.origin.access_keys() {
             let own = chain.clone();
             let noted = with_store(&self.store, move |store| store.allow_reuse(&own, &key)).await;
             noted.map_err(ImageErrorKind::host("store a layer"))?;

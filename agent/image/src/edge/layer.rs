@@ -114,8 +114,10 @@ impl LayerUnpacker<'_> {
             }
             LayerEntry::File(path) if is_node(entry.kind) => self.create_node(&path, entry),
             LayerEntry::File(path) => return self.write_file(&path, entry, tar),
-            LayerEntry::Whiteout(path) => self.root.whiteout(&path),
-            LayerEntry::Opaque(path) => self.root.make_opaque(&path),
+            LayerEntry::Whiteout(path) => self.root.whiteout(&path).or_else(ignore_replaced_parent),
+            LayerEntry::Opaque(path) => {
+                self.root.make_opaque(&path).or_else(ignore_replaced_parent)
+            }
             LayerEntry::Ignored => Ok(()),
         };
         created.map_err(|error| write_error(&entry.path, error))
@@ -193,6 +195,15 @@ fn write_error(path: &Path, error: io::Error) -> FetchError {
         }
         Some(_) | None => FetchError::disk(format!("write {path} of a layer"))(error),
     }
+}
+
+/// Some builders replace a directory by a symlink or a file, and then add whiteouts for what it contained.
+fn ignore_replaced_parent(error: io::Error) -> io::Result<()> {
+    let is_replaced = matches!(
+        error.kind(),
+        ErrorKind::AlreadyExists | ErrorKind::NotADirectory
+    );
+    if is_replaced { Ok(()) } else { Err(error) }
 }
 
 /// A reader that computes the digest of the data it reads. Reads fail once the pull is cancelled.

@@ -171,7 +171,7 @@ impl LocalImageSource {
             files.push((name, size));
         }
         let origin = LayerOrigin::Local(Arc::clone(self), files);
-        ResolvedImage::new(bytes, platform, None, origin)
+        ResolvedImage::new(bytes, Some(platform), None, origin)
     }
 
     /// Opens a file in the directory or archive.

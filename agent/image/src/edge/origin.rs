@@ -37,12 +37,12 @@ pub(super) enum LayerOrigin {
 }
 
 impl LayerOrigin {
-    /// Returns the key under which the image store records the layers that were downloaded. Returns
-    /// `None` for a local image, whose user may read the host's files and thus every layer.
-    pub(super) fn access_key(&self) -> Option<String> {
+    /// Returns the keys under which the image store records the layers that were downloaded. Returns
+    /// none for a local image, whose user may read the host's files and thus every layer.
+    pub(super) fn access_keys(&self) -> Vec<String> {
         match self {
-            Self::Registry(registry, _) => Some(registry.access_key()),
-            Self::Local(..) => None,
+            Self::Registry(registry, _) => registry.access_keys(),
+            Self::Local(..) => Vec::new(),
         }
     }
 
@@ -58,10 +58,10 @@ impl LayerOrigin {
 impl ResolvedImage {
     /// Returns true if this pull may take all its layers from the store, without a download.
     pub(super) async fn may_reuse_layers(&self, store: &Arc<ImageStore>) -> bool {
-        let (chains, key) = (chain_ids(&self.diff_ids), self.origin.access_key());
+        let (chains, keys) = (chain_ids(&self.diff_ids), self.origin.access_keys());
         let allowed = with_store(store, move |store| {
             let mut chains = chains.iter();
-            Ok(chains.all(|chain| store.may_reuse(chain, key.as_deref())))
+            Ok(chains.all(|chain| store.may_reuse(chain, &keys)))
         });
         allowed.await.unwrap_or(false)
     }
@@ -72,7 +72,7 @@ impl ResolvedImage {
     /// The config is corrupt or for another platform.
     pub(super) fn new(
         config_json: Vec<u8>,
-        platform: &Platform,
+        platform: Option<&Platform>,
         resolved_digest: Option<Digest>,
         origin: LayerOrigin,
     ) -> Result<Self, ImageErrorKind> {

@@ -3,25 +3,29 @@
 //! See <https://github.com/opencontainers/distribution-spec/blob/main/spec.md> and, for token
 //! authentication, <https://distribution.github.io/distribution/spec/auth/token/>.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use client::edge::outgoing::REDIRECTS_MAX;
 use http::header::{ACCEPT, HeaderMap, WWW_AUTHENTICATE};
 use http::{Request, Response, StatusCode};
-use kube::client::Body;
+use hyper::body::Incoming;
 use tokio::time::sleep;
 use tracing::debug;
 
 use super::origin::{LayerOrigin, ResolvedImage, verify_digest};
 use crate::digest::Digest;
-use crate::edge::fetch::download::{DownloadRequest, Downloader, REDIRECTS_MAX, follow_redirect};
+use crate::edge::fetch::download::{
+    DownloadRequest, Downloader, classify_response, follow_redirect,
+};
 use crate::edge::fetch::sink::DownloadSink;
 use crate::error::ImageErrorKind;
 use crate::fetch::address::FetchUrl;
 use crate::fetch::error::FetchError;
-use crate::fetch::response::{DownloadAction, classify, status_error};
-use crate::image_store::access_key;
+use crate::fetch::response::DownloadAction;
+use crate::image_store::access_keys;
 use crate::login::{Challenge, parse_token, token_url};
 use crate::manifest::{
     ACCEPT_HEADER, DOCUMENT_MAX, ImageDocument, ImageManifest, Platform, select_for_platform,
@@ -93,7 +97,7 @@ impl RegistryClient {
         };
         let response = self
             .downloader
-            .send(&address, Request::get(address.path()))
+            .send(&address, Request::get(address.uri()))
             .await;
         // HTTPS servers respond to a plain HTTP request with 400.
         let is_secure = response.is_ok_and(|response| response.status() == StatusCode::BAD_REQUEST);
@@ -120,7 +124,7 @@ impl RegistryClient {
     ) -> Result<ResolvedImage, ImageErrorKind> {
         let mut wanted = self.image.digest.clone();
         let mut path = self.image.digest_or_tag();
-        let mut version = None;
+        let (mut version, mut unchecked) = (None, Some(platform));
         for _ in 0..=INDEXES_MAX {
             let bytes = self.read(&format!("manifests/{path}")).await?;
             if let Some(wanted) = &wanted {
@@ -132,10 +136,13 @@ impl RegistryClient {
                     let bytes = self.read(&format!("blobs/{}", config.digest)).await?;
                     verify_digest("its configuration", &bytes, &config.digest)?;
                     let origin = LayerOrigin::Registry(Box::new(self), layers);
-                    return ResolvedImage::new(bytes, platform, version, origin);
+                    return ResolvedImage::new(bytes, unchecked, version, origin);
                 }
                 ImageDocument::Index(images) => {
-                    let digest = select_for_platform(&images, platform)?.digest.clone();
+                    let entry = select_for_platform(&images, platform)?;
+                    // As in containerd, the index overrules the configuration.
+                    unchecked = unchecked.filter(|_| entry.platform.is_none());
+                    let digest = entry.digest.clone();
                     path = digest.to_string();
                     wanted = Some(digest);
                 }
@@ -153,19 +160,24 @@ impl RegistryClient {
         sink: &mut DownloadSink,
     ) -> Result<(), FetchError> {
         let path = format!("blobs/{digest}");
-        let first = self.attempt(&self.object_url(&path)?, sink).await;
-        if !matches!(first, Err(FetchError::HttpStatus(StatusCode::UNAUTHORIZED))) {
-            return first;
+        let (mut address, mut renewed_at) = (self.object_url(&path)?, None);
+        loop {
+            match self.attempt(&address, sink).await {
+                Err(FetchError::HttpStatus(failure))
+                    if failure.status == StatusCode::UNAUTHORIZED
+                        && renewed_at < Some(sink.received()) => {}
+                ended => return ended,
+            }
+            // The bearer token may have expired, as tokens last only minutes, or the target of a
+            // redirect needs its own. A HEAD request returns the challenge needed to get one.
+            renewed_at = Some(sink.received());
+            address = self.request_object(&path, true).await?.1;
         }
-        // The bearer token may have expired, as tokens last only minutes, or the target of a
-        // redirect needs its own. A HEAD request returns the challenge needed to get one.
-        let (_, authenticated) = self.request_object(&path, true).await?;
-        self.attempt(&authenticated, sink).await
     }
 
-    /// Returns the key of the pulls that can download what this client can.
-    pub(super) fn access_key(&self) -> String {
-        access_key(&self.image.host, self.credentials.as_deref())
+    /// Returns the keys of the pulls that can download what this client can.
+    pub(super) fn access_keys(&self) -> Vec<String> {
+        access_keys(&self.image, self.credentials.as_deref())
     }
 
     /// Converts a download error into an image pull error.
@@ -212,7 +224,7 @@ impl RegistryClient {
         &self,
         path: &str,
         only_head: bool,
-    ) -> Result<(Response<Body>, FetchUrl), FetchError> {
+    ) -> Result<(Response<Incoming>, FetchUrl), FetchError> {
         let mut address = self.object_url(path)?;
         let mut authenticated = address.clone();
         for redirects in 0..=REDIRECTS_MAX {
@@ -224,16 +236,17 @@ impl RegistryClient {
                 authenticated.clone_from(&address);
                 response = self.send(&address, only_head).await?;
             }
-            let status = response.status();
-            match classify(status, response.headers(), 0)? {
+            let (action, response) = classify_response(response, 0).await?;
+            match action {
                 DownloadAction::Start(_) => return Ok((response, authenticated)),
                 DownloadAction::Redirect(place) => {
-                    address = follow_redirect(&address, &place, false)?;
+                    // A tag has no colon.
+                    address = follow_redirect(&address, &place, path.contains(':'))?;
                 }
                 DownloadAction::Resume(_)
                 | DownloadAction::Restart
                 | DownloadAction::NotModified => {
-                    return Err(FetchError::HttpStatus(status));
+                    return Err(FetchError::HttpStatus(response.status().into()));
                 }
             }
         }
@@ -245,11 +258,11 @@ impl RegistryClient {
         &self,
         address: &FetchUrl,
         only_head: bool,
-    ) -> Result<Response<Body>, FetchError> {
+    ) -> Result<Response<Incoming>, FetchError> {
         let request = if only_head {
-            Request::head(address.path())
+            Request::head(address.uri())
         } else {
-            Request::get(address.path())
+            Request::get(address.uri())
         };
         let request = request.header(ACCEPT, ACCEPT_HEADER);
         self.downloader.send(address, request).await
@@ -267,7 +280,7 @@ impl RegistryClient {
         let credentials = self.credentials.clone().filter(|_| is_registry);
         let (user, token) = match challenge {
             Challenge::Basic if credentials.is_none() => {
-                return Err(FetchError::HttpStatus(StatusCode::UNAUTHORIZED));
+                return Err(FetchError::HttpStatus(StatusCode::UNAUTHORIZED.into()));
             }
             Challenge::Basic => (credentials, None),
             Challenge::Bearer {
@@ -275,10 +288,14 @@ impl RegistryClient {
                 service,
                 scope,
             } => {
-                // After a redirect, the repository may have another name.
-                let scope = scope.filter(|_| is_redirected);
-                let own = || format!("repository:{}:pull", self.image.repository);
-                let url = token_url(&realm, service.as_deref(), &scope.unwrap_or_else(own));
+                // The challenge may name another repository. After a redirect, only that one exists.
+                let own = format!("repository:{}:pull", self.image.repository);
+                let mut scopes =
+                    BTreeSet::from_iter(scope.iter().flat_map(|it| it.split_whitespace()));
+                if !is_redirected || scopes.is_empty() {
+                    scopes.insert(&own);
+                }
+                let url = token_url(&realm, service.as_deref(), scopes);
                 (None, Some(self.fetch_token(&url, credentials).await?))
             }
         };
@@ -300,21 +317,19 @@ impl RegistryClient {
                 "refusing to send credentials to {address} over plain HTTP"
             )));
         }
-        let address = address.with_credentials(credentials);
-        let response = self
-            .downloader
-            .send(&address, Request::get(address.path()))
-            .await?;
-        if response.status() != StatusCode::OK {
-            return Err(status_error(response.status(), response.headers()));
+        let mut address = address.with_credentials(credentials);
+        for _ in 0..=REDIRECTS_MAX {
+            let response = self.downloader.send(&address, Request::get(address.uri()));
+            let (action, response) = classify_response(response.await?, 0).await?;
+            if let DownloadAction::Redirect(location) = action {
+                address = follow_redirect(&address, &location, false)?;
+                continue;
+            }
+            let bytes = self.downloader.read(response.into_body(), TOKEN_BYTES_MAX);
+            let none = || FetchError::Invalid(format!("{address} returned no token"));
+            return parse_token(&bytes.await?).ok_or_else(none);
         }
-        let bytes = self
-            .downloader
-            .read(response.into_body(), TOKEN_BYTES_MAX)
-            .await?;
-        let token = parse_token(&bytes);
-        let none = || FetchError::Invalid(format!("{address} returned no token"));
-        token.ok_or_else(none)
+        Err(FetchError::Invalid("too many redirects".to_owned()))
     }
 
     /// Returns the URL of a manifest or blob.

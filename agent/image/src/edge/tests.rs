@@ -4,18 +4,22 @@
 
 mod load;
 mod registries;
+mod stored;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Mutex;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use runtime::RunSpec;
+use rustix::process::geteuid;
 use serde_json::{Value, json};
 use tar::{Builder, Header};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};

@@ -4,6 +4,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use client::edge::outgoing::resolve_location;
 use http::Uri;
 use manifests::validate::uris::redacted;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
@@ -98,6 +99,11 @@ impl FetchUrl {
         (host, self.uri.port_u16().unwrap_or(default))
     }
 
+    /// Returns the URL without its credentials.
+    pub(crate) const fn uri(&self) -> &Uri {
+        &self.uri
+    }
+
     /// Returns the path and query for the request line.
     pub fn path(&self) -> &str {
         let path = self.uri.path_and_query();
@@ -128,25 +134,7 @@ impl FetchUrl {
     /// # Errors
     /// A description of what is invalid in the location.
     pub fn resolve_redirect(&self, location: &str) -> Result<Self, String> {
-        let server = self.origin();
-        let server = server.trim_end_matches('/');
-        let path = self.uri.path();
-        let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'-' | b'.');
-        let scheme = location.split_once("://").map(|(scheme, _)| scheme);
-        let next = if scheme.is_some_and(|scheme| scheme.bytes().all(plain)) {
-            location.to_owned()
-        } else if location.starts_with("//") {
-            let scheme = self.uri.scheme_str().unwrap_or_default();
-            format!("{scheme}:{location}")
-        } else if location.starts_with('/') {
-            format!("{server}{location}")
-        } else if location.starts_with('?') {
-            format!("{server}{path}{location}")
-        } else {
-            let dir = path.rsplit_once('/').map_or("", |(dir, _)| dir);
-            format!("{server}{dir}/{location}")
-        };
-        let mut next = Self::parse(&next)?;
+        let mut next = Self::parse(&resolve_location(&self.uri, location))?;
         if next.credentials.is_none() && next.origin() == self.origin() {
             next.credentials.clone_from(&self.credentials);
             next.token.clone_from(&self.token);

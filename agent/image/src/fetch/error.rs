@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use client::edge::outgoing::FailedResponse;
 use http::StatusCode;
 
 /// Why a file could not be fetched.
@@ -13,7 +14,7 @@ pub(crate) enum FetchError {
     Invalid(String),
     /// The server responded with an unexpected status.
     #[error("the server returned {code}{hint}", code = .0, hint = hint(.0))]
-    HttpStatus(StatusCode),
+    HttpStatus(FailedResponse),
     /// The server is overloaded or limits the request rate, and has sent `Retry-After`.
     #[error("the server returned {status}, and requests a retry in {} s", after.as_secs())]
     RetryLater {
@@ -97,7 +98,7 @@ impl FetchError {
     /// Whether a retry may succeed.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
-            Self::HttpStatus(status) | Self::RetryLater { status, .. } => {
+            Self::HttpStatus(FailedResponse { status, .. }) | Self::RetryLater { status, .. } => {
                 matches!(status.as_u16(), 408 | 425 | 429 | 500 | 502..=504)
             }
             Self::Unreachable(_) | Self::Stalled(_) | Self::Interrupted { .. } => true,
@@ -113,8 +114,8 @@ impl FetchError {
 }
 
 /// Returns advice for the user about an HTTP status.
-fn hint(status: &StatusCode) -> &'static str {
-    match status.as_u16() {
+fn hint(failure: &FailedResponse) -> &'static str {
+    match failure.status.as_u16() {
         401 | 403 => {
             "; it requires valid credentials, which can be given in the URL: \
              https://USER:PASSWORD@HOST/PATH"
@@ -134,7 +135,7 @@ mod tests {
 
     #[test]
     fn only_transient_errors_are_retried() {
-        let responded = |code| FetchError::HttpStatus(StatusCode::from_u16(code).unwrap());
+        let responded = |code| FetchError::HttpStatus(StatusCode::from_u16(code).unwrap().into());
         for (code, expected) in [
             (404, false),
             (403, false),

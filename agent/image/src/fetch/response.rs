@@ -103,7 +103,7 @@ pub(crate) fn classify(
 }
 
 /// Returns the error for a response with an unexpected status.
-pub(crate) fn status_error(status: StatusCode, headers: &HeaderMap) -> FetchError {
+fn status_error(status: StatusCode, headers: &HeaderMap) -> FetchError {
     let is_busy = [
         StatusCode::TOO_MANY_REQUESTS,
         StatusCode::SERVICE_UNAVAILABLE,
@@ -111,7 +111,7 @@ pub(crate) fn status_error(status: StatusCode, headers: &HeaderMap) -> FetchErro
     .contains(&status);
     match retry_after(headers).filter(|_| is_busy) {
         Some(after) => FetchError::RetryLater { status, after },
-        None => FetchError::HttpStatus(status),
+        None => FetchError::HttpStatus(status.into()),
     }
 }
 

@@ -55,6 +55,7 @@ fn client(store: &FakeConfigStore) -> LazyClient {
 
 fn put(store: &FakeConfigStore, name: &str, text: &str) {
     let data = ConfigData {
+        uid: String::new(),
         text: [("k".to_owned(), text.to_owned())].into(),
         ..ConfigData::default()
     };

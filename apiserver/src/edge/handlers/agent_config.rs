@@ -212,10 +212,12 @@ impl ConfigResponseBuilder<'_> {
             if bytes > TASK_BYTES_MAX {
                 return false;
             }
-            found.insert(
-                own,
-                config_data(plural, &object::decode(&self.vault.open(item))),
-            );
+            let object = object::decode(&self.vault.open(item));
+            let mut data = config_data(plural, &object);
+            if data.bytes.keys().any(|key| key.starts_with(".docker")) {
+                metadata::text(&object, "uid").clone_into(&mut data.uid);
+            }
+            found.insert(own, data);
         }
         self.bytes += bytes;
         self.objects.extend(found);
@@ -239,11 +241,13 @@ pub(super) fn config_data(plural: &str, object: &Value) -> ConfigData {
         return ConfigData {
             text: BTreeMap::new(),
             bytes: field_or_default(object, "data"),
+            uid: String::new(),
         };
     }
     ConfigData {
         text: field_or_default(object, "data"),
         bytes: field_or_default(object, "binaryData"),
+        uid: String::new(),
     }
 }
 

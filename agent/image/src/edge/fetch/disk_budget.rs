@@ -96,10 +96,10 @@ impl DiskBudget {
         let mut usage = measure(&self.dir).map_err(FetchError::disk(what))?;
         let free = usage.free_bytes;
         usage.free_bytes = free.saturating_sub(more);
-        match shortage(usage, self.min_free, false) {
-            Some(_) => Err(FetchError::NoSpace { free }),
-            None => Ok(()),
+        if more > free || shortage(usage, self.min_free, false).is_some() {
+            return Err(FetchError::NoSpace { free });
         }
+        Ok(())
     }
 }
 

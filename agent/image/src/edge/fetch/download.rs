@@ -1,19 +1,18 @@
 //! HTTP downloads, with redirects, retries and resumption by range request.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::edge::proxy;
+use client::edge::outgoing::{
+    FailedResponse, OutgoingClient, OutgoingError, REDIRECTS_MAX, ServerTrust,
+};
 use client::error_chain;
-use client::proxy::ProxyProtocol;
 use http::header::{ACCEPT, AUTHORIZATION, IF_RANGE, RANGE, USER_AGENT, VIA};
-use http::{Request, Response, Uri, request};
-use http_body_util::{BodyExt, Limited};
-use kube::client::Body;
-use kube::{Client, Config};
-use rustls::RootCertStore;
+use http::{Request, Response, request};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use rustls_pki_types::CertificateDer;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
@@ -41,12 +40,8 @@ impl Default for DownloadTimeouts {
     }
 }
 
-/// Maximum number of redirects, as in Go's HTTP client.
-pub(crate) const REDIRECTS_MAX: usize = 10;
-
-/// The retry count is reset when a download attempt receives at least this many bytes, since large
-/// downloads are interrupted more often.
-const RETRY_RESET_BYTES: u64 = 16 << 20;
+/// A download that has got this much further is resumed without a delay.
+const IMMEDIATE_RETRY_BYTES: u64 = 256 << 10;
 
 /// A request to download one file.
 #[derive(Clone, Copy, Debug)]
@@ -69,14 +64,12 @@ pub(crate) enum DownloadOutcome {
     File(HttpValidators),
 }
 
-/// HTTP clients, one per server, shared by the downloads of one run.
+/// The HTTP client of the downloads of one run.
 pub(crate) struct Downloader {
     timeouts: DownloadTimeouts,
     /// Download concurrency limits, shared by all runs.
     slots: Arc<TransferSlots>,
-    clients: Mutex<BTreeMap<String, Client>>,
-    /// CA certificates in DER to trust in addition to the host's.
-    private_cas: Vec<Vec<u8>>,
+    client: OutgoingClient,
 }
 
 impl Downloader {
@@ -84,15 +77,14 @@ impl Downloader {
         Self {
             timeouts,
             slots,
-            clients: Mutex::default(),
-            private_cas: Vec::new(),
+            client: OutgoingClient::new(ServerTrust::host_and(Vec::new())),
         }
     }
 
-    /// Also trusts these CA certificates, which are in DER.
-    pub(crate) fn with_private_cas(self, private_cas: Vec<Vec<u8>>) -> Self {
+    /// Also trusts these certificates. A private registry may redirect to storage with a public one.
+    pub(crate) fn with_private_cas(self, private_cas: Vec<CertificateDer<'static>>) -> Self {
         Self {
-            private_cas,
+            client: OutgoingClient::new(ServerTrust::host_and(private_cas)),
             ..self
         }
     }
@@ -104,13 +96,15 @@ impl Downloader {
         sink: &mut DownloadSink,
     ) -> Result<DownloadOutcome, FetchError> {
         let (mut validators, mut failures) = (HttpValidators::default(), 0);
+        let mut furthest = sink.received();
         loop {
-            let before = sink.received();
             let error = match self.attempt(request, &mut validators, sink).await {
                 Ok(got) => return Ok(got),
                 Err(error) => error,
             };
-            if sink.received().saturating_sub(before) >= RETRY_RESET_BYTES {
+            let progress = sink.received().saturating_sub(furthest);
+            furthest += progress;
+            if progress > 0 {
                 failures = 0;
             }
             // Do not retry an unresponsive server if a cached copy can be used instead.
@@ -122,7 +116,9 @@ impl Downloader {
             };
             debug!(address = %request.address, %error, "retrying download");
             failures += 1;
-            sleep(delay).await;
+            if progress < IMMEDIATE_RETRY_BYTES {
+                sleep(delay).await;
+            }
         }
     }
 
@@ -139,10 +135,10 @@ impl Downloader {
             let response = self
                 .get(&address, request, validators, sink.received())
                 .await?;
-            let (status, headers) = (response.status(), response.headers());
-            match classify(status, headers, sink.received())? {
+            let (action, response) = classify_response(response, sink.received()).await?;
+            match action {
                 DownloadAction::Start(total) => {
-                    *validators = HttpValidators::from_headers(headers);
+                    *validators = HttpValidators::from_headers(response.headers());
                     sink.restart(total).await?;
                 }
                 DownloadAction::Resume(total) => sink.resume(total)?,
@@ -156,7 +152,9 @@ impl Downloader {
                 DownloadAction::NotModified if request.cached.is_some() => {
                     return Ok(DownloadOutcome::NotModified);
                 }
-                DownloadAction::NotModified => return Err(FetchError::HttpStatus(status)),
+                DownloadAction::NotModified => {
+                    return Err(FetchError::HttpStatus(response.status().into()));
+                }
                 DownloadAction::Redirect(permit) => {
                     address = follow_redirect(&address, &permit, request.has_digest)?;
                     continue;
@@ -176,8 +174,8 @@ impl Downloader {
         download: DownloadRequest<'_>,
         validators: &HttpValidators,
         received: u64,
-    ) -> Result<Response<Body>, FetchError> {
-        let mut request = Request::get(address.path()).header(ACCEPT, "*/*");
+    ) -> Result<Response<Incoming>, FetchError> {
+        let mut request = Request::get(address.uri()).header(ACCEPT, "*/*");
         for (name, value) in download
             .cached
             .map(HttpValidators::conditional_headers)
@@ -200,7 +198,7 @@ impl Downloader {
         &self,
         address: &FetchUrl,
         request: request::Builder,
-    ) -> Result<Response<Body>, FetchError> {
+    ) -> Result<Response<Incoming>, FetchError> {
         let agent = concat!("stoa/", env!("CARGO_PKG_VERSION"));
         // Mark the request as coming from the agent. The task chooses the URL, and the URL may
         // point or redirect to a port that trusts local clients.
@@ -209,17 +207,16 @@ impl Downloader {
         if let Some(value) = address.authorization() {
             request = request.header(AUTHORIZATION, value);
         }
-        let request = request.body(Body::empty());
+        let request = request.body(Full::default());
         let request = request.map_err(|error| FetchError::Invalid(error.to_string()))?;
-        let client = self.client(address)?;
-        match timeout(self.timeouts.stall, client.send(request)).await {
+        match timeout(self.timeouts.stall, self.client.send(request)).await {
             Ok(response) => response.map_err(|error| connect_error(&error)),
             Err(_elapsed) => Err(self.stall_error()),
         }
     }
 
     /// Reads a response body of at most `limit` bytes.
-    pub(crate) async fn read(&self, body: Body, limit: usize) -> Result<Bytes, FetchError> {
+    pub(crate) async fn read(&self, body: Incoming, limit: usize) -> Result<Bytes, FetchError> {
         match timeout(self.timeouts.stall, Limited::new(body, limit).collect()).await {
             Ok(Ok(full)) => Ok(full.to_bytes()),
             Ok(Err(error)) => Err(FetchError::Interrupted {
@@ -230,7 +227,11 @@ impl Downloader {
         }
     }
 
-    async fn write_body(&self, mut body: Body, sink: &mut DownloadSink) -> Result<(), FetchError> {
+    async fn write_body(
+        &self,
+        mut body: Incoming,
+        sink: &mut DownloadSink,
+    ) -> Result<(), FetchError> {
         loop {
             match timeout(self.timeouts.stall, body.frame()).await {
                 Ok(Some(Ok(frame))) => {
@@ -254,59 +255,20 @@ impl Downloader {
     fn stall_error(&self) -> FetchError {
         FetchError::Stalled(self.timeouts.stall.as_secs())
     }
+}
 
-    fn client(&self, address: &FetchUrl) -> Result<Client, FetchError> {
-        let server = address.origin();
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = clients.get(&server) {
-            return Ok(client.clone());
+/// Decides what to do after a response. An error has the server's text.
+pub(crate) async fn classify_response(
+    response: Response<Incoming>,
+    received: u64,
+) -> Result<(DownloadAction, Response<Incoming>), FetchError> {
+    match classify(response.status(), response.headers(), received) {
+        Ok(action) => Ok((action, response)),
+        Err(FetchError::HttpStatus(_)) => {
+            Err(FetchError::HttpStatus(FailedResponse::read(response).await))
         }
-        let client = connect(address, &self.private_cas)?;
-        clients.insert(server, client.clone());
-        Ok(client)
+        Err(error) => Err(error),
     }
-}
-
-/// Creates a client for one server. Uses the proxy configured in the agent's environment, if any.
-fn connect(address: &FetchUrl, private_cas: &[Vec<u8>]) -> Result<Client, FetchError> {
-    let server: Result<Uri, _> = address.origin().parse();
-    let server = server.map_err(|error| FetchError::Invalid(error.to_string()))?;
-    let proxy = proxy::from_env(&server);
-    let mut config = Config::new(server);
-    config.default_retry = false;
-    let is_proxy_secure = proxy
-        .as_ref()
-        .is_some_and(|proxy| proxy.protocol == ProxyProtocol::Https);
-    let is_secure = address.is_secure() || is_proxy_secure;
-    if !is_secure {
-        // A host without CA certificates can still fetch over plain HTTP.
-        config.root_cert = Some(Vec::new());
-    } else if !private_cas.is_empty() {
-        // A private registry may redirect to storage with a public certificate.
-        config.root_cert = Some(host_cas().chain(private_cas.iter().cloned()).collect());
-    }
-    let client = match proxy {
-        None => Client::try_from(config),
-        Some(proxy) => proxy::client(config, proxy),
-    };
-    client.map_err(|error| {
-        let reason = error_chain(&error);
-        FetchError::Invalid(if is_secure {
-            format!(
-                "this host has no CA certificates to verify the server's certificate ({reason}); \
-                 install the ca-certificates package"
-            )
-        } else {
-            reason
-        })
-    })
-}
-
-/// Returns those of the host's CA certificates that rustls can use, in DER.
-fn host_cas() -> impl Iterator<Item = Vec<u8>> {
-    let all = rustls_native_certs::load_native_certs().certs.into_iter();
-    all.filter(|one| RootCertStore::empty().add(one.clone()).is_ok())
-        .map(|one| one.to_vec())
 }
 
 /// Resolves a redirect. Rejects a downgrade from HTTPS to HTTP unless a digest will verify the
@@ -327,8 +289,8 @@ pub(crate) fn follow_redirect(
     Ok(next)
 }
 
-fn connect_error(error: &kube::Error) -> FetchError {
-    let reason = error_chain(error);
+fn connect_error(error: &OutgoingError) -> FetchError {
+    let reason = error.to_string();
     if reason.contains("certificate") {
         // This error is not transient: a retry would see the same certificate.
         return FetchError::Invalid(format!(

@@ -27,7 +27,7 @@ impl ImageStore {
 
     /// Returns the id of the image that was loaded under this full name.
     pub(in crate::edge) fn loaded_id(&self, name: &str) -> io::Result<Option<Digest>> {
-        let image = self.read_loaded(&key(name, None))?;
+        let image = self.read_loaded(&key(name, ""))?;
         Ok(image.and_then(|image| Digest::parse(&image.id).ok()))
     }
 
@@ -54,7 +54,7 @@ impl ImageStore {
         syncfs(File::open(&self.dir)?)?;
         for (draft, name) in &drafts {
             replaced.extend(self.loaded_id(name)?);
-            fs::rename(draft.path(), self.loaded_dir().join(key(name, None)))?;
+            fs::rename(draft.path(), self.loaded_dir().join(key(name, "")))?;
         }
         sync_dir(&self.loaded_dir())?;
         Ok(replaced)
@@ -79,7 +79,7 @@ impl ImageStore {
 
     /// Removes a full name, and its image if nothing else uses that. Returns what was removed.
     pub(in crate::edge) fn unload(&self, name: &str) -> io::Result<Option<LoadedImage>> {
-        let key = key(name, None);
+        let key = key(name, "");
         let Some(image) = self.read_loaded(&key)? else {
             return Ok(None);
         };

@@ -214,6 +214,8 @@ fn whiteouts_are_converted_to_overlayfs_format() {
         (b'1', "a/.wh.linked", "a/.wh.old", 0o644, ""),
         (b'0', "a/.wh.new", "", 0o644, ""),
         (b'0', "a/new", "", 0o644, "x"),
+        (b'2', "a/replaced", "elsewhere", 0o777, ""),
+        (b'0', "a/replaced/.wh.content", "", 0o644, ""),
         (b'0', ".wh..wh.plnk", "", 0o644, "x"),
     ]);
     fixture.unpack_uncompressed(&archive).unwrap();

@@ -8,7 +8,7 @@ use tokio_rustls::TlsAcceptor;
 use super::*;
 use crate::login::PullSecretContent;
 
-fn login(name: &str, host: &str, password: &str) -> PullSecret {
+pub(super) fn login(name: &str, host: &str, password: &str) -> PullSecret {
     let config = json!({"auths": {host: {"username": "u", "password": password}}});
     PullSecret::parse(name, config.to_string().as_bytes())
 }
@@ -16,6 +16,7 @@ fn login(name: &str, host: &str, password: &str) -> PullSecret {
 fn missing(name: &str) -> PullSecret {
     PullSecret {
         name: name.to_owned(),
+        uid: String::new(),
         content: PullSecretContent::Missing,
     }
 }
@@ -234,4 +235,44 @@ async fn as_root_a_stored_layer_is_reused_only_by_those_who_could_pull_it() {
     fixture.store.collect_garbage(ImageGcPressure::Disk);
     let records = fs::read_dir(fixture.data_dir.images().join("access"));
     assert_eq!(records.unwrap().count(), 0);
+}
+
+#[tokio::test]
+#[ignore = "system tier: needs root"]
+async fn as_root_a_pull_follows_the_challenge_and_resumes_while_it_gets_further() {
+    let pushed = TestImage::new("one");
+    let (tokens, _) = server(|path, _| match path.strip_prefix("/old") {
+        Some(query) => ("307 Moved", format!("Location: /new{query}\r\n"), vec![]),
+        None if path.contains("scope=other") => {
+            ("200 OK", String::new(), br#"{"token": "T"}"#.to_vec())
+        }
+        None => ("403 Forbidden", String::new(), vec![]),
+    })
+    .await;
+    let (host, _) = server(move |path, head| {
+        if !head.contains("Bearer T") {
+            let challenge =
+                format!("WWW-Authenticate: Bearer realm=\"http://{tokens}/old\",scope=other\r\n");
+            return ("401 Unauthorized", challenge, vec![]);
+        }
+        let (status, headers, body) = pushed.response(path);
+        if !body.starts_with(b"\x1f\x8b") {
+            return (status, headers, body);
+        }
+        let range = head
+            .split_once("bytes=")
+            .and_then(|(_, rest)| rest.split_once('-'));
+        let from = range.map_or(0, |(from, _)| from.parse().unwrap());
+        let range = format!("Content-Range: bytes {from}-{0}/{0}\r\n", body.len());
+        (
+            "206 Partial Content",
+            range,
+            body.into_iter().skip(from).take(10).collect(),
+        )
+    })
+    .await;
+    let image = ImageFixture::new()
+        .pull("r", &format!("{host}/app:1"), None)
+        .await;
+    assert_eq!(image.unwrap().layers.len(), 2);
 }
