@@ -8,7 +8,7 @@ use csi::message::{ContainerAllocation, DevicePluginRegistration};
 use manifests::names;
 use manifests::resources::{Resources, canonical};
 use manifests::sizes::requests_of;
-use runtime::container_spec::{ContainerRole, RunContainer};
+use runtime::container_spec::{ContainerRole, RunContainer, RunContainers};
 use runtime::rootfs::{BindMount, DeviceFile, MountSource, RootfsMount};
 
 use crate::gpu::DeviceEdits;
@@ -42,7 +42,7 @@ pub(crate) fn check_registration<'a>(
 
 /// Returns the positions of a container's devices among those of its Pod. The containers after an init
 /// container get its devices again.
-pub(crate) fn container_share(pod: &[RunContainer], name: &str, resource: &str) -> Range<usize> {
+fn container_share(pod: &[RunContainer], name: &str, resource: &str) -> Range<usize> {
     let mut start = 0_usize;
     for container in pod {
         let count = requests_of(&container.spec).get(resource).floor();
@@ -55,6 +55,19 @@ pub(crate) fn container_share(pod: &[RunContainer], name: &str, resource: &str) 
         }
     }
     0..0
+}
+
+/// Returns the positions of a container's devices among the `count` of its run. Those of a Task share all.
+pub(crate) fn run_share(
+    run: &RunContainers,
+    name: &str,
+    resource: &str,
+    count: usize,
+) -> Range<usize> {
+    match run.pod {
+        Some(_) => container_share(&run.containers, name, resource),
+        None => 0..count,
+    }
 }
 
 /// Converts a plugin's response. Also returns the CDI devices that it names.
@@ -76,10 +89,10 @@ pub(crate) fn allocation_edits(response: ContainerAllocation) -> (DeviceEdits, V
         .flat_map(|(_, list)| list.split(',').map(str::to_owned));
     let named = response.cdi_devices.into_iter().map(|device| device.name);
     let edits = DeviceEdits {
-        devices: Vec::new(),
         files: files.collect(),
         env: response.envs,
         mounts: mounts.collect(),
+        ..DeviceEdits::default()
     };
     (edits, named.chain(annotated).collect())
 }

@@ -4,11 +4,14 @@
 //! add further device files, driver libraries and environment variables. GPUs of other vendors are
 //! found only through CDI files.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+pub(crate) mod cdi;
 
-use runtime::rootfs::{BindMount, DeviceFile, MountSource, RootfsMount};
-use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use runtime::rootfs::{DeviceFile, DeviceHook, RootfsMount};
+
+use self::cdi::CdiSpec;
 
 /// The vendor whose GPUs have well-known device file names.
 const NVIDIA: &str = "nvidia.com";
@@ -26,7 +29,7 @@ pub(crate) struct GpuDiscoveryInput {
     /// The NVIDIA driver's `information` file for each GPU.
     pub(crate) information_files: Vec<String>,
     /// The CDI files. If two describe the same device, the later one wins.
-    pub(crate) cdi_files: Vec<Value>,
+    pub(crate) cdi_files: Vec<CdiSpec>,
 }
 
 /// A GPU.
@@ -36,8 +39,10 @@ pub(crate) struct Gpu {
     pub(crate) name: String,
     /// The GPU's ID for NVIDIA's tools: its UUID if known, otherwise its device number.
     nvidia_id: Option<NvidiaId>,
-    /// The device files, environment variables and mounts needed to use the GPU.
-    edits: DeviceEdits,
+    /// The device files that it needs in any case.
+    devices: Vec<PathBuf>,
+    /// What its CDI spec adds.
+    of_spec: Option<DeviceEdits>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +62,12 @@ pub(crate) struct DeviceEdits {
     pub(crate) env: BTreeMap<String, String>,
     /// Mounts of the driver's files, for processes that run in an image.
     pub(crate) mounts: Vec<RootfsMount>,
+    /// Programs that complete those mounts.
+    pub(crate) hooks: Vec<DeviceHook>,
+    /// Supplementary groups.
+    pub(crate) groups: Vec<u32>,
+    /// The parts of a CDI spec that cannot be applied.
+    pub(crate) unsupported: Vec<String>,
 }
 
 /// Returns the host's GPUs, sorted by name.
@@ -81,17 +92,14 @@ pub(crate) fn find(input: &GpuDiscoveryInput) -> Vec<Gpu> {
             let gpu = Gpu {
                 name: format!("{NVIDIA}-{number}"),
                 nvidia_id: Some(uuid.unwrap_or(NvidiaId::Number(number))),
-                edits: DeviceEdits {
-                    devices: [&[device_file.clone()][..], &shared].concat(),
-                    ..DeviceEdits::default()
-                },
+                devices: [&[device_file.clone()][..], &shared].concat(),
+                of_spec: None,
             };
             (device_file, gpu)
         })
         .collect();
     for file in &input.cdi_files {
-        let kind = file["kind"].as_str();
-        if let Some(vendor) = kind.and_then(|kind| kind.strip_suffix("/gpu")) {
+        if let Some(vendor) = file.kind.strip_suffix("/gpu") {
             apply_cdi_file(file, vendor, &mut found);
         }
     }
@@ -101,36 +109,32 @@ pub(crate) fn find(input: &GpuDiscoveryInput) -> Vec<Gpu> {
 }
 
 /// Applies a CDI file's entries for individual GPUs.
-fn apply_cdi_file(file: &Value, vendor: &str, found: &mut BTreeMap<PathBuf, Gpu>) {
-    let common = DeviceEdits::from_cdi(&file["containerEdits"]);
-    for device in array_field(file, "devices") {
-        let mut edits = DeviceEdits::from_cdi(&device["containerEdits"]);
+fn apply_cdi_file(file: &CdiSpec, vendor: &str, found: &mut BTreeMap<PathBuf, Gpu>) {
+    // The first entry for a device file is the whole GPU, and later ones may be its partitions.
+    for device in file.devices.iter().rev() {
         // Match by device file, because the numbers in NVIDIA's CDI files may differ from the
         // device minor numbers. Skip the entry that covers all devices.
         let mut device_file = found
             .keys()
-            .filter(|device_file| edits.devices.contains(device_file));
+            .filter(|device_file| device.has_node(device_file));
         let (first, second) = (device_file.next().cloned(), device_file.next());
         if second.is_some() {
             continue;
         }
-        let number = device["name"].as_str();
-        let number: Option<u32> = number.and_then(|name| name.parse().ok());
+        let number = device.name.parse::<u32>().ok();
         let gpu = match (first, number) {
             (Some(device_file), _) => found.get_mut(&device_file),
             (None, Some(number)) if vendor != NVIDIA => {
                 let name = format!("{vendor}-{number}");
                 let gpu = found.entry(PathBuf::from(&name)).or_default();
                 gpu.name = name;
-                gpu.edits = DeviceEdits::default();
                 Some(gpu)
             }
             // The CDI file is out of date, or this device entry describes a GPU partition.
             (None, _) => None,
         };
         if let Some(gpu) = gpu {
-            edits.merge(&common);
-            gpu.edits.merge(&edits);
+            gpu.of_spec = Some(file.edits_for(device));
         }
     }
 }
@@ -146,23 +150,14 @@ fn parse_information(text: &str) -> Option<(u32, String)> {
     Some((value("Device Minor")?.parse().ok()?, uuid.to_owned()))
 }
 
-/// Returns what the CDI device `VENDOR/CLASS=NAME` needs, if one of the files describes it.
-pub(crate) fn cdi_edits(files: &[Value], name: &str) -> Option<DeviceEdits> {
-    let (kind, name) = name.split_once('=')?;
-    let mut files = files.iter().rev().filter(|file| file["kind"] == kind);
-    files.find_map(|file| {
-        let device = array_field(file, "devices").find(|device| device["name"] == name)?;
-        let mut edits = DeviceEdits::from_cdi(&file["containerEdits"]);
-        edits.merge(&DeviceEdits::from_cdi(&device["containerEdits"]));
-        Some(edits)
-    })
-}
-
 /// Returns everything that a run needs for these GPUs.
 pub(crate) fn edits_for(gpus: &[&Gpu]) -> DeviceEdits {
     let mut edits = DeviceEdits::default();
     for gpu in gpus {
-        edits.merge(&gpu.edits);
+        add_missing(&mut edits.devices, &gpu.devices);
+        if let Some(of_spec) = &gpu.of_spec {
+            edits.merge(of_spec);
+        }
     }
     let known: Vec<&NvidiaId> = gpus
         .iter()
@@ -193,70 +188,45 @@ impl std::fmt::Display for NvidiaId {
     }
 }
 
-impl DeviceEdits {
-    /// Parses the `containerEdits` of a CDI file. Hooks are ignored: they are vendor programs that
-    /// symlink libraries to their sonames.
-    fn from_cdi(edits: &Value) -> Self {
-        let path = |value: &Value| value.as_str().map(PathBuf::from);
-        let devices = array_field(edits, "deviceNodes")
-            .filter_map(|node| path(&node["hostPath"]).or_else(|| path(&node["path"])));
-        let env = array_field(edits, "env").filter_map(|text| text.as_str()?.split_once('='));
-        let files = array_field(edits, "mounts")
-            .filter_map(|file| Some((path(&file["hostPath"])?, path(&file["containerPath"])?)));
-        Self {
-            devices: devices.collect(),
-            files: Vec::new(),
-            env: env
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect(),
-            mounts: files
-                .flat_map(|(from, at)| {
-                    let short = soname(&at).map(|short| mount(&from, short));
-                    [Some(mount(&from, at)), short].into_iter().flatten()
-                })
-                .collect(),
-        }
+impl Gpu {
+    /// Whether NVIDIA's tools know it by this UUID or number.
+    pub(crate) fn has_id(&self, id: &str) -> bool {
+        self.nvidia_id
+            .as_ref()
+            .is_some_and(|own| own.to_string() == id)
+            || self.name == format!("{NVIDIA}-{id}")
     }
 
+    pub(crate) const fn has_spec(&self) -> bool {
+        self.of_spec.is_some()
+    }
+}
+
+impl DeviceEdits {
     pub(crate) fn merge(&mut self, other: &Self) {
-        self.files.extend(other.files.clone());
-        for device in &other.devices {
-            if !self.devices.contains(device) {
-                self.devices.push(device.clone());
-            }
-        }
-        for mount in &other.mounts {
-            if !self.mounts.contains(mount) {
-                self.mounts.push(mount.clone());
-            }
-        }
+        add_missing(&mut self.files, &other.files);
+        add_missing(&mut self.devices, &other.devices);
+        add_missing(&mut self.mounts, &other.mounts);
+        add_missing(&mut self.hooks, &other.hooks);
+        add_missing(&mut self.groups, &other.groups);
+        add_missing(&mut self.unsupported, &other.unsupported);
         self.env.extend(other.env.clone());
     }
 }
 
-fn array_field<'a>(value: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    value[name].as_array().into_iter().flatten()
-}
-
-fn mount(from: &Path, at: PathBuf) -> RootfsMount {
-    let source = MountSource::Bind(BindMount {
-        read_only: true,
-        optional: true,
-        ..BindMount::from_path(from)
-    });
-    RootfsMount { at, source }
-}
-
-/// Returns a library's soname: `libcuda.so.1` for `libcuda.so.550.54.15`.
-fn soname(at: &Path) -> Option<PathBuf> {
-    let (library, version) = at.file_name()?.to_str()?.split_once(".so.")?;
-    let is_long = version.contains('.');
-    is_long.then(|| at.with_file_name(format!("{library}.so.1")))
+fn add_missing<T: Clone + PartialEq>(all: &mut Vec<T>, more: &[T]) {
+    for one in more {
+        if !all.contains(one) {
+            all.push(one.clone());
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use std::path::Path;
+
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -318,7 +288,7 @@ mod tests {
         let mut signs = input(&["nvidia0", "nvidia1"]);
         let node = |path: &str| json!({"deviceNodes": [{"path": path}]});
         let library = "/usr/lib/libcuda.so.550.54.15";
-        signs.cdi_files = vec![json!({
+        let spec = json!({
             "cdiVersion": "0.5.0", "kind": "nvidia.com/gpu",
             "devices": [
                 {"name": "0", "containerEdits": node("/dev/nvidia1")},
@@ -331,7 +301,12 @@ mod tests {
                 "mounts": [{"hostPath": library, "containerPath": library, "options": ["ro"]}],
                 "hooks": [{"hookName": "createContainer", "path": "/usr/bin/nvidia-ctk"}],
             },
-        })];
+        });
+        let stale = spec.to_string().replace("550", "535");
+        signs.cdi_files = vec![
+            serde_json::from_str(&stale).unwrap(),
+            from_value(spec).unwrap(),
+        ];
         let found = find(&signs);
         assert_eq!(names(&found), ["nvidia.com-0", "nvidia.com-1"]);
         assert!(edits_for(&[&found[0]]).mounts.is_empty());
@@ -345,7 +320,8 @@ mod tests {
             .iter()
             .map(|mount| mount.at.as_path())
             .collect();
-        assert_eq!(at, [Path::new(library), Path::new("/usr/lib/libcuda.so.1")]);
+        assert_eq!(at, [Path::new(library)]);
+        assert_eq!(given.hooks[0].path, Path::new("/usr/bin/nvidia-ctk"));
     }
 
     #[test]
@@ -356,7 +332,7 @@ mod tests {
         });
         let file = json!({"kind": "amd.com/gpu", "devices": [device, {"name": "all"}]});
         let found = find(&GpuDiscoveryInput {
-            cdi_files: vec![json!([]), json!({"kind": "x.y/nic"}), file.clone(), file],
+            cdi_files: from_value(json!([{"kind": "x.y/nic", "devices": []}, file, file])).unwrap(),
             ..input(&[])
         });
         assert_eq!(names(&found), ["amd.com-0"]);

@@ -28,7 +28,7 @@ mod peer_routes;
 mod plugins;
 mod policies;
 mod ports;
-mod problem;
+pub mod problem;
 mod reconcile;
 mod saved_tables;
 pub mod service_table;

@@ -26,7 +26,7 @@ pub use self::directives::{
 pub use self::hooks::{HookAction, HttpHook, LifecycleHooks};
 pub use self::policy::LifecyclePolicy;
 use super::confine::IsolationStep;
-use super::confine::rootfs::{DeviceFile, RootfsMount};
+use super::confine::rootfs::{DeviceFile, DeviceHook, RootfsMount};
 use super::limits::CgroupLimits;
 
 /// The name of the volume that holds a Pod's `/dev/shm`. Other volumes have lower-case names.
@@ -225,6 +225,12 @@ pub struct PreparedResources {
     /// into containers that have an image.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<RootfsMount>,
+    /// The hooks of the devices, for containers that have an image.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub device_hooks: Vec<DeviceHook>,
+    /// The supplementary groups that the devices need.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub device_groups: Vec<u32>,
     /// The run's directory for the writable layers of its containers. It is removed with the run.
     #[serde(default)]
     pub changes: PathBuf,

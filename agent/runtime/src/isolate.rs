@@ -180,10 +180,9 @@ impl PlanContext<'_> {
             let of = vec![UnsharedNamespace::Cgroup];
             steps.push(IsolationStep::Namespaces { of });
         }
-        steps.extend(
-            self.mount_tree(privileges, working_dir, features)?
-                .map(IsolationStep::Root),
-        );
+        let tree = self.mount_tree(privileges, working_dir, features)?;
+        steps
+            .extend(tree.map(|tree| IsolationStep::Root(self.with_device_hooks(tree, privileges))));
         steps.extend(self.rlimit_steps());
         steps.extend(self.pod.own_users.then_some(IsolationStep::Users));
         steps.extend(self.nested_user(privileges, features)?);

@@ -17,18 +17,19 @@ use csi::message::{CsiCall, DevicePluginRegistration, ListDevicesRequest, Plugin
 use csi::{GrpcRequest, GrpcResponse, Status};
 use kube::api::{Patch, PatchParams};
 use manifests::kinds::Agent;
-use manifests::resources::{ResourceList, Resources};
+use manifests::resources::{GPUS, ResourceList, Resources};
 use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::files::sync_dir;
 use serde_json::json;
 use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info, warn};
 
 use super::device_records::DeviceRecords;
-use super::gpu::list_dir;
+use super::gpu::{GpuAllocator, list_dir};
 use super::kubelet_dirs;
 use crate::device_plugin::check_registration;
 
@@ -117,20 +118,44 @@ impl DevicePlugins {
         *server = Some(AbortOnDropHandle::new(task));
     }
 
-    /// Runs forever: keeps the socket, and the numbers of devices in the Agent's status.
-    pub(crate) async fn run(self: Arc<Self>, client: kube::Client, agent: String) {
+    /// Runs forever: keeps the socket, and the numbers of devices in the Agent's status, GPUs included.
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        client: kube::Client,
+        agent: String,
+        gpus: Arc<GpuAllocator>,
+    ) {
         let agents = Api::<Agent>::all(client);
+        let mut has_had_gpus = !self.own.get(GPUS).is_zero();
         loop {
             self.ensure_listening();
-            if let Err(error) = self.publish(&agents, &agent).await {
+            let gpus = Arc::clone(&gpus);
+            let found = spawn_blocking(move || gpus.reconcile())
+                .await
+                .ok()
+                .flatten();
+            has_had_gpus |= found > Some(0);
+            if let Err(error) = self
+                .publish(&agents, &agent, found.filter(|_| has_had_gpus))
+                .await
+            {
                 debug!(error = %error_chain(&error), "cannot list the devices of plugins");
             }
             let _is_due = timeout(RESYNC_INTERVAL, self.has_changed.notified()).await;
         }
     }
 
-    async fn publish(&self, agents: &Api<Agent>, agent: &str) -> kube::Result<()> {
+    async fn publish(
+        &self,
+        agents: &Api<Agent>,
+        agent: &str,
+        gpus: Option<usize>,
+    ) -> kube::Result<()> {
         let (mut capacity, mut allocatable) = (ResourceList::default(), ResourceList::default());
+        if let Some(count) = gpus {
+            capacity.insert(GPUS, &*count.to_string());
+            allocatable.clone_from(&capacity);
+        }
         for (name, resource) in self.resources().iter() {
             let healthy = resource.devices.values().filter(|is_healthy| **is_healthy);
             capacity.insert(name, &*resource.devices.len().to_string());

@@ -1,16 +1,22 @@
 //! GPU discovery and allocation.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use manifests::kinds::agent::GPU_DRIVER_UNAVAILABLE;
+use manifests::{codec, decode};
+use network::edge::problem::ProblemCondition;
 use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
-use serde_json::Value;
-use tracing::{info, warn};
+use runtime::rootfs::MountSource;
 
 use super::device_records::DeviceRecords;
+use crate::gpu::cdi::{CdiSpec, cdi_edits};
 use crate::gpu::{DeviceEdits, Gpu, GpuDiscoveryInput, edits_for, find};
+
+const NO_SPEC: &str = "no valid CDI spec describes a GPU, so containers do not get its driver; run `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`";
 
 /// The host paths searched for GPUs.
 #[derive(Clone, Debug)]
@@ -47,25 +53,27 @@ pub(crate) fn discover(paths: &GpuSearchPaths) -> Vec<Gpu> {
     })
 }
 
-/// Reads the host's CDI specs.
-pub(super) fn read_cdi_files(paths: &GpuSearchPaths) -> Vec<Value> {
-    let mut files = Vec::new();
-    for path in paths.cdi_dirs.iter().flat_map(|dir| list_dir(dir)) {
-        let is_ours = path
-            .extension()
-            .is_some_and(|kind| kind == "json" || kind == "yaml");
-        if !is_ours {
-            continue;
-        }
-        let read = fs::read(&path).map_err(|error| error.to_string());
-        match read
-            .and_then(|bytes| manifests::decode::parse_value(&bytes).map_err(|e| e.to_string()))
-        {
-            Ok(file) => files.push(file),
-            Err(error) => warn!(error, "ignoring CDI spec {}", path.display()),
-        }
-    }
+/// Reads the host's valid CDI specs.
+pub(super) fn read_cdi_files(paths: &GpuSearchPaths) -> Vec<CdiSpec> {
+    parse_cdi_files(paths).flatten().collect()
+}
+
+fn parse_cdi_files(paths: &GpuSearchPaths) -> impl Iterator<Item = Result<CdiSpec, String>> {
+    let parse = |path: &Path| -> Result<CdiSpec, String> {
+        let bytes = fs::read(path).map_err(|error| error.to_string())?;
+        let value = decode::parse_value(&bytes).map_err(|error| error.to_string())?;
+        codec::from_value(&value).map_err(|error| error.to_string())
+    };
+    let files = paths.cdi_dirs.iter().flat_map(|dir| list_dir(dir));
     files
+        .filter(|path| {
+            path.extension()
+                .is_some_and(|it| it == "json" || it == "yaml")
+        })
+        .map(move |path| {
+            parse(&path)
+                .map_err(|error| format!("the CDI spec {} is invalid: {error}", path.display()))
+        })
 }
 
 /// Returns the number of GPUs on this host, or 0 without scanning if `needed` is false.
@@ -85,42 +93,136 @@ pub(super) fn list_dir(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// This host's GPUs and their allocation to runs.
+/// Returns what the GPUs in a value of `NVIDIA_VISIBLE_DEVICES` need.
+pub(super) fn edits_for_ids(paths: &GpuSearchPaths, ids: &str) -> DeviceEdits {
+    let (specs, all) = (read_cdi_files(paths), discover(paths));
+    let mut edits = DeviceEdits::default();
+    for id in ids.split(',') {
+        let by_file = || edits_for(&Vec::from_iter(all.iter().filter(|gpu| gpu.has_id(id))));
+        edits.merge(&cdi_edits(&specs, &format!("nvidia.com/gpu={id}")).unwrap_or_else(by_file));
+    }
+    // It would name only the last one.
+    edits.env.remove("CUDA_VISIBLE_DEVICES");
+    edits
+}
+
+/// Returns why a container with an image cannot get these edits.
+pub(super) fn edits_problem(edits: &DeviceEdits) -> Option<String> {
+    if let Some(part) = edits.unsupported.first() {
+        return Some(format!(
+            "the CDI spec has {part}, which the agent does not support"
+        ));
+    }
+    let mounted = edits.mounts.iter().filter_map(|mount| {
+        let MountSource::Bind(bind) = &mount.source else {
+            return None;
+        };
+        (!bind.optional).then_some(&bind.path)
+    });
+    let missing = mounted
+        .chain(edits.hooks.iter().map(|it| &it.path))
+        .chain(&edits.devices)
+        .find(|it| !it.exists())?;
+    Some(format!(
+        "the driver's file {} is missing; after an update, generate its CDI spec again",
+        missing.display()
+    ))
+}
+
+/// The GPUs of one container.
+#[derive(Debug)]
+pub(crate) struct GpuRequest {
+    /// How many its run has.
+    pub(crate) count: usize,
+    /// Its positions among those.
+    pub(crate) share: Range<usize>,
+    pub(crate) has_image: bool,
+    /// Whether its runtime handler promises the driver.
+    pub(crate) needs_driver: bool,
+}
+
+/// Allocates this host's GPUs to runs. Devices and specs are read at each use, because a driver may be
+/// loaded or updated at any time.
 #[derive(Debug)]
 pub(crate) struct GpuAllocator {
-    all: Vec<Gpu>,
+    paths: GpuSearchPaths,
+    /// Whether the agent offers those that it finds, and not a number of the operator's.
+    is_detecting: bool,
+    /// Exists once the host has had a spec. After a boot, the spec may be written later than Pods start.
+    spec_marker: PathBuf,
     records: DeviceRecords,
+    pub(crate) condition: ProblemCondition,
 }
 
 impl GpuAllocator {
-    /// Discovers the GPUs and recovers the allocations of unfinished runs.
+    /// Recovers the allocations of unfinished runs.
     ///
     /// # Errors
     /// The allocation directory cannot be read or written.
-    pub(crate) fn open(data_dir: Arc<AgentDataDir>, paths: &GpuSearchPaths) -> io::Result<Self> {
-        let all = discover(paths);
-        if !all.is_empty() {
-            info!(count = all.len(), "found GPUs on this host");
-        }
+    pub(crate) fn open(
+        data_dir: Arc<AgentDataDir>,
+        paths: &GpuSearchPaths,
+        is_detecting: bool,
+    ) -> io::Result<Self> {
         let dir = data_dir.root().join("gpus");
-        let records = DeviceRecords::open(data_dir, dir)?;
-        Ok(Self { all, records })
+        Ok(Self {
+            paths: paths.clone(),
+            is_detecting,
+            spec_marker: data_dir.root().join("has-cdi-spec"),
+            records: DeviceRecords::open(data_dir, dir)?,
+            condition: ProblemCondition::new(GPU_DRIVER_UNAVAILABLE),
+        })
     }
 
-    /// Allocates `count` GPUs to a run. Repeated calls return the same GPUs. Allocates nothing on a
-    /// host that has no GPUs and only declares the resource (`--resources gpus=2`).
+    /// Updates the condition, and returns the number of GPUs to offer if that is detected. Blocks.
+    pub(crate) fn reconcile(&self) -> Option<usize> {
+        let all = discover(&self.paths);
+        if all.iter().any(Gpu::has_spec) && !self.spec_marker.exists() {
+            let _repeated_next_time = fs::write(&self.spec_marker, "");
+        }
+        self.condition.set(match all.iter().all(Gpu::has_spec) {
+            true => edits_problem(&edits_for(&Vec::from_iter(&all))).map(|it| ("SpecUnusable", it)),
+            false => {
+                let invalid = parse_cdi_files(&self.paths).find_map(Result::err);
+                Some(
+                    invalid
+                        .map_or_else(|| ("NoSpec", NO_SPEC.to_owned()), |it| ("SpecInvalid", it)),
+                )
+            }
+        });
+        self.is_detecting.then_some(all.len())
+    }
+
+    /// Allocates a run's GPUs, and returns what one container needs. Repeated calls use the same GPUs.
+    /// Allocates nothing on a host that has none and only declares the resource (`--resources gpus=2`).
     ///
     /// # Errors
-    /// Returns a message if too few GPUs are free.
-    pub(crate) fn allocate(&self, run: &RunId, count: usize) -> Result<DeviceEdits, String> {
-        if count == 0 || self.all.is_empty() {
+    /// Too few GPUs are free, or the container must wait for their driver.
+    pub(crate) fn allocate(
+        &self,
+        run: &RunId,
+        request: &GpuRequest,
+    ) -> Result<DeviceEdits, String> {
+        let all = (!request.share.is_empty()).then(|| discover(&self.paths));
+        let Some(all) = all.filter(|all| self.is_detecting || !all.is_empty()) else {
             return Ok(DeviceEdits::default());
-        }
-        let names = Vec::from_iter(self.all.iter().map(|gpu| gpu.name.clone()));
-        let own = self.records.assign(run, count, &names);
+        };
+        let names = Vec::from_iter(all.iter().map(|gpu| gpu.name.clone()));
+        let own = self.records.assign(run, request.count, &names);
         let own = own.map_err(|problem| format!("GPUs: {problem}"))?;
-        let own = self.all.iter().filter(|gpu| own.contains(&gpu.name));
-        Ok(edits_for(&Vec::from_iter(own)))
+        let own = all.iter().filter(|gpu| own.contains(&gpu.name));
+        let own = Vec::from_iter(own.skip(request.share.start).take(request.share.len()));
+        let lacks_driver = request.has_image && !own.iter().all(|gpu| gpu.has_spec());
+        if lacks_driver && request.needs_driver {
+            Err(NO_SPEC.to_owned())
+        } else if lacks_driver && self.spec_marker.exists() {
+            Err(format!(
+                "{NO_SPEC}, or remove {} to do without one",
+                self.spec_marker.display()
+            ))
+        } else {
+            Ok(edits_for(&own))
+        }
     }
 
     /// Releases a finished run's GPUs. Idempotent.
@@ -170,35 +272,66 @@ mod tests {
         id
     }
 
+    fn whole(count: usize) -> GpuRequest {
+        GpuRequest {
+            count,
+            share: 0..count,
+            has_image: true,
+            needs_driver: false,
+        }
+    }
+
+    #[test]
+    fn a_container_gets_its_own_gpus_and_waits_for_a_spec_that_the_host_has_had() {
+        let root = tempfile::tempdir().unwrap();
+        let places = fake_host(root.path());
+        let data_dir = Arc::new(AgentDataDir::open(&root.path().join("data")).unwrap());
+        let gpus = GpuAllocator::open(Arc::clone(&data_dir), &places, true).unwrap();
+        let pod = run(&data_dir, "pod");
+        let allocate = |share| gpus.allocate(&pod, &GpuRequest { share, ..whole(2) });
+        assert_eq!(allocate(1..2).unwrap().env["NVIDIA_VISIBLE_DEVICES"], "1");
+        assert_eq!(allocate(2..2), Ok(DeviceEdits::default()));
+        assert_eq!(gpus.reconcile(), Some(2));
+        assert!(gpus.condition.message().unwrap().contains("broken.json"));
+        assert!(allocate(1..2).unwrap_err().starts_with(NO_SPEC));
+        assert_eq!(allocate(0..1).unwrap().env["A"], "b");
+        assert_eq!(edits_for_ids(&places, "GPU-x").env["A"], "b");
+        fs::remove_file(places.devices.join("nvidia1")).unwrap();
+        assert_eq!(
+            (gpus.reconcile(), gpus.condition.message()),
+            (Some(1), None)
+        );
+    }
+
     #[test]
     fn allocations_survive_an_agent_restart() {
         let root = tempfile::tempdir().unwrap();
         let places = fake_host(root.path());
         let data_dir = Arc::new(AgentDataDir::open(&root.path().join("data")).unwrap());
-        let gpus = GpuAllocator::open(Arc::clone(&data_dir), &places).unwrap();
+        let gpus = GpuAllocator::open(Arc::clone(&data_dir), &places, true).unwrap();
         let [one, two, three] = ["one", "two", "three"].map(|uid| run(&data_dir, uid));
-        let first = gpus.allocate(&one, 1).unwrap();
+        let first = gpus.allocate(&one, &whole(1)).unwrap();
         assert_eq!(first.env["CUDA_VISIBLE_DEVICES"], "GPU-x");
         assert_eq!(first.env["A"], "b");
-        assert_eq!(gpus.allocate(&one, 1).unwrap(), first);
-        assert!(gpus.allocate(&two, 2).is_err());
-        let second = gpus.allocate(&two, 1).unwrap();
+        assert_eq!(gpus.allocate(&one, &whole(1)).unwrap(), first);
+        assert!(gpus.allocate(&two, &whole(2)).is_err());
+        let second = gpus.allocate(&two, &whole(1)).unwrap();
         assert_eq!(second.env["NVIDIA_VISIBLE_DEVICES"], "1");
 
-        let gpus = GpuAllocator::open(Arc::clone(&data_dir), &places).unwrap();
-        assert_eq!(gpus.allocate(&one, 1).unwrap(), first);
-        assert!(gpus.allocate(&three, 1).is_err());
+        let gpus = GpuAllocator::open(Arc::clone(&data_dir), &places, true).unwrap();
+        assert_eq!(gpus.allocate(&one, &whole(1)).unwrap(), first);
+        assert!(gpus.allocate(&three, &whole(1)).is_err());
         gpus.release(&two);
         gpus.release(&two);
-        assert_eq!(gpus.allocate(&three, 1).unwrap(), second);
+        assert_eq!(gpus.allocate(&three, &whole(1)).unwrap(), second);
 
         // This run has finished but was never released.
         let end = RunExit::without_start(ExitCause::Forgotten, 1);
         data_dir.run(&one).write_exit(&end).unwrap();
-        assert_eq!(gpus.allocate(&two, 1).unwrap(), first);
+        assert_eq!(gpus.allocate(&two, &whole(1)).unwrap(), first);
         data_dir.run(&two).write_exit(&end).unwrap();
         data_dir.run(&three).write_exit(&end).unwrap();
-        GpuAllocator::open(Arc::clone(&data_dir), &places).unwrap();
+        GpuAllocator::open(Arc::clone(&data_dir), &places, true).unwrap();
         assert!(list_dir(&data_dir.root().join("gpus")).is_empty());
     }
 
@@ -211,9 +344,9 @@ mod tests {
             cards: root.path().join("cards"),
             cdi_dirs: vec![],
         };
-        let gpus = GpuAllocator::open(Arc::clone(&data_dir), &nowhere).unwrap();
+        let gpus = GpuAllocator::open(Arc::clone(&data_dir), &nowhere, false).unwrap();
         assert_eq!(
-            gpus.allocate(&run(&data_dir, "u"), 4),
+            gpus.allocate(&run(&data_dir, "u"), &whole(4)),
             Ok(DeviceEdits::default())
         );
     }

@@ -4,6 +4,7 @@
 //! Each step does its own waiting and retrying. `release` frees a run's resources.
 
 mod containers;
+mod devices;
 mod fetched;
 mod images;
 mod parent;
@@ -21,8 +22,8 @@ use image::edge::fetch::Fetcher;
 use image::edge::fetch::download::DownloadTimeouts;
 use image::image_store::ImageGcPressure;
 use image::sources::RegistryOptions;
-use manifests::resources::{GPUS, Resources};
-use runtime::container_spec::{PreparedResources, RunContainers};
+use manifests::resources::Resources;
+use runtime::container_spec::RunContainers;
 use runtime::disk_space::{DiskThreshold, shortage};
 use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
 use runtime::edge::files::disk_space::measure;
@@ -92,6 +93,8 @@ pub(crate) struct PreparerConfig {
     pub(crate) address: AddressTracker,
     /// The resources that the agent offers.
     pub(crate) allocatable: Resources,
+    /// Whether it offers the GPUs that it finds.
+    pub(crate) detects_gpus: bool,
     /// The API server client.
     pub(crate) client: LazyClient,
     /// The cluster's Services.
@@ -112,6 +115,7 @@ impl Default for PreparerConfig {
             networks: NetworkOptions::default(),
             address: AddressTracker::default(),
             allocatable: Resources::default(),
+            detects_gpus: false,
             client: LazyClient::default(),
             services: Arc::default(),
         }
@@ -154,6 +158,7 @@ impl RunPreparer {
             gpus: Arc::new(GpuAllocator::open(
                 data_dir.clone(),
                 &GpuSearchPaths::default(),
+                config.detects_gpus,
             )?),
             device_plugins: Arc::new(device_plugins),
             services: config.services,
@@ -183,30 +188,6 @@ impl RunPreparer {
         } else {
             outcome
         }
-    }
-
-    /// Allocates the run's GPUs and the devices of plugins to `selected`, which is one container of a
-    /// Pod, or all of a Task.
-    async fn assign_devices(
-        &self,
-        id: &RunId,
-        (spec, selected): (&RunSpec, &RunContainers),
-        resources: &mut PreparedResources,
-    ) -> Result<(), String> {
-        let requests = spec.requests.as_ref();
-        let requests = requests.filter(|_| !self.device_plugins.provides(GPUS));
-        let count = requests.map_or(0, |requested| requested.gpus);
-        let mut given = (self.gpus).allocate(id, usize::try_from(count).unwrap_or(usize::MAX))?;
-        if let (Some(run), Some(first)) = (&spec.container_spec, selected.containers.first()) {
-            let of_plugins = self.device_plugins.allocate(id, run, &first.spec.name);
-            given.merge(&of_plugins.await?);
-        }
-        for env in resources.env.values_mut() {
-            env.extend(given.env.clone());
-        }
-        (resources.devices, resources.mounts) = (given.devices, given.mounts);
-        resources.device_files = given.files;
-        Ok(())
     }
 
     /// Reads the run's seccomp profiles from the agent's `seccomp` directory, or else the kubelet's.
@@ -279,8 +260,15 @@ impl RunPreparer {
         let mut tasks = JoinSet::new();
         tasks.spawn(volumes.run(client.clone(), agent.clone(), inventory.clone()));
         tasks.spawn(csi.run(api(), inventory.subscribe_synced(), csi_timeout));
-        tasks.spawn(plugins.clone().run(client, agent));
-        tasks.join_all().await;
+        tasks.spawn(
+            plugins
+                .clone()
+                .run(client.clone(), agent.clone(), self.gpus.clone()),
+        );
+        tokio::join!(
+            tasks.join_all(),
+            Box::pin(self.gpus.condition.report(&client, &agent))
+        );
     }
 
     /// Runs forever: refreshes volumes, repairs networks, and collects unused networks and images.

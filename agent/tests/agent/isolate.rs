@@ -19,7 +19,11 @@ use tempfile::TempDir;
 use super::supervisor::SUPERVISOR;
 
 /// All of these tests need mounts.
-pub(crate) const TESTS: [(&str, fn()); 9] = [
+pub(crate) const TESTS: [(&str, fn()); 10] = [
+    (
+        "isolate::a_device_hook_writes_to_a_root_that_then_is_read_only",
+        a_device_hook_writes_to_a_root_that_then_is_read_only,
+    ),
     (
         "isolate::root_of_a_user_namespace_is_nobody_on_the_host",
         root_of_a_user_namespace_is_nobody_on_the_host,
@@ -295,6 +299,18 @@ fn changes_go_with_the_run_and_may_be_forbidden() {
         case.pod.security.read_only_root_filesystem = Some(true);
     });
     assert_eq!(closed.run().0, "/\n");
+}
+
+fn a_device_hook_writes_to_a_root_that_then_is_read_only() {
+    let hook = serde_json::json!({
+        "hookName": "createContainer", "path": "/bin/sh", "env": ["A=own"],
+        "args": ["sh", "-c", "grep -q bundle && echo $A$STOA_SANDBOX > root/cache"],
+    });
+    let case = IsolatedRun::image("cat /cache; stat -c %a /cache; test ! -w /cache").with(|case| {
+        case.pod.security.read_only_root_filesystem = Some(true);
+        case.prepared.device_hooks = vec![serde_json::from_value(hook).unwrap()];
+    });
+    assert_eq!(case.run().0, "own\n644\n");
 }
 
 fn a_user_is_looked_up_in_the_image() {

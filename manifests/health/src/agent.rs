@@ -1,6 +1,8 @@
 //! The health of an agent.
 
-use manifests::kinds::agent::{DISK_PRESSURE, DUPLICATE_HOST, NETWORK_UNAVAILABLE};
+use manifests::kinds::agent::{
+    DISK_PRESSURE, DUPLICATE_HOST, GPU_DRIVER_UNAVAILABLE, NETWORK_UNAVAILABLE,
+};
 use manifests::kinds::{AgentPhase, AgentStatus};
 
 use crate::level::{Health, HealthLevel};
@@ -18,9 +20,14 @@ pub fn of_agent(status: &AgentStatus) -> Health {
         AgentPhase::Unreachable => Health::problem("Unreachable"),
         AgentPhase::Registering => HealthLevel::Progressing.into(),
         AgentPhase::Ready => {
-            let problem = [NETWORK_UNAVAILABLE, DISK_PRESSURE, DUPLICATE_HOST]
-                .into_iter()
-                .find(has);
+            let problem = [
+                NETWORK_UNAVAILABLE,
+                DISK_PRESSURE,
+                DUPLICATE_HOST,
+                GPU_DRIVER_UNAVAILABLE,
+            ]
+            .into_iter()
+            .find(has);
             problem.map_or(HealthLevel::Healthy.into(), Health::problem)
         }
     }

@@ -36,6 +36,9 @@ pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Condition that is True while the agent cannot connect Pods to the cluster network.
 pub const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
 
+/// The condition that is true while containers cannot get the driver of the host's GPUs.
+pub const GPU_DRIVER_UNAVAILABLE: &str = "GPUDriverUnavailable";
+
 /// Condition that is True while a second host has the agent's identity. That host gets no work.
 pub const DUPLICATE_HOST: &str = "DuplicateHost";
 

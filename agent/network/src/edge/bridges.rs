@@ -25,7 +25,7 @@ use super::etc_files::EtcFiles;
 use super::mac::bridge_mac;
 use super::network_dir::{NetworkDir, list_runs};
 use super::policies::{PolicyEnforcer, wait_for};
-use super::problem::NetworkProblem;
+use super::problem::ProblemCondition;
 use super::saved_tables::SavedTables;
 use super::socket::NetlinkSocket;
 use super::{NetworkManager, namespace, ports, setup_error};
@@ -49,7 +49,7 @@ pub(super) struct AgentBridges {
     pub(super) policies: Arc<PolicyEnforcer>,
     pub(super) owner: Mac,
     /// What `reconcile.rs` cannot repair.
-    pub(super) degraded: NetworkProblem,
+    pub(super) degraded: ProblemCondition,
 }
 
 /// What an earlier agent process has left of one kind of bridge.
@@ -107,7 +107,7 @@ impl AgentBridges {
             policies: Arc::new(PolicyEnforcer::new(owner, runs)),
             subnets,
             owner,
-            degraded: NetworkProblem::new("NetworkDegraded"),
+            degraded: ProblemCondition::new("NetworkDegraded"),
         })
     }
 

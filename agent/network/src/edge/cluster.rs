@@ -24,7 +24,7 @@ use super::bridge::BridgeManager;
 use super::mirror::{self, KindMirror, is_unknown_kind};
 use super::peer_routes::{self, PeerRoutes};
 use super::policies::wait_for;
-use super::problem::{NetworkProblem, ProblemText, RESYNC_INTERVAL};
+use super::problem::{ProblemCondition, ProblemText, RESYNC_INTERVAL};
 use super::reconcile::RepairPass;
 use super::setup_error;
 use super::socket::NetlinkSocket;
@@ -63,7 +63,7 @@ pub(super) struct ClusterNetwork {
     changing: tokio::sync::Mutex<()>,
     bridge: Mutex<BridgeManager>,
     routes: Mutex<PeerRoutes>,
-    problem: NetworkProblem,
+    problem: ProblemCondition,
 }
 
 /// Keeps the bridge from being removed.
@@ -84,7 +84,7 @@ impl ClusterNetwork {
             changing: tokio::sync::Mutex::default(),
             bridge: Mutex::new(bridge),
             routes: Mutex::default(),
-            problem: NetworkProblem::new(NETWORK_UNAVAILABLE),
+            problem: ProblemCondition::new(NETWORK_UNAVAILABLE),
         }
     }
 

@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use super::bridge::is_bridged_traffic_filtered;
 use super::mac::agent_id;
 use super::mirror::{self, KindMirror};
-use super::problem::{NetworkProblem, RESYNC_INTERVAL};
+use super::problem::{ProblemCondition, RESYNC_INTERVAL};
 use super::reconcile::RepairPass;
 use super::socket::NetlinkSocket;
 use crate::link::Mac;
@@ -45,7 +45,7 @@ pub(super) struct PolicyEnforcer {
     policies: KindMirror<NetworkPolicy>,
     peer_sets: KindMirror<PeerSet>,
     state: Mutex<EnforcerState>,
-    problem: NetworkProblem,
+    problem: ProblemCondition,
 }
 
 #[derive(Debug, Default)]
@@ -74,7 +74,7 @@ impl PolicyEnforcer {
                 installed: (!has_runs).then(PolicyTable::default),
                 is_unsaved: false,
             }),
-            problem: NetworkProblem::new("NetworkPolicyUnenforced"),
+            problem: ProblemCondition::new("NetworkPolicyUnenforced"),
         }
     }
 

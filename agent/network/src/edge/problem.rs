@@ -1,4 +1,4 @@
-//! Reports a problem of the network as a condition of the Agent, and so of its Node.
+//! Reports a problem of the host as a condition of the Agent, and so of its Node.
 
 use std::time::Duration;
 
@@ -18,17 +18,19 @@ use crate::edge::agent_condition::write_condition;
 pub(super) const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A CamelCase reason and a message.
-pub(super) type ProblemText = (&'static str, String);
+pub type ProblemText = (&'static str, String);
 
 /// A condition that is True while there is a problem. It is absent until the first one.
 #[derive(Debug)]
-pub(super) struct NetworkProblem {
+pub struct ProblemCondition {
     kind: &'static str,
     current: watch::Sender<Option<ProblemText>>,
 }
 
-impl NetworkProblem {
-    pub(super) fn new(kind: &'static str) -> Self {
+impl ProblemCondition {
+    /// Creates a condition of this type, without a problem.
+    #[must_use]
+    pub fn new(kind: &'static str) -> Self {
         Self {
             kind,
             current: watch::Sender::new(None),
@@ -39,7 +41,14 @@ impl NetworkProblem {
         self.current.borrow().is_some()
     }
 
-    pub(super) fn set(&self, problem: Option<ProblemText>) {
+    /// Returns the message of the current problem.
+    #[must_use]
+    pub fn message(&self) -> Option<String> {
+        self.current.borrow().clone().map(|(_, message)| message)
+    }
+
+    /// Replaces the problem, and logs a new one.
+    pub fn set(&self, problem: Option<ProblemText>) {
         if *self.current.borrow() != problem {
             if let Some((_, message)) = &problem {
                 warn!("{message}");
@@ -49,7 +58,7 @@ impl NetworkProblem {
     }
 
     /// Writes every change to the Agent, forever.
-    pub(super) async fn report(&self, client: &kube::Client, agent: &str) {
+    pub async fn report(&self, client: &kube::Client, agent: &str) {
         let mut changes = self.current.subscribe();
         loop {
             let mut backoff = Backoff::exponential(100, 5_000);

@@ -24,6 +24,28 @@ pub struct MountTree {
     /// Whether the base is read-only. Each mount has its own flag.
     #[serde(default)]
     pub read_only: bool,
+    /// What runs after the mounts, while the base is still writable.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hooks: Vec<DeviceHook>,
+    /// The AppArmor profile of the container, which must not confine the hooks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub profile_after_hooks: Option<String>,
+}
+
+/// A program of the host that prepares a container's files for a device: a hook of a CDI spec.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DeviceHook {
+    /// Its stage in the OCI runtime specification.
+    pub hook_name: String,
+    /// The program.
+    pub path: PathBuf,
+    /// Its arguments, starting with its name.
+    pub args: Option<Vec<String>>,
+    /// Its whole environment, as `NAME=VALUE`.
+    pub env: Option<Vec<String>>,
+    /// In seconds.
+    pub timeout: Option<u32>,
 }
 
 /// The base of a root file system.

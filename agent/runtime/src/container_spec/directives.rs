@@ -48,7 +48,7 @@ pub struct ContainerDirective {
     pub started_instance: Option<u32>,
     /// The last instance that failed a liveness or startup probe.
     pub unhealthy: Option<UnhealthyInstance>,
-    /// Whether the container's environment comes from objects that can change. The agent then
+    /// Whether the container's environment comes from objects or CDI specs that can change. The agent then
     /// builds a new plan for each restart.
     pub rereads_env: bool,
     /// Whether the image is pulled again for each restart. The restart waits for the new plan.
@@ -238,7 +238,7 @@ impl ContainerDirective {
             has_startup_probe: spec.startup_probe.is_some(),
             started_instance: None,
             unhealthy: None,
-            rereads_env: !policy.plans_together && !references.is_empty(),
+            rereads_env: !policy.plans_together && (!references.is_empty() || has_devices(spec)),
             always_pulls: !policy.plans_together && always_pulls(spec),
             has_terminal: spec.tty == Some(true),
             stdin_once: spec.stdin == Some(true) && spec.stdin_once == Some(true),
@@ -419,6 +419,14 @@ impl PlanOrigin {
 
 fn always_pulls(container: &Container) -> bool {
     container.image.is_some() && container.image_pull_policy.as_deref() == Some("Always")
+}
+
+fn has_devices(container: &Container) -> bool {
+    let limits = container
+        .resources
+        .iter()
+        .filter_map(|it| it.limits.as_ref());
+    limits.flatten().any(|(name, _)| name.contains('/'))
 }
 
 #[cfg(test)]

@@ -6,7 +6,8 @@ use k8s_openapi::api::core::v1::VolumeDevice;
 
 use super::PlanContext;
 use super::privileges::ContainerPrivileges;
-use crate::confine::rootfs::DeviceFile;
+use crate::IsolationStep;
+use crate::confine::rootfs::{DeviceFile, MountTree};
 
 impl PlanContext<'_> {
     /// Returns the devices to mount. A container with the host's `/dev` already has those of plugins.
@@ -24,6 +25,21 @@ impl PlanContext<'_> {
                 .map_err(|problem| format!("volumeDevices: {}: {problem}", wanted.name))
         });
         volumes.chain(of_plugins.map(Ok)).collect()
+    }
+
+    /// Adds the hooks of the devices to the files of an image.
+    pub(super) fn with_device_hooks(
+        &self,
+        mut tree: MountTree,
+        privileges: &ContainerPrivileges,
+    ) -> MountTree {
+        if tree.has_layers() && !self.prepared.device_hooks.is_empty() {
+            tree.hooks.clone_from(&self.prepared.device_hooks);
+            if let Some(IsolationStep::AppArmor { profile }) = self.app_armor_step(privileges) {
+                tree.profile_after_hooks = Some(profile);
+            }
+        }
+        tree
     }
 
     fn block_volume(&self, wanted: &VolumeDevice, has_host_dev: bool) -> Result<DeviceFile, &str> {

@@ -171,7 +171,16 @@ impl PlanContext<'_> {
         let identity = self.with_mesos_user(ProcessIdentity {
             user,
             group,
-            groups: groups?,
+            groups: groups?
+                .into_iter()
+                .chain(
+                    self.prepared
+                        .device_groups
+                        .iter()
+                        .copied()
+                        .filter(|_| self.image.is_some()),
+                )
+                .collect(),
             strict_groups: false,
             not_root: not_root.unwrap_or(false),
             capabilities,

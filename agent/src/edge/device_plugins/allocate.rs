@@ -13,10 +13,11 @@ use runtime::RunId;
 use runtime::container_spec::RunContainers;
 
 use super::DevicePlugins;
-use crate::device_plugin::{allocation_edits, container_share};
+use crate::device_plugin::{allocation_edits, run_share};
 use crate::edge::device_records::DeviceRecords;
-use crate::edge::gpu::{GpuSearchPaths, read_cdi_files};
-use crate::gpu::{DeviceEdits, cdi_edits};
+use crate::edge::gpu::{GpuSearchPaths, edits_for_ids, read_cdi_files};
+use crate::gpu::DeviceEdits;
+use crate::gpu::cdi::cdi_edits;
 
 /// The kubelet's limit for `PreStartContainer`.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,10 +41,7 @@ impl DevicePlugins {
         let mut edits = DeviceEdits::default();
         for (name, count) in &run.extended_resources {
             let count = usize::try_from(*count).unwrap_or(usize::MAX);
-            let share = match run.pod {
-                Some(_) => container_share(&run.containers, container, name),
-                None => 0..count,
-            };
+            let share = run_share(run, container, name, count);
             if share.is_empty() || !self.provides(name) {
                 continue;
             }
@@ -108,6 +106,11 @@ impl PluginSnapshot {
                 let missing = || format!("no CDI file of this host describes {name}");
                 edits.merge(&cdi_edits(&files, &name).ok_or_else(missing)?);
             }
+        } else if let Some(ids) = edits.env.get("NVIDIA_VISIBLE_DEVICES") {
+            // By default, NVIDIA's plugin leaves the rest to NVIDIA's runtime.
+            let mut named = edits_for_ids(&GpuSearchPaths::default(), ids);
+            named.merge(&edits);
+            edits = named;
         }
         if (self.call(DevicePluginOptionsRequest {}).await?).pre_start_required {
             self.call(ids).await?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use client::Backoff;
 use image::edge::ImageRequest;
+use manifests::kinds::agent::GPU_DRIVER_UNAVAILABLE;
 use runtime::container_spec::{
     PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
 };
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::devices::NVIDIA_HANDLER;
 use super::images::{BACKOFF_INITIAL, BACKOFF_MAX, pull_request};
 use super::{PrepareOutcome, RunPreparer, persistent, prepare_failure};
 use crate::lifecycle::events::PodEvent;
@@ -31,7 +33,7 @@ const RETRY_MS: (u64, u64) = (500, 10_000);
 const PULL_ERROR_SHOWN: Duration = Duration::from_secs(2);
 
 /// The runtime handlers that stand for what the agent does: containers on the host's kernel.
-const IMAGE_HANDLERS: [&str; 3] = ["stoa", "runc", "crun"];
+const IMAGE_HANDLERS: [&str; 4] = ["stoa", "runc", "crun", NVIDIA_HANDLER];
 
 /// Exists if the host's kernel has SELinux enabled.
 const SELINUX_STATE: &str = "/sys/fs/selinux/enforce";
@@ -131,6 +133,12 @@ impl RunPreparer {
         }
         if let Some(message) = spec.container_spec.as_ref().and_then(forbidden_sysctl) {
             return Err(prepare_failure(StartBlocker::Sysctl, message));
+        }
+        if spec.requests.as_ref().is_some_and(|it| it.gpus > 0)
+            && let Some(message) = self.gpus.condition.message()
+        {
+            let event = PodEvent::warning(None, GPU_DRIVER_UNAVAILABLE, &message);
+            report(PrepareProgress::Event(event));
         }
         let _guard = self.locks.lock(&id.to_string()).await;
         self.fetcher.register(id, stop);

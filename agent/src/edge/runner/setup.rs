@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use client::SharedServerList;
-use manifests::resources::{DISK, Resources};
+use manifests::resources::{DISK, GPUS, Resources};
 use network::NetworkOptions;
 use runtime::disk_space::DiskThreshold;
 use runtime::edge::files::data_dir::AgentDataDir;
@@ -57,6 +57,12 @@ impl Service {
             },
             address: self.tracker.clone(),
             allocatable: self.resources.clone(),
+            detects_gpus: self.options.find_gpus
+                && self
+                    .options
+                    .resources
+                    .as_ref()
+                    .is_none_or(|it| it.get(GPUS).is_zero()),
             client: client.clone(),
             services: Arc::new(match self.options.is_borrowed {
                 true => ServiceNetwork::default(),

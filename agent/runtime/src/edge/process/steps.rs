@@ -2,6 +2,7 @@
 //! `crate`.
 
 mod cgroup_mounts;
+mod device_hooks;
 mod devices;
 mod identity;
 mod init_files;

@@ -5,8 +5,8 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::condition::Condition;
 use manifests::kinds::AgentStatus;
 use manifests::kinds::agent::{
-    DISK_PRESSURE, DRAINED, DUPLICATE_HOST, FRAMEWORKS_NOTIFIED, NETWORK_UNAVAILABLE,
-    TASKS_REPLACED,
+    DISK_PRESSURE, DRAINED, DUPLICATE_HOST, FRAMEWORKS_NOTIFIED, GPU_DRIVER_UNAVAILABLE,
+    NETWORK_UNAVAILABLE, TASKS_REPLACED,
 };
 use manifests::names;
 use manifests::resources::{Milli, ResourceList, canonical};
@@ -14,13 +14,14 @@ use manifests::resources::{Milli, ResourceList, canonical};
 use crate::kinds::FieldCauses;
 
 /// The conditions that Stoa sets.
-const OWN_CONDITIONS: [&str; 9] = [
+const OWN_CONDITIONS: [&str; 10] = [
     "Ready",
     "MemoryPressure",
     "PIDPressure",
     DISK_PRESSURE,
     DRAINED,
     DUPLICATE_HOST,
+    GPU_DRIVER_UNAVAILABLE,
     NETWORK_UNAVAILABLE,
     TASKS_REPLACED,
     FRAMEWORKS_NOTIFIED,

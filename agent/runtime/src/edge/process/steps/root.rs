@@ -20,7 +20,7 @@ use super::mount_points::{
     read_only,
 };
 use super::user_namespace::UserNamespace;
-use super::{cgroup_mounts, devices, writable_layer};
+use super::{cgroup_mounts, device_hooks, devices, writable_layer};
 use crate::edge::files::tree;
 use crate::edge::kernel::raw::{self, MountChange};
 use crate::edge::kernel::{id_map, overlay};
@@ -131,7 +131,8 @@ fn mount_all(
             raw::mount_setattr(opened, read_only(false))?;
         }
     }
-    if tree.has_layers() {
+    if let Some(changes) = changes {
+        device_hooks::run_all(tree, changes)?;
         if tree.read_only {
             raw::mount_setattr(&rootfs.root, read_only(false))?;
         }
