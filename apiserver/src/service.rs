@@ -97,6 +97,8 @@ pub struct Options {
     pub oidc: Option<crate::OidcOptions>,
     /// The issuer URL of service account tokens; must be the same on all replicas.
     pub service_account_issuer: String,
+    /// Its other names and keys.
+    pub issuer_options: crate::authn::issuer::IssuerOptions,
     /// The Pod range of a new cluster.
     pub pod_network: PodNetworkSpec,
     /// The ranges of cluster IPs and node ports.
@@ -136,6 +138,7 @@ impl Default for Options {
             token_auth_file: None,
             oidc: None,
             service_account_issuer: crate::authn::issuer::DEFAULT_URL.to_owned(),
+            issuer_options: crate::authn::issuer::IssuerOptions::default(),
             encrypted_kinds: vec!["secrets".to_owned()],
             service_flags: ServiceRangeFlags::default(),
             console: ConsoleOptions::default(),

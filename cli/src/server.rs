@@ -10,6 +10,7 @@ mod readiness;
 mod snapshots;
 mod startup;
 
+mod issuer;
 mod oidc;
 
 use std::collections::BTreeSet;
@@ -109,14 +110,6 @@ pub(crate) struct Args {
     /// Static token file, one per line: token,user,uid[,"group1,group2"]; reloaded when it changes
     #[arg(long, env = "STOA_TOKEN_AUTH_FILE", value_name = "FILE")]
     token_auth_file: Option<PathBuf>,
-    /// Issuer and default audience of service account tokens; must be the same on all replicas
-    #[arg(
-        long,
-        env = "STOA_SERVICE_ACCOUNT_ISSUER",
-        default_value = apiserver::authn::issuer::DEFAULT_URL,
-        value_name = "URL"
-    )]
-    service_account_issuer: String,
     /// Range of the cluster IPs of Services. A cluster keeps the range of its first leader [default:
     /// 10.96.0.0/16]
     #[arg(long, env = "STOA_SERVICE_CIDR", value_name = "CIDR")]
@@ -231,6 +224,8 @@ pub(crate) struct Args {
     #[arg(long, env = "STOA_NO_IDLE_POLL")]
     no_idle_poll: bool,
     #[command(flatten)]
+    issuer: issuer::IssuerFlags,
+    #[command(flatten)]
     oidc: oidc::OidcFlags,
     #[command(flatten)]
     audit: audit::Args,
@@ -329,7 +324,8 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
         token_auth_file: args.token_auth_file.clone(),
         oidc: args.oidc.clone().options()?,
         encrypted_kinds: args.sealed.clone(),
-        service_account_issuer: args.service_account_issuer.clone(),
+        service_account_issuer: args.issuer.url(),
+        issuer_options: args.issuer.options()?,
         service_flags: apiserver::ServiceRangeFlags {
             cidr: args.service_cidr,
             replaces_cidr: args.replace_service_cidr,

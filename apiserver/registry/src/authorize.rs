@@ -1,42 +1,25 @@
 //! Authorization: one policy for every request and every operation of a transaction. Hard-wired
 //! rules are checked first, then RBAC (`rbac.rs`). Anything that neither allows is forbidden.
 
+mod paths;
+
 use std::sync::Arc;
 
 use manifests::csi::ACTING_AGENT_FIELD;
 use objects::derived::Derived;
 use objects::status::{GroupResource, StatusError};
 use objects::user::{
-    AGENTS, AUTHENTICATED, CONTROLLERS, JOINERS, MASTERS, RequestAttributes, SERVERS, User,
+    AGENTS, ANONYMOUS, AUTHENTICATED, CONTROLLERS, JOINERS, MASTERS, RequestAttributes, SERVERS,
+    UNAUTHENTICATED, User,
 };
 use serde_json::Value;
 use store::StoreView;
 
-use crate::rbac::rule::path_matches;
+pub use self::paths::{DISCOVERY_PATHS, ISSUER_PATHS};
+use self::paths::{PRIVILEGED_PATHS, first_segment, is_discovery, is_public};
 use crate::rbac::{PolicyRule, RbacIndex};
 
 const GROUP: &str = "stoa.dev";
-
-/// Paths that need no credentials.
-const PUBLIC_PATHS: [&str; 4] = ["version", "healthz", "livez", "readyz"];
-
-/// Paths that show the state of the whole cluster, or all its data.
-const PRIVILEGED_PATHS: [&str; 2] = ["metrics", "stoa"];
-
-/// Discovery paths.
-pub const DISCOVERY_PATHS: &[&str] = &[
-    "/api",
-    "/api/*",
-    "/apis",
-    "/apis/*",
-    "/healthz",
-    "/livez",
-    "/openapi",
-    "/openapi/*",
-    "/readyz",
-    "/version",
-    "/version/",
-];
 
 /// The authorization mode of an engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -202,6 +185,7 @@ impl Authorizer {
     ) -> Result<(), StatusError> {
         match user {
             _ if is_public(path) => Ok(()),
+            None if self.allows_anonymous(verb, path) => Ok(()),
             None => Err(StatusError::unauthorized()),
             Some(user) if self.decide_path(user, verb, path).is_some() => Ok(()),
             Some(user) => Err(StatusError::forbidden_text(format!(
@@ -215,6 +199,12 @@ impl Authorizer {
     #[must_use]
     pub fn path_allow_reason(&self, user: &User, verb: &str, path: &str) -> Option<String> {
         self.decide_path(user, verb, path).map(AllowReason::text)
+    }
+
+    /// Whatever else is bound to anonymous clients has no effect.
+    fn allows_anonymous(&self, verb: &str, path: &str) -> bool {
+        let anonymous = User::new(ANONYMOUS, UNAUTHENTICATED);
+        ISSUER_PATHS.contains(&path) && self.roles().allow_path(&anonymous, verb, path).is_some()
     }
 
     fn decide_path(&self, user: &User, verb: &str, path: &str) -> Option<AllowReason> {
@@ -275,22 +265,6 @@ impl AllowReason {
             Self::Granted(by) => format!("RBAC: allowed by {by}"),
         }
     }
-}
-
-/// True for discovery paths.
-fn is_discovery(path: &str) -> bool {
-    DISCOVERY_PATHS.iter().any(|own| path_matches(own, path))
-}
-
-fn first_segment(path: &str) -> &str {
-    path.trim_start_matches('/')
-        .split('/')
-        .next()
-        .unwrap_or_default()
-}
-
-fn is_public(path: &str) -> bool {
-    PUBLIC_PATHS.contains(&first_segment(path))
 }
 
 fn owns(user: &User, object: &Value) -> bool {

@@ -1,6 +1,7 @@
 //! Issues and verifies service account tokens, and publishes the public keys (JWKS) that others
 //! verify them with.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -20,10 +21,24 @@ pub const DEFAULT_URL: &str = "https://kubernetes.default.svc.cluster.local";
 /// immediate use, so the skew admits none too early.
 const SKEW_S: u64 = 24 * 60 * 60;
 
-/// Issues and verifies tokens for one issuer URL.
+/// What lets others verify tokens, and lets the issuer change. It must be the same on all replicas.
+#[derive(Clone, Debug, Default)]
+pub struct IssuerOptions {
+    /// Further issuers whose tokens are accepted. Each is also an audience of the API.
+    pub other_urls: Vec<String>,
+    /// Where others read the keys, in place of this replica.
+    pub jwks_uri: Option<String>,
+    /// The key that signs in place of the CA's.
+    pub signing_key: Option<Arc<Signer>>,
+    /// Further keys that are accepted and published.
+    pub other_keys: Vec<Arc<Signer>>,
+}
+
+/// Issues and verifies tokens.
 #[derive(Debug)]
 pub struct Issuer {
     url: String,
+    options: IssuerOptions,
     /// Replaced during CA rotation.
     keys: RwLock<Arc<IssuerKeys>>,
 }
@@ -57,8 +72,31 @@ impl Issuer {
         };
         Self {
             url,
+            options: IssuerOptions::default(),
             keys: RwLock::new(Arc::new(keys)),
         }
+    }
+
+    /// Sets the operator's options.
+    #[must_use]
+    pub fn with_options(self, options: IssuerOptions) -> Self {
+        Self { options, ..self }
+    }
+
+    /// Whether this is one of its URLs.
+    pub(crate) fn has_url(&self, url: &String) -> bool {
+        *url == self.url || self.options.other_urls.contains(url)
+    }
+
+    /// The first one signs.
+    fn signers<'a>(&'a self, keys: &'a IssuerKeys) -> impl Iterator<Item = &'a Signer> {
+        let others = self.options.other_keys.iter().map(Arc::as_ref);
+        self.options
+            .signing_key
+            .as_deref()
+            .into_iter()
+            .chain(&keys.signers)
+            .chain(others)
     }
 
     /// Replaces the keys. The first signer signs new tokens, and tokens from any signer are
@@ -73,7 +111,7 @@ impl Issuer {
         Arc::clone(&self.keys.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The audience that a token for this API must name.
+    /// The default audience of tokens.
     #[must_use]
     pub fn audience(&self) -> &str {
         &self.url
@@ -116,7 +154,7 @@ impl Issuer {
         jti: String,
         objects: TokenObjects,
     ) -> Option<String> {
-        self.keys().signers.first()?.sign(&TokenClaims {
+        self.signers(&self.keys()).next()?.sign(&TokenClaims {
             aud,
             exp,
             iat: now_s,
@@ -133,7 +171,7 @@ impl Issuer {
     #[must_use]
     pub fn verify_claims(&self, token: &str, now_s: u64) -> Option<TokenClaims> {
         let keys = self.keys();
-        let signed = keys.signers.iter().find_map(|one| one.verify(token));
+        let signed = self.signers(&keys).find_map(|one| one.verify(token));
         let kept = || {
             let mut retired = keys.retired.iter();
             let claims: Option<TokenClaims> =
@@ -142,7 +180,7 @@ impl Issuer {
         };
         let claims: TokenClaims = signed.or_else(kept)?;
         let account = &claims.objects.serviceaccount.name;
-        let good = claims.iss == self.url
+        let good = self.has_url(&claims.iss)
             && claims.exp.is_none_or(|end_s| end_s > now_s)
             && claims.nbf <= now_s + SKEW_S
             && claims.sub == user_name(&claims.objects.namespace, account);
@@ -182,9 +220,10 @@ impl Issuer {
     /// `/.well-known/openid-configuration`, for a server that clients reach at `address`.
     #[must_use]
     pub fn discovery(&self, address: &str) -> Value {
+        let own = || format!("https://{address}/openid/v1/jwks");
         json!({
             "issuer": self.url,
-            "jwks_uri": format!("https://{address}/openid/v1/jwks"),
+            "jwks_uri": self.options.jwks_uri.clone().unwrap_or_else(own),
             "response_types_supported": ["id_token"],
             "subject_types_supported": ["public"],
             "id_token_signing_alg_values_supported": self.algorithms(),
@@ -195,16 +234,14 @@ impl Issuer {
     #[must_use]
     pub fn key_set(&self) -> Value {
         let keys = self.keys();
-        let sets = keys.signers.iter().map(Signer::key_set);
+        let sets = self.signers(&keys).map(Signer::key_set);
         let all = sets.flat_map(|set| set["keys"].as_array().cloned().unwrap_or_default());
         json!({"keys": all.collect::<Vec<_>>()})
     }
 
-    fn algorithms(&self) -> Vec<&'static str> {
+    fn algorithms(&self) -> BTreeSet<&'static str> {
         let keys = self.keys();
-        let mut names: Vec<_> = keys.signers.iter().map(Signer::algorithm).collect();
-        names.dedup();
-        names
+        self.signers(&keys).map(Signer::algorithm).collect()
     }
 }
 

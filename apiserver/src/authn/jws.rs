@@ -9,9 +9,12 @@ use manifests::codec;
 use ring::rand::SystemRandom;
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, ED25519, EcdsaKeyPair,
-    Ed25519KeyPair, KeyPair, UnparsedPublicKey, VerificationAlgorithm,
+    Ed25519KeyPair, KeyPair, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_SHA256, RsaKeyPair,
+    RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
 };
 use ring::{digest, hmac};
+use rustls_pki_types::PrivateKeyDer;
+use rustls_pki_types::pem::PemObject;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -33,11 +36,26 @@ struct JsonWebKey<'a> {
     r#use: &'a str,
     kid: &'a str,
     alg: &'a str,
-    kty: &'a str,
-    crv: &'a str,
-    x: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    y: Option<String>,
+    #[serde(flatten)]
+    parameters: JwkParameters,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "kty", rename_all = "UPPERCASE")]
+enum JwkParameters {
+    Ec {
+        crv: &'static str,
+        x: String,
+        y: String,
+    },
+    Okp {
+        crv: &'static str,
+        x: String,
+    },
+    Rsa {
+        n: String,
+        e: String,
+    },
 }
 
 #[derive(Deserialize)]
@@ -50,6 +68,7 @@ struct JwsHeader {
 enum JwsKey {
     Es256(Box<EcdsaKeyPair>),
     EdDsa(Ed25519KeyPair),
+    Rs256(Box<RsaKeyPair>),
 }
 
 impl fmt::Debug for Signer {
@@ -76,6 +95,19 @@ impl Signer {
                 |_other| derive_ed25519(pkcs8),
                 |key| JwsKey::Es256(Box::new(key)),
             );
+        Self::new(key)
+    }
+
+    /// Returns `None` unless the text has a private RSA key of 2,048 to 4,096 bits.
+    #[must_use]
+    pub fn from_rsa_pem(pem: &[u8]) -> Option<Self> {
+        let der = PrivateKeyDer::from_pem_slice(pem).ok()?;
+        let key = RsaKeyPair::from_pkcs8(der.secret_der())
+            .or_else(|_| RsaKeyPair::from_der(der.secret_der()));
+        Some(Self::new(JwsKey::Rs256(Box::new(key.ok()?))))
+    }
+
+    fn new(key: JwsKey) -> Self {
         let id = BASE64.encode(digest::digest(&digest::SHA256, key.public()));
         Self { key, id }
     }
@@ -86,6 +118,7 @@ impl Signer {
         match self.key {
             JwsKey::Es256(_) => "ES256",
             JwsKey::EdDsa(_) => "EdDSA",
+            JwsKey::Rs256(_) => "RS256",
         }
     }
 
@@ -96,10 +129,23 @@ impl Signer {
         let claims = serde_json::to_vec(claims).ok()?;
         let signed = format!("{}.{}", BASE64.encode(header), BASE64.encode(claims));
         let signature = match &self.key {
-            JwsKey::Es256(key) => key.sign(&SystemRandom::new(), signed.as_bytes()).ok()?,
-            JwsKey::EdDsa(key) => key.sign(signed.as_bytes()),
+            JwsKey::Es256(key) => {
+                BASE64.encode(key.sign(&SystemRandom::new(), signed.as_bytes()).ok()?)
+            }
+            JwsKey::EdDsa(key) => BASE64.encode(key.sign(signed.as_bytes())),
+            JwsKey::Rs256(key) => {
+                let mut signature = vec![0; key.public().modulus_len()];
+                key.sign(
+                    &RSA_PKCS1_SHA256,
+                    &SystemRandom::new(),
+                    signed.as_bytes(),
+                    &mut signature,
+                )
+                .ok()?;
+                BASE64.encode(signature)
+            }
         };
-        Some(format!("{signed}.{}", BASE64.encode(signature)))
+        Some(format!("{signed}.{signature}"))
     }
 
     /// The claims of a token that this key has signed.
@@ -108,6 +154,7 @@ impl Signer {
         let algorithm: &dyn VerificationAlgorithm = match self.key {
             JwsKey::Es256(_) => &ECDSA_P256_SHA256_FIXED,
             JwsKey::EdDsa(_) => &ED25519,
+            JwsKey::Rs256(_) => &RSA_PKCS1_2048_8192_SHA256,
         };
         let public = UnparsedPublicKey::new(algorithm, self.key.public());
         verify(token, (self.algorithm(), &self.id), &public)
@@ -117,22 +164,33 @@ impl Signer {
     #[must_use]
     pub fn key_set(&self) -> Value {
         let public = self.key.public();
-        let (kty, crv, x, y) = match self.key {
+        let parameters = match &self.key {
             // An uncompressed point: 0x04, then both coordinates.
             JwsKey::Es256(_) => {
                 let (x, y) = public[1..].split_at((public.len() - 1) / 2);
-                ("EC", "P-256", x, Some(y))
+                JwkParameters::Ec {
+                    crv: "P-256",
+                    x: BASE64.encode(x),
+                    y: BASE64.encode(y),
+                }
             }
-            JwsKey::EdDsa(_) => ("OKP", "Ed25519", public, None),
+            JwsKey::EdDsa(_) => JwkParameters::Okp {
+                crv: "Ed25519",
+                x: BASE64.encode(public),
+            },
+            JwsKey::Rs256(key) => {
+                let RsaPublicKeyComponents::<Vec<u8>> { n, e } = key.public().into();
+                JwkParameters::Rsa {
+                    n: BASE64.encode(n),
+                    e: BASE64.encode(e),
+                }
+            }
         };
         let key = JsonWebKey {
             r#use: "sig",
             kid: &self.id,
             alg: self.algorithm(),
-            kty,
-            crv,
-            x: BASE64.encode(x),
-            y: y.map(|y| BASE64.encode(y)),
+            parameters,
         };
         json!({ "keys": [key] })
     }
@@ -167,6 +225,7 @@ impl JwsKey {
     fn public(&self) -> &[u8] {
         match self {
             Self::Es256(key) => key.public_key().as_ref(),
+            Self::Rs256(key) => key.public_key().as_ref(),
             Self::EdDsa(key) => key.public_key().as_ref(),
         }
     }

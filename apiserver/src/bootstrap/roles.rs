@@ -7,6 +7,7 @@ use objects::registry::builtin::pod::METRICS_GROUP;
 use objects::task_subresources::SESSION_SUBRESOURCES;
 use objects::user::{AUTHENTICATED, MASTERS, SERVICE_ACCOUNTS, UNAUTHENTICATED};
 use registry::authorize::DISCOVERY_PATHS;
+use registry::authorize::ISSUER_PATHS;
 use registry::plugins::host_permissions::{
     AGENT_USERS, CAPABILITIES, HOST_NETWORKS, HOST_PATHS, PRIVILEGED,
 };
@@ -224,14 +225,13 @@ fn system_roles() -> [Value; 5] {
     let authentication = "authentication.k8s.io";
     let authorization = "authorization.k8s.io";
     let own = ["selfsubjectaccessreviews", "selfsubjectrulesreviews"];
-    let keys = ["/.well-known/openid-configuration", "/openid/v1/jwks"];
     [
         role("system:discovery", &[], &[path_rule(DISCOVERY_PATHS)]),
         role("system:public-info-viewer", &[], &[path_rule(PUBLIC)]),
         role(
             "system:service-account-issuer-discovery",
             &[],
-            &[path_rule(&keys)],
+            &[path_rule(ISSUER_PATHS)],
         ),
         role(
             "system:basic-user",

@@ -161,7 +161,8 @@ pub(super) fn authenticator(
         TokenFile::open(path.clone()).map_err(unusable)
     });
     let url = options.service_account_issuer.clone();
-    let issuer = Issuer::new(url, Signer::from_pkcs8(&trust.issuing.key_der()?));
+    let issuer = Issuer::new(url, Signer::from_pkcs8(&trust.issuing.key_der()?))
+        .with_options(options.issuer_options.clone());
     issuer.replace_keys(signers(trust)?, trust.retired.clone());
     let mut authenticator =
         TokenAuthenticator::new(trust.clone().into(), issuer, file.transpose()?);

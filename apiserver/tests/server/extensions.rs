@@ -167,6 +167,7 @@ async fn only_a_valid_token_of_the_provider_signs_in() {
         client_id: "stoa".to_owned(),
         ca_bundle: serve(listener, None, move |_| documents.clone()).into(),
         username_claim: "email".to_owned(),
+        required_claims: vec![("hd".to_owned(), "a.io".to_owned())],
         groups_claim: Some("groups".to_owned()),
         ..Default::default()
     };
@@ -176,7 +177,7 @@ async fn only_a_valid_token_of_the_provider_signs_in() {
     .await;
     let client = server.anonymous().await;
     let sign_in = async |(algorithm, key): &(Algorithm, EncodingKey), change: Value| {
-        let mut claims = json!({"iss": issuer, "aud": "stoa", "exp": now_s() + 600, "email": "jane@a.io", "groups": ["dev", "system:masters"]});
+        let mut claims = json!({"iss": issuer, "aud": "stoa", "hd": "a.io", "nbf": now_s() + 45, "exp": now_s() + 600, "email": "jane@a.io", "groups": ["dev", "system:masters"]});
         claims
             .as_object_mut()
             .unwrap()
@@ -202,6 +203,7 @@ async fn only_a_valid_token_of_the_provider_signs_in() {
     );
     for change in [
         json!({"aud": "other"}),
+        json!({"hd": "b.io"}),
         json!({"iss": "https://other"}),
         json!({"exp": now_s() - 5}),
         json!({"exp": "never"}),

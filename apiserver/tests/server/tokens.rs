@@ -5,6 +5,7 @@ use apiserver::authn::jws::Signer;
 use apiserver::pki::ClusterCa;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use rsa::pkcs8::EncodePrivateKey;
 use serde_json::{Value, json};
 
 use crate::rig::{TIMEOUT, TestApiServer, now_s, raw};
@@ -368,5 +369,52 @@ async fn static_and_bootstrap_tokens() {
     let path = format!("{secrets}/bootstrap-token-abcdef");
     assert_eq!(raw(&admin, "DELETE", &path, &[], "").await.0, 200);
     assert_eq!(whoami(&anonymous, bootstrap).await.0, 401);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn outsiders_verify_a_token_after_the_issuer_and_its_key_have_changed() {
+    let server = TestApiServer::start().await;
+    created(&server.admin().await, ACCOUNTS, account("a")).await;
+    let old = token(&server.admin().await, "a", json!({})).await;
+    let key =
+        rsa::PrivateKey::new(&mut rsa::rand_core::UnwrapErr(getrandom::SysRng), 2_048).unwrap();
+    let key = rcgen::KeyPair::try_from(key.to_pkcs8_der().unwrap().as_bytes()).unwrap();
+    let server = TestApiServer::with_options(server.stop().await, |options| {
+        let before = std::mem::replace(&mut options.service_account_issuer, "https://new".into());
+        options.issuer_options.other_urls = vec![before];
+        options.issuer_options.signing_key =
+            Signer::from_rsa_pem(key.serialize_pem().as_bytes()).map(Into::into);
+    })
+    .await;
+    let (admin, anonymous) = (server.admin().await, server.anonymous().await);
+    let new = token(&admin, "a", json!({})).await;
+    for issued in [&old, &new] {
+        assert_eq!(whoami(&anonymous, text(issued)).await.0, 403);
+    }
+    let binding = json!({
+        "metadata": {"name": "everybody"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "Group", "name": "system:unauthenticated"}],
+    });
+    created(
+        &admin,
+        "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings",
+        binding,
+    )
+    .await;
+    for closed in [
+        "/metrics",
+        "/apis",
+        "/api/v1/secrets",
+        "/openid/v1/jwks/../../../metrics",
+    ] {
+        assert_eq!(raw(&anonymous, "GET", closed, &[], "").await.0, 401);
+    }
+    let key = raw(&anonymous, "GET", "/openid/v1/jwks", &[], "").await.1["keys"][0].take();
+    let key = jsonwebtoken::DecodingKey::from_jwk(&serde_json::from_value(key).unwrap()).unwrap();
+    let mut rules = jsonwebtoken::Validation::new(jsonwebtoken::Algorithm::RS256);
+    rules.set_audience(&["https://new"]);
+    jsonwebtoken::decode::<Value>(text(&new), &key, &rules).unwrap();
     server.stop().await;
 }

@@ -65,6 +65,14 @@ pub(super) struct OidcFlags {
         requires = "oidc_groups_claim"
     )]
     oidc_groups_prefix: Option<String>,
+    /// Claim that those tokens must have, e.g. hd=example.com; may be repeated
+    #[arg(long, env = "STOA_OIDC_REQUIRED_CLAIM", value_name = "CLAIM=VALUE", value_parser = parse_claim, requires = "oidc_issuer_url")]
+    oidc_required_claim: Vec<(String, String)>,
+}
+
+fn parse_claim(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected CLAIM=VALUE")?;
+    Ok((name.trim().to_owned(), value.trim().to_owned()))
 }
 
 impl OidcFlags {
@@ -92,6 +100,7 @@ impl OidcFlags {
             },
             groups_claim: self.oidc_groups_claim,
             groups_prefix: self.oidc_groups_prefix.unwrap_or_default(),
+            required_claims: self.oidc_required_claim,
             issuer,
             client_id,
             username_claim,

@@ -4,8 +4,9 @@
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
+use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::jwk::Jwk;
-use jsonwebtoken::{AlgorithmFamily, DecodingKey, Header, Validation};
+use jsonwebtoken::{AlgorithmFamily, DecodingKey, Header, TokenData, Validation};
 use manifests::codec;
 use objects::status::StatusError;
 use objects::user::User;
@@ -19,8 +20,11 @@ use crate::engine::ApiEngine;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The shortest time between two reads of the keys, which anybody can cause with an unknown key id.
-const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
+/// The shortest time between two reads of the keys, which anybody can cause with a wrong signature.
+const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// How far the provider's clock may be ahead, as in Kubernetes.
+const CLOCK_SKEW_S: u64 = 60;
 
 /// After this time the keys are read again, so that one which the provider has withdrawn stops working.
 const KEYS_AGE_MAX: Duration = Duration::from_secs(600);
@@ -45,6 +49,8 @@ pub struct OidcOptions {
     pub groups_claim: Option<String>,
     /// What precedes each group.
     pub groups_prefix: String,
+    /// The claims that a token must have, with their values.
+    pub required_claims: Vec<(String, String)>,
 }
 
 #[derive(Debug)]
@@ -88,7 +94,11 @@ impl OidcVerifier {
             return Ok(());
         };
         let is_known = || !self.keys_with(header.kid.as_ref()).is_empty();
-        let (mut last, age_max) = match is_known() {
+        // A provider may replace a key and keep its id.
+        let is_signed = self.decode(&header, token).is_some_and(|decoded| {
+            !decoded.is_err_and(|it| *it.kind() == ErrorKind::InvalidSignature)
+        });
+        let (mut last, age_max) = match is_signed {
             // A known key does not wait for a read that is under way.
             true => match self.last_fetch.try_lock() {
                 Ok(last) => (last, KEYS_AGE_MAX),
@@ -128,7 +138,8 @@ impl OidcVerifier {
         (claimed.claims["iss"] == *self.options.issuer).then_some(claimed.header)
     }
 
-    fn verify_with(&self, header: &Header, token: &str) -> Result<VerifiedToken, String> {
+    /// Returns `None` if no key has the token's id.
+    fn decode(&self, header: &Header, token: &str) -> Option<Result<TokenData<Value>, Error>> {
         let mut validation = Validation::new(header.alg);
         validation.set_issuer(&[&self.options.issuer]);
         validation.set_audience(&[&self.options.client_id]);
@@ -138,20 +149,27 @@ impl OidcVerifier {
             validation.validate_nbf,
             validation.leeway,
             validation.reject_tokens_expiring_in_less_than,
-        ) = (true, 30, 30);
+        ) = (true, CLOCK_SKEW_S, CLOCK_SKEW_S);
         // The keys are public, so anybody could compute an HMAC with one.
         let keys = self
             .keys_with(header.kid.as_ref())
             .into_iter()
             .filter(|_| header.alg.family() != AlgorithmFamily::Hmac);
         let keys = keys.filter_map(|key| DecodingKey::from_jwk(&key).ok());
-        let decoded = keys
-            .map(|key| jsonwebtoken::decode::<Value>(token, &key, &validation))
-            .reduce(Result::or);
-        let claims = decoded
+        keys.map(|key| jsonwebtoken::decode::<Value>(token, &key, &validation))
+            .reduce(Result::or)
+    }
+
+    fn verify_with(&self, header: &Header, token: &str) -> Result<VerifiedToken, String> {
+        let claims = self
+            .decode(header, token)
             .ok_or("the provider does not list its key")?
             .map_err(|error| error.to_string())?
             .claims;
+        let mut required = self.options.required_claims.iter();
+        if let Some((name, _)) = required.find(|(name, value)| claims[name] != *value) {
+            return Err(format!("its claim {name} does not have the required value"));
+        }
         let claim = &self.options.username_claim;
         Ok(VerifiedToken {
             user: self.options.user(&claims).ok_or_else(|| {

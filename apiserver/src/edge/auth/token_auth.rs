@@ -120,13 +120,13 @@ fn check_audiences(
     mut verified: VerifiedToken,
     audiences: &[String],
 ) -> Result<VerifiedToken, StatusError> {
-    let own = context.authenticator.issuer.audience();
+    let issuer = &context.authenticator.issuer;
     if verified.audiences.is_empty() {
-        verified.audiences.push(own.to_owned());
+        verified.audiences.push(issuer.audience().to_owned());
     }
     let is_requested = |one: &String| {
         if audiences.is_empty() {
-            one == own
+            issuer.has_url(one)
         } else {
             audiences.contains(one)
         }
