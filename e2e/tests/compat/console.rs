@@ -23,7 +23,8 @@ pub(crate) fn trials() -> Vec<Trial> {
 /// Each test in the file has its own timeout. On a busy host, their sum can exceed that of
 /// `harness::command`.
 fn run_file(file: &Path) {
-    host::run_test(async || {
+    // Chromium aborts its requests when another test adds an address to the host.
+    host::run_isolated(async || {
         let mut node = Command::new("node");
         node.arg("--test-reporter=spec").arg(file);
         let output = node.env("STOA_BIN", host::stoa_binary()?).output().await?;
