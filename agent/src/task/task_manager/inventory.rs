@@ -4,8 +4,8 @@
 use k8s_openapi::api::core::v1::Container;
 use manifests::restore::{KnownPod, with_reported_fields};
 use manifests::wire::KnownRun;
-use runtime::RunId;
 use runtime::container_spec::ContainerRole;
+use runtime::{RunId, StopReason};
 
 use super::TaskManager;
 use crate::task::run::RunState;
@@ -89,13 +89,31 @@ fn known_pod(entry: &RunEntry) -> Option<KnownPod> {
         own.map(|it| with_reported_fields(Container::default(), &it.spec))
             .collect()
     };
+    let origin = entry.spec.origin.clone()?;
+    // Its Job would count it as failed and run it again, even a Job that its CronJob has replaced.
+    let is_cancelled = origin.workload.starts_with("Job/")
+        && stop_reason(&entry.run) == Some(StopReason::Requested);
     Some(KnownPod {
-        origin: entry.spec.origin.clone()?,
+        origin,
         uid: run.pod.as_ref()?.uid.clone(),
-        is_abandoned: entry.is_abandoned,
+        is_abandoned: entry.is_abandoned || is_cancelled,
         init_containers: containers(&[ContainerRole::Init, ContainerRole::Sidecar]),
         containers: containers(&[ContainerRole::Main]),
     })
+}
+
+fn stop_reason(run: &RunState) -> Option<StopReason> {
+    match run {
+        RunState::Killing { kill, .. } => Some(kill.stop),
+        RunState::Launching { kill, .. } => kill.as_ref().map(|it| it.stop),
+        RunState::Aborting { stop } => Some(*stop),
+        RunState::Accepted { kill } => *kill,
+        RunState::Ended { killed, .. } | RunState::Reported { killed, .. } => *killed,
+        RunState::Waiting { .. }
+        | RunState::Held
+        | RunState::Fetching { .. }
+        | RunState::Running { .. } => None,
+    }
 }
 
 fn started_us(run: &RunState) -> Option<i64> {

@@ -27,8 +27,9 @@ fn damage_hosts(mut run: RestoreRun, damage: fn(&mut SimulatedHost)) -> Result<(
 
 #[test]
 fn restores_keep_their_promises() {
-    // Pending Pods of a lost revision, a late agent with a claim's data, and a Volume whose name is taken.
-    for seeds in ["233..234", "581..582", "1018..1019"] {
+    // Pending Pods of a lost revision, a late agent with a claim's data, a Volume whose name is taken,
+    // and a Job that its CronJob has just replaced.
+    for seeds in ["233..234", "581..582", "1018..1019", "8117..8118"] {
         check_seeds(seeds, run_restore_seed);
     }
 }
