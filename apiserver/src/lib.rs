@@ -66,6 +66,8 @@ mod members;
 
 mod load_balancer;
 
+mod log_tails;
+
 pub(crate) mod ambient;
 
 mod edge;

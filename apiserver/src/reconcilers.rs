@@ -15,6 +15,8 @@ mod definitions;
 
 mod derived;
 
+mod log_tails;
+
 mod names;
 
 mod namespaces;
@@ -144,6 +146,7 @@ fn all_reconcilers(ca: CaSet, issuer: Arc<Issuer>) -> Vec<Box<dyn StoreReconcile
         }),
         Box::new(api_services::ApiServiceReconciler(ca.clone())),
         Box::new(certificates::CsrSigner(ca)),
+        Box::new(log_tails::LogTailCollector),
     ]
 }
 

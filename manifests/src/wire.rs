@@ -4,6 +4,7 @@
 mod config;
 mod csi;
 mod ingress;
+mod log_tail;
 mod mesos_access;
 mod shared_names;
 
@@ -18,6 +19,7 @@ pub use ingress::{
     IngressSecretResult, IngressSecretsRequest, IngressSecretsResponse, class_alias, ingress_class,
     is_builtin_ingress,
 };
+pub use log_tail::{ContainerLogTail, LogTail};
 pub use mesos_access::{
     MESOS_AUTHORIZATION_HEADER, MesosAccessRequest, MesosAccessResponse, MesosGrant,
     MesosTaskPermission,

@@ -40,6 +40,7 @@ use super::executor::objects::ExecutorObjects;
 use super::executor::{self, ExecutorEndpoint, ExecutorServer, ExecutorStreams};
 use super::http::kubelet_access;
 use super::http::logs::export;
+use super::http::logs::tails::LogTailUploader;
 use super::mesos_api::MesosAgentApi;
 use super::prepare::RunPreparer;
 use super::pressure::PressureMonitor;
@@ -53,7 +54,7 @@ use super::sync::register::AgentRegistration;
 use super::sync::tls::AgentTlsConfigs;
 use super::sync::tunnels::TunnelDialer;
 use super::sync::watch::TaskSubscribers;
-use super::sync::{heartbeat, report, saved_servers, watch};
+use super::sync::{heartbeat, saved_servers, watch};
 use super::volume::known_volumes;
 use super::volume::{self, LazyClient};
 use super::{http, lifecycle};
@@ -343,6 +344,7 @@ impl Service {
         ));
         let enrolment = self.enrolment(&servers);
         let agent = self.registration(not_enforced);
+        let tails = LogTailUploader::new(self.data_dir.clone(), agent.clone());
         let routing = self.service_network_config(&preparer, &servers, &agent);
         let router = self.api_router(&preparer, &servers, run_queries.clone());
         let inventory = self.inventory(&agent, run_queries);
@@ -401,7 +403,7 @@ impl Service {
         tasks.spawn(watch::run(client.clone(), own, subscribers, inventory));
         let writer = executor::write_statuses(client.clone(), executor_outbox, executor_events);
         tasks.spawn(writer);
-        tasks.spawn(report::run(client.clone(), outbox, events));
+        tasks.spawn(tails.upload_and_report(client.clone(), outbox, events));
         let ended = tasks.join_next().await.unwrap_or(Ok(()));
         ended.map_err(|panic| AgentRunError::Component(panic.to_string()))
     }

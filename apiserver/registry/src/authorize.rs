@@ -337,6 +337,7 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
         (GROUP, "podnetworks" | "podblocks" | "peersets", "") => {
             matches!(verb, "get" | "list" | "watch")
         }
+        (GROUP, "agents", "logtails") => request.name == agent && verb == "create",
         (GROUP, "agents", "line") => request.name == agent && verb == "get",
         // `plugins/agent.rs` limits the patch to the removal of the finalizer.
         (GROUP, "volumes", "") if verb == "patch" => true,

@@ -30,6 +30,7 @@ pub(crate) mod process_stats;
 pub(crate) mod resources;
 pub(crate) mod reviews;
 mod sandbox_files;
+mod saved_logs;
 mod search;
 mod self_service;
 pub(crate) mod snapshot;

@@ -3,6 +3,7 @@
 pub(crate) mod export;
 mod merge;
 mod reader;
+pub(crate) mod tails;
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -90,6 +91,31 @@ impl LogStream {
         Self {
             _permit: Some(permit),
             ..self
+        }
+    }
+
+    /// Returns at most the last `bytes_max` bytes of a log with timestamps. A line that is cut keeps
+    /// its timestamp. Blocks.
+    fn read_end(mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let mut end = Vec::new();
+        loop {
+            let chunk = self.merger.read()?;
+            if chunk.is_empty() {
+                return Ok(end);
+            }
+            end.extend_from_slice(&chunk);
+            while let Some(excess @ 1..) = end.len().checked_sub(bytes_max) {
+                let after = |byte| {
+                    end.iter()
+                        .position(|it| *it == byte)
+                        .map_or(end.len(), |at| at + 1)
+                };
+                let text = after(b' ')..after(b'\n');
+                end.drain(match excess < text.len() {
+                    true => text.start..text.start + excess,
+                    false => 0..text.end,
+                });
+            }
         }
     }
 

@@ -186,6 +186,7 @@ impl Service {
             address: self.tracker.clone(),
             instance: self.instance.clone(),
             not_enforced,
+            is_in_group: Arc::default(),
             ingress_listeners: self.ingress_listeners.clone(),
         }
     }

@@ -312,6 +312,7 @@ mod tests {
                 address: Default::default(),
                 instance: Arc::new(AgentInstance::open(data_dir.path()).unwrap()),
                 not_enforced: Vec::new(),
+                is_in_group: Arc::default(),
                 ingress_listeners: Vec::new(),
             };
             let (run_queries, _requested) = mpsc::channel(1);

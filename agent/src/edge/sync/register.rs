@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use client::Api;
 use kube::api::{Patch, PatchParams, PostParams};
@@ -27,6 +28,8 @@ pub(crate) struct AgentRegistration {
     pub(crate) instance: Arc<AgentInstance>,
     pub(crate) not_enforced: Vec<String>,
     pub(crate) ingress_listeners: Vec<std::net::SocketAddr>,
+    /// Whether the Agent belongs to an AgentGroup. The registration sets it.
+    pub(crate) is_in_group: Arc<AtomicBool>,
 }
 
 /// Creates the Agent object unless it is `present`, makes this process the holder of its identity,
@@ -56,6 +59,10 @@ pub(crate) async fn ensure_registered(
                 .await?
         }
     };
+    let is_in_group = present.spec.group.is_some();
+    registration
+        .is_in_group
+        .store(is_in_group, Ordering::Relaxed);
     let params = PatchParams::default();
     if (present.status.as_ref()).is_some_and(|status| status.boot_id.is_some()) {
         // Of two processes that have judged the same holder, only one passes this precondition.

@@ -20,13 +20,13 @@ use objects::user::User;
 use registry::task_fields::{TaskFields, is_pod_task};
 use serde_json::Value;
 
-use super::pod_container;
 use super::resources::RequestInfo;
-use crate::ambient;
+use super::{pod_container, saved_logs};
 use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall};
 use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::{response, websocket};
+use crate::{ambient, log_tails};
 
 /// Maximum size of an agent's error text that is passed on.
 const ERROR_BYTES_MAX: usize = 4096;
@@ -63,27 +63,33 @@ pub(crate) async fn handle(
     if info.path.is_pod() {
         path += &pod_container::container_query(&task, &info.params)?;
     }
-    let (head, body) = call_agent(context, &info, agent, (&path, &HeaderMap::new()))
-        .await?
-        .into_parts();
-    if head.status.is_success() {
-        let guard = context.reauthorizer.register(info.grant);
-        let guarded = guard.wrap(body, |_| Bytes::new());
-        let response = response::text(200, Body::new(guarded));
-        return Ok(match socket {
-            Some(socket) => socket
-                .binary()
-                .serve(response, context.limits.header_timeout),
-            None => response,
-        });
-    }
-    let text = error_text(body).await;
-    Err(agent_failure(
-        head.status.as_u16(),
-        subresource.name,
-        name,
-        &text,
-    ))
+    let opened = match call_agent(context, &info, agent, (&path, &HeaderMap::new())).await {
+        Ok(response) if response.status().is_success() => Ok(response.into_body()),
+        Ok(response) => {
+            let code = response.status().as_u16();
+            let text = error_text(response.into_body()).await;
+            Err(agent_failure(code, subresource.name, name, &text))
+        }
+        Err(failure) => Err(failure),
+    };
+    let body = match opened {
+        Ok(body) => {
+            let guard = context.reauthorizer.register(info.grant);
+            Body::new(guard.wrap(body, |_| Bytes::new()))
+        }
+        Err(failure) if subresource.name == "log" && matches!(failure.code(), 404 | 503) => {
+            let lines = saved_logs::find(context, &task, &info.params).ok_or(failure)?;
+            log_tails::render(&lines, &info.params, ambient::now())?.into()
+        }
+        Err(failure) => return Err(failure),
+    };
+    let response = response::text(200, body);
+    Ok(match socket {
+        Some(socket) => socket
+            .binary()
+            .serve(response, context.limits.header_timeout),
+        None => response,
+    })
 }
 
 /// Reads the Task that a request is about. A request for a Pod reaches no other Task.
@@ -205,6 +211,11 @@ pub(crate) fn agent_failure(code: u16, name: &str, task: &str, text: &str) -> St
 /// `/v1/tasks/UID/ATTEMPT`, for the attempt that the parameters select.
 pub(super) fn run_path(task: &Value, params: &Params) -> Result<String, StatusError> {
     let uid = str_at(task, "/metadata/uid").unwrap_or_default();
+    Ok(format!("/v1/tasks/{uid}/{}", attempt(task, params)?))
+}
+
+/// Returns the attempt that the parameters select.
+pub(super) fn attempt(task: &Value, params: &Params) -> Result<u64, StatusError> {
     let current = TaskFields::of(task).status.attempt;
     let attempt = match params.other("attempt") {
         // The containers of a Pod restart within one attempt.
@@ -218,7 +229,7 @@ pub(super) fn run_path(task: &Value, params: &Params) -> Result<String, StatusEr
             StatusError::bad_request(format!("attempt: {word:?} is not an attempt number"))
         })?,
     };
-    Ok(format!("/v1/tasks/{uid}/{attempt}"))
+    Ok(attempt)
 }
 
 /// `/v1/tasks/UID/ATTEMPT/log?...`

@@ -23,8 +23,8 @@ use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
 use super::{
     agent_config, agent_images, agent_proxy, ca_rotation, claim_transfer, csi, heartbeat,
-    ingress_secrets, inventory, join, manifest_review, mesos_access, node_proxy, pod_proxy,
-    sandbox_files, search, self_service, token_request, top, usage_history,
+    ingress_secrets, inventory, join, manifest_review, mesos_access, node_proxy,
+    pod_proxy, sandbox_files, saved_logs, search, self_service, token_request, top, usage_history,
 };
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
@@ -39,7 +39,7 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 25] = [
+pub const CLUSTER_ROUTES: [&str; 26] = [
     "transactions",
     "join",
     "jointokens",
@@ -56,6 +56,7 @@ pub const CLUSTER_ROUTES: [&str; 25] = [
     "datakeys",
     "agents/heartbeat",
     "agents/inventory",
+    "agents/logtails",
     "agents/token",
     "agents/line",
     "agents/relay",
@@ -174,6 +175,9 @@ async fn handle_cluster_route(
         ("create", "agents", Some(agent), Some("inventory")) => {
             inventory::handle(context, agent, request).await
         }
+        ("create", "agents", Some(agent), Some("logtails")) => {
+            saved_logs::save(context, agent, request).await
+        }
         ("create", "agents", Some(agent), Some("token")) => {
             join_tokens::create_for_agent(context, agent).await
         }
@@ -193,10 +197,7 @@ async fn handle_cluster_route(
         }
         ("list", "heartbeats", None, None) => heartbeat::ages(context).await,
         ("create", "datakeys", None, None) => rotate_data_key(context).await,
-        ("list", "members", None, None) => {
-            let all = context.store().members().await?;
-            Ok(response::value(200, &members::list(&all)))
-        }
+        ("list", "members", None, None) => list_members(context).await,
         ("create", "members", Some(name), Some(change @ ("promote" | "transfer"))) => {
             change_member(context, name, change).await
         }
@@ -321,6 +322,11 @@ async fn rotate_data_key(context: &ApiContext) -> Result<Response, StatusError> 
         "details": {"group": "stoa.dev", "kind": "datakeys", "name": rotated.key.to_string()},
     });
     Ok(response::value(201, &status))
+}
+
+async fn list_members(context: &ApiContext) -> Result<Response, StatusError> {
+    let all = context.store().members().await?;
+    Ok(response::value(200, &members::list(&all)))
 }
 
 async fn change_member(

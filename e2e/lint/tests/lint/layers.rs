@@ -118,6 +118,7 @@ const TABLES: &[LayerTable] = &[
                 "controller_progress",
                 "members",
                 "load_balancer",
+                "log_tails",
                 "call",
                 "object_index",
             ],

@@ -1,0 +1,139 @@
+//! Sends the ends of finished runs' logs to the servers, if the host belongs to an AgentGroup.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use http::Request;
+use http::header::CONTENT_TYPE;
+use k8s_openapi::ByteString;
+use manifests::wire::{ContainerLogTail, LogTail};
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::process::follow::spec_or_default;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use super::{LogReadOptions, LogStream};
+use crate::edge::http::container;
+use crate::edge::sync::register::AgentRegistration;
+use crate::edge::sync::report;
+use crate::task::{Event, StatusReport};
+
+/// More lines never fit, because each has a timestamp of over 20 bytes.
+const LINES_MAX: u64 = LogTail::BYTES_MAX as u64 / 20;
+
+/// Both outlast an election.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const FAILURES_MAX: u32 = 10;
+
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+
+/// Uploads the tails of one agent.
+#[derive(Debug)]
+pub(crate) struct LogTailUploader {
+    data_dir: Arc<AgentDataDir>,
+    agent: AgentRegistration,
+}
+
+impl LogTailUploader {
+    pub(crate) const fn new(data_dir: Arc<AgentDataDir>, agent: AgentRegistration) -> Self {
+        Self { data_dir, agent }
+    }
+
+    /// Reports each batch of statuses after its tails, because the host may be stopped as soon as
+    /// the servers know that its tasks have finished.
+    pub(crate) async fn upload_and_report(
+        self,
+        client: kube::Client,
+        mut batches: mpsc::Receiver<Vec<StatusReport>>,
+        events: mpsc::Sender<Event>,
+    ) {
+        let (uploaded, outbox) = mpsc::channel(1);
+        let reporter = report::run(client.clone(), outbox, events);
+        let uploader = async move {
+            while let Some(batch) = batches.recv().await {
+                self.upload(&client, &batch).await;
+                if uploaded.send(batch).await.is_err() {
+                    return;
+                }
+            }
+        };
+        tokio::join!(uploader, reporter);
+    }
+
+    /// Uploads the tails of the runs whose end these reports announce.
+    async fn upload(&self, client: &kube::Client, reports: &[StatusReport]) {
+        if !self.agent.is_in_group.load(Ordering::Relaxed) {
+            return;
+        }
+        let finished = reports.iter().filter(|it| it.state().is_terminal());
+        let finished: Vec<_> = finished.cloned().collect();
+        for batch in finished.chunks(LogTail::BATCH_MAX) {
+            if let Err(error) = self.send(client, batch.to_vec()).await {
+                return warn!(%error, "cannot save the ends of finished tasks' logs");
+            }
+        }
+    }
+
+    /// Waits for as long as no server responds, because the statuses could not be sent either.
+    async fn send(&self, client: &kube::Client, batch: Vec<StatusReport>) -> io::Result<()> {
+        let data_dir = self.data_dir.clone();
+        let read = move || Vec::from_iter(batch.iter().filter_map(|it| read_tail(&data_dir, it)));
+        let body = serde_json::to_vec(&spawn_blocking(read).await?)?;
+        let path = format!("/apis/stoa.dev/v1/agents/{}/logtails", self.agent.name);
+        let mut failures = 0;
+        while failures < FAILURES_MAX {
+            let request = Request::post(&path).header(CONTENT_TYPE, "application/json");
+            let request = request.body(body.clone()).map_err(io::Error::other)?;
+            match timeout(REQUEST_TIMEOUT, client.request_text(request)).await {
+                Ok(Ok(_)) => return Ok(()),
+                Ok(Err(kube::Error::Api(status))) if !matches!(status.code, 429 | 503 | 504) => {
+                    return Err(io::Error::other(status.message));
+                }
+                Ok(Err(kube::Error::Api(_))) | Err(_) => failures += 1,
+                Ok(Err(_unreachable)) => {}
+            }
+            sleep(RETRY_BACKOFF).await;
+        }
+        Err(io::ErrorKind::TimedOut.into())
+    }
+}
+
+/// Returns `None` if no container has a log.
+fn read_tail(data_dir: &AgentDataDir, report: &StatusReport) -> Option<LogTail> {
+    let dir = data_dir.run(&report.id);
+    let sandbox = data_dir.sandbox(&report.id);
+    let default = container::resolve_name(&dir, None).ok()?;
+    let run = spec_or_default(&dir)
+        .ok()?
+        .container_spec
+        .unwrap_or_default();
+    let others = run.containers.iter().map(|one| &one.spec.name);
+    let names = [&default]
+        .into_iter()
+        .chain(others.filter(|name| **name != default));
+    let names: Vec<_> = names.take(LogTail::CONTAINERS_MAX).collect();
+    let containers = names.iter().filter_map(|name| {
+        let (name, instance) = container::resolve_log(&dir, Some(name), false).ok()?;
+        let options = LogReadOptions {
+            instance,
+            tail_lines: Some(LINES_MAX),
+            timestamps: true,
+            ..LogReadOptions::default()
+        };
+        let log = LogStream::open(&sandbox, dir.path(), &name, options).ok()?;
+        let lines = ByteString(log.read_end(LogTail::BYTES_MAX / names.len()).ok()?);
+        Some(ContainerLogTail { name, lines })
+    });
+    let containers: Vec<_> = containers.collect();
+    (!containers.is_empty()).then(|| LogTail {
+        namespace: report.namespace.clone(),
+        name: report.name.clone(),
+        uid: report.id.uid().to_owned(),
+        attempt: report.id.attempt(),
+        containers,
+    })
+}
