@@ -44,6 +44,7 @@ pub use edge::sync::heartbeat::HeartbeatState;
 pub use edge::sync::identity::joined_name;
 pub use finding::{FindingLevel, HostFinding};
 pub use image::credential_provider::CredentialProvider;
+pub use image::edge::load::archive_image_names;
 pub use image::loaded::{LoadedImage, LoadedImageList, full_name as full_image_name};
 pub use image::sources::{RegistryMirror, RegistryOptions};
 pub use network::edge::NetworkManager;

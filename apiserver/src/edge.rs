@@ -22,6 +22,8 @@ pub(crate) mod usage_history;
 
 pub(crate) mod snapshots;
 
+pub(crate) mod archive_files;
+
 pub(crate) mod outages;
 
 pub(crate) mod controller_health;

@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::ambient;
 use crate::backup::KeyDirs;
+use crate::edge::archive_files;
 use crate::edge::audit::Audit;
 use crate::edge::auth::cert_rotation::CertRotator;
 use crate::edge::auth::console_sessions;
@@ -293,6 +294,7 @@ impl Service {
             let controllers = tokio::spawn(controllers.run(engine.store().clone(), timeout));
             let snapshots = tokio::spawn(snapshots::run(Arc::clone(&self.context)));
             usage_history::spawn_collector(&self.context);
+            archive_files::spawn_sync(&self.context);
             let mut listener = tokio::spawn(self.listener.run(stop.clone()));
             let mut store = tokio::spawn(self.store.run(store_stop.clone()));
             let early = tokio::select! {

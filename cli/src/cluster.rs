@@ -93,6 +93,15 @@ impl CliRequest {
         Self::with_body(Method::POST, path, JSON, body)
     }
 
+    /// Builds a POST request with a binary body.
+    pub(crate) fn post_bytes(path: impl Into<String>, body: Vec<u8>) -> Self {
+        Self {
+            method: Method::POST,
+            body: Some(("application/octet-stream", body)),
+            ..Self::get(path)
+        }
+    }
+
     /// Builds a PUT request with a JSON body.
     pub(crate) fn put(path: impl Into<String>, body: &Value) -> Self {
         Self::with_body(Method::PUT, path, JSON, body)

@@ -3,6 +3,7 @@
 
 mod config;
 mod csi;
+mod image_archive;
 mod ingress;
 mod log_tail;
 mod mesos_access;
@@ -14,6 +15,7 @@ pub use config::{
     ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult, config_key,
 };
 pub use csi::{AttachOutcome, CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
+pub use image_archive::{ArchivedImage, ArchivedImageList};
 pub use ingress::{
     BUILTIN_INGRESS_CONTROLLER, CLASS_ALIAS_ANNOTATION, INGRESS_SECRETS_MAX, IngressSecretRef,
     IngressSecretResult, IngressSecretsRequest, IngressSecretsResponse, class_alias, ingress_class,

@@ -14,7 +14,7 @@
 pub mod fetch;
 
 pub(crate) mod digest;
-pub(crate) mod error;
+pub mod error;
 pub mod name;
 
 pub mod credential_provider;

@@ -3,6 +3,7 @@
 //!
 //! Each step does its own waiting and retrying. `release` frees a run's resources.
 
+mod archived_images;
 mod containers;
 mod devices;
 mod fetched;
@@ -78,6 +79,9 @@ pub(crate) struct RunPreparer {
     events: mpsc::Sender<Event>,
     /// Serializes preparation and release per run ID.
     locks: KeyedMutex<()>,
+    /// Serializes the downloads of archives per image name.
+    archive_locks: KeyedMutex<()>,
+    client: LazyClient,
 }
 
 /// Configuration of the [`RunPreparer`].
@@ -134,7 +138,7 @@ impl RunPreparer {
     ) -> io::Result<Self> {
         let images = ImageManager::open(data_dir.clone())?;
         let device_plugins = DevicePlugins::open(data_dir.clone(), config.allocatable.clone())?;
-        let volumes = VolumeManager::new(data_dir.clone(), config.client)
+        let volumes = VolumeManager::new(data_dir.clone(), config.client.clone())
             .with_limits(events.clone(), config.min_free)
             .with_allocatable(config.allocatable);
         let networks = NetworkManager::open(data_dir.clone(), config.networks)?;
@@ -167,6 +171,8 @@ impl RunPreparer {
             data_dir,
             events,
             locks: KeyedMutex::default(),
+            archive_locks: KeyedMutex::default(),
+            client: config.client,
         })
     }
 

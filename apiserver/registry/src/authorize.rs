@@ -338,6 +338,7 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
             matches!(verb, "get" | "list" | "watch")
         }
         (GROUP, "agents", "logtails") => request.name == agent && verb == "create",
+        (GROUP, "imagearchives", "" | "chunk") => matches!(verb, "get" | "list"),
         (GROUP, "agents", "line") => request.name == agent && verb == "get",
         // `plugins/agent.rs` limits the patch to the removal of the finalizer.
         (GROUP, "volumes", "") if verb == "patch" => true,

@@ -16,6 +16,7 @@ use store::{LeaderHandler, ReplicatedStore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::archive_files::ArchiveFiles;
 use super::audit::Audit;
 use super::auth::reauthorizer::Reauthorizer;
 use super::auth::token_auth::TokenAuthenticator;
@@ -150,6 +151,7 @@ pub(crate) struct ApiContext {
     /// Weak, because the function holds a client of this server.
     pub(crate) mesos_access: OnceLock<Weak<MesosAccessFn>>,
     pub(crate) snapshots: SnapshotState,
+    pub(crate) archives: Arc<ArchiveFiles>,
     /// Unset if the history is disabled.
     pub(crate) usage_history: OnceLock<UsageHistoryHandle>,
     pub(crate) explanations: Option<ExplanationRoutes>,
@@ -217,6 +219,7 @@ impl ApiContext {
             mesos_access: OnceLock::new(),
             usage_history: OnceLock::new(),
             snapshots: SnapshotState::default(),
+            archives: Arc::default(),
             explanations: None,
             lease_renewal: Arc::default(),
             extensions: Default::default(),
@@ -225,8 +228,10 @@ impl ApiContext {
         }
     }
 
-    /// Sets the data directory whose disk usage and certificates the metrics report.
+    /// Sets the data directory whose disk usage and certificates the metrics report, and which
+    /// holds the archives of images.
     pub(crate) fn with_data_dir(mut self, data_dir: PathBuf) -> Self {
+        self.archives = Arc::new(ArchiveFiles::new(data_dir.join("image-archives")));
         self.metrics.data_dir = data_dir;
         self
     }

@@ -13,6 +13,7 @@ pub(crate) mod exec;
 pub(crate) mod explanations;
 pub(crate) mod health;
 mod heartbeat;
+mod image_archives;
 mod ingress_secrets;
 
 pub(crate) mod aggregation;

@@ -19,7 +19,7 @@ const SELF_RESOURCES: [&str; 4] = [
 ];
 
 /// Stoa's own endpoints, which discovery does not list.
-const EXTRAS: [(&str, &str); 29] = [
+const EXTRAS: [(&str, &str); 33] = [
     ("GET", "/apis/stoa.dev/v1/namespaces/b/tasks/x/exec"),
     ("POST", "/apis/stoa.dev/v1/namespaces/b/tasks/x/attach"),
     ("GET", "/apis/stoa.dev/v1/namespaces/b/tasks/x/portforward"),
@@ -40,6 +40,10 @@ const EXTRAS: [(&str, &str); 29] = [
     ("POST", "/apis/stoa.dev/v1/agents/a1/ingresssecrets"),
     ("POST", "/apis/stoa.dev/v1/agents/a1/token"),
     ("POST", "/apis/stoa.dev/v1/agents/a1/csi"),
+    ("POST", "/apis/stoa.dev/v1/agents/a1/logtails"),
+    ("POST", "/apis/stoa.dev/v1/imagearchives"),
+    ("DELETE", "/apis/stoa.dev/v1/imagearchives?name=a"),
+    ("POST", "/apis/stoa.dev/v1/imagearchives/a/chunk"),
     ("GET", "/apis/stoa.dev/v1/heartbeats"),
     ("GET", "/apis/stoa.dev/v1/members"),
     ("POST", "/apis/stoa.dev/v1/members/a/promote"),

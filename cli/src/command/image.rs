@@ -1,5 +1,6 @@
 //! `stoa image`: manages the images that are uploaded to agents instead of pulled from a registry.
 
+mod archives;
 mod load;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,6 +10,7 @@ use clap::Subcommand;
 use futures::future::join_all;
 use kube::ResourceExt;
 use manifests::kinds::{Agent, AgentPhase};
+use manifests::wire::ArchivedImage;
 use serde_json::Value;
 
 use super::top::format_size;
@@ -68,6 +70,8 @@ struct AgentFlags {
 struct ImageTargets {
     cluster: ClusterConnection,
     agents: BTreeSet<String>,
+    /// Whether the command is also for agents that join later, and so for the servers.
+    is_whole_cluster: bool,
 }
 
 /// Runs `image`.
@@ -87,6 +91,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 impl AgentFlags {
     async fn select(self, outer: &ConnectionFlags) -> CliResult<ImageTargets> {
         let cluster = self.connect.or(outer).cluster().await?;
+        let is_whole_cluster = self.agents.is_empty() && self.selector.is_none();
         let mut agents = BTreeSet::from_iter(self.agents);
         if agents.is_empty() {
             let selector = self.selector.unwrap_or_default();
@@ -104,8 +109,14 @@ impl AgentFlags {
             }
         }
         match agents.len() {
-            0 => Err(CliError::new("no agent is selected and ready").hint("see `stoa get agents`")),
-            1..=AGENTS_MAX => Ok(ImageTargets { cluster, agents }),
+            0 if !is_whole_cluster => {
+                Err(CliError::new("no agent is selected and ready").hint("see `stoa get agents`"))
+            }
+            0..=AGENTS_MAX => Ok(ImageTargets {
+                cluster,
+                agents,
+                is_whole_cluster,
+            }),
             count => Err(CliError::new(format!(
                 "{count} agents are selected, but the limit is {AGENTS_MAX}"
             ))
@@ -165,7 +176,11 @@ async fn list(targets: &ImageTargets) -> CliResult {
         let row = rows.entry((&image.name, &image.id));
         row.or_insert((image, Vec::new())).1.push(agent);
     }
-    if rows.is_empty() {
+    let mut archived = targets
+        .query_archived(CliRequest::get(ArchivedImage::PATH))
+        .await?;
+    archived.retain(|one| images.iter().all(|(_, image)| image.name != one.name));
+    if rows.is_empty() && archived.is_empty() {
         return result.inspect(|()| eprintln!("No images are loaded."));
     }
     let mut grid = Grid::new(&["NAME", "IMAGE ID", "SIZE", "LOADED", "AGENTS"]);
@@ -183,17 +198,30 @@ async fn list(targets: &ImageTargets) -> CliResult {
             agents.join(","),
         ]);
     }
+    for image in archived {
+        grid.add_row(vec![
+            image.name,
+            "<unknown>".to_owned(),
+            format_size(image.size_bytes),
+            format!("{:.0}", image.loaded_at.0),
+            "<none>".to_owned(),
+        ]);
+    }
     output::line(&grid.render()).and(result)
 }
 
 async fn remove(names: &[String], targets: &ImageTargets) -> CliResult {
     let mut outcome = Ok(());
     for name in names {
+        // Otherwise an agent could get the image again in between.
+        let was_archived = targets.remove_archived(name).await?;
         let request = |path| CliRequest::delete(path, &Value::Null);
         let (removed, mut result) = targets.query(Some(name), request).await;
         let agents: Vec<&str> = removed.iter().map(|(agent, _)| *agent).collect();
         if !agents.is_empty() {
             output::line(&format!("image {name} removed from {}", agents.join(", ")))?;
+        } else if was_archived {
+            output::line(&format!("image {name} removed from the servers"))?;
         } else if result.is_ok() {
             eprintln!("error: image {name} is not loaded; see `stoa image list`");
             result = Err(CliError::silent(CliExitCode::NotFound));

@@ -1,6 +1,8 @@
 //! AgentGroups with real provisioners and agents: started by commands, or borrowed from a second
 //! cluster.
 
+mod images_and_logs;
+
 use std::path::Path;
 use std::time::Duration;
 

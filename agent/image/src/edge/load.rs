@@ -31,6 +31,7 @@ use crate::fetch::format::StreamCompression;
 use crate::fetch::progress::{FetchProgress, FetchStage};
 use crate::image_store::ImageNameRecord;
 use crate::loaded::{LoadedImage, assign_names, full_name};
+use crate::manifest::Platform;
 
 /// Buffer size for decompressing an archive.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -40,6 +41,8 @@ pub struct ImageUpload {
     sink: DownloadSink,
     file: StagingPath,
     name: Option<String>,
+    /// Whether `name` may also select one of several images.
+    selects: bool,
 }
 
 impl std::fmt::Debug for ImageUpload {
@@ -49,6 +52,15 @@ impl std::fmt::Debug for ImageUpload {
 }
 
 impl ImageUpload {
+    /// Of an archive with several images, loads only the one that has the upload's name.
+    #[must_use]
+    pub fn selecting(self) -> Self {
+        Self {
+            selects: true,
+            ..self
+        }
+    }
+
     /// Appends the next bytes of the archive.
     ///
     /// # Errors
@@ -78,7 +90,12 @@ impl ImageManager {
         let (file, meter) = (self.store.staging_path(), FetchMeter { progress, index: 0 });
         let sink = DownloadSink::create(file.path(), self.disk_budget(), meter).await;
         let sink = sink.map_err(|error| disk_error(&error))?;
-        Ok(ImageUpload { sink, file, name })
+        Ok(ImageUpload {
+            sink,
+            file,
+            name,
+            selects: false,
+        })
     }
 
     /// Verifies and unpacks all images of a complete upload, and then names them durably. The future
@@ -91,7 +108,12 @@ impl ImageManager {
         upload: ImageUpload,
         on_progress: PullProgressFn<'_>,
     ) -> Result<Vec<LoadedImage>, ImageErrorKind> {
-        let ImageUpload { sink, file, name } = upload;
+        let ImageUpload {
+            sink,
+            file,
+            name,
+            selects,
+        } = upload;
         let received = sink
             .finish(None)
             .await
@@ -100,12 +122,22 @@ impl ImageManager {
         drop(file);
         let budget = self.disk_budget();
         let saved = with_store(&self.store, move |store| {
-            let plain = decompress(received, store, &budget);
+            let plain = decompress(
+                received,
+                || File::create_new(store.staging_path().path()),
+                Some(&budget),
+            );
             Ok(plain.and_then(|plain| LocalImageSource::saved_images(plain, store.platform())))
         });
-        let saved = saved
+        let mut saved = saved
             .await
             .map_err(ImageErrorKind::host("read the archive"))??;
+        if let Some(name) = name.as_ref().filter(|_| selects && saved.len() > 1) {
+            saved.retain(|(own, _)| {
+                assign_names(std::slice::from_ref(own), None)
+                    .is_ok_and(|all| all.concat().contains(name))
+            });
+        }
         let (names, images): (Vec<_>, Vec<_>) = saved.into_iter().unzip();
         let names = assign_names(&names, name.as_deref()).map_err(ImageErrorKind::InvalidName)?;
 
@@ -213,11 +245,33 @@ impl ImageManager {
     }
 }
 
+/// Returns the full names that an agent would load from an archive, without unpacking its layers.
+/// `scratch` takes the archive if that is compressed. Blocks.
+///
+/// # Errors
+/// The archive is damaged, or for no platform that Stoa runs on.
+pub fn archive_image_names(
+    archive: File,
+    scratch: File,
+    name: Option<&str>,
+) -> Result<Vec<String>, ImageErrorKind> {
+    let plain = decompress(archive, || Ok(scratch), None)?;
+    let read = |architecture| {
+        let file = (&plain).rewind().and_then(|()| plain.try_clone());
+        let file = file.map_err(ImageErrorKind::host("read the archive"))?;
+        LocalImageSource::saved_images(file, &Platform::from_rust_arch(architecture))
+    };
+    let saved = read("x86_64").or_else(|first| read("aarch64").or(Err(first)))?;
+    let names: Vec<_> = saved.into_iter().map(|(names, _)| names).collect();
+    let names = assign_names(&names, name).map_err(ImageErrorKind::InvalidName)?;
+    Ok(names.concat())
+}
+
 /// Returns the plain archive, which is a new file without a name if the upload was compressed.
 fn decompress(
     mut file: File,
-    store: &ImageStore,
-    budget: &DiskBudget,
+    create: impl FnOnce() -> io::Result<File>,
+    budget: Option<&DiskBudget>,
 ) -> Result<File, ImageErrorKind> {
     let failed = || ImageErrorKind::host("decompress the archive");
     let mut start = [0; 6];
@@ -235,7 +289,7 @@ fn decompress(
         | StreamCompression::Xz
         | StreamCompression::Zstd) => decompressed(compression, file),
     };
-    let mut plain = File::create_new(store.staging_path().path()).map_err(failed())?;
+    let mut plain = create().map_err(failed())?;
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         let count = reader.read(&mut chunk).map_err(|error| {
@@ -245,7 +299,7 @@ fn decompress(
             return plain.rewind().map(|()| plain).map_err(failed());
         }
         budget
-            .charge(count as u64)
+            .map_or(Ok(()), |budget| budget.charge(count as u64))
             .map_err(|error| disk_error(&error))?;
         plain.write_all(&chunk[..count]).map_err(failed())?;
     }

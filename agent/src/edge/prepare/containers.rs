@@ -377,7 +377,7 @@ impl RunPreparer {
             report(PrepareProgress::Message(message));
         };
         let never = CancellationToken::new();
-        let pulled = self.images.pull(wanted, id, &on_progress, &never).await;
+        let pulled = self.obtain_image(wanted, id, &on_progress, &never).await;
         let image = pulled.map_err(|error| PlanFailure {
             blocker: error.start_blocker(),
             message: error.to_string(),

@@ -151,7 +151,7 @@ impl RunPreparer {
     ) -> Result<UnpackedImage, ExitCause> {
         let (mut request, mut backoff) = (request.clone(), BACKOFF_INITIAL);
         loop {
-            let error = match self.images.pull(&request, id, on_progress, stop).await {
+            let error = match self.obtain_image(&request, id, on_progress, stop).await {
                 Ok(image) => return Ok(image),
                 Err(error) => error,
             };

@@ -23,7 +23,7 @@ use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
 use super::{
     agent_config, agent_images, agent_proxy, ca_rotation, claim_transfer, csi, heartbeat,
-    ingress_secrets, inventory, join, manifest_review, mesos_access, node_proxy,
+    image_archives, ingress_secrets, inventory, join, manifest_review, mesos_access, node_proxy,
     pod_proxy, sandbox_files, saved_logs, search, self_service, token_request, top, usage_history,
 };
 use crate::call::TransactionCall;
@@ -39,7 +39,7 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 26] = [
+pub const CLUSTER_ROUTES: [&str; 28] = [
     "transactions",
     "join",
     "jointokens",
@@ -54,6 +54,8 @@ pub const CLUSTER_ROUTES: [&str; 26] = [
     "overview",
     "problems",
     "datakeys",
+    "imagearchives",
+    "imagearchives/chunk",
     "agents/heartbeat",
     "agents/inventory",
     "agents/logtails",
@@ -168,6 +170,7 @@ async fn handle_cluster_route(
         ("create", "manifestreviews", None, None) => {
             manifest_review::handle(context, request).await
         }
+        (_, "imagearchives", _, _) => image_archives::handle(context, &info, request).await,
         (_, "authorities", _, _) => ca_rotation::handle(context, &info, request).await,
         ("create", "agents", Some(agent), Some("heartbeat")) => {
             heartbeat::handle(context, agent, request).await

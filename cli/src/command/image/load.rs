@@ -1,4 +1,4 @@
-//! `stoa image load`: reads the archive once, and streams it to all agents at the same time.
+//! `stoa image load`: reads the archive once, and streams it to all agents and the servers.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use ::agent::full_image_name;
 use bytes::BytesMut;
 use client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDIN, STDOUT};
 use client::edge::socket::{self, WebSocketWriter};
-use futures::future::join_all;
+use futures::future::{OptionFuture, join, join_all};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -98,15 +98,21 @@ pub(super) async fn run(mut input: ArchiveInput, targets: &ImageTargets) -> CliR
             (agent.as_str(), loaded)
         }
     }));
+    let upload = OptionFuture::from(targets.is_whole_cluster.then(|| {
+        let (queue, frames) = mpsc::channel(4);
+        queues.push(queue);
+        Box::pin(targets.upload_archive(frames))
+    }));
     let mut screen = Screen::detect();
     let results = tokio::select! {
-        results = sessions => Ok(results),
+        results = join(sessions, upload) => Ok(results),
         Err(error) = read_archive(&mut input.reader, &queues) => Err(error),
         never = draw(&mut screen, &progress) => match never {},
     };
     screen.clear();
     let (mut loaded, mut failures) = (BTreeMap::<String, Vec<&str>>::new(), Vec::new());
-    for (agent, result) in results? {
+    let (results, uploaded) = results?;
+    for (agent, result) in results {
         match result {
             Ok(names) => names
                 .into_iter()
@@ -114,10 +120,43 @@ pub(super) async fn run(mut input: ArchiveInput, targets: &ImageTargets) -> CliR
             Err(error) => failures.push((agent, error)),
         }
     }
-    for (name, agents) in loaded {
+    for (name, agents) in &loaded {
         output::line(&format!("image {name} loaded on {}", agents.join(", ")))?;
     }
-    report_failures(failures)
+    let outcome = report_failures(failures);
+    if let Some(uploaded) = uploaded {
+        let loaded = Vec::from_iter(loaded.into_keys());
+        let kept = async {
+            targets
+                .name_archive(uploaded?, &loaded, name.as_deref())
+                .await
+        };
+        report_kept(targets, &loaded, kept.await).await?;
+    }
+    outcome
+}
+
+/// Reports the names that the servers keep. Their failure fails only a load that has no agents.
+async fn report_kept(
+    targets: &ImageTargets,
+    loaded: &[String],
+    kept: CliResult<Vec<String>>,
+) -> CliResult {
+    if targets.agents.is_empty() {
+        for name in kept? {
+            output::line(&format!("image {name} kept for agents that join later"))?;
+        }
+    } else if let Err(error) = kept {
+        eprintln!(
+            "warning: agents that join later will lack the image: {}",
+            error.text()
+        );
+        // They must not get an older image of the name either.
+        for name in loaded {
+            targets.remove_archived(name).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Queues the archive for each agent that has not failed.

@@ -151,3 +151,15 @@ async fn as_root_a_damaged_archive_leaves_nothing() {
         "the intact image is not loaded either"
     );
 }
+
+#[tokio::test]
+#[ignore = "system tier: needs root"]
+async fn as_root_one_image_of_an_archive_can_be_selected() {
+    let store = &ImageFixture::new().store;
+    let images = [("a", &TestImage::new("1")), ("b", &TestImage::new("2"))];
+    let mut upload = store.start_upload(Some("b")).await.unwrap().selecting();
+    upload.append(&archive(&images, true)).await.unwrap();
+    let loaded = store.load(upload, &|_| {}).await.unwrap();
+    let names: Vec<_> = loaded.into_iter().map(|image| image.name).collect();
+    assert_eq!(names, ["docker.io/library/b:latest"]);
+}

@@ -12,6 +12,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -142,6 +143,17 @@ impl RelayClient {
         let mut all = self.servers.borrow().clone();
         all.retain(|address| !address.is_empty() && *address != self.own_address);
         all
+    }
+
+    /// Returns the body of a successful GET at another server.
+    pub(crate) async fn download(&self, peer: &str, path: &str) -> Option<Bytes> {
+        let uri = format!("https://{peer}{path}").parse().ok()?;
+        let exchange = async {
+            let (head, body) = self.http.get(uri).await.ok()?.into_parts();
+            let body = body.collect().await.ok()?.to_bytes();
+            head.status.is_success().then_some(body)
+        };
+        timeout(SEARCH_TIMEOUT, exchange).await.ok()?
     }
 
     /// Returns true if the agent has a tunnel to another server.

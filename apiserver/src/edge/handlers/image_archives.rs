@@ -1,0 +1,127 @@
+//! `imagearchives`: the archives of `stoa image load`, for agents that join later. A loaded name
+//! holds for all namespaces, so only a permission for the whole cluster grants these routes.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use manifests::kinds::GROUP;
+use manifests::wire::{ArchivedImage, ArchivedImageList};
+use objects::status::{GroupResource, StatusError};
+use store::TxnOp;
+use uuid::Uuid;
+
+use super::resources::RequestInfo;
+use super::stoa_routes;
+use crate::edge::archive_files::{self, CHUNKS_MAX, PREFIX};
+use crate::edge::audit::AuditRecord;
+use crate::edge::auth::cert_rotation::txn;
+use crate::edge::context::ApiContext;
+use crate::edge::transport::response;
+
+/// Longer than a registry, a repository and a tag together.
+const NAME_BYTES_MAX: usize = 512;
+
+pub(super) async fn handle(
+    context: &ApiContext,
+    info: &RequestInfo,
+    request: Request,
+) -> Result<Response, StatusError> {
+    if info.params.dry_run {
+        return Err(StatusError::bad_request("images do not support dryRun"));
+    }
+    let path = &info.path;
+    let items = match (info.verb, path.name.as_deref(), path.subresource.as_deref()) {
+        ("create" | "get", Some(archive), Some("chunk")) => {
+            return transfer_chunk(context, info, archive_id(archive)?, request).await;
+        }
+        ("list", None, None) => list(context, info.params.other("name")).await?,
+        ("create", None, None) => {
+            let ArchivedImageList { items } = stoa_routes::read_json(context, request).await?;
+            let puts = items.iter().map(put).collect::<Result<_, _>>()?;
+            context.store().txn(txn(puts)).await?;
+            items
+        }
+        ("deletecollection", None, None) => {
+            let name = info.params.other("name").unwrap_or_default();
+            let items = list(context, Some(name)).await?;
+            if !items.is_empty() {
+                let delete = TxnOp::Delete { key: key(name) };
+                context.store().txn(txn(vec![delete])).await?;
+            }
+            items
+        }
+        (verb, _, _) => {
+            let resource = GroupResource::new(GROUP, &path.resource);
+            return Err(StatusError::method_not_allowed(&resource, verb));
+        }
+    };
+    response::object(200, &ArchivedImageList { items })
+}
+
+async fn list(context: &ApiContext, name: Option<&str>) -> Result<Vec<ArchivedImage>, StatusError> {
+    context.store().barrier().await?;
+    let mut all = archive_files::images(context);
+    all.retain(|image| name.is_none_or(|name| image.name == name));
+    Ok(all)
+}
+
+/// With the name's slashes, it would look like the key of an object.
+fn key(name: &str) -> Bytes {
+    format!("{PREFIX}{}", name.replace('/', "%2F")).into()
+}
+
+fn archive_id(text: &str) -> Result<Uuid, StatusError> {
+    let invalid = |_cause| StatusError::bad_request(format!("archive: {text:?} is not a UUID"));
+    text.parse().map_err(invalid)
+}
+
+fn put(image: &ArchivedImage) -> Result<TxnOp, StatusError> {
+    archive_id(&image.archive)?;
+    if image.chunks() > CHUNKS_MAX || image.name.len() > NAME_BYTES_MAX {
+        return Err(StatusError::too_large(
+            "the archive or its name is too large",
+        ));
+    }
+    let value = serde_json::to_vec(image).map_err(StatusError::internal)?;
+    Ok(TxnOp::Put {
+        key: key(&image.name),
+        value: value.into(),
+    })
+}
+
+async fn transfer_chunk(
+    context: &ApiContext,
+    info: &RequestInfo,
+    archive: Uuid,
+    request: Request,
+) -> Result<Response, StatusError> {
+    if let Some(record) = request.extensions().get::<AuditRecord>() {
+        record.omit_bodies();
+    }
+    let index = info.params.other("index").and_then(|it| it.parse().ok());
+    let index = index.ok_or_else(|| StatusError::bad_request("index: expected a number"))?;
+    let files = Arc::clone(&context.archives);
+    if info.verb == "create" {
+        let chunk = context
+            .body_reader
+            .read(request.into_body(), ArchivedImage::CHUNK_BYTES)
+            .await?;
+        files.write(archive, index, chunk).await.map_err(|error| {
+            StatusError::internal(format!("the server cannot store the archive: {error}"))
+        })?;
+        return Ok(response::text(204, ""));
+    }
+    let chunk = match tokio::fs::read(files.path(archive, index)).await {
+        Ok(chunk) => Some(chunk.into()),
+        Err(_) if info.params.flag("local") => None,
+        Err(_) => archive_files::from_peers(context, archive, index).await,
+    };
+    let chunk = chunk.ok_or_else(|| {
+        StatusError::conflict_text(
+            "no server that responds has its archive; run `stoa image load` again",
+        )
+    })?;
+    Ok(response::bytes(200, "application/octet-stream", chunk))
+}
