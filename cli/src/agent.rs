@@ -179,6 +179,9 @@ pub(crate) struct Args {
     /// Exit when standard input is closed
     #[arg(long, hide = true)]
     exit_with_parent: bool,
+    /// With --borrowed and without root: create namespaces as `stoa up` does, if the host allows it
+    #[arg(long, hide = true, env = "STOA_USER_NAMESPACE")]
+    user_namespace: bool,
     /// Run without root, in the namespaces of this process of `stoa up`
     #[arg(long, hide = true, value_name = "PID", requires = "loopback_services")]
     namespaces_of: Option<u32>,
@@ -193,6 +196,11 @@ pub(crate) struct Args {
 }
 
 impl Args {
+    /// Whether the agent needs namespaces that no `stoa up` provides.
+    pub(crate) const fn wants_own_namespaces(&self) -> bool {
+        self.borrowed && self.user_namespace && self.command.is_none()
+    }
+
     /// Call it before the process has a second thread.
     pub(crate) fn join_namespaces(&self) -> CliResult {
         let joined = self.namespaces_of.map_or(Ok(()), |holder| {
@@ -275,16 +283,21 @@ async fn report_readiness(agent: ::agent::Handle, servers: String) {
     }
 }
 
-fn options(args: Args) -> CliResult<::agent::Options> {
-    let program = std::env::current_exe().map_err(|e| {
-        CliError::new("cannot determine the path of the stoa executable").with_cause(e)
-    })?;
+/// Returns the path at which this process can run its own executable.
+pub(crate) fn own_program() -> std::io::Result<PathBuf> {
+    let program = std::env::current_exe()?;
     // As a task of another agent, it was run from a mount that has no path.
-    let program = if program.is_dir() {
+    Ok(if program.is_dir() {
         PathBuf::from("/proc/self/exe")
     } else {
         program
-    };
+    })
+}
+
+fn options(args: Args) -> CliResult<::agent::Options> {
+    let program = own_program().map_err(|e| {
+        CliError::new("cannot determine the path of the stoa executable").with_cause(e)
+    })?;
     validate_reservations(&args.reserve, args.resources.as_ref())?;
     let name = args.name.or_else(|| ::agent::joined_name(&args.data_dir));
     let name = name.map_or_else(host_name, Ok)?;

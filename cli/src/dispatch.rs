@@ -71,6 +71,10 @@ fn run(cli: Cli) -> CliResult {
     }
     if let CliCommand::Agent(args) = &cli.command {
         args.join_namespaces()?;
+        if args.wants_own_namespaces() {
+            crate::up::rootless::enter_own()
+                .map_err(|e| CliError::new("cannot enter a user namespace").with_cause(e))?;
+        }
     }
     let runtime = build_runtime(&cli.command)
         .map_err(|e| CliError::new("cannot start the async runtime").with_cause(e))?;

@@ -21,6 +21,8 @@ mod pool_access;
 
 mod claims;
 
+mod service_backends;
+
 mod placeholders;
 
 pub(crate) use agent_contact::AgentContact;
@@ -36,6 +38,7 @@ impl ObjectCache {
     pub fn apply(&mut self, watched: WatchedEvent, now_ms: u64) -> Vec<CacheChange> {
         let mut changes = self.stow(watched, now_ms);
         self.resolve_claims(&mut changes);
+        self.mark_service_backends(&mut changes);
         for change in &changes {
             if let CacheChange::Task(delta) = change {
                 self.index.observe(delta);

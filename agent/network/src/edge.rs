@@ -23,6 +23,7 @@ mod mirror;
 mod monitor;
 mod namespace;
 mod network_dir;
+pub use self::namespace::prohibit_range;
 pub use self::network_dir::recorded_addresses;
 mod peer_routes;
 mod plugins;

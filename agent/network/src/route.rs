@@ -78,6 +78,25 @@ pub(crate) fn set_route(
     message(NEW_ROUTE, UPSERT, &rtmsg(block, 0, flags), &attributes)
 }
 
+/// Builds the request for `ip route replace prohibit RANGE`.
+pub(crate) fn prohibit(range: Subnet) -> Vec<u8> {
+    const PROHIBIT: u8 = 8;
+    const LOCAL_TABLE: u8 = 255;
+    // The cluster IPs of a rootless agent have a route there, which this replaces.
+    let table = if range.network().is_loopback() {
+        LOCAL_TABLE
+    } else {
+        MAIN_TABLE
+    };
+    let fixed = [
+        [IPV4, range.prefix(), 0, 0],
+        [table, PROTOCOL, 0, PROHIBIT],
+        [0; 4],
+    ];
+    let destination = attribute(DESTINATION, &range.network().octets());
+    message(NEW_ROUTE, UPSERT, &fixed.concat(), &[destination])
+}
+
 /// Deletes a route that [`set_route`] added.
 pub(crate) fn delete_route(own: Subnet, block: Subnet) -> Vec<u8> {
     const ANY_SCOPE: u8 = 255;

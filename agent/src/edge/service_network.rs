@@ -7,6 +7,7 @@ mod programming;
 mod stop_delay;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use std::{fmt, io};
@@ -14,6 +15,7 @@ use std::{fmt, io};
 use client::SharedServerList;
 use client::edge::join::server_host_port;
 use network::dns::ClusterDns;
+use network::edge::prohibit_range;
 use network::edge::service_table::{ServiceTable, ServiceTableStats};
 use network::local_endpoints::LocalEndpoints;
 use network::service_env::service_variables;
@@ -115,6 +117,18 @@ impl ServiceNetwork {
             server: range.address_at(DNS_OFFSET),
             namespace: namespace.to_owned(),
         })
+    }
+
+    /// Makes the cluster IPs unreachable from a run's network namespace. Call it after
+    /// [`Self::admit_run`].
+    pub(crate) async fn exclude_run(&self, namespace: PathBuf) -> io::Result<()> {
+        let range = match *self.mode.borrow() {
+            ServiceMode::Rules(range) => range,
+            ServiceMode::Starting => return Err(io::Error::other("their range is not known yet")),
+            // Only the host's own network has cluster IPs.
+            ServiceMode::Unavailable | ServiceMode::Proxy => return Ok(()),
+        };
+        tokio::task::spawn_blocking(move || prohibit_range(&namespace, range)).await?
     }
 
     /// Returns the variables that describe Services to a container of a Pod.

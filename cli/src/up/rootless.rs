@@ -19,6 +19,7 @@ use rustix::process::{Pid, PidfdFlags, getegid, geteuid, pidfd_open};
 use tokio::net::unix::pipe::Receiver;
 
 pub(super) use self::holder::HolderRequest;
+use crate::agent::own_program;
 
 /// The first argument of the processes that this module starts.
 pub(crate) const VERB: &str = "rootless";
@@ -39,6 +40,26 @@ pub(crate) fn main(mut words: impl Iterator<Item = OsString>) -> ExitCode {
         },
         |()| ExitCode::SUCCESS,
     )
+}
+
+/// Gives this single-threaded agent namespaces that last as long as its process. Root needs none,
+/// and on a host that allows none, the agent runs only plain processes.
+pub(crate) fn enter_own() -> io::Result<()> {
+    if geteuid().is_root() {
+        return Ok(());
+    }
+    let namespaces = match RootlessNamespaces::create(own_user()) {
+        Ok(namespaces) => std::mem::ManuallyDrop::new(namespaces),
+        Err(remedy) => {
+            eprintln!("warning: tasks cannot have volumes or images: {remedy}");
+            return Ok(());
+        }
+    };
+    let uplinks = uplink::commands(namespaces.pid()).unwrap_or_default();
+    if let Some(uplink) = uplinks.first() {
+        Command::new(own_program()?).args(&uplink.args).spawn()?;
+    }
+    ::agent::rootless::join(namespaces.pid(), !uplinks.is_empty())
 }
 
 /// The process that holds a user, a mount and a network namespace. It exits when this is dropped.
@@ -71,7 +92,7 @@ impl RootlessNamespaces {
             }
             command
         };
-        let mut holder = command(std::env::current_exe()?.as_os_str());
+        let mut holder = command(own_program()?.as_os_str());
         holder
             .arg(VERB)
             .stdin(Stdio::piped())

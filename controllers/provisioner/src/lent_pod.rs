@@ -1,7 +1,8 @@
 //! The Pod in which a borrowed agent runs at the lender.
 
 use k8s_openapi::api::core::v1::{
-    Container, EnvVar, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec,
+    Container, EmptyDirVolumeSource, EnvVar, NodeSelector, NodeSelectorRequirement,
+    NodeSelectorTerm, Pod, PodSpec, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::kinds::agent_group::{BORROWED, GROUP_LABEL, HostProvisioning};
@@ -16,6 +17,10 @@ pub(crate) const GROUP_UID_LABEL: &str = "stoa.dev/agent-group-uid";
 
 /// The memory of the agent itself, which its Pod requests beyond that of the tasks.
 const AGENT_MEMORY: Option<Milli> = Milli::from_units(128 << 20);
+
+/// The volume and the path of the data directory of an agent in an image.
+const DATA_VOLUME: &str = "stoa-data";
+const DATA_DIR: &str = "/var/lib/stoa-borrowed";
 
 /// Returns the template of the agents' Pods. The agent is the first container of `given`, and runs
 /// in `image`. Without an image, it is a process of the lender's own `stoa`.
@@ -46,12 +51,49 @@ pub fn agent_pod_template(given: Option<Pod>, image: Option<String>) -> Pod {
     agent
         .termination_message_policy
         .get_or_insert_with(|| "FallbackToLogsOnError".to_owned());
+    if agent.image.is_none() {
+        default_variable(agent, "STOA_USER_NAMESPACE", "true");
+    } else if default_variable(agent, "STOA_DATA_DIR", DATA_DIR) {
+        // The root of a container is an overlayfs, which cannot hold the layers of another.
+        agent
+            .volume_mounts
+            .get_or_insert_default()
+            .push(VolumeMount {
+                name: DATA_VOLUME.to_owned(),
+                mount_path: DATA_DIR.to_owned(),
+                ..VolumeMount::default()
+            });
+        spec.volumes.get_or_insert_default().push(Volume {
+            name: DATA_VOLUME.to_owned(),
+            empty_dir: Some(EmptyDirVolumeSource::default()),
+            ..Volume::default()
+        });
+    }
+    // Tasks inherit the agent's name servers, which must not know the lender's Services.
+    if spec.dns_policy.as_deref() != Some("None") {
+        spec.dns_policy = Some("Default".to_owned());
+    }
     // A second run could not use the token.
     spec.restart_policy = Some("Never".to_owned());
     spec.automount_service_account_token.get_or_insert(false);
     spec.enable_service_links.get_or_insert(false);
     avoid_borrowed_agents(spec);
     pod
+}
+
+/// Sets a variable unless the template does. Returns whether it was set.
+fn default_variable(agent: &mut Container, name: &str, value: &str) -> bool {
+    let env = agent.env.get_or_insert_default();
+    let is_missing = env.iter().all(|one| one.name != name);
+    if is_missing {
+        let variable = EnvVar {
+            name: name.to_owned(),
+            value: Some(value.to_owned()),
+            value_from: None,
+        };
+        env.insert(0, variable);
+    }
+    is_missing
 }
 
 /// Keeps the Pod off agents that the lender has borrowed itself, whatever it tolerates.
@@ -224,6 +266,29 @@ mod tests {
             agent["resources"],
             json!({"requests": {"cpu": "2", "memory": "1152Mi"}, "limits": {"memory": "1152Mi"}})
         );
+    }
+
+    #[test]
+    fn an_agent_never_uses_the_dns_of_the_lender() {
+        for (given, expected) in [
+            (None, "Default"),
+            (Some("ClusterFirst"), "Default"),
+            (Some("None"), "None"),
+        ] {
+            let given = pod(&json!({"spec": {"dnsPolicy": given, "containers": []}}));
+            let spec = agent_pod_template(Some(given), None).spec.unwrap();
+            assert_eq!(spec.dns_policy.unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn an_image_gets_a_data_volume_unless_the_template_names_a_directory() {
+        for (variable, has_volume) in [("OTHER", true), ("STOA_DATA_DIR", false)] {
+            let container = json!({"name": "c", "image": "stoa", "env": [{"name": variable}]});
+            let given = pod(&json!({"spec": {"containers": [container]}}));
+            let spec = agent_pod_template(Some(given), None).spec.unwrap();
+            assert_eq!(spec.volumes.is_some(), has_volume);
+        }
     }
 
     #[test]

@@ -62,6 +62,8 @@ pub struct PlacementRules {
     pub critical: bool,
     /// For the placeholder of a reservation: whether it would take what other pools are guaranteed.
     pub takes_guarantees: bool,
+    /// Whether a Service selects the task. The cache sets it only in a cluster that borrows agents.
+    pub is_behind_service: bool,
     /// How the task uses its static ports. Empty if it uses all for TCP on every address.
     pub host_sockets: Vec<HostSocket>,
     /// The Volumes that the task mounts.

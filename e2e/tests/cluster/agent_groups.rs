@@ -2,6 +2,7 @@
 //! cluster.
 
 mod images_and_logs;
+mod lender_isolation;
 
 use std::path::Path;
 use std::time::Duration;

@@ -11,6 +11,8 @@ use rustix::mount::{UnmountFlags, mount_bind, unmount};
 
 use super::socket::NetlinkSocket;
 use crate::link::{LOOPBACK, set_up};
+use crate::route;
+use crate::subnet::Subnet;
 
 /// The calling thread's network namespace.
 const THREAD_NETNS: &str = "/proc/thread-self/ns/net";
@@ -75,6 +77,16 @@ pub(super) fn enter(
             inner: NetlinkSocket::route()?,
             namespace,
         })
+    })
+}
+
+/// Makes a range of addresses unreachable from the namespace that is pinned at `path`.
+///
+/// # Errors
+/// The namespace is gone, or the kernel rejects the route.
+pub fn prohibit_range(path: &Path, range: Subnet) -> io::Result<()> {
+    enter(path, |handles| {
+        handles.inner.request(&route::prohibit(range)).map(drop)
     })
 }
 

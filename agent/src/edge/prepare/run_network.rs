@@ -2,7 +2,7 @@
 
 use network::dns::ClusterDns;
 use network::{rewrite_agent_endpoint, rewrite_container_ip};
-use runtime::container_spec::{NetworkMode, PreparedResources};
+use runtime::container_spec::{NetworkMode, PreparedResources, RunContainers};
 use runtime::{RunId, RunSpec};
 
 use super::RunPreparer;
@@ -30,6 +30,10 @@ impl RunPreparer {
             return Ok(());
         }
         let dns = self.services.admit_run(&spec.namespace, &run.network).await;
+        if let Some(own) = resources.network.as_ref().filter(|_| is_lent_agent(run)) {
+            let excluded = self.services.exclude_run(own.namespace.clone()).await;
+            excluded.map_err(|error| format!("cannot block the cluster IPs: {error}"))?;
+        }
         let Some(dns) = dns.filter(|_| ClusterDns::is_used_by(run)) else {
             return Ok(());
         };
@@ -51,4 +55,14 @@ impl RunPreparer {
         }
         fill_addresses(&mut resources.env, &self.address.host(), own);
     }
+}
+
+/// Whether the run is an agent of another cluster, whose tasks mean other Services by the same
+/// cluster IPs. `stoa provision --lender` sets the variable.
+fn is_lent_agent(run: &RunContainers) -> bool {
+    let mut env = run
+        .containers
+        .iter()
+        .flat_map(|one| one.spec.env.iter().flatten());
+    env.any(|one| one.name == "STOA_BORROWED" && one.value.as_deref() == Some("true"))
 }

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{ContainerPort, ObjectReference, Pod, Service, S
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use manifests::kinds::agent::ZONE_LABEL;
+use manifests::kinds::agent_group::is_borrowed;
 use manifests::kinds::{Agent, AgentPhase};
 use manifests::lifecycle::{AGENT_STOPPED, TaskState};
 
@@ -113,6 +114,13 @@ pub(super) fn pod_target<'a>(
     cache: &WorkloadCache,
 ) -> Option<SelectedTarget<'a>> {
     let spec = pod.spec.as_ref().filter(|_| !pods::is_finished(pod))?;
+    if spec
+        .node_name
+        .as_ref()
+        .is_some_and(|node| is_at_lender(cache, node))
+    {
+        return None;
+    }
     let is_in_domain = spec.subdomain.as_deref() == Some(service);
     let address = match &pod.status.as_ref()?.pod_ip {
         Some(address) => address.parse().ok()?,
@@ -154,7 +162,8 @@ pub(super) fn task_target<'a>(
     let status = &task.status;
     let is_up = matches!(status.state, TaskState::Running | TaskState::Killing);
     let node = task.spec.agent.as_deref();
-    let node = node.filter(|_| is_up && task.spec.pod.is_none())?;
+    let node =
+        node.filter(|node| is_up && task.spec.pod.is_none() && !is_at_lender(cache, node))?;
     let address = match &status.address {
         Some(address) => address.parse().ok()?,
         None => agent_address(agent(cache, node)?)?,
@@ -170,6 +179,11 @@ pub(super) fn task_target<'a>(
             || status.is_outdated
             || status.state == TaskState::Killing,
     })
+}
+
+/// The addresses of a borrowed agent belong to another network, and may mean other Pods in this one.
+fn is_at_lender(cache: &WorkloadCache, node: &str) -> bool {
+    agent(cache, node).is_some_and(|agent| is_borrowed(&agent.spec.taints))
 }
 
 fn agent<'a>(cache: &'a WorkloadCache, name: &str) -> Option<&'a Agent> {
