@@ -6,10 +6,12 @@
 //! their hosts.
 //!
 //! An agent counts towards its group's maximum from the decision to create it until its host has
-//! stopped. One that has work is deleted only if its host is gone.
+//! stopped. One that has work is deleted only if its host is gone or lost (`lost_hosts.rs`).
 
 mod demand;
+mod failure;
 mod group;
+mod lost_hosts;
 mod notes;
 mod plan;
 mod removal;
@@ -27,9 +29,10 @@ use manifests::kinds::agent_group::HOST_FINALIZER;
 use serde_json::json;
 
 use self::group::{CachedAgentGroup, GroupState, GroupView};
+use self::lost_hosts::LostHosts;
 pub(crate) use self::notes::ScalingNotes;
 use self::plan::CapacityPlanner;
-use self::removal::RemovalPass;
+use self::removal::{LeavingAgent, RemovalPass};
 use self::reserving::ReservationWrites;
 use crate::effect::{EventRecord, QueuedWrite, WriteOutcome, WriteTag};
 use crate::model::{CachedAgent, ObjectKey, ObjectName, ObjectRef};
@@ -61,6 +64,7 @@ pub(crate) struct AgentGroupController {
     notes: ScalingNotes,
     /// What the names of new agents are derived from: the epoch, the run and a counter.
     name_seed: (u64, u64, u64),
+    agent_timeout_ms: u64,
     is_stale: bool,
     next_pass_ms: u64,
     timer_ms: Option<u64>,
@@ -79,6 +83,14 @@ pub(crate) struct ScalingPass {
 impl ScalingPass {
     fn wake_at(&mut self, at_ms: u64) {
         self.timer_ms = Some(self.timer_ms.map_or(at_ms, |known| known.min(at_ms)));
+    }
+
+    /// Whether the time has come. If it is yet to come, a pass runs then.
+    fn is_due(&mut self, at_ms: Option<u64>, now_ms: u64) -> bool {
+        if let Some(at_ms) = at_ms.filter(|at_ms| now_ms < *at_ms) {
+            self.wake_at(at_ms);
+        }
+        at_ms.is_some_and(|at_ms| at_ms <= now_ms)
     }
 
     fn record(
@@ -116,9 +128,10 @@ impl ScalingPass {
 }
 
 impl AgentGroupController {
-    pub(crate) fn new(epoch: u64, run: u64) -> Self {
+    pub(crate) fn new(epoch: u64, run: u64, agent_timeout_ms: u64) -> Self {
         Self {
             name_seed: (epoch, run, 0),
+            agent_timeout_ms,
             ..Self::default()
         }
     }
@@ -134,7 +147,7 @@ impl AgentGroupController {
     }
 
     /// Handles a cache change.
-    pub(crate) fn observe(&mut self, change: &CacheChange, now_ms: u64) {
+    pub(crate) fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64) {
         if let CacheChange::AgentGroup(delta) = change {
             let state = self
                 .groups
@@ -142,7 +155,7 @@ impl AgentGroupController {
                 .or_default();
             state.observe_group(delta, now_ms);
         } else if let CacheChange::Agent(delta) = change {
-            self.observe_agent(delta, now_ms);
+            self.observe_agent(delta, cache, now_ms);
         } else if let CacheChange::Task(delta) = change {
             // A short task may start and end between two passes.
             let active = delta
@@ -157,7 +170,12 @@ impl AgentGroupController {
         self.invalidate();
     }
 
-    fn observe_agent(&mut self, delta: &ObjectDelta<CachedAgent>, now_ms: u64) {
+    fn observe_agent(
+        &mut self,
+        delta: &ObjectDelta<CachedAgent>,
+        cache: &ObjectCache,
+        now_ms: u64,
+    ) {
         let agent = delta.latest();
         for version in delta.versions() {
             let Some(host) = &version.member else {
@@ -170,8 +188,12 @@ impl AgentGroupController {
             } else {
                 state.members.remove(&agent.name);
             }
-            let [was, is] = [&delta.old, &delta.new].map(|own| own.as_ref().map(|own| own.phase));
-            if (was, is) == (Some(AgentPhase::Registering), Some(AgentPhase::Ready)) {
+            if let (Some(old), Some(new)) = (&delta.old, &delta.new)
+                && let Some(group) = cache.agent_groups.get(&ObjectKey::new("", &host.group))
+                && new.phase == AgentPhase::Ready
+                && failure::is_starting(cache, old, &group.object.spec)
+                && !failure::is_starting(cache, new, &group.object.spec)
+            {
                 state.on_ready(now_ms);
             }
         }
@@ -246,14 +268,23 @@ impl AgentGroupController {
             (&plan.needed, &mut self.idle_since_ms),
             now_ms,
         );
+        let lost = LostHosts {
+            cache,
+            views: &views,
+            agent_timeout_ms: self.agent_timeout_ms,
+            now_ms,
+        };
+        let lost = lost.plan(|agent| removal.has_data(agent), &mut pass);
+        let removable = views.iter().flat_map(|it| removal.removable(it)).collect();
         let leaving: Vec<_> = views
             .iter()
-            .flat_map(|view| removal.select(view, &mut pass))
+            .flat_map(|view| removal.select(view, &lost, &mut pass))
             .collect();
-        let (mut requested, mut removed) = (Vec::new(), Vec::new());
+        let mut requested = Vec::new();
         for (at, (view, outcome)) in views.iter().zip(&plan.groups).enumerate() {
             let Some(group) = view.group else { continue };
-            let count = outcome.added.max(view.below_min());
+            let for_test = usize::from(lost.growing.as_ref() == Some(view.name));
+            let count = outcome.added.max(view.below_min()).max(for_test);
             let names: Vec<ObjectName> = (0..count)
                 .map(|_| next_name(&mut self.name_seed, view.name))
                 .collect();
@@ -268,35 +299,41 @@ impl AgentGroupController {
         let notes = ScalingNotes::new(&views, &plan);
         pass.has_new_notes = std::mem::replace(&mut self.notes, notes) != self.notes;
         drop(views);
-        let closed = leaving.iter().map(|one| one.agent.name.clone()).collect();
-        pass.writes.extend(allocator.set_retiring(cache, closed));
-        let is_current = self.reservation_writes.are_observed(cache);
-        for one in leaving.iter().filter(|one| one.may_delete(allocator)) {
-            if is_current && !self.writing.contains(&object_ref(one.agent)) {
-                removed.push((one.group.clone(), one.agent.name.clone()));
-                one.delete(cache, &mut self.writing, &mut pass);
-            }
-        }
-        self.remember(requested, removed);
+        allocator.ledger.set_removable(removable);
+        self.remove(cache, allocator, &leaving, &mut pass);
+        self.remember(requested);
         (self.is_stale, self.timer_ms) = (false, pass.timer_ms);
         self.next_pass_ms = now_ms + PASS_INTERVAL_MS + plan.checks / CHECKS_PER_MS;
         Some(pass)
     }
 
-    /// Counts the writes of this pass until the cache shows them.
-    fn remember(
+    /// Closes the agents that leave, and deletes those that are ready for it.
+    fn remove(
         &mut self,
-        requested: Vec<(ObjectName, Vec<ObjectName>)>,
-        removed: Vec<(ObjectName, ObjectName)>,
+        cache: &ObjectCache,
+        allocator: &mut Allocator,
+        leaving: &[LeavingAgent<'_>],
+        pass: &mut ScalingPass,
     ) {
+        let closed = leaving.iter().map(|one| one.agent.name.clone()).collect();
+        pass.writes.extend(allocator.set_retiring(cache, closed));
+        let is_current = self.reservation_writes.are_observed(cache);
+        for one in leaving.iter().filter(|one| one.may_delete(allocator)) {
+            if is_current && !self.writing.contains(&object_ref(one.agent)) {
+                let state = self.groups.entry(one.group.clone()).or_default();
+                state.deleted.insert(one.agent.name.clone());
+                one.delete(cache, &mut self.writing, pass);
+            }
+        }
+    }
+
+    /// Counts the new agents of this pass until the cache shows them.
+    fn remember(&mut self, requested: Vec<(ObjectName, Vec<ObjectName>)>) {
         for (group, names) in requested {
             let state = self.groups.entry(group).or_default();
             state
                 .requested
                 .extend(names.into_iter().map(|name| (name, None)));
-        }
-        for (group, agent) in removed {
-            self.groups.entry(group).or_default().deleted.insert(agent);
         }
     }
 }

@@ -89,7 +89,11 @@ impl ControllerCore {
             allocator: Allocator::new(settings.epoch, settings.run, settings.offer_timeout_ms),
             queue: SchedulingQueue::default(),
             preemptor: Preemptor::default(),
-            agent_groups: AgentGroupController::new(settings.epoch, settings.run),
+            agent_groups: AgentGroupController::new(
+                settings.epoch,
+                settings.run,
+                settings.agent_timeout_ms,
+            ),
             explainer: Explainer::default(),
             placeholder_explainer: Explainer::for_placeholders(),
             heartbeats: HeartbeatInbox::default(),

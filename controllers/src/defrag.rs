@@ -4,7 +4,9 @@
 //! A task is moved only if it restarts elsewhere and its disruption budgets allow the eviction.
 //! Every moved task has a destination before any is evicted. Together, the moved tasks are never
 //! larger than the pending task. This module only plans: `reconcile/defrag.rs` executes a plan, and
-//! `stoa defrag` prints it.
+//! `stoa defrag` prints it. `consolidation.rs` uses the same moves to empty the hosts of groups.
+
+mod consolidation;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +17,7 @@ use manifests::resources::{Ratio, Resources};
 
 use crate::budgets::DisruptionBudgets;
 use crate::fairness::Shares;
-use crate::ledger::{AgentAccount, Ledger, self_and_ancestors};
+use crate::ledger::{AgentAccount, Ledger, PlannedCounts, self_and_ancestors};
 use crate::model::{CachedTask, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::placement::{HoldBypass, PlacementRequest, check_fit, choose};
@@ -190,30 +192,46 @@ impl<'a> DefragSearch<'a> {
         if self.share(&all) > max || self.budgets.may_stop_all(&stopped).is_err() {
             return None;
         }
-        let moves = self.find_destinations(agent, &leaving)?;
-        (!moves.is_empty()).then_some(moves)
+        let others: Vec<_> = self
+            .least_loaded_agents()
+            .filter(|it| *it != agent)
+            .collect();
+        self.find_destinations(&others, &leaving)
     }
 
-    /// Finds a destination for each task such that all of them fit together.
+    /// Finds a destination for each task of one agent, such that all of them fit together and keep their rules.
     fn find_destinations(
         &self,
-        excluded: &ObjectName,
+        others: &[&ObjectName],
         tasks: &[&Arc<CachedTask>],
     ) -> Option<Vec<DefragMove>> {
         let mut accounts: BTreeMap<&ObjectName, AgentAccount> = BTreeMap::new();
         let mut moves = Vec::new();
+        let names = others.iter().copied().chain(&tasks.first()?.agent);
+        let agents: Vec<_> = names
+            .map(|name| self.cache.agents.get(name))
+            .collect::<Option<_>>()?;
+        let mut counts = PlannedCounts::default();
+        for task in tasks {
+            counts.record(task, others.len(), -1);
+        }
         for task in tasks {
             let request = self.placement_request(task)?;
-            let mut others = self
-                .least_loaded_agents()
-                .filter(|agent| *agent != excluded);
-            let (to, account) = others.find_map(|agent| {
+            counts.prepare(
+                (self.cache, self.ledger),
+                &task.shape,
+                |at| &**agents[at],
+                std::iter::empty(),
+            );
+            let (at, account) = others.iter().enumerate().find_map(|(at, &agent)| {
                 let account = accounts.get(agent).or_else(|| self.ledger.get(agent))?;
-                let agent_object = self.cache.agents.get(agent)?;
+                counts.admits(&task.shape, agents[at]).ok()?;
                 let source =
-                    check_fit(self.cache, agent_object, account, &request, self.now_ms).ok()?;
-                Some((agent, account.with_task(task, &source)))
+                    check_fit(self.cache, agents[at], account, &request, self.now_ms).ok()?;
+                Some((at, account.with_task(task, &source)))
             })?;
+            let to = others[at];
+            counts.record(task, at, 1);
             accounts.insert(to, account);
             moves.push(DefragMove {
                 task: Arc::clone(task),
@@ -236,6 +254,8 @@ impl<'a> DefragSearch<'a> {
             ports: &task.shape.ports,
             pool,
             pinned_agent: None,
+            domain: None,
+            failures: None,
             is_in_gang: task.group.is_some(),
             pool_tolerations: cached.map_or(&[], |pool| &pool.tolerations),
             framework: self.cache.frameworks.get(&task.framework).map(|own| &**own),
@@ -268,14 +288,17 @@ impl<'a> DefragSearch<'a> {
 
     /// Whether the task would restart after an eviction and nothing forbids moving it.
     fn may_move(&self, task: &CachedTask) -> bool {
+        task.restarts && self.can_move(task) && (self.ignore_opt_in || self.is_allowed(task))
+    }
+
+    /// Whether the task runs, and is tied to no other task and no reservation.
+    fn can_move(&self, task: &CachedTask) -> bool {
         task.state == TaskState::Running
-            && task.restarts
             && task.mesos.is_none()
             && task.group.is_none()
             && task.reservation.is_none()
             && !task.is_stopping()
             && self.can_be_rescheduled(task)
-            && (self.ignore_opt_in || self.is_allowed(task))
     }
 
     /// False if the task's framework is gone or has no usable pool left: the task would stay

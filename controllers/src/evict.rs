@@ -13,7 +13,7 @@ use manifests::lifecycle::EVICTED;
 use serde_json::json;
 
 use crate::model::CachedTask;
-use crate::object_cache::ObjectCache;
+use crate::object_cache::{ObjectCache, sort_pod_group};
 use crate::ops;
 
 /// Why a task is evicted.
@@ -84,17 +84,40 @@ pub fn evict(
 }
 
 /// Returns the tasks that are evicted together with this running one: itself, and the other members
-/// of its group that are active and not stopping yet.
+/// of its group that are active and not stopping yet. The surplus of a PodGroup is not among them.
 #[must_use]
 pub(crate) fn evicted_together<'a>(
     cache: &'a ObjectCache,
     task: &'a Arc<CachedTask>,
 ) -> Vec<&'a Arc<CachedTask>> {
+    if is_surplus(cache, task) {
+        return vec![task];
+    }
+    let members = essential_members(cache, task).into_iter();
+    let others = members.filter(|member| member.key != task.key);
+    std::iter::once(task).chain(others).collect()
+}
+
+fn essential_members<'a>(cache: &'a ObjectCache, task: &'a CachedTask) -> Vec<&'a Arc<CachedTask>> {
     let members = cache
         .gang_of(task)
         .into_iter()
         .flat_map(|group| cache.members_of(group));
-    let others = members
-        .filter(|member| member.key != task.key && member.is_active() && !member.is_stopping());
-    std::iter::once(task).chain(others).collect()
+    let mut members: Vec<_> = members
+        .filter(|it| it.is_active() && !it.is_stopping())
+        .collect();
+    if let Some(size) = task.pod_group().and(task.gang_size()) {
+        sort_pod_group(&mut members);
+        members.truncate(size);
+    }
+    members
+}
+
+/// Whether the task is a Pod beyond the minimum of its PodGroup.
+#[must_use]
+pub(crate) fn is_surplus(cache: &ObjectCache, task: &CachedTask) -> bool {
+    task.pod_group().is_some()
+        && essential_members(cache, task)
+            .iter()
+            .all(|it| it.key != task.key)
 }

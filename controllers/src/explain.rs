@@ -10,6 +10,7 @@
 mod agent_scan;
 mod class_explanations;
 mod explainer;
+mod gangs;
 mod notes;
 mod obstacle_text;
 mod offered;

@@ -14,6 +14,7 @@ mod sum;
 mod topology_counts;
 mod what_if;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use manifests::resources::{Ranges, Ratio, Resources};
@@ -23,6 +24,7 @@ pub(crate) use affinity_violation::AffinityViolation;
 pub(crate) use load_index::{AgentTier, LoadBucket, has_gpus};
 pub(crate) use soft_hold::{SoftHold, SoftHoldOwner};
 pub(crate) use topology_counts::TopologyCounts;
+pub(crate) use topology_counts::planned::PlannedCounts;
 
 pub(crate) use crate::model::is_within;
 pub use crate::model::self_and_ancestors;
@@ -60,6 +62,8 @@ pub struct Ledger {
     free: ClusterTotal,
     /// The number of agents that have revocable CPUs.
     oversubscribed: usize,
+    /// The agents that their groups would stop if they were empty. Some have no account yet.
+    removable: BTreeSet<ObjectName>,
     reserved: UnusedReservations,
     load_index: LoadIndex,
     journal: CapacityJournal,
@@ -222,6 +226,18 @@ impl Ledger {
         }
     }
 
+    /// Returns the agents that their groups would stop if they were empty.
+    pub(crate) const fn removable(&self) -> &BTreeSet<ObjectName> {
+        &self.removable
+    }
+
+    pub(crate) fn set_removable(&mut self, agents: BTreeSet<ObjectName>) {
+        let before = std::mem::replace(&mut self.removable, agents);
+        for agent in &before ^ &self.removable {
+            self.update_account(&agent, false, |_| ());
+        }
+    }
+
     /// Modifies an account and updates all aggregates. Set `may_free` if the change may free
     /// capacity.
     fn update_account(
@@ -243,6 +259,7 @@ impl Ledger {
         }
         self.reserved.remove(account);
         modify(account);
+        account.is_removable = self.removable.contains(agent);
         let before = account.recompute_free();
         self.reserved.add(account);
         let none = Resources::default();
@@ -255,7 +272,7 @@ impl Ledger {
         self.free.replace(old, new);
         if account.is_open() {
             let (free_bound, pools) = (account.free_upper_bound(), account.reserved_pools());
-            let tier = AgentTier::of(account.total());
+            let tier = AgentTier::of(account);
             self.load_index
                 .insert(agent, account.load, tier, &free_bound, &pools);
         }

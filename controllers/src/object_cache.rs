@@ -25,12 +25,18 @@ mod service_backends;
 
 mod placeholders;
 
+mod failures;
+
+mod pod_groups;
+
 pub(crate) use agent_contact::AgentContact;
 pub(crate) use assumed_evictions::AssumedEvictions;
+pub(crate) use failures::AgentFailures;
 pub use kind_cache::ListWatchEvent;
 pub(crate) use kind_cache::{KindCache, ObjectDelta};
 pub(crate) use kinds::{CacheChange, KindVisitor, follow_all, object_ref};
 pub use kinds::{ObjectCache, RESOURCE_TYPES, WatchedEvent};
+pub(crate) use pod_groups::sort_pod_group;
 pub(crate) use victim_index::VictimRank;
 
 impl ObjectCache {
@@ -43,6 +49,7 @@ impl ObjectCache {
             if let CacheChange::Task(delta) = change {
                 self.index.observe(delta);
                 self.ranks.observe(delta);
+                self.failures.observe(delta, now_ms);
             }
             self.index.observe_topology(change);
             if let CacheChange::Reservation(delta) = change {

@@ -41,7 +41,8 @@ use crate::demand::Demands;
 use crate::fairness::Shares;
 use crate::ledger::{ChargeOwner, ChargeTarget, Ledger, split_by_source};
 use crate::model::{ObjectKey, ObjectName, ReservedParts};
-use crate::soft_holds::{GuaranteeHolds, StarvationHolds};
+use crate::object_cache::ObjectCache;
+use crate::soft_holds::{DaemonHolds, GuaranteeHolds, StarvationHolds};
 use crate::tracked_offers::{OfferIndex, OfferState, TrackedOffer};
 
 /// The allocator's in-memory state. A new leader rebuilds it from list requests.
@@ -53,6 +54,8 @@ pub struct Allocator {
     pub shares: Shares,
     /// The free capacity that is kept for guarantees.
     guarantee_holds: GuaranteeHolds,
+    /// The capacity that is kept for the daemons of new hosts.
+    daemon_holds: DaemonHolds,
     /// The capacity that is held for starved tasks.
     pub(crate) starvation: StarvationHolds,
     /// All tracked offers, including those of earlier leaders.
@@ -125,10 +128,18 @@ impl Allocator {
         let times = [
             self.offers.next_ms(),
             self.filters.next_ms(),
+            self.daemon_holds.next_ms(),
             self.external_state.next_ms(),
             backoff_end,
         ];
         times.into_iter().flatten().min()
+    }
+
+    /// Releases what was kept for the daemons that have been placed.
+    pub(crate) fn update_daemon_holds(&mut self, cache: &ObjectCache) {
+        let binding = |agent: &str| self.pending_bindings.tasks_on(agent).cloned().collect();
+        self.daemon_holds
+            .update(cache, &mut self.ledger, binding, self.now_ms);
     }
 
     /// Whether capacity may have been freed since the last round.

@@ -5,10 +5,12 @@ mod borrowed;
 mod choose;
 mod claims;
 mod colocated;
+mod hold_bypass;
 mod host_ports;
 mod obstacle;
 mod packing;
 mod scoring;
+mod topology;
 
 use std::borrow::Cow;
 
@@ -20,12 +22,15 @@ use manifests::resources::{CPUS, MEM, PORTS, Ranges, ResourceShortfall, Resource
 
 pub(crate) use choose::choose;
 pub(crate) use colocated::ColocatedRequest;
+pub(crate) use hold_bypass::HoldBypass;
 pub(crate) use obstacle::PlacementObstacle;
-pub(crate) use packing::{PackingResult, PackingSlot, pack};
+pub(crate) use packing::{PackingResult, PackingSlot, pack, pack_anywhere};
+pub(crate) use scoring::is_better_than_idle_agent;
+pub(crate) use topology::{GangTopology, TopologyDomain};
 
 use crate::ledger::{AgentAccount, ResourceSource, SoftHold, SoftHoldOwner, is_within};
-use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectKey, ObjectName, TaskShape};
-use crate::object_cache::ObjectCache;
+use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectName, TaskShape};
+use crate::object_cache::{AgentFailures, ObjectCache};
 use crate::select::{is_critical_daemon, stays_during_drain};
 
 /// A request for resources on one agent.
@@ -46,6 +51,10 @@ pub(crate) struct PlacementRequest<'a> {
     pub framework: Option<&'a CachedFramework>,
     /// If set, the only agent allowed.
     pub pinned_agent: Option<&'a ObjectName>,
+    /// If set, the domain that is tried for its gang.
+    pub domain: Option<&'a TopologyDomain>,
+    /// Where the tasks have failed recently.
+    pub failures: Option<&'a AgentFailures>,
     /// Whether other tasks of its gang may run on other agents.
     pub is_in_gang: bool,
     /// How to choose among the agents that fit.
@@ -54,58 +63,6 @@ pub(crate) struct PlacementRequest<'a> {
     pub expected_ms: Option<u64>,
     /// The soft holds whose capacity the request may take.
     pub bypass: &'a HoldBypass,
-}
-
-/// The soft holds that do not apply to a request.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HoldBypass {
-    /// Whether it may take what is kept free for other pools' guarantees.
-    pub guarantees: bool,
-    /// The frameworks whose starved tasks it goes before.
-    pub starved: Vec<ObjectKey>,
-    /// When it would end if it started now, if that is known.
-    pub ends_ms: Option<u64>,
-}
-
-impl HoldBypass {
-    /// Respects every hold.
-    pub(crate) const NONE: &Self = &Self {
-        guarantees: false,
-        starved: Vec::new(),
-        ends_ms: None,
-    };
-
-    /// Whether the hold applies to a request of this pool.
-    #[must_use]
-    pub(crate) fn respects(&self, hold: &SoftHold, pool: &str) -> bool {
-        match &hold.owner {
-            SoftHoldOwner::Guarantee(owner) => !self.guarantees && !is_within(pool, owner),
-            SoftHoldOwner::Starved(framework) => self.waits_for(framework, hold.backfill_until_ms),
-        }
-    }
-
-    /// Whether the request must leave capacity for the framework's starved task, which is expected
-    /// to start at `start_ms`.
-    #[must_use]
-    pub(crate) fn waits_for(&self, framework: &ObjectKey, start_ms: Option<u64>) -> bool {
-        let backfills = self
-            .ends_ms
-            .zip(start_ms)
-            .is_some_and(|(ends, start)| ends <= start);
-        !backfills && !self.starved.contains(framework)
-    }
-
-    /// Returns the part of `free` that the account's soft holds leave for a request of this pool.
-    #[must_use]
-    pub(crate) fn leave(&self, account: &AgentAccount, pool: &str, free: &Resources) -> Resources {
-        let holds = account
-            .soft_holds()
-            .iter()
-            .filter(|hold| self.respects(hold, pool));
-        holds.fold(free.clone(), |left, hold| {
-            left.saturating_sub(&hold.resources)
-        })
-    }
 }
 
 impl<'a> PlacementRequest<'a> {
@@ -200,6 +157,28 @@ pub(crate) fn check_fit(
     request: &PlacementRequest<'_>,
     now_ms: u64,
 ) -> Result<ResourceSource, PlacementObstacle> {
+    let source = check_capacity(cache, agent, account, request, now_ms)?;
+    // These checks go last because they are the most expensive.
+    for shape in &request.shapes {
+        let admitted = account.with_topology_counts(cache, shape, |counts| counts.admits(agent));
+        admitted
+            .unwrap_or(Ok(()))
+            .map_err(PlacementObstacle::InterTaskAffinity)?;
+    }
+    Ok(source)
+}
+
+/// Like [`check_fit`], without inter-task affinity and topology spread.
+///
+/// # Errors
+/// Returns the first obstacle.
+pub(crate) fn check_capacity(
+    cache: &ObjectCache,
+    agent: &CachedAgent,
+    account: &AgentAccount,
+    request: &PlacementRequest<'_>,
+    now_ms: u64,
+) -> Result<ResourceSource, PlacementObstacle> {
     check_agent(agent, account, request, now_ms)?;
     let taken = host_ports::taken(cache, agent, account, request);
     if !taken.is_empty() {
@@ -221,14 +200,6 @@ pub(crate) fn check_fit(
         .count();
     if bridged > agent.pod_addresses.saturating_sub(account.used_addresses()) as usize {
         return Err(PlacementObstacle::NoAddress(agent.pod_addresses));
-    }
-    // Inter-task affinity and topology spread are checked last because they are the most expensive
-    // checks.
-    for shape in &request.shapes {
-        let admitted = account.with_topology_counts(cache, shape, |counts| counts.admits(agent));
-        admitted
-            .unwrap_or(Ok(()))
-            .map_err(PlacementObstacle::InterTaskAffinity)?;
     }
     Ok(source)
 }
@@ -271,7 +242,9 @@ pub(crate) fn check_suitability(
     account: &AgentAccount,
     request: &PlacementRequest<'_>,
 ) -> Result<(), PlacementObstacle> {
-    if request.pinned_agent.is_some_and(|pin| *pin != agent.name) {
+    if request.pinned_agent.is_some_and(|pin| *pin != agent.name)
+        || request.domain.is_some_and(|it| !it.contains(agent))
+    {
         return Err(PlacementObstacle::GroupElsewhere);
     }
     let rules = request

@@ -17,6 +17,7 @@ mod framework_queue;
 mod pool_choice;
 mod queries;
 mod rank;
+mod regroup;
 #[cfg(test)]
 mod tests;
 mod unit;
@@ -34,7 +35,7 @@ pub use queries::QueuePosition;
 use rank::{QueueOrder, TaskRank};
 pub use unit::SchedulingUnit;
 
-use crate::model::{CachedGroup, CachedTask, ObjectKey};
+use crate::model::{CachedTask, ObjectKey};
 use crate::object_cache::{ObjectCache, ObjectDelta};
 
 const MINUTE_MS: u64 = 60_000;
@@ -331,37 +332,6 @@ impl SchedulingQueue {
         }
     }
 
-    /// Reclassifies a group's tasks after the group changed. Its gang may now be complete, or
-    /// already started.
-    pub(crate) fn regroup(&mut self, cache: &ObjectCache, group: &CachedGroup, now_ms: u64) {
-        let framework = group.key.sibling(&group.spec.framework);
-        let queue = self.frameworks.get(&framework);
-        self.forming.observe(cache, &framework, group, now_ms);
-        let order = QueueOrder::for_framework(cache, &framework);
-        let queued = queue.map(|queue| queue.members(&group.key));
-        let mut keys: BTreeSet<ObjectKey> = queued.into_iter().flatten().collect();
-        let members = cache.members_of(&group.key);
-        let waiting = members.filter(|task| task.is_pending());
-        keys.extend(waiting.map(|task| task.key.clone()));
-        for key in keys {
-            let state = self.entries.get(&key).map(|entry| &entry.state);
-            let Some((QueueEntryState::Queued(class_key, _), task)) =
-                state.zip(cache.queued_task(&key))
-            else {
-                continue;
-            };
-            if class_key.class != classify(cache, task, order) {
-                self.detach(&key);
-                self.enqueue_if_pending(cache, &key, now_ms);
-            }
-        }
-        if let Some(queue) = self.frameworks.get_mut(&framework) {
-            queue.unblock_class(&TaskClass::Gang(group.key.clone()));
-            queue.unblock_colocated(&group.key);
-            self.refresh_framework(&framework);
-        }
-    }
-
     /// Enqueues a detached task if it is still pending.
     fn enqueue_if_pending(&mut self, cache: &ObjectCache, key: &ObjectKey, now_ms: u64) {
         match cache.queued_task(key).filter(|task| task.is_pending()) {
@@ -379,7 +349,10 @@ fn classify(cache: &ObjectCache, task: &CachedTask, order: QueueOrder) -> TaskCl
         if order.preempts() { task.priority } else { 0 },
     );
     if let Some((gang, _)) = task.group.as_ref().zip(task.gang_size()) {
-        return TaskClass::Gang(gang.clone());
+        return match cache.missing_in_gang(task) {
+            Some(0) => TaskClass::Shape(id),
+            Some(_) | None => TaskClass::Gang(gang.clone()),
+        };
     }
     match cache.group_of(task) {
         Some(group) if !group.has_started() || is_evicted_group(cache, &group.key) => {
@@ -436,6 +409,7 @@ fn same_class_and_rank(old: &CachedTask, new: &CachedTask) -> bool {
         && old.expected_ms == new.expected_ms
         && old.run_ms() == new.run_ms()
         && old.group == new.group
+        && old.gang_size() == new.gang_size()
         && old.attempt == new.attempt
         && old.not_before_ms == new.not_before_ms
 }

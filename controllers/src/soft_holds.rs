@@ -1,13 +1,16 @@
 //! Decides which free capacity is kept from ordinary placement: for guarantees that are not lent
-//! (`guarantees.rs`), and for large tasks and gangs that would starve (`starvation.rs`).
+//! (`guarantees.rs`), for large tasks and gangs that would starve (`starvation.rs`), and for the
+//! daemons of new hosts (`daemons.rs`).
 //!
 //! Nothing is stored. The holds are planned again from the cache before allocation rounds, so a new
 //! leader has them before it places its first task.
 
+mod daemons;
 mod forecast;
 mod guarantees;
 mod starvation;
 
+pub(crate) use daemons::{DaemonHolds, daemon_requests};
 pub(crate) use forecast::{ForecastInput, StartEstimate, can_ever_fit};
 pub(crate) use guarantees::GuaranteeHolds;
 pub(crate) use starvation::{StarvationHolds, StarvedUnit};

@@ -265,6 +265,9 @@ impl SemanticValidator {
             .unwrap_or_default()
             .len();
         let framework = spec.field("framework");
+        for field in ["required", "preferred"] {
+            self.label_key(&spec.field("topology").field(field));
+        }
         let mut names = BTreeSet::new();
         for member in spec.field("tasks").items() {
             let name = member.field("name");
@@ -384,6 +387,12 @@ impl SemanticValidator {
             let reason = "a name must consist of at most 63 lower case letters, digits and '-', e.g. \
                  \"worker-1\"";
             self.invalid(name, reason);
+        }
+    }
+
+    fn label_key(&mut self, key: &ValueAtPath<'_>) {
+        if let Some(reason) = key.text().and_then(crate::names::label_key) {
+            self.invalid(key, &reason);
         }
     }
 

@@ -1,5 +1,5 @@
 //! Gives an external Framework the pending Pods that named it in `schedulerName` before it existed,
-//! and takes them back when it is gone.
+//! and takes them back when it is gone. Likewise updates the pending Pods of a PodGroup.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,6 +13,7 @@ use objects::status::StatusError;
 use objects::{keys, object};
 use registry::read;
 use registry::staged_txn::StagedTxn;
+use registry::verbs::paired::pod_group::{self, PodGroup};
 use registry::verbs::paired::{pod, pod_framework};
 use registry::write::WriteContext;
 use store::StoreView;
@@ -26,7 +27,11 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// The number of Pods in one transaction.
 const BATCH_MAX: usize = 64;
 
-/// The uid of each framework that has been given its Pods, by `namespace/name`.
+/// The resources that pending Pods name.
+const RESOURCES: [(&str, &str); 2] = [(GROUP, "frameworks"), pod_group::RESOURCE];
+
+/// What the Pods were last updated for, by `plural/namespace/name`: a framework's uid, or the size of
+/// a PodGroup.
 #[derive(Debug, Default)]
 pub(super) struct PodFrameworkReconciler(Mutex<BTreeMap<String, String>>);
 
@@ -38,15 +43,19 @@ impl StoreReconciler for PodFrameworkReconciler {
     fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
         let parts = change.parts;
         let namespace = parts.namespace?;
-        let is_framework = (parts.group, parts.plural) == (GROUP, "frameworks");
-        is_framework.then(|| format!("{namespace}/{}", parts.name).into())
+        let is_named = RESOURCES.contains(&(parts.group, parts.plural));
+        is_named.then(|| format!("{}/{namespace}/{}", parts.plural, parts.name).into())
     }
 
     fn all_keys(&self, view: &StoreView) -> Vec<String> {
-        let prefix = keys::resource_prefix(GROUP, "frameworks");
-        let stored = view.keys(&prefix).filter_map(|(key, _)| {
+        let prefixes = RESOURCES.map(|(group, plural)| keys::resource_prefix(group, plural));
+        let stored = prefixes.iter().flat_map(|prefix| view.keys(prefix));
+        let stored = stored.filter_map(|(key, _)| {
             let parts = keys::parse(&key)?;
-            Some(format!("{}/{}", parts.namespace?, parts.name))
+            Some(format!(
+                "{}/{}/{}",
+                parts.plural, parts.namespace?, parts.name
+            ))
         });
         stored.chain(self.known().keys().cloned()).collect()
     }
@@ -66,16 +75,28 @@ impl PodFrameworkReconciler {
     }
 
     async fn reassign(&self, engine: &dyn LeaderApi, item: &str) -> Result<(), StatusError> {
-        let (namespace, name) = item.split_once('/').unwrap_or_default();
+        let (plural, rest) = item.split_once('/').unwrap_or_default();
+        let (namespace, name) = rest.split_once('/').unwrap_or_default();
         let view = engine.local_view();
-        let stored = view.get(&keys::object(GROUP, "frameworks", Some(namespace), name));
-        let framework = stored.and_then(|item| object::decode_as::<Framework>(&item.value));
-        let uid = framework.filter(pod_framework::launches_pods);
-        let uid = uid.and_then(|framework| framework.metadata.uid);
-        if self.known().get(item) == uid.as_ref() {
+        let stored = |group| view.get(&keys::object(group, plural, Some(namespace), name));
+        let (state, labels, fields) = if plural == pod_group::RESOURCE.1 {
+            let group = stored(pod_group::RESOURCE.0)
+                .and_then(|item| object::decode_as::<PodGroup>(&item.value));
+            // No label can name a PodGroup whose name is too long.
+            let group = group.filter(|_| manifests::names::label_value(name).is_none());
+            let size = group.map(|group| group.size().to_string());
+            (size, format!("{}={name}", pod_group::LABEL), String::new())
+        } else {
+            let framework =
+                stored(GROUP).and_then(|item| object::decode_as::<Framework>(&item.value));
+            let framework = framework.filter(pod_framework::launches_pods);
+            let uid = framework.and_then(|framework| framework.metadata.uid);
+            (uid, String::new(), format!("spec.schedulerName={name},"))
+        };
+        if self.known().get(item) == state.as_ref() {
             return Ok(());
         }
-        let pods = waiting_pods(engine, &view, (namespace, name))?;
+        let pods = waiting_pods(engine, &view, namespace, (&labels, &fields))?;
         drop(view);
         for batch in pods.chunks(BATCH_MAX) {
             let plan = move |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
@@ -86,24 +107,24 @@ impl PodFrameworkReconciler {
             };
             engine.write(&internal_request(engine), &plan).await?;
         }
-        match uid {
-            Some(uid) => self.known().insert(item.to_owned(), uid),
+        match state {
+            Some(state) => self.known().insert(item.to_owned(), state),
             None => self.known().remove(item),
         };
         Ok(())
     }
 }
 
-/// Returns the names of the Pods that name the scheduler and have no node.
+/// Returns the names of the Pods that match the selectors and have no node.
 fn waiting_pods(
     engine: &dyn LeaderApi,
     view: &StoreView,
-    (namespace, scheduler): (&str, &str),
+    namespace: &str,
+    (labels, fields): (&str, &str),
 ) -> Result<Vec<String>, StatusError> {
     let pods = engine.registry().by_plural("", "pods");
     let pods = pods.ok_or_else(StatusError::no_such_resource)?;
-    let fields = format!("spec.schedulerName={scheduler},spec.nodeName=");
-    let selector = Selector::parse("", &fields, &pods)?;
+    let selector = Selector::parse(labels, &format!("{fields}spec.nodeName="), &pods)?;
     let prefix = keys::list_prefix(&pods, Some(namespace));
     let found = view
         .prefix(&prefix)

@@ -32,6 +32,12 @@ pub(crate) struct Args {
     /// Command that stops a host; it must also succeed if there is none of that name
     #[arg(long, value_name = "COMMAND", conflicts_with = "lender", value_parser = parse_command)]
     stop: Option<String>,
+    /// Command that prints the state of a host: `running`, `gone`, or `ending TIME` in RFC 3339
+    #[arg(long, value_name = "COMMAND", conflicts_with = "lender", value_parser = parse_command)]
+    status: Option<String>,
+    /// Time between two runs of the status command for a host
+    #[arg(long, default_value = "10s", value_name = "TIME", requires = "status", value_parser = parse_interval)]
+    status_interval: Span,
     /// Kubeconfig of another Stoa or Kubernetes cluster; the agents run as Pods in its namespace
     #[arg(long, value_name = "KUBECONFIG")]
     lender: Option<PathBuf>,
@@ -45,7 +51,7 @@ pub(crate) struct Args {
     /// URLs at which the hosts reach this cluster [default: those that this command uses]
     #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = parse_url)]
     agent_server: Vec<String>,
-    /// The most starts, and the most stops, that run at one time
+    /// The most commands of each kind that run at one time
     #[arg(long, default_value = "16", value_name = "N")]
     parallel: NonZeroUsize,
     /// How long an attempt to stop a host may take; it is then repeated
@@ -62,6 +68,13 @@ fn parse_command(text: &str) -> Result<String, &'static str> {
     Some(text.to_owned())
         .filter(|text| !text.trim().is_empty())
         .ok_or("the command is empty")
+}
+
+fn parse_interval(text: &str) -> Result<Span, String> {
+    let span = text.parse::<Span>().map_err(|error| error.to_string())?;
+    Some(span)
+        .filter(|span| span.ms() >= 1_000)
+        .ok_or_else(|| "must be at least 1s".to_owned())
 }
 
 fn parse_url(text: &str) -> Result<String, &'static str> {
@@ -88,7 +101,11 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         (Some(kubeconfig), _) => lender(&args, kubeconfig, &group).await?,
         (None, commands) => {
             let (start, stop) = commands.unwrap_or_default();
-            HostProvider::Commands { start, stop }
+            HostProvider::Commands {
+                start,
+                stop,
+                status: args.status.clone(),
+            }
         }
     };
     let options = ProvisionOptions {
@@ -104,6 +121,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         provider,
         parallel: args.parallel.get(),
         stop_timeout: args.stop_timeout.as_duration(),
+        status_interval_ms: args.status_interval.ms(),
     };
     let is_loopback = |url: &String| {
         ["//127.", "//localhost", "//[::1]"]

@@ -20,6 +20,8 @@ pub struct ProvisionerSettings {
     pub parallel: usize,
     /// Whether the hosts can be listed.
     pub has_lender: bool,
+    /// The time between two status commands for a host, if there is such a command.
+    pub status_interval_ms: Option<u64>,
 }
 
 /// The state of one provisioner. Give it the group only after the first list of its Agents.
@@ -35,6 +37,8 @@ pub struct Provisioner {
     is_provider_usable: bool,
     /// The hosts at the lender that have no Agent, each with the time from which it may be stopped.
     orphans: BTreeMap<String, u64>,
+    /// When the status command is next due for each host, or `None` while it runs.
+    checks: BTreeMap<String, Option<u64>>,
     is_shutting_down: bool,
 }
 
@@ -43,12 +47,16 @@ impl Provisioner {
     #[must_use]
     pub fn new(settings: ProvisionerSettings) -> Self {
         Self {
-            lease: GroupLease::new(settings.holder.clone()),
+            lease: GroupLease::new(
+                settings.holder.clone(),
+                settings.has_lender || settings.status_interval_ms.is_some(),
+            ),
             hosts: BTreeMap::new(),
             listing: None,
             next_list_ms: 0,
             is_provider_usable: !settings.has_lender,
             orphans: BTreeMap::new(),
+            checks: BTreeMap::new(),
             is_shutting_down: false,
             settings,
         }
@@ -85,6 +93,10 @@ impl Provisioner {
             }
             ProvisionEvent::StopEnded(name, outcome) => {
                 self.update(&name, |host| host.on_stop_ended(outcome, now_ms))
+            }
+            ProvisionEvent::Checked(name, outcome) => {
+                self.checks.remove(&name);
+                self.update(&name, |host| host.on_checked(outcome));
             }
             ProvisionEvent::Listed(listed) => self.on_listed(listed, now_ms),
         }
@@ -147,7 +159,34 @@ impl Provisioner {
             self.listing = Some(expected.map(|(name, _)| name.clone()).collect());
             actions.push(ProvisionAction::ListHosts);
         }
+        if let Some(interval_ms) = self.settings.status_interval_ms.filter(|_| is_holder) {
+            actions.extend(self.due_checks(interval_ms, now_ms));
+        }
         actions
+    }
+
+    /// Starts the status commands that have been due longest.
+    fn due_checks(&mut self, interval_ms: u64, now_ms: u64) -> Vec<ProvisionAction> {
+        self.checks.retain(|name, due_ms| {
+            due_ms.is_none() || self.hosts.get(name).is_some_and(HostRecord::should_exist)
+        });
+        for (name, _) in self.hosts.iter().filter(|(_, host)| host.should_exist()) {
+            self.checks
+                .entry(name.clone())
+                .or_insert(Some(now_ms + interval_ms));
+        }
+        let running = self.checks.values().filter(|ms| ms.is_none()).count();
+        let all = self.checks.iter_mut();
+        let mut due: Vec<_> = all
+            .filter(|(_, due_ms)| due_ms.is_some_and(|ms| ms <= now_ms))
+            .collect();
+        due.sort_by_key(|(_, due_ms)| **due_ms);
+        due.truncate(self.settings.parallel.saturating_sub(running));
+        let start = |(name, due_ms): (&String, &mut Option<u64>)| {
+            *due_ms = None;
+            ProvisionAction::Check(name.clone())
+        };
+        due.into_iter().map(start).collect()
     }
 
     /// Returns the numbers of starts and of stops that run.
@@ -175,7 +214,13 @@ impl Provisioner {
             .lease
             .next_ms(now_ms)
             .filter(|_| !self.is_shutting_down);
-        retries.chain(lease_ms).chain(self.list_ms(now_ms)).min()
+        let checks = self.checks.values().flatten().copied();
+        let checks = checks.filter(|due_ms| now_ms < *due_ms);
+        retries
+            .chain(checks)
+            .chain(lease_ms)
+            .chain(self.list_ms(now_ms))
+            .min()
     }
 
     /// Aborts the starts, and begins no others. The hosts keep running.

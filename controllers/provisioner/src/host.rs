@@ -4,12 +4,13 @@
 //! the start, and it does so once.
 
 use client::Backoff;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use manifests::kinds::Agent;
 use manifests::kinds::agent_group::{HOST_FINALIZER, HostProvisioning, HostState};
 use serde_json::json;
 
 use crate::message::{LentHost, ProvisionAction};
+use crate::status::HostStatus;
 
 /// Delay after a failed write.
 const WRITE_RETRY_MS: u64 = 200;
@@ -68,8 +69,16 @@ fn report(state: HostState, reason: Option<&str>, message: Option<String>) -> Ho
         state,
         reason: reason.map(str::to_owned),
         message,
-        duplicate: None,
+        ..HostProvisioning::default()
     }
+}
+
+fn ended(text: &str) -> HostProvisioning {
+    report(
+        HostState::Ended,
+        Some(HostProvisioning::HOST_ENDED),
+        Some(text.to_owned()),
+    )
 }
 
 fn interrupted() -> HostProvisioning {
@@ -194,6 +203,12 @@ impl HostRecord {
         if self.command == Some(HostCommand::Claiming) {
             self.command = written.is_some().then_some(HostCommand::Claimed);
         }
+        // A server that does not know a field drops it, and the write changes nothing.
+        let status = written.as_ref().and_then(|agent| agent.status.as_ref());
+        let ends = |host: Option<&HostProvisioning>| host.is_some_and(|it| it.ends_at.is_some());
+        if ends(self.report.as_ref()) && !ends(status.and_then(|it| it.provisioning.as_ref())) {
+            self.next_write_ms = now_ms + WRITE_RETRY_MS;
+        }
         match written {
             Some(agent) => self.observe(Some(agent)),
             None => self.next_write_ms = now_ms + WRITE_RETRY_MS,
@@ -228,19 +243,39 @@ impl HostRecord {
         ));
     }
 
-    /// Takes what the lender has listed for a host that [should exist](Self::should_exist).
-    pub(crate) fn on_listed(&mut self, listed: Option<&LentHost>) {
+    fn takes_reports(&self) -> bool {
         let has_failed = self.state() == Some(HostState::Failed) && !self.is_registered();
-        if !self.should_exist() || has_failed {
+        self.should_exist() && !has_failed
+    }
+
+    /// Takes the result of the status command. A failure says nothing about the host.
+    pub(crate) fn on_checked(&mut self, outcome: Result<HostStatus, String>) {
+        if !self.takes_reports() {
             return;
         }
-        let ended = |text: &str| {
-            report(
-                HostState::Ended,
-                Some(HostProvisioning::HOST_ENDED),
-                Some(text.to_owned()),
-            )
-        };
+        let known = self.report.as_ref().or(self.stored());
+        let failed = Some(HostProvisioning::STATUS_FAILED);
+        self.report = Some(match outcome {
+            Ok(HostStatus::Running) => report(HostState::Started, None, None),
+            Ok(HostStatus::Ending(at)) => HostProvisioning {
+                ends_at: Some(Time(at)),
+                ..report(HostState::Started, None, None)
+            },
+            Ok(HostStatus::Gone) => ended("the status command reports that it is gone"),
+            // The first message stays, because each may have another request id.
+            Err(_) if known.is_some_and(|it| it.reason.is_some()) => return,
+            Err(error) => HostProvisioning {
+                ends_at: known.and_then(|it| it.ends_at.clone()),
+                ..report(HostState::Started, failed, Some(error))
+            },
+        });
+    }
+
+    /// Takes what the lender has listed for a host that [should exist](Self::should_exist).
+    pub(crate) fn on_listed(&mut self, listed: Option<&LentHost>) {
+        if !self.takes_reports() {
+            return;
+        }
         self.report = Some(match listed {
             None => ended("the lender has deleted its Pod"),
             Some(LentHost::Ended(text)) => ended(text),
@@ -329,10 +364,11 @@ impl HostRecord {
             state,
             reason,
             message,
+            ends_at,
             ..
         } = self.next_report(permits)?;
-        patch["status"] =
-            json!({"provisioning": {"state": state, "reason": reason, "message": message}});
+        patch["status"]["provisioning"] =
+            json!({"state": state, "reason": reason, "message": message, "endsAt": ends_at});
         Some(ProvisionAction::WriteStatus(name, patch))
     }
 

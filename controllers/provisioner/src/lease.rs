@@ -39,12 +39,14 @@ pub(crate) struct GroupLease {
     sent_ms: Option<u64>,
     /// Published with each renewal.
     pub(crate) lender_error: Option<String>,
+    checks_hosts: bool,
 }
 
 impl GroupLease {
-    pub(crate) fn new(holder: String) -> Self {
+    pub(crate) fn new(holder: String, checks_hosts: bool) -> Self {
         Self {
             holder,
+            checks_hosts,
             ..Self::default()
         }
     }
@@ -134,7 +136,12 @@ impl GroupLease {
         let at = i64::try_from(now_ms)
             .ok()
             .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-        let own = json!({"holder": self.holder, "renewedAt": at.map(MicroTime), "lenderError": self.lender_error});
+        let own = json!({
+            "holder": self.holder,
+            "renewedAt": at.map(MicroTime),
+            "lenderError": self.lender_error,
+            "checksHosts": self.checks_hosts,
+        });
         let patch = if self.renewal_ms() <= now_ms {
             let mut status = json!({ "provisioner": own });
             if self.is_standby {
@@ -172,7 +179,7 @@ mod tests {
 
     #[test]
     fn the_lease_is_taken_again_after_a_restore() {
-        let mut lease = GroupLease::new("p".to_owned());
+        let mut lease = GroupLease::new("p".to_owned(), false);
         let mut group = AgentGroup::new("g", AgentGroupSpec::default());
         for version in ["9", "5"] {
             group.metadata.resource_version = Some(version.to_owned());

@@ -16,7 +16,9 @@ mod host;
 mod lease;
 mod lent_pod;
 mod message;
+mod status;
 
 pub use self::core::{Provisioner, ProvisionerSettings};
 pub use lent_pod::agent_pod_template;
 pub use message::{LentHost, ProvisionAction, ProvisionEvent};
+pub use status::HostStatus;

@@ -6,6 +6,8 @@ use manifests::kinds::{Agent, AgentGroup};
 use manifests::resources::ResourceList;
 use serde_json::Value;
 
+use crate::status::HostStatus;
+
 /// Something for the edge to do. Names are those of agents, and patches are JSON merge patches.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ProvisionAction {
@@ -23,6 +25,8 @@ pub enum ProvisionAction {
     Abort(String),
     /// Stop a host, which may not exist. Ends with [`ProvisionEvent::StopEnded`].
     Stop(String),
+    /// Run the status command. Ends with [`ProvisionEvent::Checked`].
+    Check(String),
     /// List the group's hosts at the lender. Ends with [`ProvisionEvent::Listed`].
     ListHosts,
     /// Stop a listed host if the server confirms that it has no Agent.
@@ -44,6 +48,8 @@ pub enum ProvisionEvent {
     StartEnded(String, Result<(), String>),
     /// The stop no longer runs.
     StopEnded(String, Result<(), String>),
+    /// The status command has ended.
+    Checked(String, Result<HostStatus, String>),
     /// The hosts at the lender, or why they could not be listed.
     Listed(Result<BTreeMap<String, LentHost>, String>),
 }

@@ -1,14 +1,17 @@
 //! The waiting work for which agents may be started: pending tasks and gangs, and what external
-//! frameworks and reservations wait for.
+//! frameworks and reservations wait for. The tasks of a host that is about to end count too.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use manifests::kinds::GroupPlacement;
 use manifests::resources::{CPUS, MEM, Resources};
 
 use super::notes::WaitingKey;
 use crate::demand::{lacks_agents, next_agent, reservation_hold, reservation_owner};
-use crate::model::{CachedReservation, ObjectKey};
+use crate::evict::evicted_together;
+use crate::model::{CachedReservation, CachedTask, ObjectKey};
 use crate::object_cache::ObjectCache;
 use crate::offers::Allocator;
 use crate::preempt::Preemptor;
@@ -32,6 +35,44 @@ pub(super) struct WaitingClass<'a> {
     pub(super) sharing: Sharing,
     /// For each unit, the sizes that would do, the best first. Only a guess has several.
     pub(super) units: Box<dyn Iterator<Item = Vec<SchedulingUnit>> + 'a>,
+}
+
+/// Returns the tasks that have yet to be evicted from the hosts that have been given notice.
+pub(super) fn work_on_ending_hosts(cache: &ObjectCache) -> impl Iterator<Item = &Arc<CachedTask>> {
+    let ending = cache
+        .agents
+        .iter()
+        .filter(|agent| agent.ends_ms().is_some());
+    ending
+        .flat_map(|agent| cache.work_on(&agent.name))
+        .filter(|task| !task.is_stopping())
+}
+
+/// Returns what will start again elsewhere when the hosts that have been given notice end. A gang does
+/// so as a whole. A replica is left out, because its workload creates the next one at once.
+pub(super) fn displaced_units(cache: &ObjectCache) -> Vec<SchedulingUnit> {
+    let returns = |task: &&Arc<CachedTask>| {
+        (task.restarts || task.mesos.is_some() || task.controller().is_some()) && !task.is_replica()
+    };
+
+    let mut seen = BTreeSet::new();
+    let mut units = Vec::new();
+    for task in work_on_ending_hosts(cache).filter(returns) {
+        if seen.contains(&task.key) {
+            continue;
+        }
+        let tasks = evicted_together(cache, task);
+        seen.extend(tasks.iter().map(|task| &task.key));
+        units.push(SchedulingUnit {
+            class: TaskClass::Shape((0, 0)),
+            tasks: tasks.into_iter().cloned().collect(),
+            colocated: cache
+                .group_of(task)
+                .is_some_and(|it| it.placement == GroupPlacement::SameAgent),
+            pinned_agent: None,
+        });
+    }
+    units
 }
 
 /// Returns the classes that wait, the largest tasks first. `sizes` are those of the templates. A

@@ -2,14 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::agent_group::{
-    AgentGroupSpec, GroupBackoff, HOST_FINALIZER, HostProvisioning, HostState, LEASE_MS,
-    ProvisionerLease,
-};
-use manifests::kinds::recovery::HoldScope;
+use manifests::kinds::agent_group::{GroupBackoff, HOST_FINALIZER, LEASE_MS, ProvisionerLease};
+
+use manifests::kinds::recovery::{HoldScope, OutageCause};
 use manifests::kinds::{AgentGroup, AgentPhase};
 
 use super::ScalingPass;
+use super::failure::{deadline_ms, failure, is_starting};
 use crate::effect::WriteOutcome;
 use crate::model::{CachedAgent, ObjectKey, ObjectName, RawObject};
 use crate::object_cache::{ObjectCache, ObjectDelta};
@@ -42,6 +41,8 @@ pub(super) struct GroupState {
     pub(super) backoff: Option<GroupBackoff>,
     /// When the leases of the provisioner and of its standby end.
     lease_ends_ms: [u64; 2],
+    /// Since when this leader has seen a provisioner without interruption.
+    pub(super) provided_since_ms: u64,
     /// Why the last new Agent was rejected.
     pub(super) rejection: Option<String>,
 }
@@ -68,6 +69,9 @@ impl GroupState {
                 [own.provisioner.as_ref(), own.standby.as_ref()]
             })
         });
+        if self.lease_ends_ms[0] <= now_ms {
+            self.provided_since_ms = now_ms;
+        }
         for ((end_ms, old), new) in self.lease_ends_ms.iter_mut().zip(old).zip(new) {
             let is_recent = |lease: &ProvisionerLease| {
                 let renewed_ms = lease
@@ -110,6 +114,21 @@ impl GroupState {
         }
     }
 
+    fn leases<'a>(
+        &self,
+        group: Option<&'a CachedAgentGroup>,
+        now_ms: u64,
+    ) -> [Option<&'a ProvisionerLease>; 2] {
+        let status = group.and_then(|group| group.object.status.as_ref());
+        let mut leases = status.map_or([None, None], |own| {
+            [own.provisioner.as_ref(), own.standby.as_ref()]
+        });
+        for (lease, end_ms) in leases.iter_mut().zip(self.lease_ends_ms) {
+            lease.take_if(|_| end_ms <= now_ms);
+        }
+        leases
+    }
+
     fn backoff_until_ms(&self) -> u64 {
         let until = self
             .backoff
@@ -145,7 +164,7 @@ impl GroupState {
                     pass.record(group, (reason, true), message.clone());
                     self.back_off(reason, message, now_ms);
                 }
-                None if agent.phase == AgentPhase::Registering => {
+                None if is_starting(cache, agent, &group.object.spec) => {
                     if let Some(at_ms) = deadline_ms(cache, agent, &group.object.spec, now_ms) {
                         pass.wake_at(at_ms);
                     }
@@ -176,77 +195,14 @@ impl GroupState {
     }
 }
 
-/// Returns what the provisioner reports of the agent's host.
-pub(super) fn provisioning(agent: &CachedAgent) -> Option<&HostProvisioning> {
-    agent.member.as_ref()?.provisioning.as_ref()
-}
-
-/// A creation time has whole seconds.
-fn deadline_ms(
-    cache: &ObjectCache,
-    agent: &CachedAgent,
-    spec: &AgentGroupSpec,
-    now_ms: u64,
-) -> Option<u64> {
-    let timeout_ms = spec.start_timeout().ms() + 1_000;
-    cache
-        .recovery
-        .deadline_ms(HoldScope::Cluster, agent.meta.created_ms, timeout_ms)
-        .map(|at_ms| cache.agent_contact.confirmed_ms(at_ms, now_ms))
-}
-
-/// Returns the reason and the message if the agent's host has failed. A start command that fails
-/// after its agent has registered is no failure.
-fn failure(
-    cache: &ObjectCache,
-    agent: &CachedAgent,
-    spec: &AgentGroupSpec,
-    now_ms: u64,
-) -> Option<(&'static str, String)> {
-    let host = provisioning(agent);
-    let (state, is_new) = (
-        host.map(|host| host.state),
-        agent.phase == AgentPhase::Registering,
-    );
-    let reported = host.and_then(|host| host.reason.as_deref());
-    let (reason, what) = match state {
-        Some(HostState::Ended) if !is_new => (HostProvisioning::HOST_ENDED, "has ended".to_owned()),
-        Some(HostState::Failed)
-            if is_new && reported == Some(HostProvisioning::START_INTERRUPTED) =>
-        {
-            (
-                HostProvisioning::START_INTERRUPTED,
-                "did not start".to_owned(),
-            )
-        }
-        Some(HostState::Failed | HostState::Ended) if is_new => {
-            (HostProvisioning::START_FAILED, "did not start".to_owned())
-        }
-        _ if is_new
-            && deadline_ms(cache, agent, spec, now_ms).is_some_and(|at_ms| at_ms <= now_ms) =>
-        {
-            (
-                "StartTimedOut",
-                format!("did not register within {}", spec.start_timeout()),
-            )
-        }
-        Some(_) | None => return None,
-    };
-    let detail = host
-        .and_then(|host| host.message.as_ref())
-        .map(|text| format!(": {text}"));
-    Some((
-        reason,
-        format!("agent {} {what}{}", agent.name, detail.unwrap_or_default()),
-    ))
-}
-
 /// The stage of an agent in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MemberStage {
     Starting,
     /// It has registered. It may be unreachable.
     Registered,
+    /// Its provider has given notice.
+    Ending,
     /// Its host has failed, or no provisioner will start it.
     Failed,
     /// It is deleted, and its host is being stopped.
@@ -279,6 +235,8 @@ pub(super) struct GroupView<'a> {
     pub(super) bounds: (usize, usize),
     /// The number of agents that are starting, or are ready and stay.
     live: usize,
+    /// Why the tasks of unreachable agents are not replaced.
+    pub(super) held_by: Option<OutageCause>,
 }
 
 impl<'a> GroupView<'a> {
@@ -292,13 +250,7 @@ impl<'a> GroupView<'a> {
             .agent_groups
             .get(&ObjectKey::new("", name))
             .map(|group| &**group);
-        let status = group.and_then(|group| group.object.status.as_ref());
-        let mut leases = status.map_or([None, None], |own| {
-            [own.provisioner.as_ref(), own.standby.as_ref()]
-        });
-        for (lease, end_ms) in leases.iter_mut().zip(state.lease_ends_ms) {
-            lease.take_if(|_| end_ms <= now_ms);
-        }
+        let leases = state.leases(group, now_ms);
         let spec = group
             .filter(|group| !group.meta.deleting)
             .map(|group| &group.object.spec);
@@ -322,10 +274,12 @@ impl<'a> GroupView<'a> {
             {
                 MemberStage::Failed
             }
-            AgentPhase::Registering if !has_provider && provisioning(agent).is_none() => {
+            AgentPhase::Registering if !has_provider && agent.provisioning().is_none() => {
                 MemberStage::Failed
             }
+            _ if agent.ends_ms().is_some() => MemberStage::Ending,
             AgentPhase::Registering => MemberStage::Starting,
+            _ if spec.is_some_and(|spec| is_starting(cache, agent, spec)) => MemberStage::Starting,
             AgentPhase::Ready | AgentPhase::Unreachable => MemberStage::Registered,
         };
         let agents = state
@@ -339,6 +293,7 @@ impl<'a> GroupView<'a> {
                 && !allocator.is_retiring(&agent.name)
         });
         Self {
+            held_by: cache.recovery.held_by(HoldScope::LostHosts),
             live: live.count() + state.requested.len(),
             bounds: spec.map_or((0, 0), |spec| (spec.min as usize, spec.max as usize)),
             name,
@@ -377,6 +332,26 @@ impl<'a> GroupView<'a> {
             true => self.bounds.1.saturating_sub(self.state.size()),
             false => 0,
         }
+    }
+
+    /// Returns when the group last failed, if other groups should still go first. That lasts until each
+    /// could have timed out in turn, or the first would be tried again before the last.
+    pub(super) fn failed_ms(&self, cache: &ObjectCache, now_ms: u64) -> Option<u64> {
+        if self.count(MemberStage::Ending) > 0 {
+            return Some(0);
+        }
+        self.state.backoff.as_ref()?;
+        let timeouts = cache
+            .agent_groups
+            .iter()
+            .map(|it| it.object.spec.start_timeout().ms());
+        let memory_ms = timeouts.fold(BACKOFF_MAX_MS, u64::saturating_add);
+        Some(self.state.backoff_until_ms()).filter(|ms| now_ms < ms.saturating_add(memory_ms))
+    }
+
+    /// Whether its provisioner reports the hosts that have ended.
+    pub(super) fn checks_hosts(&self) -> bool {
+        self.leases[0].is_some_and(|lease| lease.checks_hosts)
     }
 
     /// Returns how many agents to add for the minimum.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use manifests::explain::Explanation;
 use manifests::kinds::agent_group::HostProvisioning;
 
-use super::group::{GroupBlocker, GroupView, MemberStage, provisioning};
+use super::group::{GroupBlocker, GroupView, MemberStage};
 use super::plan::CapacityPlan;
 use crate::model::ObjectKey;
 use crate::ops;
@@ -48,12 +48,17 @@ impl ScalingNotes {
             )
         });
         let unsuited = plan.unsuited.iter().map(|(key, reasons)| {
-            let texts = reasons.iter().take(UNSUITED_MAX).map(|(at, why)| {
-                format!(
-                    "a new agent of group {} would not take it: {why}",
-                    views[*at].name
-                )
-            });
+            let mut reasons = Vec::from_iter(reasons);
+            reasons.sort_by_key(|(_, (mismatch, _))| *mismatch);
+            let texts = reasons
+                .into_iter()
+                .take(UNSUITED_MAX)
+                .map(|(at, (_, why))| {
+                    format!(
+                        "a new agent of group {} would not take it: {why}",
+                        views[*at].name
+                    )
+                });
             (key.clone(), (texts.collect::<Vec<_>>().join("; "), false))
         });
         Self(notes.chain(unsuited).collect())
@@ -132,7 +137,7 @@ pub(super) fn lender_note(view: &GroupView<'_>) -> Option<&'static str> {
         .members
         .iter()
         .filter(|(_, stage)| *stage == MemberStage::Starting);
-    let mut reasons = starting.filter_map(|(agent, _)| provisioning(agent)?.reason.as_deref());
+    let mut reasons = starting.filter_map(|(agent, _)| agent.provisioning()?.reason.as_deref());
     reasons.find_map(|reason| match reason {
         HostProvisioning::LENDER_AT_LIMIT => Some("the lender's pool is at its limit"),
         HostProvisioning::LENDER_FULL => Some("the lender has no suitable free capacity"),

@@ -4,22 +4,25 @@
 //! A gang is planned whole or not at all. Nothing is planned that a limit blocks.
 
 mod growth;
+mod place;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::resources::{CPUS, MEM, Resources};
 
-use super::demand::{Sharing, WaitingClass, waiting_classes};
+use super::demand::{
+    Sharing, WaitingClass, displaced_units, waiting_classes, work_on_ending_hosts,
+};
 use super::group::{GroupView, MemberStage};
 use super::notes::{GroupEffect, WaitingKey};
 use super::slot::{PlanSlot, SlotOrigin};
 use super::template;
-use crate::ledger::{has_gpus, self_and_ancestors};
-use crate::model::{CachedAgent, CachedPool, CachedTask, ObjectName, sum_scalars};
+use crate::ledger::{PlannedCounts, has_gpus, self_and_ancestors};
+use crate::model::{CachedAgent, CachedTask, ObjectName, sum_scalars};
 use crate::object_cache::ObjectCache;
 use crate::offers::Allocator;
-use crate::placement::{ColocatedRequest, PlacementRequest};
+
 use crate::preempt::Preemptor;
 use crate::queue::{SchedulingQueue, SchedulingUnit};
 
@@ -36,11 +39,19 @@ pub(super) struct CapacityPlan {
     /// What each group, given by its index, does for a class.
     pub(super) effects: BTreeMap<WaitingKey, BTreeSet<(usize, GroupEffect)>>,
     /// For a class that no template suits: why not, by group.
-    pub(super) unsuited: BTreeMap<WaitingKey, BTreeMap<usize, String>>,
+    pub(super) unsuited: BTreeMap<WaitingKey, BTreeMap<usize, (TemplateMismatch, String)>>,
     /// By group: an empty agent that does not take work which its template suits.
     pub(super) mismatched: BTreeMap<usize, ObjectName>,
     /// The number of checks of a task against an agent, as a measure of cost.
     pub(super) checks: u64,
+}
+
+/// How a group does not suit a class. An explanation names the groups that come closest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum TemplateMismatch {
+    Policy,
+    Size,
+    Constraint,
 }
 
 /// The part of a plan that concerns one group.
@@ -52,14 +63,6 @@ pub(super) struct GroupOutcome {
     pub(super) has_unmet_demand: bool,
 }
 
-/// The state from which a unit's placement is undone.
-struct PlanUndo<'a> {
-    slot_count: usize,
-    changed: Vec<(usize, PlanSlot<'a>)>,
-    groups: Vec<GroupOutcome>,
-    free: Resources,
-}
-
 /// A class while it is planned.
 struct ClassProgress {
     sharing: Sharing,
@@ -69,7 +72,19 @@ struct ClassProgress {
     /// What kept the last task from new agents.
     obstacles: Vec<(usize, GroupEffect)>,
     /// Why templates did not suit it.
-    unsuited: BTreeMap<usize, String>,
+    unsuited: BTreeMap<usize, (TemplateMismatch, String)>,
+}
+
+impl ClassProgress {
+    const fn new(sharing: Sharing) -> Self {
+        Self {
+            sharing,
+            cursors: Vec::new(),
+            effects: BTreeSet::new(),
+            obstacles: Vec::new(),
+            unsuited: BTreeMap::new(),
+        }
+    }
 }
 
 /// Computes one plan.
@@ -85,6 +100,7 @@ pub(super) struct CapacityPlanner<'a> {
     planned: BTreeMap<ObjectName, Resources>,
     /// What the cluster would have free.
     free: Resources,
+    counts: PlannedCounts,
     plan: CapacityPlan,
 }
 
@@ -109,6 +125,7 @@ impl<'a> CapacityPlanner<'a> {
                 let (spec, size) = (&group.object.spec, slot.account.total());
                 (
                     (
+                        views[at].failed_ms(cache, now_ms),
                         spec.borrowed,
                         Reverse(spec.priority),
                         has_gpus(size),
@@ -127,6 +144,7 @@ impl<'a> CapacityPlanner<'a> {
                 .map(|(_, at, slot)| (at, slot))
                 .collect(),
             slots: Vec::new(),
+            counts: PlannedCounts::default(),
             planned: BTreeMap::new(),
             free: allocator.ledger.free().clone(),
             plan: CapacityPlan {
@@ -146,8 +164,12 @@ impl<'a> CapacityPlanner<'a> {
             .map(|all| Resources::new([CPUS, MEM].map(|name| (name, all.get(name)))))
             .collect();
         let classes = waiting_classes(self.cache, self.allocator, waiting, &sizes);
-        if !classes.is_empty() {
-            self.add_existing_agents();
+        let displaced = displaced_units(self.cache);
+        if !classes.is_empty() || !displaced.is_empty() {
+            self.add_existing_agents(&displaced);
+        }
+        for unit in &displaced {
+            self.plan_unit(unit, &mut ClassProgress::new(Sharing::Any));
         }
         let mut budget = UNITS_MAX;
         classes
@@ -164,31 +186,40 @@ impl<'a> CapacityPlanner<'a> {
     }
 
     /// Adds the ready agents, those of no group first, and then those that are starting.
-    fn add_existing_agents(&mut self) {
+    fn add_existing_agents(&mut self, displaced: &[SchedulingUnit]) {
         let (cache, allocator, ledger) = (self.cache, self.allocator, &self.allocator.ledger);
         let mut stopping: BTreeMap<&ObjectName, Vec<&CachedTask>> = BTreeMap::new();
-        for task in cache.stopping_tasks() {
+        let displaced = displaced.iter().flat_map(|unit| &unit.tasks);
+        // Their successors wait already, and may be unable to run beside them.
+        let replicas = work_on_ending_hosts(cache).filter(|task| task.is_replica());
+        for task in cache.stopping_tasks().chain(displaced).chain(replicas) {
             task.agent
                 .iter()
                 .for_each(|agent| stopping.entry(agent).or_default().push(task));
         }
-        let open = cache
-            .agents
-            .iter()
-            .filter(|agent| ledger.account(&agent.name).is_open());
+        let members = self.views.iter().flat_map(|view| &view.members);
+        let starting = members.filter(|(_, stage)| *stage == MemberStage::Starting);
+        let starting: BTreeSet<_> = starting.map(|(agent, _)| &agent.name).collect();
+        // An ending agent takes nothing, but its tasks leave their domains.
+        let open = cache.agents.iter().filter(|agent| {
+            ledger.account(&agent.name).is_open() && !starting.contains(&agent.name)
+                || agent.ends_ms().is_some() && stopping.contains_key(&agent.name)
+        });
         let mut open: Vec<&CachedAgent> = open.map(|agent| &**agent).collect();
         open.sort_by_key(|agent| (agent.is_borrowed(), agent.member.is_some()));
         for agent in open {
-            let slot = PlanSlot::ready(
-                allocator,
-                agent,
-                stopping.get(&agent.name).map_or(&[], Vec::as_slice),
-            );
+            let leaving = stopping.get(&agent.name).map_or(&[][..], Vec::as_slice);
+            for task in leaving {
+                self.counts.record(task, self.slots.len(), -1);
+            }
+            let slot = PlanSlot::ready(allocator, agent, leaving);
             let released = slot
                 .account
                 .free(&None)
                 .saturating_sub(&ledger.account(&agent.name).free(&None));
-            self.free = sum_scalars([&self.free, &released]);
+            if slot.account.is_open() {
+                self.free = sum_scalars([&self.free, &released]);
+            }
             self.slots.push(slot);
         }
         for (at, new) in &self.templates {
@@ -196,7 +227,8 @@ impl<'a> CapacityPlanner<'a> {
             let starting = view.members.iter().filter(|(agent, stage)| {
                 *stage == MemberStage::Starting && !allocator.is_retiring(&agent.name)
             });
-            let starting = starting.map(|(agent, _)| template::once_ready(cache, agent));
+            let starting = starting
+                .filter_map(|(agent, _)| Some(template::once_ready(cache, view.group?, agent)));
             let unseen = view.state.requested.keys().map(|name| CachedAgent {
                 name: name.clone(),
                 ..CachedAgent::clone(&new.agent)
@@ -210,13 +242,7 @@ impl<'a> CapacityPlanner<'a> {
     }
 
     fn plan_class(&mut self, class: WaitingClass<'_>, budget: &mut usize) {
-        let mut progress = ClassProgress {
-            sharing: class.sharing,
-            cursors: Vec::new(),
-            effects: BTreeSet::new(),
-            obstacles: Vec::new(),
-            unsuited: BTreeMap::new(),
-        };
+        let mut progress = ClassProgress::new(class.sharing);
         for alternatives in class.units.take(*budget) {
             *budget -= 1;
             progress.obstacles.clear();
@@ -255,9 +281,12 @@ impl<'a> CapacityPlanner<'a> {
             return false;
         };
         let total = unit.total();
+        // A displaced task is charged already.
+        let waiting = unit.tasks.iter().filter(|task| !task.is_active());
+        let added = sum_scalars(waiting.map(|task| &task.shape.resources));
         for name in SchedulingQueue::candidate_pools(cache, shares, ledger.total(), framework, unit)
         {
-            let is_allowed = shares.within_limits_after(&name, &total, &self.planned)
+            let is_allowed = shares.within_limits_after(&name, &added, &self.planned)
                 && (!framework.is_reservation()
                     || shares
                         .within_limits_with_reserved(ledger, &name, None, &total)
@@ -265,13 +294,7 @@ impl<'a> CapacityPlanner<'a> {
             let Some(pool) = cache.pools.get(&name).filter(|_| is_allowed) else {
                 continue;
             };
-            let mut undo = PlanUndo {
-                slot_count: self.slots.len(),
-                changed: Vec::new(),
-                groups: self.plan.groups.clone(),
-                free: self.free.clone(),
-            };
-            if let Some(used) = self.place_all(unit, &members, pool, progress, &mut undo) {
+            if let Some(used) = self.place_unit(unit, &members, pool, progress) {
                 let groups = used
                     .into_iter()
                     .filter_map(|at| match self.slots[at].origin {
@@ -283,103 +306,12 @@ impl<'a> CapacityPlanner<'a> {
                 progress.effects.extend(groups);
                 for level in self_and_ancestors(&name) {
                     let sum = self.planned.entry(level.into()).or_default();
-                    *sum = sum.saturating_add(&total);
+                    *sum = sum.saturating_add(&added);
                 }
                 self.free = self.free.saturating_sub(&total);
                 return true;
             }
-            self.slots.truncate(undo.slot_count);
-            for (at, slot) in undo
-                .changed
-                .into_iter()
-                .rev()
-                .filter(|(at, _)| *at < undo.slot_count)
-            {
-                self.slots[at] = slot;
-            }
-            (self.plan.groups, self.free) = (undo.groups, undo.free);
-            progress.cursors.clear();
         }
         false
-    }
-
-    /// Places every member. Then takes further agents until the unit leaves what is guaranteed to
-    /// other pools. Returns the slots.
-    fn place_all(
-        &mut self,
-        unit: &SchedulingUnit,
-        members: &[ColocatedRequest<'_>],
-        pool: &CachedPool,
-        progress: &mut ClassProgress,
-        undo: &mut PlanUndo<'a>,
-    ) -> Option<Vec<usize>> {
-        let mut bypass = self.allocator.starvation.own_bypass(unit, self.now_ms);
-        // What is kept free for a guarantee can move to a new agent.
-        bypass.guarantees = true;
-        let mut used = Vec::new();
-        for member in members {
-            let request = member.placement(self.cache, pool, &bypass);
-            let at = self
-                .find_slot((member, &request), progress)
-                .or_else(|| self.open_slot((member, &request), progress))?;
-            let source = self.slots[at]
-                .check(
-                    self.cache,
-                    (member, &request),
-                    progress.sharing,
-                    self.now_ms,
-                )
-                .ok()?;
-            self.take_slot(at, undo);
-            self.slots[at].add(member, &source, progress.sharing);
-            used.push(at);
-        }
-        let (shares, total) = (&self.allocator.shares, unit.total());
-        while shares.has_unmet_guarantees() && !unit.is_critical() {
-            let excess = shares.withheld_excess(&pool.name, &self.free, &total);
-            if excess.is_zero() {
-                break;
-            }
-            let at = self.spare_slot(&excess, progress)?;
-            self.take_slot(at, undo);
-            used.push(at);
-        }
-        Some(used)
-    }
-
-    /// Makes the plan rely on a slot, whose capacity then counts as free if it is not ready yet.
-    fn take_slot(&mut self, at: usize, undo: &mut PlanUndo<'a>) {
-        let slot = &mut self.slots[at];
-        undo.changed.push((at, slot.clone()));
-        if !std::mem::replace(&mut slot.is_needed, true) && slot.origin != SlotOrigin::Ready {
-            self.free = sum_scalars([&self.free, slot.account.total()]);
-        }
-    }
-
-    fn find_slot(
-        &mut self,
-        wanted: (&ColocatedRequest<'_>, &PlacementRequest<'_>),
-        progress: &mut ClassProgress,
-    ) -> Option<usize> {
-        let (id, resources) = (wanted.1.shapes.first()?.id, wanted.1.resources);
-        let known = progress
-            .cursors
-            .iter()
-            .position(|(own, size, _)| *own == id && size == resources);
-        let first = known.map_or(0, |at| progress.cursors.swap_remove(at).2);
-        let fits = |slot: &PlanSlot<'_>| {
-            slot.may_fit(resources)
-                && slot
-                    .check(self.cache, wanted, progress.sharing, self.now_ms)
-                    .is_ok()
-        };
-        let found = self.slots[first..]
-            .iter()
-            .position(fits)
-            .map(|at| first + at);
-        let last = found.unwrap_or(self.slots.len());
-        self.plan.checks += (last - first + 1) as u64;
-        progress.cursors.push((id, resources.clone(), last));
-        found
     }
 }

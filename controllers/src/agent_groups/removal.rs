@@ -1,4 +1,4 @@
-//! Chooses the agents to remove: those that have failed, those above the maximum, and idle ones.
+//! Chooses the agents to remove: those that have failed or end, those above the maximum, and idle ones.
 //!
 //! Such an agent is closed first, and its offers are rescinded. It is deleted once no offer is left
 //! and it still has no work, so nothing is bound to it between the check and the deletion.
@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::AgentPhase;
-use manifests::kinds::agent_group::HostState;
+
 use manifests::kinds::recovery::HoldScope;
 use manifests::resources::Resources;
 use serde_json::json;
 
-use super::group::{GroupView, MemberStage, provisioning};
+use super::group::{GroupView, MemberStage};
+use super::lost_hosts::LostHostPlan;
 use super::{ScalingPass, other_finalizers, template};
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedAgent, ObjectKey, ObjectName, ObjectRef, sum_scalars};
@@ -28,6 +29,9 @@ enum RemovalCause {
     /// It is deleted already.
     Stopping,
     Failed,
+    Ending,
+    /// It is unreachable, and its work has waited long enough.
+    Lost,
     AboveMaximum,
     Idle,
 }
@@ -44,7 +48,7 @@ pub(super) struct LeavingAgent<'a> {
 impl LeavingAgent<'_> {
     /// Whether the agent, which is closed, may be deleted now.
     pub(super) fn may_delete(&self, allocator: &Allocator) -> bool {
-        let is_gone = provisioning(self.agent).is_some_and(|host| host.state == HostState::Ended);
+        let is_gone = self.agent.has_ended() || self.cause == RemovalCause::Lost;
         let mut offers = allocator.offers.on_agent(&self.agent.name);
         self.cause != RemovalCause::Stopping
             && (is_gone || !self.has_work && offers.next().is_none())
@@ -60,7 +64,7 @@ impl LeavingAgent<'_> {
         let (agent, about) = (self.agent, object_ref(self.agent));
         let mut metadata = ops::preconditions(&agent.meta);
         metadata["finalizers"] = json!(other_finalizers(&agent.meta.finalizers));
-        let is_untouched = provisioning(agent).is_none() && agent.phase == AgentPhase::Registering;
+        let is_untouched = agent.provisioning().is_none() && agent.phase == AgentPhase::Registering;
         let release =
             is_untouched.then(|| ops::patch_object(&about, json!({ "metadata": metadata })));
         let delete = ops::delete_target(ops::object_target(&about), &agent.meta.uid, None);
@@ -71,6 +75,8 @@ impl LeavingAgent<'_> {
         );
         let why = match self.cause {
             RemovalCause::Idle => "it is idle",
+            RemovalCause::Ending => "its host is about to end",
+            RemovalCause::Lost => "it is unreachable",
             RemovalCause::AboveMaximum => "the group is above its maximum",
             RemovalCause::Failed | RemovalCause::Stopping => return,
         };
@@ -90,7 +96,9 @@ pub(super) struct RemovalPass<'a, 'p> {
     allocator: &'p Allocator,
     needed: &'p BTreeSet<ObjectName>,
     idle_since_ms: &'p mut BTreeMap<ObjectName, u64>,
-    /// The agents with a Volume, an attachment or a pending binding.
+    /// The agents with a local Volume.
+    with_volumes: BTreeSet<&'p str>,
+    /// The agents with an attachment or a pending binding.
     occupied: BTreeSet<&'p str>,
     /// The resources of the agents that are chosen so far, and are open.
     removed: Resources,
@@ -116,11 +124,8 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
             .map(|one| one.object.spec.node_name.as_str());
         let bound = allocator.pending_bindings.agents().map(|agent| &**agent);
         Self {
-            occupied: volumes
-                .map(|spec| spec.agent.as_str())
-                .chain(attached)
-                .chain(bound)
-                .collect(),
+            with_volumes: volumes.map(|spec| spec.agent.as_str()).collect(),
+            occupied: attached.chain(bound).collect(),
             removed: Resources::default(),
             cache,
             allocator,
@@ -134,6 +139,7 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
     pub(super) fn select(
         &mut self,
         view: &GroupView<'_>,
+        lost: &LostHostPlan,
         pass: &mut ScalingPass,
     ) -> Vec<LeavingAgent<'a>> {
         let members = view
@@ -165,11 +171,14 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
             let cause = match stage {
                 MemberStage::Stopping => RemovalCause::Stopping,
                 MemberStage::Failed => RemovalCause::Failed,
+                _ if lost.stopped.contains(&agent.name) => RemovalCause::Lost,
+                MemberStage::Ending => RemovalCause::Ending,
                 MemberStage::Starting | MemberStage::Registered if count > view.bounds.1 => {
                     RemovalCause::AboveMaximum
                 }
                 MemberStage::Starting | MemberStage::Registered => {
-                    let is_due = self.is_idle_long(view, agent, has_work, pass);
+                    let is_busy = has_work || lost.kept.contains(&agent.name);
+                    let is_due = self.is_idle_long(view, agent, is_busy, pass);
                     let is_spare = reachable > view.bounds.0
                         || view
                             .group
@@ -190,15 +199,39 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
         leaving.collect()
     }
 
-    /// Whether the agent has a task other than a daemon, a volume, or capacity that a Reservation or
-    /// a waiting task holds. If it is unreachable, only stopping its host ends the tasks that should stop.
-    /// After a restore, it may have any of these until it has reported.
-    fn has_work(&self, agent: &CachedAgent) -> bool {
-        let is_lost = agent.phase == AgentPhase::Unreachable;
-        let mut holds = self.allocator.ledger.account(&agent.name).holds().iter();
+    /// Returns the agents that the group would stop if they were empty. The oldest serve its minimum.
+    pub(super) fn removable(&self, view: &GroupView<'_>) -> Vec<ObjectName> {
+        let staying = view
+            .members
+            .iter()
+            .filter(|(_, stage)| matches!(stage, MemberStage::Starting | MemberStage::Registered));
+        let staying = staying.map(|(agent, _)| {
+            let mut holds = self.allocator.ledger.account(&agent.name).holds().keys();
+            let may_go = !self.has_data(agent) && holds.all(|key| key.namespace.is_empty());
+            (may_go, agent.meta.created_ms, &agent.name)
+        });
+        let staying: BTreeSet<_> = staying.collect();
+        let spare = staying
+            .into_iter()
+            .skip(view.bounds.0)
+            .filter(|(may_go, ..)| *may_go);
+        spare.map(|(.., name)| name.clone()).collect()
+    }
+
+    /// Whether the agent has a local volume. After a restore, it may have one until it has reported.
+    pub(super) fn has_data(&self, agent: &CachedAgent) -> bool {
         let recovery = &self.cache.recovery;
         recovery.lacks_inventory(agent.cluster.as_deref(), agent.meta.created_ms)
             || agent.member.as_ref().is_some_and(|host| host.is_held)
+            || self.with_volumes.contains(&*agent.name)
+    }
+
+    /// Whether the agent has a task other than a daemon, a volume, or capacity that a Reservation or
+    /// a waiting task holds. If it is unreachable, only stopping its host ends the tasks that should stop.
+    fn has_work(&self, agent: &CachedAgent) -> bool {
+        let is_lost = agent.phase == AgentPhase::Unreachable;
+        let mut holds = self.allocator.ledger.account(&agent.name).holds().iter();
+        self.has_data(agent)
             || self.occupied.contains(&*agent.name)
             || holds.any(|(key, held)| !key.namespace.is_empty() || held.pool.is_empty())
             || self
@@ -236,11 +269,7 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
         let Some(due_ms) = recovery.deadline_ms(HoldScope::Cluster, since_ms, idle_ms) else {
             return false;
         };
-        let due_ms = due_ms.max(offered_ms);
-        if self.now_ms < due_ms {
-            pass.wake_at(due_ms);
-        }
-        due_ms <= self.now_ms
+        pass.is_due(Some(due_ms.max(offered_ms)), self.now_ms)
     }
 
     /// Whether the other agents cover all guarantees, and have free what is not lent. If so, the agent

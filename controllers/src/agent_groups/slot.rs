@@ -10,8 +10,7 @@ use crate::ledger::{AgentAccount, ChargeOwner, Ledger, ResourceSource};
 use crate::model::{CachedAgent, CachedTask};
 use crate::object_cache::ObjectCache;
 use crate::offers::Allocator;
-use crate::placement::{ColocatedRequest, PlacementObstacle, PlacementRequest, check_fit};
-use crate::select::repels;
+use crate::placement::{ColocatedRequest, PlacementObstacle, PlacementRequest, check_capacity};
 
 /// Where a slot comes from. A group is given by its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,9 +83,7 @@ impl<'a> PlanSlot<'a> {
     pub(super) fn is_empty(&self, cache: &ObjectCache) -> bool {
         self.planned.is_empty()
             && self.account.holds().is_empty()
-            && cache
-                .tasks_on(&self.agent.name)
-                .all(|task| task.is_daemon())
+            && cache.work_on(&self.agent.name).next().is_none()
     }
 
     /// Whether enough is free, which is much quicker to see than [`Self::check`].
@@ -94,7 +91,7 @@ impl<'a> PlanSlot<'a> {
         !self.is_exclusive && self.account.free_upper_bound().contains(resources)
     }
 
-    /// Checks the request as the scheduler will, and against the tasks that are planned here.
+    /// Checks the request as the scheduler will, except for the rules that count other tasks.
     pub(super) fn check(
         &self,
         cache: &ObjectCache,
@@ -102,14 +99,10 @@ impl<'a> PlanSlot<'a> {
         sharing: Sharing,
         now_ms: u64,
     ) -> Result<ResourceSource, PlacementObstacle> {
-        let source = check_fit(cache, &self.agent, &self.account, request, now_ms)?;
+        let source = check_capacity(cache, &self.agent, &self.account, request, now_ms)?;
         let conflicts = |other: &Arc<CachedTask>| {
             let mut own = member.tasks.iter();
-            own.any(|task| {
-                repels(task, other)
-                    || repels(other, task)
-                    || sharing == Sharing::OnePerAgent && task.framework == other.framework
-            })
+            own.any(|task| sharing == Sharing::OnePerAgent && task.framework == other.framework)
         };
         match self.planned.iter().any(conflicts)
             || sharing == Sharing::Exclusive && !self.is_empty(cache)

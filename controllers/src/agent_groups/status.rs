@@ -2,16 +2,25 @@
 
 use manifests::bundle::TransactionOperation;
 use manifests::condition::{self, Condition};
+use manifests::kinds::AgentPhase;
 use manifests::kinds::agent_group::{AgentGroupStatus, HOST_FINALIZER, HostProvisioning};
 use serde_json::json;
 
-use super::group::{GroupBlocker, GroupView, MemberStage, provisioning};
+use super::group::{GroupBlocker, GroupView, MemberStage};
 use super::notes::lender_note;
 use super::other_finalizers;
 use super::plan::GroupOutcome;
+use super::template::ARCHITECTURE_LABEL;
 use crate::model::ObjectName;
 use crate::object_cache::object_ref;
 use crate::ops;
+
+/// The stages that `status.stopping` counts.
+const STOPPING: [MemberStage; 3] = [
+    MemberStage::Ending,
+    MemberStage::Failed,
+    MemberStage::Stopping,
+];
 
 /// A condition's reason and message.
 type Finding = (String, String);
@@ -61,7 +70,9 @@ fn status(
         .iter()
         .filter(|(agent, stage)| *stage == MemberStage::Registered && agent.is_ready());
     let (problem, limit) = (
-        problem(view).or(mismatched.map(mismatch)),
+        problem(view)
+            .or(mismatched.map(mismatch))
+            .or_else(|| unreachable(view)),
         limit(view, outcome),
     );
     let reason = problem
@@ -72,9 +83,10 @@ fn status(
         agents: count(view.state.size() + added),
         ready: count(ready.count()),
         starting: count(view.count(MemberStage::Starting) + added),
-        stopping: count(view.count(MemberStage::Stopping) + view.count(MemberStage::Failed)),
+        stopping: count(STOPPING.map(|stage| view.count(stage)).iter().sum()),
         reason: Some(reason.to_owned()),
         backoff: view.state.backoff.clone(),
+        architecture: architecture(view).or(stored.architecture.as_ref()).cloned(),
         ..stored.clone()
     };
     let holder = view.leases[0].map_or("", |lease| &lease.holder);
@@ -108,6 +120,35 @@ fn status(
     status
 }
 
+fn architecture<'a>(view: &GroupView<'a>) -> Option<&'a String> {
+    let known = view.members.iter().filter_map(|(agent, _)| {
+        Some((
+            agent.meta.created_ms,
+            agent.attributes.get(ARCHITECTURE_LABEL)?,
+        ))
+    });
+    Some(known.max()?.1)
+}
+
+/// Says what the group does about its unreachable hosts.
+fn unreachable(view: &GroupView<'_>) -> Option<Finding> {
+    let mut members = view.members.iter().map(|(agent, _)| agent);
+    let agent = members.find(|it| it.phase == AgentPhase::Unreachable && !it.meta.deleting)?;
+    let when = match view.held_by {
+        Some(cause) => format!("nothing is replaced for now, because {}", cause.describe()),
+        None => "its host is stopped once no task waits for it, unless it has a volume".to_owned(),
+    };
+    let remedy = match view.checks_hosts() {
+        true => "its provider has not reported its end",
+        false => "`stoa provision --status` would notice an ended host at once",
+    };
+    let name = &agent.name;
+    let text = format!(
+        "agent {name} is unreachable; {when}; {remedy}; `stoa delete agent {name}` stops it now"
+    );
+    Some(("HostUnreachable".to_owned(), text))
+}
+
 /// Returns why hosts cannot be started or stopped.
 fn problem(view: &GroupView<'_>) -> Option<Finding> {
     let finding = |reason: &str, message| Some((reason.to_owned(), message));
@@ -127,15 +168,21 @@ fn problem(view: &GroupView<'_>) -> Option<Finding> {
     let hosts = view
         .members
         .iter()
-        .filter_map(|(agent, _)| Some((&agent.name, provisioning(agent)?)));
-    let mut stuck =
-        hosts.filter(|(_, host)| host.reason.as_deref() == Some(HostProvisioning::STOP_FAILED));
-    if let Some((agent, host)) = stuck.next() {
-        let text = format!(
-            "the host of agent {agent} is not stopped yet, and that is tried again: {}",
-            host.message.as_deref().unwrap_or_default()
-        );
-        return finding(HostProvisioning::STOP_FAILED, text);
+        .filter_map(|(agent, _)| Some((&agent.name, agent.provisioning()?)));
+    for (reason, what) in [
+        (
+            HostProvisioning::STOP_FAILED,
+            "is not stopped yet, and that is tried again",
+        ),
+        (HostProvisioning::STATUS_FAILED, "may end unnoticed"),
+    ] {
+        if let Some((agent, host)) = hosts
+            .clone()
+            .find(|(_, host)| host.reason.as_deref() == Some(reason))
+        {
+            let error = host.message.as_deref().unwrap_or_default();
+            return finding(reason, format!("the host of agent {agent} {what}: {error}"));
+        }
     }
     if let Some(rejection) = &view.state.rejection {
         return finding(
@@ -166,7 +213,7 @@ fn limit(view: &GroupView<'_>, outcome: &GroupOutcome) -> Option<Finding> {
         .members
         .iter()
         .filter(|(_, stage)| *stage == MemberStage::Starting)
-        .filter_map(|(agent, _)| provisioning(agent));
+        .filter_map(|(agent, _)| agent.provisioning());
     let waiting = hosts.find_map(|host| host.reason.clone().zip(host.message.as_ref()));
     if let Some((note, (reason, message))) = lender_note(view).zip(waiting)
         && view.blocker != Some(GroupBlocker::LenderUnreachable)
@@ -192,7 +239,7 @@ fn duplicate(view: &GroupView<'_>) -> Option<Finding> {
     let (agent, address) = view
         .members
         .iter()
-        .find_map(|(agent, _)| Some((&agent.name, provisioning(agent)?.duplicate.as_ref()?)))?;
+        .find_map(|(agent, _)| Some((&agent.name, agent.provisioning()?.duplicate.as_ref()?)))?;
     let text = format!(
         "a second host, at {address}, has tried to join as agent {agent} and was refused; the stop command must stop every host of that name"
     );

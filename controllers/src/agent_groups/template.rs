@@ -1,15 +1,22 @@
 //! What an agent of a group will be like once it is ready.
 
-use k8s_openapi::api::apps::v1::DaemonSet;
-use manifests::feasibility::TaskRequirements;
-use manifests::kinds::{AbilitySet, AgentPhase, TaskSpec};
-use manifests::resources::{DISK, Milli, Ranges, Resources};
-use manifests::selector::node_label;
-use manifests::sizes;
+use manifests::kinds::{AbilitySet, AgentPhase};
+use manifests::resources::{DISK, Milli, Ranges};
 
 use super::group::CachedAgentGroup;
-use crate::model::{Cacheable, CachedAgent};
+use crate::model::{Cacheable, CachedAgent, sum_scalars};
 use crate::object_cache::ObjectCache;
+use crate::soft_holds::daemon_requests;
+
+/// The label that an agent derives from its host.
+pub(super) const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
+
+/// What a group's hosts are taken to be until one has registered.
+const DEFAULT_ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") {
+    "arm64"
+} else {
+    "amd64"
+};
 
 /// The ports that an agent offers by default.
 const DEFAULT_PORTS: (u16, u16) = (31_000, 32_000);
@@ -21,6 +28,7 @@ const DEFAULT_DISK: Option<Milli> = Milli::from_units(10 << 30);
 pub(super) fn new_agent(cache: &ObjectCache, group: &CachedAgentGroup) -> CachedAgent {
     once_ready(
         cache,
+        group,
         &CachedAgent::parse(
             group.object.new_agent(&format!("{}-new", group.key.name)),
             0,
@@ -30,17 +38,35 @@ pub(super) fn new_agent(cache: &ObjectCache, group: &CachedAgentGroup) -> Cached
 
 /// Returns the starting agent as it will be, with the resources that daemons will leave. It is taken
 /// to have every ability.
-pub(super) fn once_ready(cache: &ObjectCache, starting: &CachedAgent) -> CachedAgent {
+pub(super) fn once_ready(
+    cache: &ObjectCache,
+    group: &CachedAgentGroup,
+    starting: &CachedAgent,
+) -> CachedAgent {
     let mut agent = CachedAgent {
         phase: AgentPhase::Ready,
         abilities: AbilitySet::all(),
         conditions: Vec::new(),
         ..starting.clone()
     };
+    let template = &group.object.spec.template;
     agent
-        .attributes
-        .entry("kubernetes.io/os".to_owned())
-        .or_insert_with(|| "linux".to_owned());
+        .taints
+        .retain(|taint| !template.is_startup_taint(taint));
+    let known = group
+        .object
+        .status
+        .as_ref()
+        .and_then(|it| it.architecture.as_deref());
+    for (key, value) in [
+        ("kubernetes.io/os", "linux"),
+        (ARCHITECTURE_LABEL, known.unwrap_or(DEFAULT_ARCHITECTURE)),
+    ] {
+        agent
+            .attributes
+            .entry(key.to_owned())
+            .or_insert_with(|| value.to_owned());
+    }
     let mut left = agent
         .member
         .as_ref()
@@ -52,41 +78,8 @@ pub(super) fn once_ready(cache: &ObjectCache, starting: &CachedAgent) -> CachedA
     if let Some(disk) = DEFAULT_DISK.filter(|_| left.get(DISK).is_zero()) {
         left.set(DISK, disk);
     }
-    for set in cache.daemon_sets.iter().filter(|set| !set.meta.deleting) {
-        left = left.saturating_sub(&daemon_request(&set.object, &agent).unwrap_or_default());
-    }
-    agent.allocatable = left;
+    agent.allocatable = left.saturating_sub(&sum_scalars(daemon_requests(cache, &agent).values()));
     agent
-}
-
-/// Returns what the DaemonSet's Pod requests, if the agent gets one.
-fn daemon_request(set: &DaemonSet, agent: &CachedAgent) -> Option<Resources> {
-    let pod = set.spec.as_ref()?.template.spec.as_ref()?;
-    let requirements = TaskRequirements {
-        constraints: &[],
-        abilities: AbilitySet::default(),
-        is_bridged: false,
-        affinity: pod.affinity.as_ref(),
-        tolerations: [pod.tolerations.as_deref().unwrap_or_default(), &[], &[]],
-        has_requests: true,
-    };
-    agent.properties().check(&requirements).ok()?;
-    let mut selected = pod.node_selector.iter().flatten();
-    if pod.node_name.is_some()
-        || !selected
-            .all(|(key, value)| node_label(&agent.name, &agent.attributes, key) == Some(value))
-    {
-        return None;
-    }
-    let containers = TaskSpec {
-        init_containers: pod.init_containers.clone().unwrap_or_default(),
-        containers: pod.containers.clone(),
-        ..TaskSpec::default()
-    };
-    sizes::of_pod(&containers, pod.resources.as_ref(), pod.overhead.as_ref())
-        .0
-        .exact()
-        .ok()
 }
 
 /// Whether the agent was made from this version of the template, and has not been tainted since.

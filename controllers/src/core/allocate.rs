@@ -14,6 +14,7 @@ impl ControllerCore {
         self.queue.unpark_due(&self.cache, now_ms);
         let writes = self.allocator.expire(now_ms);
         self.push(writes);
+        self.allocator.update_daemon_holds(&self.cache);
         self.update_demands(now_ms);
         let has_changes = self.allocator.dirty
             || self.allocator.has_freed_capacity()
@@ -21,6 +22,7 @@ impl ControllerCore {
         let due = has_changes || self.queue.active_frameworks().next().is_some();
         if due && self.may_place() {
             self.run_round(now_ms);
+            self.allocator.update_daemon_holds(&self.cache);
             // Nothing must be preempted for a placeholder that has just got an offer.
             self.update_demands(now_ms);
             self.preempt(now_ms);

@@ -21,7 +21,7 @@ impl ControllerCore {
         self.allocator.demands.observe(change, &self.cache, now_ms);
         self.recovery.observe(change, &self.cache);
         self.preemptor.observe(change);
-        self.agent_groups.observe(change, now_ms);
+        self.agent_groups.observe(change, &self.cache, now_ms);
         self.explainer.observe(change, now_ms);
         if matches!(change, CacheChange::Task(_)) {
             self.placeholder_explainer.invalidate();
@@ -59,6 +59,7 @@ impl ControllerCore {
             }
             CacheChange::Task(delta) => {
                 self.queue.observe(&self.cache, delta, now_ms);
+                self.queue.regroup_pods(&self.cache, delta, now_ms);
                 self.allocator.dirty = true;
                 let writes = self.allocator.observe_task(&self.cache, delta);
                 self.hold_for_successor(delta, now_ms);

@@ -84,6 +84,7 @@ pub(super) struct ClosestAgent {
     pub(super) lacks: Ratio,
     pub(super) name: ObjectName,
     pub(super) is_cordoned: bool,
+    pub(super) is_ending: bool,
     /// Whether a maintenance window that has not closed the agent yet excludes the request.
     pub(super) awaits_maintenance: bool,
 }
@@ -144,6 +145,7 @@ impl ClosestAgent {
             lacks,
             name: agent.name.clone(),
             is_cordoned: *obstacle == Obstacle::Closed,
+            is_ending: agent.ends_ms().is_some(),
             awaits_maintenance: agent.drain.is_none()
                 && maintenance_conflict(&agent.maintenance, request.expected_ms, now_ms).is_some(),
         }

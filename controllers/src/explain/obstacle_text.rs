@@ -27,6 +27,10 @@ pub(super) fn describe_obstacle(
             Cause::DiskPressure,
             "has a disk that is nearly full".to_owned(),
         ),
+        PlacementObstacle::Closed if agent.ends_ms().is_some() => (
+            Cause::Cordoned,
+            "has a host that is about to end".to_owned(),
+        ),
         PlacementObstacle::Closed if agent.drain.is_some() => {
             (Cause::Cordoned, "is being drained".to_owned())
         }
@@ -61,6 +65,10 @@ pub(super) fn describe_obstacle(
         PlacementObstacle::Held(SoftHoldOwner::Guarantee(pool)) => (
             Cause::Guaranteed,
             describe_guarantee(cache, namespace, pool),
+        ),
+        PlacementObstacle::Held(SoftHoldOwner::Daemons) => (
+            Cause::Reserved,
+            "holds capacity for the Pods of DaemonSets".to_owned(),
         ),
         PlacementObstacle::Held(SoftHoldOwner::Starved(framework)) => {
             let mut units = allocator.starvation.units().iter();

@@ -76,7 +76,8 @@ pub(super) fn exceeds_cluster(
             return None;
         }
         None => format!(
-            "the {count} tasks of its group do not fit on the agents together, even when those are empty"
+            "the {count} tasks of its group do not fit on the agents{} together, even when those are empty",
+            super::gangs::describe_domain(&request.unit)
         ),
     };
     Some(never(
@@ -172,7 +173,7 @@ pub(super) fn guarantees_may_block(
                 let (agent, account) = (cache.agents.get(name)?, ledger.account(name));
                 let here = kept.last().cloned().unwrap_or_default();
                 let slot = PackingSlot::new(
-                    name,
+                    agent,
                     account.total().saturating_sub(&here),
                     &members,
                     |member| {

@@ -112,13 +112,7 @@ pub(super) fn precheck(
         return not_found(text);
     }
     let Some(unit) = queue.peek_unit(cache, framework, class) else {
-        let is_evicted = matches!(class, TaskClass::Gang(group) if cache.groups.get(group).is_some_and(|group| group.has_started()));
-        let event = if is_evicted {
-            "stop, so that all start again together"
-        } else {
-            "be created"
-        };
-        let text = format!("waiting for the other tasks of its group to {event}");
+        let text = super::gangs::describe_incomplete(cache, class);
         return Precheck::Explained(single_cause(Cause::Group, text, None));
     };
     if let Some(error) = unit

@@ -85,6 +85,9 @@ fn waits_for(lead: Cause, closest: Option<&ClosestAgent>, wanted: &str, is_gang:
         Cause::Guaranteed => "that guarantee to be lowered or lent",
         Cause::FairShare if closest.is_some() => "that task to start",
         Cause::AgentNotReady => "that agent to become ready",
+        Cause::Cordoned if closest.is_some_and(|it| it.is_ending) => {
+            return "another agent".to_owned();
+        }
         Cause::Cordoned => match closest.map(|own| (own.is_cordoned, own.awaits_maintenance)) {
             Some((true, true)) => {
                 "that agent to be uncordoned, and its maintenance window to end or be removed"

@@ -60,6 +60,8 @@ pub struct AgentAccount {
     open: bool,
     /// Whether a cordon is all that keeps the agent closed.
     pub(crate) is_only_cordoned: bool,
+    /// Whether its group would stop the agent if it were empty.
+    pub(crate) is_removable: bool,
     /// Scalars charged from unreserved resources.
     unreserved: Resources,
     /// Scalars charged from each reservation.
@@ -102,6 +104,7 @@ impl AgentAccount {
             total: Resources::default(),
             open: false,
             is_only_cordoned: false,
+            is_removable: false,
             unreserved: Resources::default(),
             charged_by_reservation: BTreeMap::new(),
             ports: Vec::new(),

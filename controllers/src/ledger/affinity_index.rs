@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use foldhash::HashMap;
 
 use super::TopologyCounts;
-use super::topology_counts::{AffinityProfile, anti_affinity_terms};
+use super::topology_counts::AffinityProfile;
 use crate::model::{CachedAgent, CachedTask, ObjectName, TaskShape};
 use crate::object_cache::ObjectCache;
 use crate::select::{NamespaceLabels, TaskLabels, domain};
@@ -99,16 +99,12 @@ impl AffinityIndex {
         }
         let namespace = task.key.namespace.clone();
         let shape = if avoids { task.shape.id } else { 0 };
-        let profile_key = (namespace.clone(), Arc::clone(&task.labels), shape);
+        let profile_key = (namespace, Arc::clone(&task.labels), shape);
         let entry = state
             .profiles
             .entry(profile_key.clone())
             .or_insert_with(|| ProfileEntry {
-                profile: Arc::new(AffinityProfile {
-                    anti_affinity_terms: anti_affinity_terms(affinity, &namespace, &task.labels),
-                    namespace,
-                    labels: Arc::clone(&task.labels),
-                }),
+                profile: Arc::new(AffinityProfile::of(task)),
                 by_agent: BTreeMap::new(),
                 affected_shapes: Vec::new(),
                 generation: 0,
@@ -281,15 +277,15 @@ fn namespace_labels(cache: &ObjectCache) -> NamespaceLabels {
     labelled.collect()
 }
 
-/// Returns the domains of a topology key that contain at least one schedulable agent for which
-/// `is_eligible` returns true.
+/// Returns the domains of a topology key that contain at least one schedulable or starting agent for
+/// which `is_eligible` returns true.
 fn eligible_domains(
     cache: &ObjectCache,
     key: &str,
     is_eligible: impl Fn(&CachedAgent) -> bool,
 ) -> BTreeSet<String> {
     let agents = cache.agents.iter();
-    let agents = agents.filter(|agent| agent.is_schedulable() && is_eligible(agent));
+    let agents = agents.filter(|agent| agent.counts_for_spread() && is_eligible(agent));
     let domain_names: BTreeSet<&str> = agents.filter_map(|agent| domain(agent, key)).collect();
     domain_names.into_iter().map(str::to_owned).collect()
 }

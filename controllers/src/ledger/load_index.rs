@@ -25,21 +25,24 @@ pub(super) type LoadRank = (Ratio, ObjectName);
 /// agents in the bucket plus this constant.
 const CEILING_SLACK: usize = 16;
 
-/// Whether an agent has GPUs. Tasks that need none try the tiers in this order.
+/// What makes a task avoid an agent. Tasks try the tiers in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum AgentTier {
-    WithoutGpus,
-    WithGpus,
+pub(crate) struct AgentTier {
+    pub has_gpus: bool,
+    /// Whether its group would stop it if it were empty.
+    pub is_removable: bool,
 }
 
 impl AgentTier {
-    /// Returns the tier of an agent with this capacity.
-    pub(crate) fn of(total: &Resources) -> Self {
-        if has_gpus(total) {
-            Self::WithGpus
-        } else {
-            Self::WithoutGpus
+    pub(crate) fn of(account: &AgentAccount) -> Self {
+        Self {
+            has_gpus: has_gpus(account.total()),
+            is_removable: account.is_removable,
         }
+    }
+
+    fn index(self) -> usize {
+        2 * usize::from(self.has_gpus) + usize::from(self.is_removable)
     }
 }
 
@@ -53,8 +56,8 @@ pub(crate) fn has_gpus(resources: &Resources) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct LoadBucket {
     ranks: BTreeSet<LoadRank>,
-    /// `ranks` split by `AgentTier`. `None` until an agent with GPUs enters the bucket.
-    tiers: Option<[BTreeSet<LoadRank>; 2]>,
+    /// `ranks` split by `AgentTier`. `None` until an agent of a later tier enters the bucket.
+    tiers: Option<[BTreeSet<LoadRank>; 4]>,
     /// Upper bound on the free scalars of any agent in the bucket.
     ceiling: Resources,
     /// Number of agents removed or changed since the ceiling was computed.
@@ -117,19 +120,19 @@ impl LoadBucket {
 
     fn ranks_in(&self, tier: Option<AgentTier>) -> &BTreeSet<LoadRank> {
         static EMPTY: BTreeSet<LoadRank> = BTreeSet::new();
-        match (tier, &self.tiers) {
-            (None, _) | (Some(AgentTier::WithoutGpus), None) => &self.ranks,
-            (Some(AgentTier::WithGpus), None) => &EMPTY,
-            (Some(tier), Some(tiers)) => &tiers[tier as usize],
+        match (tier.map(AgentTier::index), &self.tiers) {
+            (None, _) | (Some(0), None) => &self.ranks,
+            (Some(_), None) => &EMPTY,
+            (Some(index), Some(tiers)) => &tiers[index],
         }
     }
 
     fn insert(&mut self, rank: LoadRank, tier: AgentTier) {
-        if tier == AgentTier::WithGpus && self.tiers.is_none() {
-            self.tiers = Some([self.ranks.clone(), BTreeSet::new()]);
+        if tier.index() > 0 && self.tiers.is_none() {
+            self.tiers.insert(Default::default())[0] = self.ranks.clone();
         }
         if let Some(tiers) = &mut self.tiers {
-            tiers[tier as usize].insert(rank.clone());
+            tiers[tier.index()].insert(rank.clone());
         }
         self.ranks.insert(rank);
     }

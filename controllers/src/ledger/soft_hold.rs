@@ -13,6 +13,8 @@ pub(crate) enum SoftHoldOwner {
     Guarantee(ObjectName),
     /// The starved task or gang of this framework.
     Starved(ObjectKey),
+    /// The DaemonSets whose Pods a new agent of a group has yet to get.
+    Daemons,
 }
 
 /// Capacity that is kept free on one agent.

@@ -1,13 +1,15 @@
 //! `TopologyCounts`: inter-task affinity, anti-affinity and topology spread. For one task shape,
 //! counts the matching tasks in each topology domain (rack, zone or agent).
 
+pub(super) mod planned;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Affinity, PodAffinityTerm};
 
 use super::AffinityViolation;
-use crate::model::{CachedAgent, ObjectName, PlacementRules, TaskShape};
+use crate::model::{CachedAgent, CachedTask, ObjectName, PlacementRules, TaskShape};
 use crate::object_cache::ObjectCache;
 use crate::select::{NamespaceLabels, SpreadPolicies, TaskLabels, TaskSelector, domain};
 
@@ -22,6 +24,21 @@ pub(super) struct AffinityProfile {
     pub(super) labels: Arc<TaskLabels>,
     /// The task's required anti-affinity terms: topology key and selector.
     pub(super) anti_affinity_terms: Vec<(String, TaskSelector)>,
+}
+
+impl AffinityProfile {
+    pub(super) fn of(task: &CachedTask) -> Self {
+        let affinity = task
+            .shape
+            .rules
+            .as_ref()
+            .and_then(|it| it.affinity.as_ref());
+        Self {
+            anti_affinity_terms: anti_affinity_terms(affinity, &task.key.namespace, &task.labels),
+            namespace: task.key.namespace.clone(),
+            labels: Arc::clone(&task.labels),
+        }
+    }
 }
 
 /// The kind of rule that a counter serves.
@@ -55,7 +72,7 @@ impl TopologyRule {
 }
 
 /// The per-domain counts of matching tasks for one rule.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct DomainCounts {
     rule: TopologyRule,
     key: String,
@@ -72,7 +89,7 @@ struct DomainCounts {
 }
 
 /// The per-domain task counts for all rules of one shape.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct TopologyCounts {
     rules: Vec<DomainCounts>,
     /// Number of tasks whose anti-affinity matches this shape, by topology key and domain.
@@ -84,7 +101,7 @@ pub(crate) struct TopologyCounts {
 }
 
 /// Returns the required anti-affinity terms as (topology key, selector) pairs.
-pub(super) fn anti_affinity_terms(
+fn anti_affinity_terms(
     affinity: Option<&Affinity>,
     namespace: &ObjectName,
     labels: &TaskLabels,
@@ -285,6 +302,15 @@ impl TopologyCounts {
             }
         }
         Ok(())
+    }
+
+    /// Whether tasks that a required affinity selects exist, and none is in the agent's domain.
+    pub(crate) fn is_apart(&self, agent: &CachedAgent) -> bool {
+        self.rules.iter().any(|counts| {
+            matches!(counts.rule, TopologyRule::Affinity)
+                && counts.total > 0
+                && counts.admits(agent).is_err()
+        })
     }
 
     /// Returns the agent's penalty from soft rules. A negative value is a preference for the agent.

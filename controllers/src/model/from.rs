@@ -2,6 +2,7 @@
 //! still invalid affects only its own object.
 
 mod task;
+mod topology;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::duration::Span;

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use manifests::condition::Condition;
 use manifests::feasibility::AgentProperties;
 use manifests::kinds::agent::DISK_PRESSURE;
-use manifests::kinds::agent_group::{HostProvisioning, is_borrowed};
+use manifests::kinds::agent_group::{HostProvisioning, HostState, is_borrowed};
 use manifests::kinds::{
     AgentPhase, Drain, GroupPlacement, Launched, Maintenance, OfferPhase, Preemption, QueuePolicy,
     ReservationStatus, Strategy, TaskGroupSpec, TaskGroupStatus,
@@ -307,6 +307,33 @@ impl CachedAgent {
         is_borrowed(&self.taints)
     }
 
+    /// Returns what the provisioner reports of the agent's host.
+    #[must_use]
+    pub(crate) fn provisioning(&self) -> Option<&HostProvisioning> {
+        self.member.as_ref()?.provisioning.as_ref()
+    }
+
+    /// Returns when its provider will take the host away.
+    #[must_use]
+    pub(crate) fn ends_ms(&self) -> Option<u64> {
+        let at = self.provisioning()?.ends_at.as_ref()?;
+        Some(u64::try_from(at.0.as_millisecond()).unwrap_or(0))
+    }
+
+    /// Whether its provider reports that the host is gone.
+    #[must_use]
+    pub(crate) fn has_ended(&self) -> bool {
+        self.provisioning()
+            .is_some_and(|host| host.state == HostState::Ended)
+    }
+
+    /// Whether tasks are spread over the agent's domains: it takes tasks, or its group is starting it.
+    #[must_use]
+    pub(crate) fn counts_for_spread(&self) -> bool {
+        let is_starting = self.member.is_some() && self.phase == AgentPhase::Registering;
+        self.is_schedulable() || is_starting && !self.meta.deleting
+    }
+
     /// Returns the agent's plugin of a CSI driver.
     #[must_use]
     pub(crate) fn csi_plugin(&self, driver: &str) -> Option<&manifests::kinds::CsiPlugin> {
@@ -330,10 +357,10 @@ impl CachedAgent {
         self.phase == AgentPhase::Ready && !self.conditions.iter().any(is_notice)
     }
 
-    /// Whether the agent is ready, not cordoned and not being deleted.
+    /// Whether the agent is ready, not cordoned, not being deleted, and has no notice.
     #[must_use]
     pub(crate) fn is_schedulable(&self) -> bool {
-        self.is_ready() && !self.unschedulable && !self.meta.deleting
+        self.is_ready() && !self.unschedulable && !self.meta.deleting && self.ends_ms().is_none()
     }
 
     /// Whether the agent is under disk pressure, and so accepts no new tasks.

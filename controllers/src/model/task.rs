@@ -9,6 +9,9 @@ use manifests::resources::{Milli, Resources};
 
 use super::{CachedMeta, HasLabels, ObjectKey, ObjectName, TaskShape};
 
+/// The label that the Pods of one Job share.
+pub(super) const JOB_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
+
 /// A parsed Task.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CachedTask {
@@ -86,6 +89,10 @@ pub struct CachedTask {
     pub retry_at_ms: Option<u64>,
     /// How long the task tolerates an unreachable agent.
     pub unreachable_timeout: UnreachableTimeout,
+    /// Whether its spec says that it waits for an unreachable agent without a limit.
+    pub waits_for_agent: bool,
+    /// The time between its stop signal and SIGKILL, if its spec has one.
+    pub grace_ms: Option<u64>,
     /// The attempt number from which the `retry` policy starts counting. Set only if the last run
     /// was lost together with its agent.
     pub retry_base_attempt: Option<u32>,
@@ -122,6 +129,8 @@ pub struct CachedPodSettings {
     pub restarts: bool,
     /// The number of Pods that start together, if the Pod belongs to a gang.
     pub gang_size: Option<usize>,
+    /// The PodGroup that defines the gang. The size is 0 while that does not exist.
+    pub pod_group: Option<ObjectName>,
 }
 
 /// The eviction after which a task is pending again.
@@ -178,8 +187,7 @@ impl CachedTask {
     /// Whether the task is the Pod of a DaemonSet.
     #[must_use]
     pub(crate) fn is_daemon(&self) -> bool {
-        let workload = self.pod.as_ref().and_then(|pod| pod.replaced_by.as_ref());
-        workload.is_some_and(|workload| workload.starts_with("DaemonSet/"))
+        self.workload_kind() == Some("DaemonSet")
     }
 
     /// Returns a copy of the task that requests these resources.
@@ -239,6 +247,36 @@ impl CachedTask {
     #[must_use]
     pub(crate) fn workload(&self) -> Option<ObjectKey> {
         Some(self.key.sibling(self.pod.as_ref()?.replaced_by.as_ref()?))
+    }
+
+    /// Like [`Self::workload`], and also for the Pod of a Job.
+    #[must_use]
+    pub(crate) fn controller(&self) -> Option<ObjectKey> {
+        self.pod.as_ref()?;
+        let job = || self.labels.get(JOB_UID_LABEL);
+        self.workload()
+            .or_else(|| Some(self.key.sibling(&format!("Job/{}", job()?))))
+    }
+
+    /// Returns the kind of the workload that replaces the task's Pod.
+    #[must_use]
+    pub(crate) fn workload_kind(&self) -> Option<&str> {
+        Some(self.pod.as_ref()?.replaced_by.as_ref()?.split_once('/')?.0)
+    }
+
+    /// Whether the task's Pod is one of the interchangeable replicas of a workload.
+    #[must_use]
+    pub(crate) fn is_replica(&self) -> bool {
+        matches!(
+            self.workload_kind(),
+            Some("Deployment" | "ReplicaSet" | "ReplicationController")
+        )
+    }
+
+    /// Returns the name of the PodGroup of the task's Pod.
+    #[must_use]
+    pub(crate) fn pod_group(&self) -> Option<&ObjectName> {
+        self.pod.as_ref()?.pod_group.as_ref()
     }
 
     /// Whether the task is pending and eligible for placement.

@@ -5,6 +5,7 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use k8s_openapi::api::core::v1::Toleration;
 
 use super::{CacheChange, ObjectCache, ObjectDelta};
 use crate::model::{CachedGroup, CachedReservation, CachedTask, ObjectKey, ObjectName};
@@ -30,6 +31,11 @@ impl ObjectCache {
     /// Returns the tasks that hold resources on the agent.
     pub(crate) fn tasks_on(&self, agent: &str) -> impl Iterator<Item = &Arc<CachedTask>> {
         self.lookup_tasks(self.index.active.get(agent))
+    }
+
+    /// Returns the agent's tasks other than daemons.
+    pub(crate) fn work_on(&self, agent: &str) -> impl Iterator<Item = &Arc<CachedTask>> {
+        self.tasks_on(agent).filter(|task| !task.is_daemon())
     }
 
     /// Returns the tasks that are being killed, deleted or evicted, and are still charged. An evicted
@@ -68,6 +74,21 @@ impl ObjectCache {
     pub(crate) fn charged_pool<'a>(&'a self, task: &'a CachedTask) -> Option<&'a ObjectName> {
         let default = || Some(&self.frameworks.get(&task.framework)?.pool);
         task.pool.as_ref().or_else(default)
+    }
+
+    /// Returns the tolerations of a running task, of its framework and of its pool.
+    #[must_use]
+    pub(crate) fn tolerations_of(&self, task: &CachedTask) -> Vec<Toleration> {
+        let framework = self.frameworks.get(&task.framework);
+        let pool = self
+            .charged_pool(task)
+            .and_then(|pool| self.pools.get(pool));
+        [
+            task.shape.tolerations(),
+            framework.map_or(&[], |own| &own.tolerations),
+            pool.map_or(&[], |own| &own.tolerations),
+        ]
+        .concat()
     }
 
     /// Returns the tasks that the group owns, or the Pods of a gang.
@@ -127,7 +148,7 @@ impl CacheChange {
         if let Self::Agent(delta) = self {
             let [old, new] = [&delta.old, &delta.new].map(|agent| {
                 let agent = agent.as_ref()?;
-                Some((&agent.attributes, &agent.taints, agent.is_schedulable()))
+                Some((&agent.attributes, &agent.taints, agent.counts_for_spread()))
             });
             return old != new;
         }

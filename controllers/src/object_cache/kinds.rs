@@ -14,6 +14,7 @@ use manifests::kinds::recovery::{RecoveryState, RecoveryStatus};
 use serde_json::{Error, Value};
 
 use super::agent_contact::AgentContact;
+use super::failures::FailureIndex;
 use super::index::CacheIndex;
 use super::placeholders::Placeholders;
 use super::pool_access::NamespacePoolIndex;
@@ -83,6 +84,7 @@ macro_rules! make {
             )*
             pub(super) index: CacheIndex,
             pub(super) ranks: VictimIndex,
+            pub(super) failures: FailureIndex,
             pub(super) confinements: NamespacePoolIndex,
             /// Tasks whose eviction is decided but not yet observed.
             pub(crate) stopping: AssumedEvictions,

@@ -117,7 +117,7 @@ impl AllocationRound<'_> {
             };
             let agent_of = |member: &ColocatedRequest<'_>| agents.get(&member.tasks.first()?.key);
             let assigned: Vec<&ObjectName> = context.members.iter().filter_map(agent_of).collect();
-            round.place_members(context, &assigned)
+            round.place_members(context, context.members, &assigned)
         };
         // The preemptor notices a failure, since the tasks are then still queued.
         _ = self.place_in_pool(framework, pool, unit, None, place);
@@ -228,30 +228,22 @@ impl AllocationRound<'_> {
         {
             return Err(BindFailure::Quota);
         }
-        let placed = self.place_members(context, &[]);
-        if placed == Err(BindFailure::Capacity)
-            && let Some(agents) = self.pack_gang(context)
-        {
-            return self.place_members(context, &agents.iter().collect::<Vec<_>>());
-        }
-        placed
+        self.place_gang(context)
     }
 
     /// Places each member on its `assigned` agent, or else on the best one. If one does not fit,
     /// all are rolled back.
-    fn place_members(
+    pub(super) fn place_members(
         &mut self,
         context: &BindContext<'_>,
+        members: &[ColocatedRequest<'_>],
         assigned: &[&ObjectName],
     ) -> Result<(), BindFailure> {
         let gang_ports = static_ports(&context.unit.tasks);
-        let mut left: Vec<usize> = (0..context.members.len()).collect();
+        let mut left: Vec<usize> = (0..members.len()).collect();
         while !left.is_empty() {
             let (mut postponed, mut failure) = (Vec::new(), BindFailure::Capacity);
-            for (at, member) in left
-                .iter()
-                .filter_map(|at| Some((*at, context.members.get(*at)?)))
-            {
+            for (at, member) in left.iter().filter_map(|at| Some((*at, members.get(*at)?))) {
                 let mut request = member.placement(self.cache, context.pool, &context.bypass);
                 request.pinned_agent = assigned.get(at).copied().or(request.pinned_agent);
                 match self.find_target(context, &request) {

@@ -1,24 +1,60 @@
-//! Finds agents for a gang of unequal tasks that did not fit one task after another.
+//! Finds agents for a gang whose tasks cannot simply be placed one after another: they need one
+//! domain, or are unequal.
 
-use super::binding::BindContext;
+use super::binding::{BindContext, BindFailure};
 use super::round::AllocationRound;
 use crate::ledger::is_within;
-use crate::model::{ObjectName, sum_scalars};
-use crate::placement::{PackingResult, PackingSlot, check_fit, pack};
+use crate::model::sum_scalars;
+use crate::placement::{GangTopology, PackingResult, PackingSlot, check_fit, pack_anywhere};
 
 /// Number of least loaded agents with capacity for a member that are considered, besides one for
 /// each member.
 const AGENTS_MAX: usize = 256;
 
-impl AllocationRound<'_> {
-    /// Returns an agent for each member such that all fit. Returns `None` if the members are all
-    /// alike, because the order in which they were placed then made no difference.
-    pub(super) fn pack_gang(&self, context: &BindContext<'_>) -> Option<Vec<ObjectName>> {
-        let (members, ledger, pool) = (context.members, &self.allocator.ledger, &context.pool.name);
-        let first = members.first()?;
-        if members.iter().all(|member| member.is_like(first)) {
-            return None;
+impl<'a> AllocationRound<'a> {
+    /// Places all members or none.
+    pub(super) fn place_gang(&mut self, context: &BindContext<'_>) -> Result<(), BindFailure> {
+        let members = context.members;
+        if let Some(topology) = GangTopology::of(members) {
+            let slots = self.free_slots(context, usize::MAX);
+            for (domain, slots) in topology.domains(members, &slots) {
+                let packed = pack_anywhere(members, &slots);
+                if packed == PackingResult::Impossible {
+                    continue;
+                }
+                // Choosing one agent after another also follows the tasks' preferences.
+                let confined = topology.confine(members, domain);
+                if self.place_members(context, &confined, &[]).is_ok()
+                    || self.place_packed(context, &packed).is_ok()
+                {
+                    return Ok(());
+                }
+            }
         }
+        let placed = self.place_members(context, members, &[]);
+        // The order makes no difference to members that are all alike.
+        if placed != Err(BindFailure::Capacity) || members.iter().all(|it| it.is_like(&members[0]))
+        {
+            return placed;
+        }
+        let slots = self.free_slots(context, AGENTS_MAX + members.len());
+        self.place_packed(context, &pack_anywhere(members, &slots))
+    }
+
+    fn place_packed(
+        &mut self,
+        context: &BindContext<'_>,
+        packed: &PackingResult<'_>,
+    ) -> Result<(), BindFailure> {
+        match packed {
+            PackingResult::Packed(agents) => self.place_members(context, context.members, agents),
+            PackingResult::Impossible | PackingResult::Undecided => Err(BindFailure::Capacity),
+        }
+    }
+
+    /// Returns the `count` least loaded agents on which some member fits.
+    fn free_slots(&self, context: &BindContext<'_>, count: usize) -> Vec<PackingSlot<'a>> {
+        let (members, ledger, pool) = (context.members, &self.allocator.ledger, &context.pool.name);
         let buckets = ledger.load_buckets();
         let buckets = buckets.filter(|bucket| {
             members
@@ -37,15 +73,11 @@ impl AllocationRound<'_> {
                     .map(|(key, _)| account.free(&Some(key.clone())).into_owned())
                     .collect();
                 free.push(context.bypass.leave(account, pool, &account.free(&None)));
-                PackingSlot::new(name, sum_scalars(&free), members, |member| {
+                PackingSlot::new(agent, sum_scalars(&free), members, |member| {
                     let request = member.placement(self.cache, context.pool, &context.bypass);
                     check_fit(self.cache, agent, account, &request, self.now_ms).is_ok()
                 })
             });
-        let slots: Vec<PackingSlot<'_>> = slots.take(AGENTS_MAX + members.len()).collect();
-        match pack(members, &slots) {
-            PackingResult::Packed(agents) => Some(agents.into_iter().cloned().collect()),
-            PackingResult::Impossible | PackingResult::Undecided => None,
-        }
+        slots.take(count).collect()
     }
 }

@@ -86,6 +86,11 @@ impl Allocator {
                         .attribute_early_task(target, &new.meta.uid, amount);
                 }
             }
+        } else if let (Some((target, _)), Some(old), Some(new)) = (&after, &delta.old, &delta.new)
+            && old.labels != new.labels
+        {
+            self.ledger.remove_task(&target.agent, &old.meta.uid);
+            self.ledger.add_task(&target.agent, new);
         }
         if let Some(old) = delta.old.as_ref().filter(|_| replaced) {
             self.offers
@@ -160,6 +165,7 @@ impl Allocator {
                 || advertised != Some((&before.attributes, &before.maintenance))
         });
         self.ledger.set_capacity(&name, total);
+        self.daemon_holds.observe(delta, self.now_ms);
         self.update_static_reservations(cache, &name);
         self.update_agent_open(cache, &name);
         let agent = delta
@@ -225,7 +231,7 @@ impl Allocator {
             .agents
             .get(agent)
             .filter(|agent| agent.is_ready() && !agent.has_disk_pressure() && !agent.meta.deleting)
-            .filter(|_| !self.retiring.contains(agent));
+            .filter(|it| !self.retiring.contains(agent) && it.ends_ms().is_none());
         let inherited = self
             .offers
             .on_agent(agent)

@@ -1,6 +1,7 @@
 //! Chooses the best agent for a request. The ledger keeps the open agents ordered by load, so the
 //! first agent on which the request fits is the best, unless a soft preference favours a later
-//! agent. A request without GPUs searches the agents without GPUs first.
+//! agent. A request without GPUs searches the agents without GPUs first. Agents that their groups
+//! could stop go after the others, and the fullest of them first, so that the rest become empty.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -30,7 +31,7 @@ struct ScoredAgent {
     agent: ObjectName,
     source: ResourceSource,
     penalty: i64,
-    /// The agent's tier, if the search avoids GPUs.
+    /// The agent's tier, if the search has tiers.
     tier: Option<AgentTier>,
     /// The agent's load after the request is placed on it.
     load: Ratio,
@@ -60,7 +61,8 @@ struct AgentSearch<'a> {
 
 /// Returns the best agent and resource source for the request. Agents are compared by these
 /// criteria, in order: an unused reservation of the pool, lowest penalty, no GPUs (if the request
-/// needs none), lowest resulting load (highest under the `Pack` strategy), name.
+/// needs none), not removable, lowest resulting load (highest under the `Pack` strategy, and among
+/// removable agents), name.
 ///
 /// `among` restricts the search to agents that have freed capacity. It is ignored for tasks with
 /// inter-task affinity, because a task that ends on one agent may make another agent eligible.
@@ -143,12 +145,35 @@ impl AgentSearch<'_> {
 
     /// Scans each tier with its own limits, so that many agents of one cannot hide the other.
     fn scan_tiers(&mut self, scan: fn(&mut Self)) {
-        self.tier = self.avoids_gpus.then_some(AgentTier::WithoutGpus);
-        scan(self);
-        let best = self.best.as_ref();
-        if self.avoids_gpus && best.is_none_or(|best| best.penalty > self.min_penalty) {
-            (self.tier, self.compared) = (Some(AgentTier::WithGpus), 0);
+        if !self.has_tiers() {
+            return scan(self);
+        }
+        for (has_gpus, is_removable) in [(false, false), (false, true), (true, false), (true, true)]
+        {
+            self.tier = Some(AgentTier {
+                has_gpus,
+                is_removable,
+            });
+            self.compared = 0;
             scan(self);
+            if self
+                .best
+                .as_ref()
+                .is_some_and(|best| best.penalty <= self.min_penalty)
+            {
+                return;
+            }
+        }
+    }
+
+    fn has_tiers(&self) -> bool {
+        self.avoids_gpus || !self.ledger.removable().is_empty()
+    }
+
+    fn strategy(&self, tier: Option<AgentTier>) -> Strategy {
+        match tier.is_some_and(|tier| tier.is_removable) {
+            true => Strategy::Pack,
+            false => self.request.strategy,
         }
     }
 
@@ -164,7 +189,7 @@ impl AgentSearch<'_> {
 
     fn scan_unreserved(&mut self) {
         let (ledger, request, tier) = (self.ledger, self.request, self.tier);
-        if request.strategy == Strategy::Spread {
+        if self.strategy(tier) == Strategy::Spread {
             let levels = ledger.load_buckets();
             let mut levels = levels.filter(|level| level.may_fit(request.resources));
             _ = levels.any(|level| {
@@ -194,7 +219,7 @@ impl AgentSearch<'_> {
         let Some((agent, account)) = agent.zip(account) else {
             return false;
         };
-        let tier = self.avoids_gpus.then(|| AgentTier::of(account.total()));
+        let tier = self.has_tiers().then(|| AgentTier::of(account));
         if self.tier.is_some() && self.tier != tier {
             return false;
         }
@@ -211,14 +236,14 @@ impl AgentSearch<'_> {
         let found = ScoredAgent {
             agent: name.clone(),
             source,
-            penalty: penalty(self.cache, agent, account, self.request),
+            penalty: penalty(self.cache, agent, account, self.request, self.now_ms),
             tier,
             load,
         };
         self.compared += 1;
         self.best_scored += usize::from(found.penalty <= self.min_penalty);
         let enough = self.best_scored >= BEST_SCORED_MAX || self.compared >= COMPARED_MAX;
-        let strategy = self.request.strategy;
+        let strategy = self.strategy(tier);
         let best = self.best.as_ref();
         if best.is_none_or(|best| found.compare(best, strategy) == Ordering::Less) {
             self.best = Some(found);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use manifests::ports::HostPortRequest;
 use manifests::resources::Resources;
 
-use super::{HoldBypass, PlacementRequest};
+use super::{HoldBypass, PlacementRequest, TopologyDomain};
 use crate::model::{CachedPool, CachedTask, ObjectName, TaskShape};
 use crate::object_cache::ObjectCache;
 use crate::select::repels;
@@ -20,6 +20,7 @@ pub(crate) struct ColocatedRequest<'a> {
     pub resources: Cow<'a, Resources>,
     ports: Cow<'a, HostPortRequest>,
     pinned_agent: Option<&'a ObjectName>,
+    pub(super) domain: Option<Arc<TopologyDomain>>,
 }
 
 impl<'a> ColocatedRequest<'a> {
@@ -41,6 +42,7 @@ impl<'a> ColocatedRequest<'a> {
             resources,
             ports,
             pinned_agent,
+            domain: None,
         })
     }
 
@@ -63,6 +65,8 @@ impl<'a> ColocatedRequest<'a> {
             ports: &self.ports,
             pool: &pool.name,
             pinned_agent: self.pinned_agent,
+            domain: self.domain.as_deref(),
+            failures: self.tasks.iter().find_map(|task| cache.failures_of(task)),
             is_in_gang: self.pinned_agent.is_none()
                 && matches!(self.tasks[..], [task] if task.group.is_some()),
             strategy: pool.placement,

@@ -6,8 +6,8 @@
 
 use manifests::resources::Resources;
 
-use super::ColocatedRequest;
-use crate::model::{ObjectName, sum_scalars};
+use super::{ColocatedRequest, GangTopology};
+use crate::model::{CachedAgent, ObjectName, sum_scalars};
 
 /// Maximum number of times that one search tries a member on an agent: about a millisecond.
 const STEPS_MAX: usize = 200_000;
@@ -16,7 +16,7 @@ const STEPS_MAX: usize = 200_000;
 #[derive(Clone, Debug)]
 pub(crate) struct PackingSlot<'a> {
     /// The agent.
-    pub agent: &'a ObjectName,
+    pub agent: &'a CachedAgent,
     /// The resources that members may take.
     pub free: Resources,
     /// For each member, whether it may run on this agent.
@@ -27,7 +27,7 @@ impl<'a> PackingSlot<'a> {
     /// Creates a slot for the members for which `admits` is true, or returns `None` if there are
     /// none. `admits` is called once for each run of like members.
     pub(crate) fn new(
-        agent: &'a ObjectName,
+        agent: &'a CachedAgent,
         free: Resources,
         members: &[ColocatedRequest<'_>],
         admits: impl Fn(&ColocatedRequest<'_>) -> bool,
@@ -41,6 +41,17 @@ impl<'a> PackingSlot<'a> {
             free,
             admits: all,
         })
+    }
+
+    /// Returns the slot without the members for which `is_closed` is true.
+    pub(super) fn closed_to(&self, is_closed: &[bool]) -> Self {
+        let admits = self.admits.iter().zip(is_closed);
+        Self {
+            admits: admits
+                .map(|(admits, is_closed)| *admits && !is_closed)
+                .collect(),
+            ..self.clone()
+        }
     }
 }
 
@@ -84,10 +95,30 @@ struct PackingSearch<'s> {
     steps: usize,
 }
 
+/// Assigns each member to a slot, within the tightest domain of the gang's topology in which it fits.
+#[must_use]
+pub(crate) fn pack<'a>(
+    members: &[ColocatedRequest<'_>],
+    slots: &[PackingSlot<'a>],
+) -> PackingResult<'a> {
+    let Some(topology) = GangTopology::of(members) else {
+        return pack_anywhere(members, slots);
+    };
+    let mut failure = PackingResult::Impossible;
+    for (_, slots) in topology.domains(members, slots) {
+        match pack_anywhere(members, &slots) {
+            packed @ PackingResult::Packed(_) => return packed,
+            PackingResult::Undecided => failure = PackingResult::Undecided,
+            PackingResult::Impossible => {}
+        }
+    }
+    failure
+}
+
 /// Assigns each member to a slot, preferring earlier slots. The search is quickest if the largest
 /// members come first and like members are adjacent.
 #[must_use]
-pub(crate) fn pack<'a>(
+pub(crate) fn pack_anywhere<'a>(
     members: &[ColocatedRequest<'_>],
     slots: &[PackingSlot<'a>],
 ) -> PackingResult<'a> {
@@ -127,7 +158,7 @@ pub(crate) fn pack<'a>(
     if search.may_fit(&kinds, 0) && (members.len() == 1 || has_enough()) && search.place(&kinds, 0)
     {
         let chosen = search.chosen.iter().filter_map(|index| slots.get(*index));
-        PackingResult::Packed(chosen.map(|slot| slot.agent).collect())
+        PackingResult::Packed(chosen.map(|slot| &slot.agent.name).collect())
     } else if search.steps > STEPS_MAX {
         PackingResult::Undecided
     } else {

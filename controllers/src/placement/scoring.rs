@@ -1,5 +1,5 @@
-//! Scores an agent that fits: `PreferNoSchedule` taints, preferred affinity and soft topology
-//! spread.
+//! Scores an agent that fits: `PreferNoSchedule` taints, preferred affinity, soft topology spread,
+//! recent failures, and whether the task would keep a host running.
 
 use k8s_openapi::api::core::v1::PreferredSchedulingTerm;
 use manifests::selector::tolerates;
@@ -19,6 +19,13 @@ const TAINT_WEIGHT: i64 = 100;
 /// Penalty for an agent of another cluster. It outweighs every preference of a task.
 const BORROWED_WEIGHT: i64 = 1 << 32;
 
+/// Penalty for each recent failure on the agent. It outweighs ten preferences.
+const FAILURE_WEIGHT: i64 = 1_000;
+
+/// Penalty for an idle agent that its group could stop. It outweighs the default spread of Pods, but
+/// not a preference of the highest weight.
+const IDLE_WEIGHT: i64 = 90;
+
 /// Returns the shape's preferred node affinity terms.
 fn preferred_terms(shape: &TaskShape) -> impl Iterator<Item = &PreferredSchedulingTerm> {
     let affinity = shape.rules.as_deref();
@@ -37,6 +44,7 @@ pub(super) fn penalty(
     agent: &CachedAgent,
     account: &AgentAccount,
     request: &PlacementRequest<'_>,
+    now_ms: u64,
 ) -> i64 {
     let one = |shape: &&TaskShape| {
         let taints = agent.taints.iter();
@@ -54,7 +62,24 @@ pub(super) fn penalty(
     } else {
         0
     };
-    distance + request.shapes.iter().map(one).sum::<i64>()
+    let failures = request.failures.map_or(0, |it| it.on(&agent.name, now_ms));
+    let is_idle = account.is_removable && cache.work_on(&agent.name).next().is_none();
+    FAILURE_WEIGHT * i64::from(failures)
+        + IDLE_WEIGHT * i64::from(is_idle)
+        + distance
+        + request.shapes.iter().map(one).sum::<i64>()
+}
+
+/// Whether the request would rather go to this agent than to any idle one that could be stopped.
+pub(crate) fn is_better_than_idle_agent(
+    cache: &ObjectCache,
+    ledger: &Ledger,
+    agent: &CachedAgent,
+    request: &PlacementRequest<'_>,
+    now_ms: u64,
+) -> bool {
+    let own = penalty(cache, agent, ledger.account(&agent.name), request, now_ms);
+    own < min_penalty(cache, ledger, request) + IDLE_WEIGHT
 }
 
 /// Returns a lower bound on the penalty of any agent.

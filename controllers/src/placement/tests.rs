@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::ledger::{ChargeOwner, Ledger};
+use crate::model::ObjectKey;
 use crate::model::ReservationHold;
 use crate::object_cache::{ListWatchEvent, WatchedEvent};
 
@@ -44,6 +45,8 @@ fn request<'a>(shape: &'a TaskShape, pool: &'a str, strategy: Strategy) -> Place
         pool_tolerations: &[],
         framework: None,
         pinned_agent: None,
+        domain: None,
+        failures: None,
         strategy,
         expected_ms: None,
         bypass: HoldBypass::NONE,

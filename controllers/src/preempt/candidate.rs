@@ -20,6 +20,8 @@ const SETS_MAX: usize = 2_000;
 pub(super) struct EvictionCost {
     /// The highest rank among the tasks.
     pub(super) rank: VictimRank,
+    /// False if all tasks are beyond the minimum of their PodGroups.
+    pub(super) is_essential: bool,
     non_revocable: usize,
     pub(super) count: usize,
     priority_sum: i64,
@@ -35,6 +37,7 @@ impl EvictionCost {
                 non_revocable: false,
                 priority: i32::MIN,
             },
+            is_essential: true,
             non_revocable: 0,
             count: 0,
             priority_sum: 0,
@@ -43,6 +46,7 @@ impl EvictionCost {
         };
         tasks.into_iter().fold(none, |sum, task| Self {
             rank: sum.rank.max(VictimRank::from_task(task)),
+            is_essential: true,
             non_revocable: sum.non_revocable
                 + usize::from(VictimRank::from_task(task).non_revocable),
             count: sum.count + 1,
@@ -55,11 +59,15 @@ impl EvictionCost {
     pub(super) fn from_groups<'g, 'a: 'g>(
         groups: impl IntoIterator<Item = &'g VictimGroup<'a>>,
     ) -> Self {
-        Self::from_tasks(
-            groups
-                .into_iter()
-                .flat_map(|group| group.tasks.iter().copied()),
-        )
+        let mut is_essential = false;
+        let groups = groups
+            .into_iter()
+            .inspect(|group| is_essential |= group.cost.is_essential);
+        let cost = Self::from_tasks(groups.flat_map(|group| group.tasks.iter().copied()));
+        Self {
+            is_essential,
+            ..cost
+        }
     }
 }
 
@@ -95,11 +103,13 @@ impl<'a> VictimSelector<'_, 'a> {
         all.sort_by_key(|group| group.cost);
         all.truncate(GROUPS_MAX);
         let mut count = 0;
-        all.chunk_by(|a, b| a.cost.rank == b.cost.rank)
-            .find_map(|same_rank| {
-                count += same_rank.len();
-                self.select_among(all.get(..count)?)
-            })
+        all.chunk_by(|a, b| {
+            a.cost.rank == b.cost.rank && a.cost.is_essential == b.cost.is_essential
+        })
+        .find_map(|same_rank| {
+            count += same_rank.len();
+            self.select_among(all.get(..count)?)
+        })
     }
 
     fn select_among<'g>(

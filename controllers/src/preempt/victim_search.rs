@@ -14,7 +14,7 @@ use super::PreemptionContext;
 use super::candidate::{EvictionCost, VictimGroup, VictimSelector};
 use super::victim_policy::{LostByPool, VictimPolicy, add_lost};
 use crate::budgets::DisruptionBudgets;
-use crate::evict::{EvictionCause, evicted_together};
+use crate::evict::{EvictionCause, evicted_together, is_surplus};
 use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, Ledger, is_within};
 use crate::model::{CachedTask, ObjectKey, ObjectName, sum_scalars};
@@ -106,6 +106,10 @@ impl<'a> PlanDraft<'a> {
         self.victims
             .iter()
             .flat_map(|(group, _)| group.tasks.iter().copied())
+    }
+
+    fn cost(&self) -> EvictionCost {
+        EvictionCost::from_groups(self.victims.iter().map(|(group, _)| group))
     }
 
     fn evict(&mut self, victims: Vec<Victim<'a>>) {
@@ -233,7 +237,7 @@ impl<'a> VictimSearch<'a> {
         let quota_first =
             quota_first.and_then(|draft| self.free_quota(self.free_agents(&draft, members)?));
         let both = agents_first.into_iter().chain(quota_first);
-        both.min_by_key(|draft| EvictionCost::from_tasks(draft.tasks()))
+        both.min_by_key(PlanDraft::cost)
     }
 
     /// Adds the victims that bring the unit within the limits of its pool and its ancestors.
@@ -342,10 +346,12 @@ impl<'a> VictimSearch<'a> {
         let mut seen = BTreeSet::new();
         let tasks = tasks.filter(|task| self.budgets.is_some() && !self.is_leaving(draft, task));
         let groups = tasks.filter_map(|task| {
-            if self
-                .cache
-                .gang_of(task)
-                .is_some_and(|group| !seen.insert(group))
+            let is_essential = !is_surplus(self.cache, task);
+            if is_essential
+                && self
+                    .cache
+                    .gang_of(task)
+                    .is_some_and(|group| !seen.insert(group))
             {
                 return None;
             }
@@ -358,13 +364,14 @@ impl<'a> VictimSearch<'a> {
                 )
             };
             let counted = tasks.iter().filter(|task| counts(task));
-            let group = VictimGroup {
+            let mut group = VictimGroup {
                 pool: self.cache.charged_pool(task)?,
                 total: sum_scalars(tasks.iter().map(|task| task.charged_resources())),
                 frees: sum_scalars(counted.map(|task| task.charged_resources())),
                 cost: EvictionCost::from_tasks(tasks.iter().copied()),
                 tasks,
             };
+            group.cost.is_essential = is_essential;
             (group.tasks.iter().all(runs)
                 && self.policy.cause(&group, shortage, &draft.lost).is_some())
             .then_some(group)

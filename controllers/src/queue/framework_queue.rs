@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use manifests::kinds::GroupPlacement;
+use manifests::kinds::{GroupPlacement, PodGang};
 use manifests::resources::{Ratio, Resources};
 
 use super::rank::{ClassRank, QueueOrder, TaskRank};
 use super::{SchedulingUnit, TaskClass};
 use crate::model::{CachedTask, ObjectKey, TaskShape};
-use crate::object_cache::ObjectCache;
+use crate::object_cache::{ObjectCache, sort_pod_group};
 
 /// The pending tasks of one framework.
 #[derive(Debug)]
@@ -381,9 +381,18 @@ impl FrameworkQueue {
                 }
             }
             TaskClass::Gang(group) => {
-                if let Some(size) = cache.queued_task(self.tasks(class).next()?)?.gang_size() {
-                    let pods: Vec<_> = self.tasks(class).take(size).filter_map(found).collect();
-                    return unit(pods, false, None).filter(|unit| unit.tasks.len() == size);
+                let first = cache.queued_task(self.tasks(class).next()?)?;
+                if first.gang_size().is_some() {
+                    let size = cache
+                        .missing_in_gang(first)
+                        .filter(|size| *size <= PodGang::SIZE_MAX as usize)?;
+                    let pods = self.tasks(class).filter_map(|key| cache.queued_task(key));
+                    let mut pods: Vec<_> = pods.collect();
+                    if first.pod_group().is_some() {
+                        sort_pod_group(&mut pods);
+                    }
+                    let pods = pods.get(..size)?.iter().copied().cloned();
+                    return unit(pods.collect(), false, None);
                 }
                 let group = cache.groups.get(group)?;
                 // An evicted gang waits for the members that are still stopping.

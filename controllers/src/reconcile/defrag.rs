@@ -1,5 +1,5 @@
 //! Executes defragmentation plans: moves tasks of pools that enable `defragment`, so that a larger
-//! task fits.
+//! task fits, and empties the under-used hosts of groups that set `consolidateAfter`.
 //!
 //! One plan runs at a time. The freed capacity is held until all moved tasks are placed elsewhere,
 //! and then released for the pending task.
@@ -11,7 +11,7 @@ use manifests::resources::Resources;
 
 use super::pending_evictions::PendingEvictions;
 use super::{ReconcileContext, ReconcileResult, Reconciler};
-use crate::defrag::{DefragPlan, DefragSearch};
+use crate::defrag::{DefragMove, DefragSearch};
 use crate::effect::WriteOutcome;
 use crate::evict::EvictionCause;
 use crate::ledger::Ledger;
@@ -25,7 +25,7 @@ const SEARCH_INTERVAL_MS: u64 = 10_000;
 /// the tasks to be moved are still running on that agent.
 const PLAN_TIMEOUT_MS: u64 = 120_000;
 
-/// Minimum time between two defragmentation plans for the same pending task.
+/// Minimum time between two defragmentation plans for the same pending task or host.
 const COOLDOWN_MS: u64 = 600_000;
 
 /// Executes defragmentation plans.
@@ -37,7 +37,7 @@ pub(super) struct DefragReconciler {
     /// Earliest time of the next search for a plan. `None` until the first search is scheduled.
     next_ms: Option<u64>,
     active_plan: Option<ActiveDefragPlan>,
-    /// For each task that had a defragmentation plan, the time until which it gets no new plan.
+    /// For each task or agent that had a plan, the time until which it gets no new plan.
     cooldowns: BTreeMap<ObjectKey, u64>,
     sequence: u64,
 }
@@ -95,7 +95,8 @@ impl Reconciler for DefragReconciler {
             return result;
         }
         let is_held = cache.recovery.held_by(HoldScope::Cluster).is_some();
-        if !self.dirty || is_held || !cache.pools.iter().any(|pool| pool.defragments) {
+        let defragments = self.dirty && cache.pools.iter().any(|pool| pool.defragments);
+        if is_held || !defragments && !may_consolidate(cache, cluster.ledger) {
             return result;
         }
         let next_ms = *self.next_ms.get_or_insert(now_ms + SEARCH_INTERVAL_MS);
@@ -104,14 +105,31 @@ impl Reconciler for DefragReconciler {
             return result;
         }
         self.next_ms = Some(now_ms + SEARCH_INTERVAL_MS);
+        result.wake_ms = self.next_ms;
         self.dirty = false;
         self.cooldowns.retain(|_, until_ms| *until_ms > now_ms);
         let search = DefragSearch::new(cache, cluster.ledger, cluster.shares, false, now_ms);
-        let plan = search
-            .plans()
-            .find(|plan| !self.cooldowns.contains_key(&plan.pending.key));
-        if let Some(plan) = plan {
-            self.start_plan(&plan, cluster.ledger, &mut result, now_ms);
+        let mut plans = defragments.then(|| search.plans()).into_iter().flatten();
+        let plan = plans.find(|plan| !self.cooldowns.contains_key(&plan.pending.key));
+        drop(plans);
+        let plan = plan
+            .map(|plan| (plan.agent, plan.moves, Some(plan.pending)))
+            .or_else(|| {
+                let may_try = |agent: &str| {
+                    !self.cooldowns.contains_key(&ObjectKey::new("", agent))
+                        && cluster.pending_bindings.tasks_on(agent).next().is_none()
+                };
+                let (agent, moves) = search.consolidation(may_try)?;
+                Some((agent.clone(), moves, None))
+            });
+        if let Some((agent, moves, waiting)) = plan {
+            self.start_plan(
+                (&agent, &moves),
+                waiting.as_deref(),
+                cluster.ledger,
+                &mut result,
+                now_ms,
+            );
         }
         result
     }
@@ -128,27 +146,31 @@ impl Reconciler for DefragReconciler {
 }
 
 impl DefragReconciler {
+    /// Moves tasks off the agent: for the `waiting` task, or else to empty it.
     fn start_plan(
         &mut self,
-        plan: &DefragPlan,
+        (agent, moves): (&ObjectName, &[DefragMove]),
+        waiting: Option<&CachedTask>,
         ledger: &mut Ledger,
         result: &mut ReconcileResult,
         now_ms: u64,
     ) {
         self.sequence += 1;
-        let waiting = &plan.pending;
+
         // Name the hold with the same prefix as a preemption nomination, so that explanations
         // report the capacity as held for a task.
         let hold = ObjectKey::new("", &format!("promise-move-{}", self.sequence));
         let held = ReservationHold {
             pool: "".into(),
-            resources: resources_to_hold(waiting),
-            exclusive: false,
+            resources: waiting.map(resources_to_hold).unwrap_or_default(),
+            exclusive: waiting.is_none(),
         };
-        ledger.set_hold(&plan.agent, &hold, Some(held));
-        for one in &plan.moves {
-            let task = waiting.key.describe("task", &one.task.key.namespace);
-            let message = format!("it moves so that {task} fits on agent {}", plan.agent);
+        ledger.set_hold(agent, &hold, Some(held));
+        for one in moves {
+            let message = match waiting.map(|it| it.key.describe("task", &one.task.key.namespace)) {
+                Some(task) => format!("it moves so that {task} fits on agent {agent}"),
+                None => format!("it moves so that the under-used agent {agent} can be stopped"),
+            };
             self.evictions.request_eviction(
                 &[&one.task],
                 EvictionCause::Moved,
@@ -157,10 +179,10 @@ impl DefragReconciler {
                 result,
             );
         }
-        let moved = plan.moves.iter();
+        let moved = moves.iter();
         let active = ActiveDefragPlan {
             hold,
-            agent: plan.agent.clone(),
+            agent: agent.clone(),
             moved: moved
                 .map(|one| (one.task.key.clone(), one.task.attempt))
                 .collect(),
@@ -168,9 +190,15 @@ impl DefragReconciler {
         };
         result.wake_ms = Some(active.until_ms);
         self.active_plan = Some(active);
-        self.cooldowns
-            .insert(waiting.key.clone(), now_ms + COOLDOWN_MS);
+        let key = waiting.map_or_else(|| ObjectKey::new("", agent), |it| it.key.clone());
+        self.cooldowns.insert(key, now_ms + COOLDOWN_MS);
     }
+}
+
+/// Whether some group that consolidates has a host that it could stop.
+fn may_consolidate(cache: &ObjectCache, ledger: &Ledger) -> bool {
+    let mut groups = cache.agent_groups.iter();
+    !ledger.removable().is_empty() && groups.any(|it| it.object.spec.consolidate_after.is_some())
 }
 
 /// Returns the resources to hold on the agent for the pending task. Static ports are included;

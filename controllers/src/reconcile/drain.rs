@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `spec.drain` without `since` | cordon it and start the drain |
 //! | a `spec.maintenance` window starts | the same, until the window ends |
+//! | its host has been given notice | evict each task one grace period before the end, despite budgets |
 //! | uncordoned during a drain | cancel the drain and the current window |
 //!
 //! As in Kubernetes, a drain evicts as many tasks at once as disruption budgets allow. A task that
@@ -25,7 +26,7 @@ mod progress;
 use manifests::kinds::agent::DRAINED;
 use serde_json::json;
 
-use self::decision::{DrainBlocker, DrainDecision, decide};
+use self::decision::{DrainBlocker, DrainDecision, decide, notice_ms};
 use self::timers::DrainTimers;
 use super::pending_evictions::PendingEvictions;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue, taints};
@@ -129,6 +130,7 @@ impl DrainReconciler {
         let mut next_ms = vec![transitions::next_ms(cache, agent, now_ms)];
         let mut left: Vec<(DrainBlocker, &ObjectKey)> = Vec::new();
         for task in cache.tasks_on(&agent.name) {
+            next_ms.push(notice_ms(task, agent).filter(|at_ms| now_ms < *at_ms));
             let together = evicted_together(cache, task);
             let group: Vec<&CachedTask> = together.iter().map(|task| &***task).collect();
             let may_stop = || ensure_budgets(budgets, cache).may_stop_all(&group);
@@ -184,10 +186,11 @@ fn ensure_budgets<'a>(
     budgets.get_or_insert_with(|| DisruptionBudgets::from_cache(cache))
 }
 
-/// Whether the agent has a drain, a maintenance window, a `NoExecute` taint or a `Drained`
-/// condition.
+/// Whether the agent has a drain, a notice, a maintenance window, a `NoExecute` taint or a
+/// `Drained` condition.
 fn needs_reconcile(agent: &CachedAgent) -> bool {
     agent.drain.is_some()
+        || agent.ends_ms().is_some()
         || !agent.maintenance.is_empty()
         || agent.taints.iter().any(taints::evicts)
         || agent.conditions.iter().any(|known| known.kind == DRAINED)

@@ -214,7 +214,7 @@ fn unreachable_status(
 fn gone_status(agent: &str, now_ms: u64) -> Value {
     const REASON: &str = "AgentRemoved";
     let state = TaskState::GoneByOperator;
-    let message = format!("agent {agent} was removed by an operator");
+    let message = format!("agent {agent} was removed by an operator, or with its host");
     json!({
         "state": state,
         "source": "Controller",

@@ -26,20 +26,11 @@ pub(super) fn first_eviction<'a>(
     scope: HoldScope,
     default_since_ms: u64,
 ) -> Option<(u64, &'a Taint)> {
-    let framework = cache.frameworks.get(&task.framework);
-    let pool = cache
-        .charged_pool(task)
-        .and_then(|pool| cache.pools.get(pool));
-    let tolerations = [
-        task.shape.tolerations(),
-        framework.map_or(&[], |own| &own.tolerations),
-        pool.map_or(&[], |own| &own.tolerations),
-    ];
     let stopping = taints.iter().filter(|taint| evicts(taint));
     let due = stopping.filter_map(|taint| {
         let since = taint.time_added.as_ref();
         let since_ms = since.and_then(|time| u64::try_from(time.0.as_millisecond()).ok());
-        let tolerated_ms = toleration_ms(&tolerations.concat(), taint)?;
+        let tolerated_ms = toleration_ms(&cache.tolerations_of(task), taint)?;
         let since_ms = since_ms.unwrap_or(default_since_ms);
         let at_ms = match tolerated_ms {
             // Somebody wants the task off a reachable agent now.

@@ -141,7 +141,11 @@ fn zone(agent: &CachedAgent) -> Option<&str> {
 /// Whether the agent's silence would say nothing about the network: its host is known to be down, or
 /// it is borrowed, and borrowed agents are expected to be lost together.
 fn may_be_silent(agent: &CachedAgent) -> bool {
-    agent.is_stopped() || agent.is_out_of_service() || agent.meta.deleting || agent.is_borrowed()
+    agent.is_stopped()
+        || agent.has_ended()
+        || agent.is_out_of_service()
+        || agent.meta.deleting
+        || agent.is_borrowed()
 }
 
 /// Whether the agent's group can replace it without any loss.

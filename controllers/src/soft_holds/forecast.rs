@@ -10,10 +10,10 @@ use manifests::resources::Resources;
 
 use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, Ledger, is_within};
-use crate::model::{CachedPool, CachedTask, ObjectKey, ObjectName, sum_scalars};
+use crate::model::{CachedPool, CachedTask, ObjectKey, ObjectName, TaskShape, sum_scalars};
 use crate::object_cache::ObjectCache;
 use crate::placement::{
-    ColocatedRequest, HoldBypass, PackingResult, PackingSlot, check_suitability, pack,
+    ColocatedRequest, GangTopology, HoldBypass, PackingResult, PackingSlot, check_suitability, pack,
 };
 
 /// Number of suitable agents that a forecast considers, least loaded first, besides one for each
@@ -118,12 +118,11 @@ impl<'a> ForecastInput<'a> {
         agents: impl Iterator<Item = &'a ObjectName>,
         work: &mut usize,
     ) -> Option<Forecast> {
-        let slots = agents.filter_map(|agent| self.empty_slot(agent));
-        let empty: Vec<PackingSlot<'a>> = slots.take(AGENTS_MAX + self.members.len()).collect();
+        let empty = self.empty_slots(agents);
         let running = empty.iter().enumerate().flat_map(|(at, slot)| {
             let tasks = self
                 .cache
-                .tasks_on(slot.agent)
+                .tasks_on(&slot.agent.name)
                 .filter(|task| self.competes(task));
             tasks.map(move |task| {
                 (
@@ -134,7 +133,7 @@ impl<'a> ForecastInput<'a> {
             })
         });
         let expiring = empty.iter().enumerate().flat_map(|(at, slot)| {
-            let holds = self.holds_of_others(self.ledger.account(slot.agent));
+            let holds = self.holds_of_others(self.ledger.account(&slot.agent.name));
             holds.filter_map(move |(held, expires_ms)| {
                 Some((StartEstimate::At(expires_ms?), at, held))
             })
@@ -164,7 +163,7 @@ impl<'a> ForecastInput<'a> {
         let mut spare: Vec<Resources> = empty.iter().map(|slot| slot.free.clone()).collect();
         let mut start = StartEstimate::At(self.now_ms);
         for (index, (end, at, taken)) in running.into_iter().enumerate().rev() {
-            let Some(needed) = agents.get(empty[at].agent) else {
+            let Some(needed) = agents.get(&empty[at].agent.name) else {
                 continue;
             };
             let less = spare[at].saturating_sub(taken);
@@ -188,6 +187,18 @@ impl<'a> ForecastInput<'a> {
         })
     }
 
+    fn empty_slots(&self, agents: impl Iterator<Item = &'a ObjectName>) -> Vec<PackingSlot<'a>> {
+        // The least loaded agents may all be in different domains.
+        let count = match GangTopology::of(self.members) {
+            Some(_) => usize::MAX,
+            None => AGENTS_MAX + self.members.len(),
+        };
+        agents
+            .filter_map(|agent| self.empty_slot(agent))
+            .take(count)
+            .collect()
+    }
+
     /// Returns what the agent would have for the unit if it were empty.
     fn empty_slot(&self, name: &'a ObjectName) -> Option<PackingSlot<'a>> {
         let (agent, account) = (self.cache.agents.get(name)?, self.ledger.get(name)?);
@@ -202,13 +213,16 @@ impl<'a> ForecastInput<'a> {
             .total()
             .saturating_sub(&sum_scalars(permanent.map(|(held, _)| held)));
         let capacity = self.bypass.leave(account, pool, &capacity);
-        PackingSlot::new(name, capacity, self.members, |member| {
-            check_suitability(
-                agent,
-                account,
-                &member.placement(self.cache, self.pool, self.bypass),
-            )
-            .is_ok()
+        PackingSlot::new(agent, capacity, self.members, |member| {
+            let request = member.placement(self.cache, self.pool, self.bypass);
+            // No task that ends brings the agent nearer to those that the member must join.
+            let is_apart = |shape: &&TaskShape| {
+                let found =
+                    account.with_topology_counts(self.cache, shape, |it| it.is_apart(agent));
+                found == Some(true)
+            };
+            check_suitability(agent, account, &request).is_ok()
+                && !(request.has_task_affinity() && request.shapes.iter().any(is_apart))
         })
     }
 
@@ -295,7 +309,7 @@ pub(crate) fn can_ever_fit(
 ) -> bool {
     let slots = cache.agents.iter().filter_map(|agent| {
         let account = ledger.account(&agent.name);
-        PackingSlot::new(&agent.name, account.total().clone(), members, |member| {
+        PackingSlot::new(agent, account.total().clone(), members, |member| {
             check_suitability(
                 agent,
                 account,

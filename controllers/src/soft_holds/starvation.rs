@@ -232,6 +232,7 @@ impl StarvationHolds {
         let own = self.units.iter().filter(|starved| starved.task() == first);
         HoldBypass {
             guarantees: false,
+            daemons: unit.tasks.iter().all(|task| task.is_daemon()),
             starved: own
                 .map(|starved| starved.contender.framework.clone())
                 .collect(),
@@ -291,9 +292,10 @@ impl StarvationHolds {
         }
     }
 
-    /// Returns the bypass for the holds of all starved units.
+    /// Returns the bypass for the holds of all starved units, and of daemons.
     pub(crate) fn full_bypass(&self) -> HoldBypass {
         HoldBypass {
+            daemons: true,
             starved: self
                 .units
                 .iter()

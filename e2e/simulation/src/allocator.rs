@@ -33,6 +33,7 @@ mod rng;
 mod script;
 mod server;
 mod simulation;
+mod task_groups;
 mod view;
 
 pub use audit::audit;

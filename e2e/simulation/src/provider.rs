@@ -54,6 +54,7 @@ impl SimulatedProvider {
                 holder: "p".to_owned(),
                 parallel: 4,
                 has_lender: false,
+                status_interval_ms: None,
             }),
             agents: BTreeSet::new(),
             unlisted: BTreeSet::new(),
@@ -175,6 +176,7 @@ impl SimulatedProvider {
             }
             ProvisionAction::Detach(_)
             | ProvisionAction::Abort(_)
+            | ProvisionAction::Check(_)
             | ProvisionAction::ListHosts
             | ProvisionAction::StopOrphan(_) => {}
         }

@@ -1,6 +1,6 @@
 #!/bin/sh
-# A start and a stop command for `stoa provision`. Each "host" is an agent process on this host.
-# A real pair would create and delete a virtual machine named $STOA_NAME.
+# The commands for `stoa provision`. Each "host" is an agent process on this host.
+# Real ones would create and delete a virtual machine named $STOA_NAME.
 set -eu
 stoa=${STOA:-stoa}
 dir=${HOSTS_DIR:-stoa-data/hosts}/$STOA_NAME
@@ -22,8 +22,18 @@ stop)
     "$stoa" agent reset --data-dir "$dir/data"
     rm -rf "$dir"
     ;;
+status)
+    # To give a host notice, write a time such as 2030-01-31T12:00:00Z to its file `notice`.
+    if ! grep -qsF "$STOA_NAME" "/proc/$(cat "$dir/pid" || echo 0)/cmdline"; then
+        echo gone
+    elif [ -e "$dir/notice" ]; then
+        echo "ending $(cat "$dir/notice")"
+    else
+        echo running
+    fi
+    ;;
 *)
-    echo "usage: $0 start|stop" >&2
+    echo "usage: $0 start|stop|status" >&2
     exit 2
     ;;
 esac

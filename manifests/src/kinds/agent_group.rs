@@ -69,13 +69,21 @@ pub struct AgentGroupSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_timeout: Option<Span>,
     /// Among the groups that suit a task, the highest goes first, and then the smallest template.
-    /// Borrowed groups go last. Default 0.
+    /// Borrowed groups follow the others, and groups that have just failed go last. Default 0.
     #[serde(default)]
     pub priority: i32,
     /// If true, the agents run in another cluster (`stoa provision --lender`). They take only work
     /// that tolerates the taint `stoa.dev/borrowed` by name. Default false.
     #[serde(default)]
     pub borrowed: bool,
+    /// The pools whose work may start agents, with their descendants. Other work may still run on the
+    /// agents, unless they have a taint. Default: all pools.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pools: Vec<String>,
+    /// If set, an agent that is at most half used, and has got no task for this long, is emptied if all
+    /// its tasks can restart on other agents. Disruption budgets are respected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consolidate_after: Option<Span>,
 }
 
 /// The agents of a group.
@@ -92,6 +100,11 @@ pub struct AgentTemplate {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes::list::<Taint>")]
     pub taints: Vec<Taint>,
+    /// Taints that a daemon removes once the host is prepared. Work need not tolerate them to start an
+    /// agent. An agent that still has one after `startTimeout` has failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "kubernetes::list::<Taint>")]
+    pub startup_taints: Vec<Taint>,
 }
 
 /// The observed state of a group.
@@ -112,6 +125,9 @@ pub struct AgentGroupStatus {
     /// Set from the failure of a host until another one becomes ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backoff: Option<GroupBackoff>,
+    /// The CPU architecture of the newest agent that has registered. New agents are expected to have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub architecture: Option<String>,
     /// The provisioner that starts and stops hosts. It writes this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub provisioner: Option<ProvisionerLease>,
@@ -153,6 +169,9 @@ pub struct ProvisionerLease {
     /// The error, while it cannot reach the lender.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lender_error: Option<String>,
+    /// If true, it reports the hosts that have ended: it has `--status` or `--lender`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub checks_hosts: bool,
 }
 
 /// The group that an agent was created for.
@@ -172,8 +191,8 @@ pub struct AgentOrigin {
 pub struct HostProvisioning {
     /// How far the start has come.
     pub state: HostState,
-    /// `StartFailed`, `StartInterrupted`, `StopFailed`, `HostEnded`, or why the lender has not
-    /// started it: `LenderAtLimit` or `LenderFull`.
+    /// `StartFailed`, `StartInterrupted`, `StopFailed`, `StatusFailed`, `HostEnded`, or why the
+    /// lender has not started it: `LenderAtLimit` or `LenderFull`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Details, such as the last output of a command that failed.
@@ -182,6 +201,9 @@ pub struct HostProvisioning {
     /// The address of a second host that has tried to join as this agent. The server sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub duplicate: Option<String>,
+    /// When the provider will take the host away, if it has given notice.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ends_at: Option<Time>,
 }
 
 /// The state of a host.
@@ -209,6 +231,8 @@ impl HostProvisioning {
     pub const START_INTERRUPTED: &str = "StartInterrupted";
     /// The last attempt to stop the host has failed.
     pub const STOP_FAILED: &str = "StopFailed";
+    /// The status command has failed, so the state of the host is unknown.
+    pub const STATUS_FAILED: &str = "StatusFailed";
     /// The host has ended after its agent registered.
     pub const HOST_ENDED: &str = "HostEnded";
 }
@@ -237,6 +261,18 @@ impl Agent {
     }
 }
 
+impl AgentTemplate {
+    /// Whether a daemon is expected to remove the taint. Network and storage plugins, and the Cluster
+    /// Autoscaler, have conventions for the keys of such taints.
+    #[must_use]
+    pub fn is_startup_taint(&self, taint: &Taint) -> bool {
+        let key = &taint.key;
+        self.startup_taints.iter().any(|one| one.key == *key)
+            || key.ends_with("/agent-not-ready")
+            || key.starts_with("startup-taint.cluster-autoscaler.kubernetes.io/")
+    }
+}
+
 impl AgentGroupSpec {
     /// Returns `idleAfter` or its default.
     #[must_use]
@@ -260,7 +296,7 @@ impl AgentGroup {
             &self.spec.template,
         );
         let mut labels = BTreeMap::from([(GROUP_LABEL.to_owned(), group.clone())]);
-        let mut taints = template.taints.clone();
+        let mut taints = [&template.taints[..], &template.startup_taints].concat();
         if self.spec.borrowed {
             labels.insert(BORROWED.to_owned(), group.clone());
             taints.push(Taint {

@@ -29,6 +29,11 @@ use crate::lifecycle::TaskState;
     validation = kube::core::Rule::new("self.spec.framework == oldSelf.spec.framework")
         .message("framework is immutable; create another group instead"),
     validation = kube::core::Rule::new(
+        "has(self.spec.topology) == has(oldSelf.spec.topology) \
+         && (!has(self.spec.topology) || self.spec.topology == oldSelf.spec.topology)"
+    )
+    .message("topology is immutable; create another group instead"),
+    validation = kube::core::Rule::new(
         "self.spec.placement == oldSelf.spec.placement || !has(oldSelf.status) \
          || !has(oldSelf.status.phase) || oldSelf.status.phase == 'Pending'"
     )
@@ -57,9 +62,25 @@ pub struct TaskGroupSpec {
     /// Whether the tasks must run on the same agent. Default Spread.
     #[serde(default)]
     pub placement: GroupPlacement,
+    /// Keeps the tasks in one rack, zone or other domain. Only the built-in scheduler reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topology: Option<GroupTopology>,
     /// The group's tasks. Each entry becomes a Task named `<group>-<name>` that the group owns.
     #[schemars(length(min = 1, max = 256))]
     pub tasks: Vec<GroupMember>,
+}
+
+/// The attributes in which the agents of a group's tasks agree.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct GroupTopology {
+    /// The group waits until it fits on agents with one value of this attribute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 317))]
+    pub required: Option<String>,
+    /// The group uses agents with one value of this attribute, if it fits on such agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 317))]
+    pub preferred: Option<String>,
 }
 
 /// Where the tasks of a group may run.

@@ -95,6 +95,11 @@ pub struct ResourcePoolSpec {
     /// restart are not moved. Default false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub defragment: bool,
+    /// If true, a Job of this pool or its descendants replaces a Pod that was preempted, evicted or lost
+    /// with its host, and counts no failure. A matching rule of its `podFailurePolicy` goes first.
+    /// Default false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_disruptions: bool,
     /// If true, all tasks and offers of this pool may get revocable CPUs when no others fit.
     /// Descendants do not inherit this. Default false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -2,6 +2,10 @@
 //!
 //! `docs/use/changes.md` shows this table. The server and controller tests verify it row by row.
 
+mod rules;
+
+use rules::{future_only, immutable, next_run, restarts, set_by_binding, task_field};
+
 /// The effect of changing one field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpecChangeRule {
@@ -218,6 +222,7 @@ pub const CHANGES: &[SpecChangeRule] = &[
         note: "Create another group.",
         ..immutable("TaskGroup", "framework")
     },
+    immutable("TaskGroup", "topology"),
     future_only("ResourcePool", "weight", ""),
     future_only("ResourcePool", "priority", ""),
     future_only("ResourcePool", "policy", "The queue is reordered."),
@@ -228,6 +233,7 @@ pub const CHANGES: &[SpecChangeRule] = &[
     future_only("ResourcePool", "fairSharePreemption", ""),
     future_only("ResourcePool", "usageHalfLife", ""),
     future_only("ResourcePool", "defragment", ""),
+    future_only("ResourcePool", "ignoreDisruptions", ""),
     future_only("ResourcePool", "revocable", ""),
     future_only("ResourcePool", "namespaces", ""),
     future_only("ResourcePool", "frameworkDemand", ""),
@@ -351,6 +357,8 @@ pub const CHANGES: &[SpecChangeRule] = &[
     future_only("AgentGroup", "idleAfter", ""),
     future_only("AgentGroup", "startTimeout", ""),
     future_only("AgentGroup", "priority", ""),
+    future_only("AgentGroup", "pools", ""),
+    future_only("AgentGroup", "consolidateAfter", ""),
     SpecChangeRule {
         note: "Create another group.",
         ..immutable("AgentGroup", "borrowed")
@@ -381,69 +389,6 @@ const fn tolerations(kind: &'static str) -> SpecChangeRule {
 /// The note for fields that affect offers.
 const OFFERS_WITHDRAWN_NOTE: &str =
     "Outstanding offers are withdrawn and made again with the new settings.";
-
-/// A task field that applies immediately in every state.
-const fn task_field(field: &'static str) -> SpecChangeRule {
-    SpecChangeRule {
-        kind: "Task",
-        field,
-        waiting: Effect::Applies,
-        running: Effect::Applies,
-        ended: Effect::Applies,
-        note: "",
-    }
-}
-
-/// A task field whose change replaces the process.
-const fn restarts(field: &'static str) -> SpecChangeRule {
-    SpecChangeRule {
-        running: Effect::Replaced,
-        ended: Effect::RunsAgain,
-        ..task_field(field)
-    }
-}
-
-/// A task field that is read when a run starts.
-const fn next_run(field: &'static str) -> SpecChangeRule {
-    SpecChangeRule {
-        running: Effect::NextRun,
-        ended: Effect::NextRun,
-        ..task_field(field)
-    }
-}
-
-/// A task field that only binding sets.
-const fn set_by_binding(field: &'static str) -> SpecChangeRule {
-    SpecChangeRule {
-        note: "Set when the task is bound, by the scheduler or by accepting an offer.",
-        ..immutable("Task", field)
-    }
-}
-
-const fn immutable(kind: &'static str, field: &'static str) -> SpecChangeRule {
-    SpecChangeRule {
-        kind,
-        waiting: Effect::Rejected,
-        running: Effect::Rejected,
-        ended: Effect::Rejected,
-        ..task_field(field)
-    }
-}
-
-/// A field that affects only future placements and stops nothing.
-const fn future_only(
-    kind: &'static str,
-    field: &'static str,
-    note: &'static str,
-) -> SpecChangeRule {
-    SpecChangeRule {
-        kind,
-        running: Effect::Unaffected,
-        ended: Effect::Unaffected,
-        note,
-        ..task_field(field)
-    }
-}
 
 #[cfg(test)]
 mod tests;

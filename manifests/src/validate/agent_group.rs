@@ -27,9 +27,16 @@ impl SemanticValidator {
         {
             self.invalid(&min, "must not be greater than spec.max");
         }
-        for span in ["idleAfter", "startTimeout"].map(|field| spec.field(field)) {
+        for span in ["idleAfter", "startTimeout", "consolidateAfter"].map(|field| spec.field(field))
+        {
             if self.duration(&span).is_some_and(|span| span.ms() < 1_000) {
                 self.invalid(&span, "must be at least 1s");
+            }
+        }
+        for pool in spec.field("pools").items() {
+            self.pool_name(&pool);
+            if pool.text() == Some("") {
+                self.invalid(&pool, "must name a pool");
             }
         }
         self.agent_template(&spec.field("template"));
@@ -47,11 +54,29 @@ impl SemanticValidator {
                 self.invalid(&attribute, "choose another name for this attribute");
             }
         }
-        let taints = template.field("taints");
-        self.taints(&taints);
-        for key in taints.items().map(|taint| taint.field("key")) {
-            if key.text() == Some(BORROWED) {
-                self.invalid(&key, "set spec.borrowed instead");
+        for key in template
+            .field("startupTaints")
+            .items()
+            .map(|taint| taint.field("key"))
+        {
+            self.label_key(&key);
+            if template
+                .field("taints")
+                .items()
+                .any(|taint| taint.field("key").text() == key.text())
+            {
+                self.invalid(
+                    &key,
+                    "is also in taints; a taint either stays or is removed at start-up",
+                );
+            }
+        }
+        for taints in ["taints", "startupTaints"].map(|field| template.field(field)) {
+            self.taints(&taints);
+            for key in taints.items().map(|taint| taint.field("key")) {
+                if key.text() == Some(BORROWED) {
+                    self.invalid(&key, "set spec.borrowed instead");
+                }
             }
         }
     }

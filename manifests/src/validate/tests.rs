@@ -362,3 +362,19 @@ fn a_revocation_names_one_target() {
         assert!(fits, "{spec}: {found:?}");
     }
 }
+
+#[test]
+fn the_keys_of_a_topology_and_of_startup_taints_are_checked() {
+    let topology = json!({"spec": {"topology": {"required": "a b"}}});
+    assert_eq!(error_messages("TaskGroup", &topology).len(), 1);
+    let taints = |key| json!([{"key": key, "effect": "NoSchedule"}]);
+    for (key, is_valid) in [("b", true), ("", false), ("a b", false), ("a", false)] {
+        let template = json!({"taints": taints("a"), "startupTaints": taints(key)});
+        let errors = error_messages("AgentGroup", &json!({"spec": {"template": template}}));
+        assert_eq!(
+            !errors.concat().contains("startupTaints"),
+            is_valid,
+            "{key}"
+        );
+    }
+}

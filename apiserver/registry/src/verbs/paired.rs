@@ -5,6 +5,7 @@
 pub mod pod;
 
 pub mod pod_framework;
+pub mod pod_group;
 
 pub mod pod_block;
 

@@ -75,8 +75,11 @@ pub(super) fn describe_host(agent: &Agent) -> Option<String> {
     let detail = host
         .and_then(|host| host.message.as_ref())
         .map(|text| format!(": {text}"));
+    let notice = host.and_then(|host| host.ends_at.as_ref());
+    let notice = notice.map(|at| format!("; its host ends at {}, so it takes no new tasks", at.0));
     Some(format!(
-        "belongs to agentgroup/{group}{place}{state}{}",
+        "belongs to agentgroup/{group}{place}{state}{}{}",
+        notice.unwrap_or_default(),
         detail.unwrap_or_default()
     ))
 }

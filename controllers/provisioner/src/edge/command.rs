@@ -1,4 +1,4 @@
-//! Runs a site's start or stop command.
+//! Runs a site's start, stop or status command.
 
 use std::collections::VecDeque;
 use std::io;
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -42,6 +42,7 @@ const OUTPUT_GRACE: Duration = Duration::from_millis(100);
 /// How much output an error has.
 const LAST_LINES: usize = 3;
 const LINE_CHARS_MAX: usize = 400;
+const READ_BYTES_MAX: u64 = 64 << 10;
 
 /// What can be done to a command that runs.
 #[derive(Clone, Debug, Default)]
@@ -51,6 +52,18 @@ pub(super) struct CommandControl {
     pub(super) detach: CancellationToken,
     /// When it is killed, even if the provisioner is frozen.
     pub(super) deadline: Option<watch::Receiver<Instant>>,
+}
+
+impl CommandControl {
+    /// Waits for the command, and aborts it after `limit`.
+    pub(super) async fn within<T>(&self, limit: Duration, command: impl Future<Output = T>) -> T {
+        let deadline = async {
+            tokio::time::sleep(limit).await;
+            self.abort.cancel();
+            std::future::pending().await
+        };
+        tokio::select! { outcome = command => outcome, never = deadline => never }
+    }
 }
 
 /// Runs `script` in a shell, with these further variables, and logs its output.
@@ -67,7 +80,12 @@ pub(super) async fn run(
         .iter()
         .find(|(name, _)| *name == "STOA_TOKEN")
         .map(|(_, token)| token.clone());
-    let mut child = spawn(script, env).map_err(|error| format!("cannot be run: {error}"))?;
+    let mut child = spawn(
+        &["-c", WRAPPER, "sh", script],
+        env,
+        Stdio::piped(),
+        Stdio::inherit(),
+    )?;
     let last = Arc::new(Mutex::new(VecDeque::new()));
     let output = child
         .stdout
@@ -83,28 +101,86 @@ pub(super) async fn run(
         let _may_stay_open = timeout(OUTPUT_GRACE, output).await;
     }
     let lines = Vec::from(last.lock().unwrap_or_else(PoisonError::into_inner).clone());
+    Err(describe_failure(status, control, &lines))
+}
+
+/// Runs `script` like [`run`], and returns its standard output instead of logging it.
+pub(super) async fn output(
+    script: &str,
+    env: Vec<(&str, String)>,
+    control: &CommandControl,
+) -> Result<String, String> {
+    let mut child = spawn(&["-c", script], env, Stdio::null(), Stdio::piped())?;
+    let ended = CancellationToken::new();
+    let output = read_start(child.stdout.take(), &ended);
+    let errors = read_start(child.stderr.take(), &ended);
+    let status = async {
+        let _on_exit = ended.clone().drop_guard();
+        supervise(&mut child, control).await
+    };
+    let (status, output, errors) = tokio::join!(status, output, errors);
+    let status = status.map_err(|error| format!("cannot be waited for: {error}"))?;
+    if status.success() && !control.abort.is_cancelled() {
+        return Ok(output);
+    }
+    let lines: Vec<_> = errors
+        .lines()
+        .map(printable)
+        .filter(|it| !it.is_empty())
+        .collect();
+    let last = &lines[lines.len().saturating_sub(LAST_LINES)..];
+    Err(describe_failure(status, control, last))
+}
+
+async fn read_start(pipe: Option<impl AsyncRead + Unpin>, ended: &CancellationToken) -> String {
+    let mut bytes = Vec::new();
+    if let Some(pipe) = pipe {
+        let mut pipe = pipe.take(READ_BYTES_MAX);
+        if ended
+            .run_until_cancelled(pipe.read_to_end(&mut bytes))
+            .await
+            .is_none()
+        {
+            let _may_stay_open = timeout(OUTPUT_GRACE, pipe.read_to_end(&mut bytes)).await;
+        }
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+fn describe_failure(status: ExitStatus, control: &CommandControl, lines: &[String]) -> String {
     let outcome = match status.code() {
         _ if control.abort.is_cancelled() => "has not ended in time".to_owned(),
         Some(code) => format!("has exited with code {code}"),
         None => format!("has ended with {status}"),
     };
-    Err(if lines.is_empty() {
-        outcome
-    } else {
-        format!("{outcome}: {}", lines.join(" | "))
-    })
+    match lines {
+        [] => outcome,
+        _ => format!("{outcome}: {}", lines.join(" | ")),
+    }
+}
+
+fn printable(line: &str) -> String {
+    let chars = line.trim().chars().filter(|char| !char.is_control());
+    chars.take(LINE_CHARS_MAX).collect()
 }
 
 #[expect(clippy::disallowed_methods, reason = "the edge starts processes")]
-fn spawn(script: &str, env: Vec<(&str, String)>) -> io::Result<Child> {
+fn spawn(
+    arguments: &[&str],
+    env: Vec<(&str, String)>,
+    stdin: Stdio,
+    stderr: Stdio,
+) -> Result<Child, String> {
     let mut command = std::process::Command::new("/bin/sh");
-    command.args(["-c", WRAPPER, "sh", script]).envs(env);
+    command.args(arguments).envs(env);
     let mut command = Command::from(command);
     command
-        .stdin(Stdio::piped())
+        .stdin(stdin)
+        .stderr(stderr)
         .stdout(Stdio::piped())
         .process_group(0)
         .spawn()
+        .map_err(|error| format!("cannot be run: {error}"))
 }
 
 async fn supervise(child: &mut Child, control: &CommandControl) -> io::Result<ExitStatus> {
@@ -151,7 +227,7 @@ async fn log_output(
 ) {
     let (mut reader, mut bytes) = (BufReader::new(pipe), Vec::new());
     while (&mut reader)
-        .take(64 << 10)
+        .take(READ_BYTES_MAX)
         .read_until(b'\n', &mut bytes)
         .await
         .is_ok_and(|count| count > 0)
@@ -162,12 +238,7 @@ async fn log_output(
             || text.to_string(),
             |token| text.replace(token, "$STOA_TOKEN"),
         );
-        let line: String = text
-            .trim()
-            .chars()
-            .filter(|char| !char.is_control())
-            .take(LINE_CHARS_MAX)
-            .collect();
+        let line = printable(&text);
         bytes.clear();
         if !line.is_empty() {
             tracing::info!(agent, "{line}");

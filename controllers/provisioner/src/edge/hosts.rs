@@ -12,9 +12,13 @@ use manifests::resources::{GPUS, ResourceList};
 use super::command::{self, CommandControl};
 use super::lender::Lender;
 use crate::lent_pod::agent_pod;
+use crate::status::HostStatus;
 
 /// How long a request to either cluster may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a status command may run. A notice is often only two minutes.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where hosts come from.
 #[derive(Debug)]
@@ -25,9 +29,20 @@ pub enum HostProvider {
         start: String,
         /// Stops it, and succeeds if it does not exist.
         stop: String,
+        /// Prints its [`HostStatus`].
+        status: Option<String>,
     },
     /// Pods in another cluster.
     Lender(Box<Lender>),
+}
+
+impl HostProvider {
+    pub(super) fn status_command(&self) -> Option<&str> {
+        match self {
+            Self::Commands { status, .. } => status.as_deref(),
+            Self::Lender(_) => None,
+        }
+    }
 }
 
 /// The hosts of one group.
@@ -120,18 +135,20 @@ impl GroupHosts {
         }
     }
 
+    pub(super) async fn check(&self, script: &str, name: &str) -> Result<HostStatus, String> {
+        let control = CommandControl::default();
+        let command = command::output(script, self.env(name), &control);
+        let output = control.within(STATUS_TIMEOUT, command).await;
+        let status = output.and_then(|output| output.parse());
+        status.map_err(|error| format!("the status command {error}"))
+    }
+
     pub(super) async fn stop(&self, name: &str) -> Result<(), String> {
         match &self.provider {
             HostProvider::Commands { stop, .. } => {
                 let control = CommandControl::default();
                 let command = command::run(stop, self.env(name), name, &control);
-                let deadline = async {
-                    tokio::time::sleep(self.stop_timeout).await;
-                    control.abort.cancel();
-                    std::future::pending().await
-                };
-                let outcome =
-                    tokio::select! { outcome = command => outcome, never = deadline => never };
+                let outcome = control.within(self.stop_timeout, command).await;
                 outcome.map_err(|error| format!("the stop command {error}"))
             }
             HostProvider::Lender(lender) => {

@@ -37,6 +37,8 @@ pub struct ProvisionOptions {
     pub parallel: usize,
     /// How long one attempt to stop a host may take.
     pub stop_timeout: Duration,
+    /// The time between two status commands for a host.
+    pub status_interval_ms: u64,
 }
 
 /// Provisions the hosts of `group` until `shutdown`, or until the group is gone.
@@ -120,6 +122,7 @@ impl ProvisionService {
             provider,
             parallel,
             stop_timeout,
+            status_interval_ms,
         } = options;
         let holder = format!(
             "{host_name}/{}/{:04x}",
@@ -133,6 +136,7 @@ impl ProvisionService {
                 holder,
                 parallel,
                 has_lender,
+                status_interval_ms: provider.status_command().map(|_| status_interval_ms),
             }),
             hosts: Arc::new(GroupHosts {
                 home: home.clone(),
@@ -235,6 +239,7 @@ impl ProvisionService {
                 | ProvisionAction::WriteStatus(..)
                 | ProvisionAction::WriteFinalizers(..)
                 | ProvisionAction::Stop(_)
+                | ProvisionAction::Check(_)
                 | ProvisionAction::ListHosts
                 | ProvisionAction::StopOrphan(_) => CommandControl::default(),
             };
@@ -303,6 +308,10 @@ async fn perform(
                 agent.clone(),
                 stop(&hosts, &agent).await,
             ));
+        }
+        ProvisionAction::Check(agent) => {
+            let status = hosts.check(hosts.provider.status_command()?, &agent).await;
+            return Some(ProvisionEvent::Checked(agent, status));
         }
         ProvisionAction::ListHosts => {
             if let HostProvider::Lender(lender) = &hosts.provider {

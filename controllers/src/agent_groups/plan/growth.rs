@@ -2,15 +2,42 @@
 
 use manifests::resources::Resources;
 
-use super::{CapacityPlanner, ClassProgress};
+use super::{CapacityPlanner, ClassProgress, TemplateMismatch};
 use crate::agent_groups::demand::Sharing;
 use crate::agent_groups::notes::GroupEffect;
 use crate::agent_groups::slot::{PlanSlot, SlotOrigin};
 use crate::agent_groups::template;
-use crate::model::ObjectName;
+use crate::model::{ObjectName, is_within};
 use crate::placement::{ColocatedRequest, PlacementObstacle, PlacementRequest};
 
-impl CapacityPlanner<'_> {
+impl<'a> CapacityPlanner<'a> {
+    /// Returns why the request may not make the group grow, whatever its template.
+    pub(super) fn refusal(
+        &self,
+        group: usize,
+        request: &PlacementRequest<'_>,
+    ) -> Option<&'static str> {
+        let mut rules = request
+            .shapes
+            .iter()
+            .filter_map(|shape| shape.rules.as_ref());
+        if rules.any(|rules| rules.revocable) {
+            return Some("is not started for revocable work");
+        }
+        let pools = &self.views[group].group?.object.spec.pools;
+        let is_listed = pools.is_empty() || pools.iter().any(|it| is_within(request.pool, it));
+        (!is_listed).then_some("is started only for the pools that the group lists")
+    }
+
+    /// Returns the next new agent from this template. Each has its own name, which is a topology domain.
+    pub(super) fn next_slot(&self, template: usize) -> PlanSlot<'a> {
+        let (group, new) = &self.templates[template];
+        let mut next = new.clone();
+        next.agent.to_mut().name =
+            format!("{}-{}", new.agent.name, self.plan.groups[*group].added).into();
+        next
+    }
+
     /// Adds a new agent of the best group that suits the request, and may grow.
     pub(super) fn open_slot(
         &mut self,
@@ -18,13 +45,25 @@ impl CapacityPlanner<'_> {
         progress: &mut ClassProgress,
     ) -> Option<usize> {
         for at in 0..self.templates.len() {
-            let (group, new) = &self.templates[at];
-            if let Err(obstacle) = new.check(self.cache, wanted, progress.sharing, self.now_ms) {
-                let shortfalls = wanted.1.resources.fits_in(new.account.total()).err();
-                let shortfall = shortfalls.and_then(|all| Some(all.first()?.to_string()));
+            let group = &self.templates[at].0;
+            if let Some(why) = self.refusal(*group, wanted.1) {
                 progress
                     .unsuited
-                    .extend(obstacle.message().or(shortfall).map(|why| (*group, why)));
+                    .insert(*group, (TemplateMismatch::Policy, why.to_owned()));
+                continue;
+            }
+            let new = &self.next_slot(at);
+            let fit = new.check(self.cache, wanted, progress.sharing, self.now_ms);
+            if let Err(obstacle) = fit.and_then(|_| self.check_counts(new, wanted.1)) {
+                let shortfalls = wanted.1.resources.fits_in(new.account.total()).err();
+                let shortfall = shortfalls.and_then(|all| Some(all.first()?.to_string()));
+                let constraint = obstacle
+                    .message()
+                    .map(|why| (TemplateMismatch::Constraint, why));
+                let size = shortfall.map(|why| (TemplateMismatch::Size, why));
+                progress
+                    .unsuited
+                    .extend(constraint.or(size).map(|why| (*group, why)));
                 continue;
             }
             // The template is wrong about this task. Keeping the agent that shows it is cheaper than
@@ -64,7 +103,10 @@ impl CapacityPlanner<'_> {
         let is_permanent = |obstacle| {
             !matches!(
                 obstacle,
-                PlacementObstacle::Held(_) | PlacementObstacle::Maintenance(_)
+                PlacementObstacle::Held(_)
+                    | PlacementObstacle::Closed
+                    | PlacementObstacle::GroupElsewhere
+                    | PlacementObstacle::Maintenance(_)
             )
         };
         let found = own.find(|slot| {
@@ -90,6 +132,7 @@ impl CapacityPlanner<'_> {
     pub(super) fn spare_slot(
         &mut self,
         short: &Resources,
+        request: &PlacementRequest<'_>,
         progress: &mut ClassProgress,
     ) -> Option<usize> {
         let helps = |slot: &PlanSlot<'_>| {
@@ -100,21 +143,25 @@ impl CapacityPlanner<'_> {
             .iter()
             .position(|slot| slot.origin != SlotOrigin::Ready && !slot.is_needed && helps(slot));
         starting.or_else(|| {
-            (0..self.templates.len())
-                .find_map(|at| helps(&self.templates[at].1).then(|| self.grow(at, progress))?)
+            (0..self.templates.len()).find_map(|at| {
+                let (group, new) = &self.templates[at];
+                (helps(new) && self.refusal(*group, request).is_none())
+                    .then(|| self.grow(at, progress))?
+            })
         })
     }
 
     /// Adds a slot from this template, unless its group may not grow.
     fn grow(&mut self, template: usize, progress: &mut ClassProgress) -> Option<usize> {
-        let (group, new) = &self.templates[template];
+        let new = self.next_slot(template);
+        let group = &self.templates[template].0;
         let outcome = &mut self.plan.groups[*group];
         if outcome.added >= self.views[*group].headroom() {
             progress.obstacles.push((*group, GroupEffect::Blocked));
             return None;
         }
         outcome.added += 1;
-        self.slots.push(new.clone());
+        self.slots.push(new);
         Some(self.slots.len() - 1)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::duration::Span;
 use manifests::explain::Explanation;
 use manifests::kinds::{self, AbilitySet, RestartPolicy};
@@ -133,15 +134,35 @@ fn pod_settings(pod: &kinds::PodSettings) -> Box<CachedPodSettings> {
         gated: pod.gated,
         replaced_by: pod.replaced_by.as_deref().map(Into::into),
         restarts: pod.restart_policy != RestartPolicy::Never,
-        gang_size: pod.gang.as_ref().map(|gang| gang.size.max(1) as usize),
+        gang_size: pod.gang.as_ref().map(|gang| gang.size as usize),
+        pod_group: pod
+            .gang
+            .as_ref()
+            .and_then(|gang| Some(gang.pod_group.as_deref()?.into())),
     })
 }
 
-/// A gang of Pods is indexed like a group, under a name that no TaskGroup can have.
-fn group_name(spec: &kinds::TaskSpec) -> Option<String> {
+/// Returns the key of the task's group, and gives the task the group's topology. A gang of Pods is
+/// indexed like a group, under a name that no TaskGroup can have.
+fn join_group(
+    key: &ObjectKey,
+    metadata: &mut ObjectMeta,
+    spec: &mut kinds::TaskSpec,
+) -> Option<ObjectKey> {
     let gang = spec.pod.as_ref().and_then(|pod| pod.gang.as_ref());
     let gang = gang.map(|gang| format!("gang/{}", gang.name));
-    gang.or_else(|| spec.group.clone())
+    let name = gang.or_else(|| spec.group.clone());
+    super::topology::add_affinity(metadata, spec, name.as_deref());
+    Some(key.sibling(&name?))
+}
+
+fn grace_ms(spec: &kinds::TaskSpec) -> Option<u64> {
+    Some(spec.kill_policy.as_ref()?.grace_period?.ms())
+}
+
+fn started_ms(status: &kinds::TaskStatus, now_ms: u64) -> u64 {
+    let started = status.started_at.as_ref().or(status.bound_at.as_ref());
+    started.map_or(now_ms, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms))
 }
 
 impl Cacheable for CachedTask {
@@ -157,16 +178,16 @@ impl Cacheable for CachedTask {
         spec.revocable |= status.has_revocable_cpus() && status.state.is_active();
         let bound_resources = bound_resources(&spec, &status);
         let retry_at_ms = lifecycle::should_retry(&spec, &status, now_ms);
+        let group = join_group(&key, &mut kind.metadata, &mut spec);
         let labels = kind.metadata.labels.take().unwrap_or_default();
         let shape = Arc::new(shape(&key, &mut spec, resources));
-        let group = group_name(&spec).map(|group| key.sibling(&group));
-        let mesos = spec.mesos.as_ref().map(|_| mesos_ack_state(&status));
-        let started = status.started_at.as_ref().or(status.bound_at.as_ref());
+
         let reserved = reserved_parts(status.process.iter().flat_map(|run| &run.reserved));
         let reservation = spec.reservation.as_deref().filter(|_| reserved.is_empty());
         Self {
             max_run_ms: spec.max_run_time.map(Span::ms),
-            started_ms: started.map_or(now_ms, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms)),
+            started_ms: started_ms(&status, now_ms),
+            mesos: spec.mesos.as_ref().map(|_| mesos_ack_state(&status)),
             is_service: is_service(&spec),
             pod: spec.pod.as_deref().map(pod_settings),
             never_preempts: spec.pod.as_ref().is_some_and(|pod| pod.never_preempts),
@@ -179,6 +200,8 @@ impl Cacheable for CachedTask {
             outdated: idle && lifecycle::is_outdated(&spec, &status),
             retry_at_ms,
             unreachable_timeout: lifecycle::UnreachableTimeout::from_spec(&spec),
+            waits_for_agent: spec.unreachable.as_ref().is_some_and(|it| it.wait),
+            grace_ms: grace_ms(&spec),
             retry_base_attempt: lifecycle::retry_count_start(&status),
             capped_backoff_end_ms: lifecycle::overlong_backoff(&spec, &status, now_ms),
             meta: meta(&kind.metadata).without_owners_if(spec.pod.is_some()),
@@ -200,7 +223,6 @@ impl Cacheable for CachedTask {
             reservation: reservation.and_then(ObjectKey::parse),
             reserved,
             pool: spec.pool.map(Into::into),
-            mesos,
             state: status.state,
             attempt: status.attempt,
             not_before_ms: status

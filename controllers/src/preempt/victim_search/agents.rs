@@ -8,8 +8,8 @@ use super::{PlanDraft, Victim, VictimSearch};
 use crate::ledger::{AgentAccount, ChargeOwner, is_within};
 use crate::model::{CachedAgent, CachedTask, ObjectName, sum_scalars};
 use crate::placement::{
-    ColocatedRequest, PackingResult, PackingSlot, PlacementRequest, check_fit, check_suitability,
-    choose, pack,
+    ColocatedRequest, GangTopology, PackingResult, PackingSlot, PlacementRequest, check_fit,
+    check_suitability, choose, pack_anywhere,
 };
 use crate::preempt::candidate::{EvictionCost, VictimGroup};
 use crate::select::is_critical_daemon;
@@ -24,9 +24,30 @@ const TASKS_MAX: usize = 1_024;
 /// Maximum number of agents on which a gang is packed.
 const PACKED_AGENTS_MAX: usize = 512;
 
+/// Maximum number of domains whose victims are compared.
+const DOMAINS_MAX: usize = 16;
+
 impl<'a> VictimSearch<'a> {
     /// Adds an agent for each member to the draft, with the victims that make it fit there.
     pub(super) fn free_agents(
+        &self,
+        start: &PlanDraft<'a>,
+        members: &[ColocatedRequest<'_>],
+    ) -> Option<PlanDraft<'a>> {
+        let Some(topology) = GangTopology::of(members) else {
+            return self.free_in_domain(start, members);
+        };
+        let slots = self.emptied_slots(start, members, usize::MAX);
+        let domains = topology.domains(members, &slots);
+        let domains =
+            domains.filter(|(_, slots)| pack_anywhere(members, slots) != PackingResult::Impossible);
+        let drafts = domains.filter_map(|(domain, _)| {
+            self.free_in_domain(start, &topology.confine(members, domain))
+        });
+        drafts.take(DOMAINS_MAX).min_by_key(PlanDraft::cost)
+    }
+
+    fn free_in_domain(
         &self,
         start: &PlanDraft<'a>,
         members: &[ColocatedRequest<'_>],
@@ -122,6 +143,10 @@ impl<'a> VictimSearch<'a> {
         let leaving: BTreeSet<&ObjectName> = leaving.filter(|_| self.budgets.is_some()).collect();
         let offered = self.offers.iter().map(|offer| &offer.target.agent);
         let least_loaded = self.ledger.by_load().map(|(_, agent)| agent);
+        let least_loaded = least_loaded.filter(|name| {
+            let domain = request.domain.zip(self.cache.agents.get(*name));
+            domain.is_none_or(|(domain, agent)| domain.contains(agent))
+        });
         let least_loaded = least_loaded.take(if draft.agents.is_empty() {
             0
         } else {
@@ -199,6 +224,22 @@ impl<'a> VictimSearch<'a> {
         if members.len() < 2 {
             return None;
         }
+        match pack_anywhere(
+            members,
+            &self.emptied_slots(draft, members, PACKED_AGENTS_MAX),
+        ) {
+            PackingResult::Packed(agents) => Some(agents.into_iter().cloned().collect()),
+            PackingResult::Impossible | PackingResult::Undecided => None,
+        }
+    }
+
+    /// Returns what the `count` least loaded agents would have free without their eligible victims.
+    fn emptied_slots(
+        &self,
+        draft: &PlanDraft<'a>,
+        members: &[ColocatedRequest<'_>],
+        count: usize,
+    ) -> Vec<PackingSlot<'a>> {
         let slots = self.ledger.by_load().filter_map(|(_, name)| {
             let (agent, account) = (self.cache.agents.get(name)?, self.account(draft, name)?);
             let groups = self.groups_on(draft, name, &self.shortage(&account, &self.policy.total));
@@ -207,15 +248,12 @@ impl<'a> VictimSearch<'a> {
                 .flat_map(|group| &group.tasks)
                 .map(|task| &***task);
             let account = account.without_tasks(tasks.filter(|task| is_on(task, name)));
-            PackingSlot::new(name, self.usable(&account), members, |member| {
+            PackingSlot::new(agent, self.usable(&account), members, |member| {
                 let request = member.placement(self.cache, self.policy.pool, &self.bypass);
                 check_fit(self.cache, agent, &account, &request, self.now_ms).is_ok()
             })
         });
-        match pack(members, &slots.take(PACKED_AGENTS_MAX).collect::<Vec<_>>()) {
-            PackingResult::Packed(agents) => Some(agents.into_iter().cloned().collect()),
-            PackingResult::Impossible | PackingResult::Undecided => None,
-        }
+        slots.take(count).collect()
     }
 
     fn groups_on(

@@ -14,6 +14,12 @@ use crate::select::stays_during_drain;
 /// A task that still runs this long after its eviction is reported as slow.
 const SLOW_EVICTION_MS: u64 = 30_000;
 
+/// The time for an eviction to reach the agent, and for the task's end to be reported.
+const NOTICE_MARGIN_MS: u64 = 5_000;
+
+/// The grace period that is allowed for if the spec has none. A Mesos executor may have its own.
+const NOTICE_GRACE_MS: u64 = 30_000;
+
 /// The drain decision for one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum DrainDecision {
@@ -86,11 +92,16 @@ pub(super) fn decide(
         taints::first_eviction(cache, task, &agent.taints, HoldScope::Cluster, now_ms),
     );
     let tainted = taint.filter(|(at_ms, _)| *at_ms <= now_ms);
-    if drain.is_none() && tainted.is_none() {
+    let is_ending = notice_ms(task, agent).is_some_and(|at_ms| at_ms <= now_ms);
+    if drain.is_none() && tainted.is_none() && !is_ending {
         return DrainDecision::Keep(taint.map(|(at_ms, _)| at_ms));
     }
     if task.is_stopping() {
         return DrainDecision::Blocked(DrainBlocker::Stopping(evicted_at_ms(task)));
+    }
+    if let Some(ends_ms) = agent.ends_ms().filter(|_| is_ending) {
+        let at = crate::ops::format_time(ends_ms);
+        return DrainDecision::Evict(format!("the host of agent {} ends at {at}", agent.name));
     }
     if agent.phase == AgentPhase::Unreachable {
         return DrainDecision::Blocked(DrainBlocker::Unreachable);
@@ -112,6 +123,16 @@ pub(super) fn decide(
     let reason = drain.and_then(|drain| drain.reason.as_deref());
     let reason = reason.map_or(String::new(), |reason| format!(": {reason}"));
     DrainDecision::Evict(format!("agent {} is drained{reason}", agent.name))
+}
+
+/// Returns when the task must be evicted to have its grace period before its host ends.
+pub(super) fn notice_ms(task: &CachedTask, agent: &CachedAgent) -> Option<u64> {
+    let grace_ms = task.grace_ms.unwrap_or(NOTICE_GRACE_MS);
+    Some(
+        agent
+            .ends_ms()?
+            .saturating_sub(grace_ms.saturating_add(NOTICE_MARGIN_MS)),
+    )
 }
 
 /// Returns the time at which the controllers evicted the task's current run, or `None` if they did

@@ -1,6 +1,7 @@
 //! Builds the writes that make a group's tasks match its spec.
 
 use manifests::bundle::TransactionOperation;
+use manifests::kinds::PodGang;
 use manifests::kinds::group::MEMBER_SUBRESOURCE;
 use manifests::kinds::{API_VERSION, MemberStatus};
 use serde_json::json;
@@ -110,7 +111,7 @@ fn create_task(group: &CachedGroup, member: &MemberDiff<'_>) -> TransactionOpera
     spec.insert("framework".to_owned(), json!(group.spec.framework));
     spec.insert("group".to_owned(), json!(&*group.key.name));
     let key = &member.key;
-    let body = json!({
+    let mut body = json!({
         "apiVersion": API_VERSION,
         "kind": "Task",
         "metadata": {
@@ -128,6 +129,15 @@ fn create_task(group: &CachedGroup, member: &MemberDiff<'_>) -> TransactionOpera
         },
         "spec": spec,
     });
+    let topology = group.spec.topology.clone().unwrap_or_default();
+    for (annotation, attribute) in [
+        (PodGang::REQUIRED_TOPOLOGY_ANNOTATION, topology.required),
+        (PodGang::PREFERRED_TOPOLOGY_ANNOTATION, topology.preferred),
+    ] {
+        if let Some(attribute) = attribute {
+            body["metadata"]["annotations"][annotation] = attribute.into();
+        }
+    }
     ops::create("tasks", key, body)
 }
 

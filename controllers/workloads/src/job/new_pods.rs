@@ -6,7 +6,7 @@ use manifests::kinds::PodGang;
 use manifests::workload::set_completion_index;
 
 use super::backoff::{FAILURES_KEY, IGNORED_KEY};
-use super::failure_policy::{FailureAction, failure_action};
+use super::failure_policy::FailureAction;
 use super::indexes::annotated_number;
 use super::progress::JobProgress;
 use super::tracking::{FINALIZER, is_tracked};
@@ -42,6 +42,17 @@ pub(super) fn new_pod(
         annotate(&mut pod, PodGang::NAME_ANNOTATION, job.uid().to_owned());
         annotate(&mut pod, PodGang::SIZE_ANNOTATION, size.to_string());
     }
+    for key in [
+        PodGang::REQUIRED_TOPOLOGY_ANNOTATION,
+        PodGang::PREFERRED_TOPOLOGY_ANNOTATION,
+    ] {
+        if let Some(value) = job
+            .annotation(key)
+            .filter(|_| pod.annotation(key).is_none())
+        {
+            annotate(&mut pod, key, value.to_owned());
+        }
+    }
     pod
 }
 
@@ -58,7 +69,7 @@ fn set_failure_counts(pod: &mut Pod, progress: &JobProgress<'_>, index: i32) {
     let last = progress.retried.get(&index);
     let count = |key: &str, of_ignored: bool| {
         last.map_or(0, |last| {
-            let is_ignored = failure_action(progress.spec, last) == FailureAction::Ignore;
+            let is_ignored = progress.failure_action(last) == FailureAction::Ignore;
             let before = annotated_number(last, key).unwrap_or(0);
             before.saturating_add((is_ignored == of_ignored).into())
         })

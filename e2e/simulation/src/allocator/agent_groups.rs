@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::fields::CommandFields;
 use super::placement_rules::taints;
 use super::problem::ScenarioProblem;
+use super::script::parse_unix_time;
 use super::server::{ScenarioServer, key_of};
 
 pub(super) fn agent_group(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
@@ -15,6 +16,13 @@ pub(super) fn agent_group(from: &mut CommandFields<'_>) -> Result<Value, Scenari
     if resources["mem"].is_null() {
         resources["mem"] = "8Gi".into();
     }
+    let pools = from
+        .text("pools")
+        .into_iter()
+        .flat_map(|all| all.split(','));
+    let startup = from
+        .text("startup")
+        .map(|key| json!({"key": key, "effect": "NoSchedule"}));
     Ok(json!({
         "min": from.number("min", 0_u32)?,
         "max": from.number("max", 10_u32)?,
@@ -22,7 +30,14 @@ pub(super) fn agent_group(from: &mut CommandFields<'_>) -> Result<Value, Scenari
         "startTimeout": from.text("timeout"),
         "priority": from.number("priority", 0)?,
         "borrowed": from.flag("borrowed"),
-        "template": {"resources": resources, "taints": taints(from), "attributes": from.take_remaining()},
+        "pools": pools.collect::<Vec<_>>(),
+        "consolidateAfter": from.text("consolidate"),
+        "template": {
+            "resources": resources,
+            "taints": taints(from),
+            "startupTaints": startup.as_slice(),
+            "attributes": from.take_remaining(),
+        },
     }))
 }
 
@@ -32,15 +47,19 @@ pub struct ProvisionCommand {
     group: String,
     registers: bool,
     fails: bool,
+    untaints: bool,
+    ends_at: Option<String>,
 }
 
 impl ProvisionCommand {
-    pub(super) fn new(group: &str, from: &mut CommandFields<'_>) -> Self {
-        Self {
+    pub(super) fn new(group: &str, from: &mut CommandFields<'_>) -> Result<Self, ScenarioProblem> {
+        Ok(Self {
             group: group.to_owned(),
             registers: from.flag("ready"),
             fails: from.flag("fail"),
-        }
+            untaints: from.flag("untaint"),
+            ends_at: from.text("ends").map(parse_unix_time).transpose()?,
+        })
     }
 
     pub(super) fn apply(&self, server: &mut ScenarioServer) -> Result<(), WriteRejection> {
@@ -51,7 +70,7 @@ impl ProvisionCommand {
             &json!({"status": {"provisioner": lease}}),
         )?;
         let members: Vec<_> = members(server, &self.group).cloned().collect();
-        for agent in members {
+        for (at, agent) in members.into_iter().enumerate() {
             let patch = match agent["status"].is_null() {
                 _ if !agent["metadata"]["deletionTimestamp"].is_null() => {
                     json!({"metadata": {"finalizers": []}})
@@ -60,6 +79,10 @@ impl ProvisionCommand {
                     json!({"status": {"provisioning": {"state": "Failed", "message": "sold out"}}})
                 }
                 true if self.registers => registration(&agent),
+                false if self.untaints => json!({"spec": {"taints": []}}),
+                false if self.ends_at.is_some() && at == 0 => {
+                    json!({"status": {"provisioning": {"state": "Started", "endsAt": self.ends_at}}})
+                }
                 _ => continue,
             };
             server.patch("agents", &key_of(&agent), &patch)?;

@@ -1,13 +1,16 @@
 //! Histories of AgentGroups: the controllers and real provisioners, against a site whose hosts,
-//! commands and requests fail at random (`site.rs`).
+//! commands and requests fail at random (`site.rs`). Hosts vanish, get notices and fail their tasks, groups
+//! have no stock, and the servers have outages.
 //!
 //! A history has three phases: random work with faults, steady demand, and no demand. It checks that
 //!
 //! 1. no group ever has more Agents or hosts than its maximum, and no host is started twice;
-//! 2. no agent is deleted or stopped while it has work, unless its host has ended;
+//! 2. no agent is deleted or stopped while it has work, unless its host has ended or is long silent;
 //! 3. under steady demand the groups come to rest, and no task waits that a group could serve;
-//! 4. without demand each group returns to its minimum, and each host has an Agent.
+//! 4. every task that could run finishes;
+//! 5. each group then returns to its minimum, whatever still waits, and each host has an Agent.
 
+mod progress;
 mod site;
 
 use std::collections::BTreeSet;
@@ -18,7 +21,7 @@ use serde_json::{Value, json};
 
 pub use self::site::SiteCounts;
 use self::site::{SimulatedGroup, SimulatedSite};
-use super::agent_groups::members;
+
 use super::random::run_line;
 use super::rng::ScenarioRng;
 use super::server::{key_of, state};
@@ -36,6 +39,9 @@ const REST_MS: u64 = 45_000;
 /// A phase fails if it has not come to rest within this time, which covers the longest backoff.
 const PHASE_MS_MAX: u64 = 900_000;
 
+/// How long tasks wait for an unreachable agent.
+const REPLACE_MS: u64 = 40_000;
+
 type HistoryResult<T = ()> = Result<T, String>;
 
 struct ElasticHistory {
@@ -44,6 +50,8 @@ struct ElasticHistory {
     rng: ScenarioRng,
     /// The number of actions so far, which makes names unique.
     actions: u64,
+    /// The CPUs to which the pool `limited` is limited.
+    limit: u64,
     /// The agents that Reservations had after the last tick.
     reserved: BTreeSet<String>,
     log: Vec<String>,
@@ -65,6 +73,7 @@ pub fn run_history(seed: u64) -> HistoryResult<SiteCounts> {
         site: SimulatedSite::new(!seed),
         rng: ScenarioRng(seed),
         actions: 0,
+        limit: 0,
         reserved: BTreeSet::new(),
         log: Vec::new(),
     };
@@ -106,6 +115,7 @@ impl ElasticHistory {
         }
         self.reserved.clear();
         self.come_to_rest(1, "no demand")?;
+        self.check_finished()?;
         self.site.check_minimum(&self.simulation.server)
     }
 
@@ -119,49 +129,68 @@ impl ElasticHistory {
         let (placement, limit) = (self.rng.pick("Pack|Spread"), self.rng.between(2, 6));
         self.line(&format!("pool open placement={placement} preempts"))?;
         self.line(&format!("pool limited limits=cpus:{limit}"))?;
+        self.limit = limit;
         self.line("framework f pool=open")?;
         self.line("framework g pool=limited")?;
         if self.rng.one_in(2) {
-            self.line("agent fixed cpus=2 mem=8Gi")?;
+            self.line("agent fixed cpus=2 mem=8Gi zone=a")?;
         }
         if self.rng.one_in(5) {
             let wants = self.rng.pick("|wants=cpus:2 count=2");
             self.line("pool external")?;
             self.line(&format!("framework e pool=external external {wants}"))?;
         }
-        for name in ["x", "y"]
+        let count = self.rng.one_of(&[1, 1, 2, 2, 3]);
+        ["x", "y", "z"]
             .into_iter()
-            .take(1 + usize::from(self.rng.one_in(3)))
-        {
-            let (cpus, min, idle) = (
-                self.rng.between(2, 4),
-                self.rng.one_of(&[0, 0, 0, 1]),
-                self.rng.between(2, 12),
-            );
-            let (max, is_borrowed) = (self.rng.between(1, 5), self.rng.one_in(3));
-            let borrowed = if is_borrowed { "borrowed" } else { "" };
-            self.line(&format!("agentgroup {name} cpus={cpus} min={min} max={max} idle={idle}s timeout=20s {borrowed}"))?;
-            let provisioners = 1 + usize::from(self.rng.one_in(4));
-            self.site.add_group(
-                name,
-                SimulatedGroup {
-                    cpus,
-                    min,
-                    max,
-                    is_borrowed,
-                },
-                provisioners,
-            );
-        }
-        Ok(())
+            .take(count)
+            .try_for_each(|name| self.add_group(name))
     }
 
-    /// Adds work, or changes the leader.
+    fn add_group(&mut self, name: &'static str) -> HistoryResult {
+        let rng = &mut self.rng;
+        let is_borrowed = rng.one_in(4);
+        let group = SimulatedGroup {
+            cpus: rng.between(2, 4),
+            min: rng.one_of(&[0, 0, 0, 1]),
+            max: rng.between(1, 5),
+            zone: rng.one_of(&["a", "b"]),
+            is_borrowed,
+            has_status: !is_borrowed && rng.one_in(2),
+            sold_out_until_ms: self.simulation.now_ms()
+                + rng.one_of(&[0, 0, 0, 0, 40_000, 120_000]),
+        };
+        let SimulatedGroup {
+            cpus,
+            min,
+            max,
+            zone,
+            ..
+        } = group;
+        let idle = rng.between(2, 12);
+        let consolidates = rng.pick("|||consolidate=5s");
+        let borrowed = if is_borrowed { "borrowed" } else { "" };
+        self.site
+            .add_group(name, group, 1 + usize::from(rng.one_in(4)));
+        self.line(&format!("agentgroup {name} cpus={cpus} min={min} max={max} idle={idle}s timeout=20s zone={zone} {borrowed} {consolidates}"))
+    }
+
+    /// Adds work, changes the leader, or stops the servers for a while.
     fn act(&mut self) -> HistoryResult {
         self.actions += 1;
+        if self.rng.one_in(25) {
+            let ms = self.rng.one_of(&[6_000, 30_000, 400_000]);
+            self.log.push(format!(
+                "{} no servers for {ms} ms",
+                self.simulation.now_ms()
+            ));
+            self.simulation.stop_servers(ms);
+            self.site.counts.faults += 1;
+            return self.line("beat fixed");
+        }
         let (n, rng) = (self.actions, &mut self.rng);
         let common = format!(
-            "cpus={} {} restart=OnFailure",
+            "cpus={} {} restart=OnFailure replace={REPLACE_MS}ms",
             rng.one_of(&[1, 1, 2, 3, 9]),
             rng.pick("|tolerates=stoa.dev/borrowed")
         );
@@ -173,9 +202,10 @@ impl ElasticHistory {
             ),
             5 | 6 => format!("task t{n} count={} framework=g {common}", rng.between(1, 4)),
             7 | 8 => format!(
-                "group j{n} size={} framework=f cpus={}",
+                "group j{n} size={} framework=f cpus={} restart=OnFailure replace={REPLACE_MS}ms {}",
                 rng.between(2, 4),
-                rng.between(1, 2)
+                rng.between(1, 2),
+                rng.pick("|in=zone|in=zone|prefers=zone")
             ),
             9 => format!(
                 "reservation r{n} pool=limited count={} cpus=1",
@@ -223,11 +253,9 @@ impl ElasticHistory {
         let server = &mut self.simulation.server;
         let mut reports = Vec::new();
         for task in server.all("tasks").filter(|task| state(task).is_active()) {
+            let agent = task["spec"]["agent"].as_str().unwrap_or_default();
             let status = match state(task) == TaskState::Running {
-                _ if !self
-                    .site
-                    .is_working(task["spec"]["agent"].as_str().unwrap_or_default()) =>
-                {
+                _ if !self.site.is_working(agent) => {
                     continue;
                 }
                 _ if task["spec"]["killed"] == true => {
@@ -236,6 +264,7 @@ impl ElasticHistory {
                 _ if task["status"]["process"]["digest"] == manifests::lifecycle::EVICTED => {
                     json!({"state": "Killed", "reason": "SpecChanged"})
                 }
+                true if self.site.is_broken(agent) => json!({"state": "Failed"}),
                 true if self.rng.one_in(ends) => json!({"state": "Finished"}),
                 true => continue,
                 false => json!({"state": "Running"}),
@@ -302,8 +331,12 @@ impl ElasticHistory {
                     || until > Some(controllers::ops::format_time(server.now_ms))
                     || status["reason"] == "NoProvisioner"
             };
+            let now = controllers::ops::format_time(server.now_ms);
+            let is_backing_off = |task: &Value| task["status"]["notBefore"].as_str() > Some(&now);
             let is_busy = before != (self.site.counts, server.all("agents").count())
                 || server.all("agentgroups").any(is_changing)
+                || self.site.has_notice()
+                || server.all("tasks").any(is_backing_off)
                 || ends == 1 && server.all("tasks").any(|task| state(task).is_active());
             quiet_ms = if is_busy { 0 } else { quiet_ms + TICK_MS };
             if quiet_ms >= REST_MS {
@@ -320,37 +353,5 @@ impl ElasticHistory {
             "the groups do not come to rest with {phase}: {}",
             groups.join(", ")
         ))
-    }
-
-    /// Checks that no single task of the pool without a limit waits for a group that could grow.
-    fn check_served(&self) -> HistoryResult {
-        let server = &self.simulation.server;
-        let waiting = server
-            .all("tasks")
-            .filter(|task| state(task) == TaskState::Pending && task["spec"]["framework"] == "f");
-        for task in waiting
-            .filter(|task| task["spec"]["group"].is_null() && task["status"]["notBefore"].is_null())
-        {
-            let cpus = task["spec"]["resources"]["cpus"]
-                .as_str()
-                .and_then(|text| text.parse().ok())
-                .unwrap_or(0);
-            let has_opted_in = task["spec"]["tolerations"]
-                .as_array()
-                .is_some_and(|all| !all.is_empty());
-            for (name, group) in self.site.groups() {
-                if cpus <= group.cpus
-                    && (has_opted_in || !group.is_borrowed)
-                    && (members(server, name).count() as u64) < group.max
-                {
-                    return Err(format!(
-                        "task {} waits although group {name} could grow: {}",
-                        key_of(task),
-                        task["status"]["waiting"]
-                    ));
-                }
-            }
-        }
-        Ok(())
     }
 }

@@ -16,6 +16,7 @@ mod pairs;
 mod placement;
 mod report;
 mod requests;
+mod topology;
 mod why;
 
 use std::fmt;
@@ -27,7 +28,7 @@ pub use report::PromiseReport;
 
 type PromiseCheck = fn(&mut PromiseCluster, &mut ScenarioRng) -> PromiseResult;
 
-const PROMISES: [(&str, PromiseCheck); 14] = [
+const PROMISES: [(&str, PromiseCheck); 15] = [
     ("a guarantee comes back", guarantees::comes_back),
     (
         "a guarantee takes no more than itself",
@@ -48,6 +49,7 @@ const PROMISES: [(&str, PromiseCheck); 14] = [
     ),
     ("no task starves", fairness::no_task_starves),
     ("what fits is placed", gangs::fitting_gang_is_placed),
+    ("a gang finds its rack", topology::gang_finds_its_rack),
     (
         "a victim is evicted and returns as a whole",
         gangs::gang_stays_whole,

@@ -7,8 +7,9 @@
 //! | `agent NAME cpus= mem= cordoned full phase= cluster= block= rack=r1` | writes an agent; `full` is disk pressure; `cluster` is the cluster it reported its runs to, `1` being the current one; other fields are attributes |
 //! | `agent NAME drain deadline=1h away=1010..1060 taint=gpu:NoExecute reserve=POOL:cpus:2 can=Images` | an agent with a drain, a maintenance window (Unix seconds; scenarios start at 1000), a taint, a static reservation, or only these abilities |
 //! | `agent NAME idle=2`, `pool NAME revocable` | an agent that reports requested and idle CPUs, and a pool whose tasks may use them |
-//! | `agentgroup NAME cpus= mem= min= max= idle=10s timeout=1m priority= borrowed taint= rack=r1` | writes an AgentGroup |
+//! | `agentgroup NAME cpus= mem= min= max= idle=10s timeout=1m priority= borrowed taint= startup=TAINT pools=a,b consolidate=1m rack=r1` | writes an AgentGroup |
 //! | `provision GROUP`, `provision GROUP ready`, `provision GROUP fail` | its provisioner renews its lease and stops the deleted hosts; the starting ones register, or fail |
+//! | `provision GROUP untaint`, `provision GROUP ends=1120` | its agents lose their taints; its first host gets a notice |
 //! | `framework NAME pool= policy= external pools=a,b suppressed suppress=a revived=1 total=cpus:2 timeout=5s shared` | writes a framework |
 //! | `framework NAME pool= external mesos=GPU_RESOURCES failover=10s` | a Mesos framework with these capabilities |
 //! | `framework NAME external wants=cpus:2 requests=cpus:2 count=3 minimum=cpus:2 tolerates=gpu` | declared or requested tasks, the minimum offer for its first pool, and a toleration. A pool takes `wants` and `tolerates` too |
@@ -18,7 +19,7 @@
 //! | `task NAME label=app:db near=app:db apart=app:db@rack spread=rack:1 tolerates=gpu image=app` | placement rules: affinity, anti-affinity, spread and tolerations; without `@`, the topology key is the agent; `everywhere` applies `apart` to all namespaces |
 //! | `task NAME near=app:db within=team:a namespaces=a,b match=tier mismatch=tier` | the `namespaceSelector`, `namespaces`, `matchLabelKeys` and `mismatchLabelKeys` of `near` or `apart` |
 //! | `task NAME spread=rack:1 taints=Honor affinity=Ignore domains=3` | the `nodeTaintsPolicy`, `nodeAffinityPolicy` and `minDomains` of `spread` |
-//! | `group NAME framework= size= same cpus= last=4` | writes a task group; `same` puts all members on one agent; `last` is the CPUs of the last member |
+//! | `group NAME framework= size= same cpus= last=4 in=zone prefers=rack` | writes a task group; `same` puts all members on one agent; `last` is the CPUs of the last member; `in` and `prefers` are its topology |
 //! | `reservation NAME pool= count= exclusive drain from= expires=1060 select=rack:r1 cpus=` | writes a reservation |
 //! | `volume NAME agent= pool= size=1Gi` | writes a volume |
 //! | `pool NAME preempts fair lend defrag halflife=1h` | enables preemption by priority or down to fair shares, lending of the guarantee, or defragmentation; sets the half-life of past usage |
@@ -53,6 +54,7 @@ use super::mesos::MesosSimEvent;
 use super::placement_rules::{placement_rules, taints};
 use super::pools::{framework, namespace, pool, volume};
 use super::problem::{Error, ScenarioProblem};
+use super::task_groups::group;
 use super::view::ShowView;
 
 /// Default namespace for names without a `NAMESPACE/` prefix.
@@ -142,7 +144,7 @@ fn command(
         "pool" => write("resourcepools", "ResourcePool", name, &pool(from)?),
         "agent" => agent(name, from)?,
         "agentgroup" => write("agentgroups", "AgentGroup", name, &agent_group(from)?),
-        "provision" => ScenarioCommand::Provision(ProvisionCommand::new(name, from)),
+        "provision" => ScenarioCommand::Provision(ProvisionCommand::new(name, from)?),
         "framework" => write("frameworks", "Framework", name, &framework(from)?),
         "task" => tasks(name, from)?,
         "group" => write("taskgroups", "TaskGroup", name, &group(from)?),
@@ -277,7 +279,7 @@ fn maintenance_window(text: &str) -> Result<Value, ScenarioProblem> {
 }
 
 /// Converts Unix seconds to an RFC 3339 time.
-fn parse_unix_time(text: &str) -> Result<String, ScenarioProblem> {
+pub(super) fn parse_unix_time(text: &str) -> Result<String, ScenarioProblem> {
     let seconds: u64 = parse_number(text)?;
     Ok(ops::format_time(seconds.saturating_mul(1_000)))
 }
@@ -292,7 +294,7 @@ fn static_reservation(text: &str) -> Result<Value, ScenarioProblem> {
     Ok(json!({ "pool": pool, "resources": resources }))
 }
 
-fn task(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
+pub(super) fn task(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
     let constraint = from.text("constraint").map(constraint).transpose()?;
     let unreachable = from.text("replace").map(|after| match after {
         "never" => json!({ "wait": true }),
@@ -345,28 +347,6 @@ fn tasks(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, Sc
         resource: "tasks",
         objects: names.iter().map(one).collect(),
     })
-}
-
-fn group(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
-    let size: u32 = parse_number(from.required("size")?)?;
-    let placement = if from.flag("same") {
-        "SameAgent"
-    } else {
-        "Spread"
-    };
-    let (last, member) = (from.text("last"), task(from)?);
-    let members = (1..=size).map(|n| {
-        let mut spec = member.clone();
-        if let Some(cpus) = last.filter(|_| n == size) {
-            spec["resources"]["cpus"] = cpus.into();
-        }
-        json!({ "name": n.to_string(), "spec": spec })
-    });
-    Ok(json!({
-        "framework": member["framework"],
-        "placement": placement,
-        "tasks": members.collect::<Vec<_>>(),
-    }))
 }
 
 fn reservation(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {

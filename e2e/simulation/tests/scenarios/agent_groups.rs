@@ -7,7 +7,7 @@ const POOL: &str = "pool p
 
 /// Runs the lines with a provisioned group `g`, and shows its size.
 #[track_caller]
-fn check_size(group: &str, lines: &str, expected: &str) {
+pub(crate) fn check_size(group: &str, lines: &str, expected: &str) {
     let size = "show status kind=agentgroups name=g fields=agents";
     check(
         &format!(
@@ -26,6 +26,11 @@ fn waiting_work_starts_the_agents_that_it_needs() {
         ("task t count=50 framework=f cpus=1", "4"),
         ("task t count=3 framework=f cpus=1 label=a:b apart=a:b", "3"),
         ("group j size=3 framework=f cpus=2", "2"),
+        ("group j size=2 framework=f cpus=2 in=agent", "1"),
+        (
+            "task t framework=f cpus=1 constraint=kubernetes.io/arch:amd64,arm64",
+            "1",
+        ),
         ("reservation r pool=p count=3 cpus=1", "3"),
         ("framework e pool=p external wants=cpus:2 count=5", "3"),
         ("agent n1 cpus=4\ntask t count=5 framework=f cpus=1", "1"),
@@ -45,6 +50,10 @@ fn work_that_would_not_run_there_starts_nothing() {
         "task t framework=f cpus=1 gpus=1",
         "task t framework=f cpus=1 constraint=rack:r2",
         "group j size=9 framework=f cpus=2",
+        "group j size=2 framework=f cpus=1 in=zone",
+        "task t framework=f cpus=1 revocable",
+        "agentgroup g cpus=4 pools=q,p.child\ntask t framework=f cpus=1",
+        "task t framework=f cpus=1 constraint=kubernetes.io/arch:s390x",
         "pool p limits=cpus:3\ngroup j size=4 framework=f cpus=1",
         "agentgroup g cpus=4 taint=gpu\ntask t framework=f cpus=1",
     ] {
@@ -159,4 +168,138 @@ fn an_idle_agent_of_an_older_template_is_replaced_despite_the_minimum() {
          show why",
         "t: 1 agent of group g is starting",
     );
+}
+
+#[test]
+fn groups_without_stock_do_not_take_turns() {
+    let round = "provision g\nprovision h\nprovision i\npass 20000\n";
+    check_size(
+        "cpus=1 priority=2 timeout=1m",
+        &format!(
+            "agentgroup h cpus=1 priority=1 timeout=1m
+             agentgroup i cpus=1
+             task t framework=f cpus=1
+             {}
+             show why",
+            round.repeat(8)
+        ),
+        "t: 1 agent of group i is starting",
+    );
+}
+
+#[test]
+fn an_agent_with_a_startup_taint_is_still_starting() {
+    let start = "task t framework=f cpus=1\npass 1000\nprovision g ready\npass 3000";
+    let status = "show status kind=agentgroups name=g fields=agents,ready,reason";
+    check_size(
+        "cpus=1 startup=cni",
+        &format!("{start}\n{status}\nprovision g untaint\npass 1000\n{status}\nshow shares"),
+        "1 0 \"Ready\"\n1 1 \"Ready\"\nf 1",
+    );
+    check_size(
+        "cpus=1 startup=cni timeout=5s",
+        &format!("{start}\npass 4000\n{status}"),
+        "1 0 \"StartTimedOut\"",
+    );
+}
+
+#[test]
+fn a_startup_taint_that_stays_doubles_the_backoff() {
+    let script = format!(
+        "{POOL}
+         agentgroup g cpus=1 startup=cni timeout=5s
+         task t framework=f cpus=1
+         {}
+         show status kind=agentgroups name=g fields=backoff",
+        "provision g ready\npass 1000\n".repeat(35)
+    );
+    let shown = crate::run(&script).unwrap();
+    assert!(shown.contains(r#""failures":2"#), "{shown}");
+}
+
+#[test]
+fn new_work_goes_to_permanent_agents_and_then_to_the_fullest_host() {
+    check_size(
+        "cpus=4",
+        "task burst count=3 framework=f cpus=4
+         pass 1000
+         provision g ready
+         pass 1000
+         finish burst-1
+         finish burst-2
+         finish burst-3
+         agent n1 cpus=2
+         pass 1000
+         task t count=6 framework=f cpus=1
+         pass 12000
+         provision g
+         pass 1000
+         size?",
+        "1",
+    );
+}
+
+#[test]
+fn consolidation_moves_only_what_restarts_and_is_within_its_budget() {
+    for (task, more, expected) in [
+        ("restart=Always", "", "\"Moved\""),
+        ("restart=Never", "", "null"),
+        (
+            "restart=Always label=app:web",
+            "budget b min=1 select=app:web",
+            "null",
+        ),
+        (
+            "restart=Always",
+            "agentgroup g cpus=4 min=1 consolidate=5s",
+            "null",
+        ),
+        (
+            "restart=Always constraint=stoa.dev/agent-group:g",
+            "",
+            "null",
+        ),
+    ] {
+        let script = format!(
+            "{POOL}
+             agentgroup g cpus=4 consolidate=5s
+             provision g
+             task t framework=f cpus=1 {task}
+             {more}
+             pass 1000
+             provision g ready
+             pass 1000
+             run t
+             agent n1 cpus=4
+             pass 25000
+             show status kind=tasks name=t fields=eviction"
+        );
+        let shown = crate::run(&script).unwrap();
+        assert!(shown.contains(expected), "{task} {more}: {shown}");
+    }
+}
+
+#[test]
+fn consolidation_keeps_a_required_spread() {
+    for (zone, expected) in [("a", "null"), ("b", "\"Moved\"")] {
+        let task = "framework=f cpus=1 restart=Always label=app:web spread=zone:1";
+        let script = format!(
+            "{POOL}
+             agent n1 cpus=1 zone=a
+             task s {task}
+             agentgroup g cpus=4 zone=b consolidate=5s
+             provision g
+             task t {task}
+             pass 1000
+             provision g ready
+             pass 1000
+             run s
+             run t
+             agent n2 cpus=4 zone={zone}
+             pass 25000
+             show status kind=tasks name=t fields=eviction"
+        );
+        let shown = crate::run(&script).unwrap();
+        assert!(shown.contains(expected), "{zone}: {shown}");
+    }
 }

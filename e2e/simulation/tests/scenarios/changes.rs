@@ -330,6 +330,43 @@ const SCENARIOS: &[(&str, &str, &str, &str)] = &[
     ),
     (
         "AgentGroup",
+        "pools",
+        "pool p
+         framework f pool=p
+         agentgroup g cpus=1 pools=q
+         provision g
+         task t framework=f cpus=1
+         pass 1000
+         show status kind=agentgroups name=g fields=agents
+         agentgroup g cpus=1 pools=q,p
+         pass 1000
+         show status kind=agentgroups name=g fields=agents",
+        "0\n1",
+    ),
+    (
+        "AgentGroup",
+        "consolidateAfter",
+        "pool p
+         framework f pool=p
+         agentgroup g cpus=4
+         provision g
+         task t framework=f cpus=1 restart=Always
+         pass 1000
+         provision g ready
+         pass 1000
+         run t
+         agent n1 cpus=4
+         pass 30000
+         show status kind=tasks name=t fields=eviction
+         agentgroup g cpus=4 consolidate=5s
+         pass 15000
+         killed t
+         pass 1000
+         show tasks",
+        "null\nt Staging n1",
+    ),
+    (
+        "AgentGroup",
         "idleAfter",
         "pool p
          framework f pool=p
@@ -1040,6 +1077,8 @@ fn every_other_row_has_a_scenario() {
     let acted = own.filter(|row| ![Effect::Rejected, Effect::NoEffect].contains(&row.waiting));
     // Only the server reads this field, when the pool is written.
     let acted = acted.filter(|row| row.field != "quota.force");
+    // The Job controller has its own test.
+    let acted = acted.filter(|row| row.field != "ignoreDisruptions");
     let missing: Vec<_> = acted.filter(|row| !reported(row)).collect();
     assert!(missing.is_empty(), "no scenario covers {missing:?}");
     for (_, _, script, expected) in SCENARIOS {

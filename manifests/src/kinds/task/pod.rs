@@ -106,6 +106,10 @@ pub struct PodGang {
     pub name: String,
     /// The number of Pods that must be waiting before any is placed.
     pub size: u32,
+    /// Set if the gang is the PodGroup of this name. Its Pods beyond `size` then start and are preempted
+    /// one by one. `size` is 0 while the PodGroup does not exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_group: Option<String>,
 }
 
 impl PodGang {
@@ -115,6 +119,10 @@ impl PodGang {
     pub const NAME_ANNOTATION: &str = "stoa.dev/gang-name";
     /// The annotation of a Pod that sets `size`.
     pub const SIZE_ANNOTATION: &str = "stoa.dev/gang-size";
+    /// The annotation of a gang's Pod or Task that names a label in which all their agents must agree.
+    pub const REQUIRED_TOPOLOGY_ANNOTATION: &str = "stoa.dev/required-topology";
+    /// The same, for a label in which they agree if that is possible.
+    pub const PREFERRED_TOPOLOGY_ANNOTATION: &str = "stoa.dev/preferred-topology";
     /// The largest gang, as for a TaskGroup. One transaction binds all its members.
     pub const SIZE_MAX: u32 = 256;
 }

@@ -57,6 +57,7 @@ pub(crate) fn updated_task_spec(pod: &Pod, old: &TaskSpec) -> TaskSpec {
     }
     if let (Some(new), Some(old)) = (&mut spec.pod, &old.pod) {
         new.runtime_handler.clone_from(&old.runtime_handler);
+        new.gang.clone_from(&old.gang);
         let gate = |own| task::gate(own, &spec.framework);
         new.gated = pod.spec.as_ref().and_then(gate).is_some();
     }

@@ -364,6 +364,9 @@ impl ConditionWriter {
         ) {
             let message = "the Pod has ended because its node went down";
             self.announce(status, "DisruptionTarget", "TerminationByKubelet", message);
+        } else if run.state == TaskState::GoneByOperator && !is_true(status, "DisruptionTarget") {
+            let message = "PodGC: node no longer exists";
+            self.announce(status, "DisruptionTarget", "DeletionByPodGC", message);
         }
     }
 

@@ -16,7 +16,7 @@ use objects::status::{GroupResource, StatusError};
 use serde_json::{Value, json};
 
 use super::derived::mark_task;
-use super::{RemovedObjects, new_metadata, pod_framework, remove};
+use super::{RemovedObjects, new_metadata, pod_framework, pod_group, remove};
 use crate::kinds::pod::pair::{read_task_at, task_key, updated_task_spec};
 use crate::kinds::pod::{DEFAULT_SCHEDULER, status, task};
 use crate::plugins::{pod, workload};
@@ -148,6 +148,7 @@ fn sync_both(
         }
         update_task(&mut task, &pod);
     }
+    is_changed |= pod_group::assign(staged, &pod, &mut task.spec);
     let spec = pod.spec.get_or_insert_default();
     spec.node_name = task.spec.agent.clone().or(spec.node_name.take());
     // A status that a client has written stays until the Task changes, as with a kubelet.

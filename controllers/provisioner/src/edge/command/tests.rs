@@ -34,7 +34,8 @@ async fn a_failure_has_the_last_lines_without_the_token() {
 #[tokio::test]
 #[ignore = "system tier: real deadlines"]
 async fn what_a_command_has_left_running_outlives_the_provisioner() {
-    let mut child = spawn("(sleep 3; echo alive) & sleep 1", Vec::new()).unwrap();
+    let arguments = ["-c", WRAPPER, "sh", "(sleep 3; echo alive) & sleep 1"];
+    let mut child = spawn(&arguments, Vec::new(), Stdio::piped(), Stdio::inherit()).unwrap();
     let mut watchdog = child.stdin.take();
     send_line(watchdog.as_mut(), "2").await;
     assert!(child.wait().await.unwrap().success());
@@ -64,4 +65,17 @@ async fn a_command_is_killed_at_its_deadline_unless_it_is_detached() {
     );
     assert!(killed.unwrap_err().contains("SIGKILL"));
     assert_eq!(finished, Ok(()));
+}
+
+#[tokio::test]
+async fn output_does_not_wait_for_a_process_in_the_background() {
+    let script = "echo running; while echo >&2; do sleep 1; done &";
+    let control = CommandControl::default();
+    let printed = control
+        .within(
+            Duration::from_secs(30),
+            output(script, Vec::new(), &control),
+        )
+        .await;
+    assert_eq!(printed.unwrap(), "running\n");
 }

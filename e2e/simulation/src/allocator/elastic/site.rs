@@ -1,15 +1,17 @@
 //! `SimulatedSite`: hosts, the commands that start and stop them, and the provisioners that run those.
 
+mod faults;
 mod provisioners;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use controllers::model::ObjectKey;
 use manifests::lifecycle::EVICTED;
 use provisioner::{ProvisionAction, ProvisionEvent, Provisioner, ProvisionerSettings};
 use serde_json::Value;
 
-use super::HistoryResult;
+use super::{HistoryResult, REPLACE_MS};
 use crate::allocator::agent_groups::{members, registration};
 use crate::allocator::rng::ScenarioRng;
 use crate::allocator::server::{ScenarioServer, key_of, state};
@@ -32,6 +34,11 @@ pub(super) struct SimulatedGroup {
     pub(super) min: u64,
     pub(super) max: u64,
     pub(super) is_borrowed: bool,
+    pub(super) zone: &'static str,
+    /// Whether its provisioners have a status command.
+    pub(super) has_status: bool,
+    /// Until then, a start creates no host.
+    pub(super) sold_out_until_ms: u64,
 }
 
 #[derive(Debug)]
@@ -40,6 +47,9 @@ struct SiteHost {
     /// When it tries to register, or `None` once it has.
     registers_ms: Option<u64>,
     silent_until_ms: u64,
+    broken_until_ms: u64,
+    /// When its provider takes it away.
+    ends_ms: Option<u64>,
 }
 
 /// A start command that runs.
@@ -78,9 +88,10 @@ pub(super) struct SimulatedSite {
     requests: Vec<(u64, u64, &'static str, ProvisionAction)>,
     hosts: BTreeMap<String, SiteHost>,
     started: BTreeSet<String>,
-    /// The hosts that the lender has taken back.
+    /// The hosts that their provider has taken away.
     ended: BTreeSet<String>,
-    silenced: BTreeSet<String>,
+    /// The last period in which each host was silent.
+    silenced: BTreeMap<String, Range<u64>>,
     lender_cut_until_ms: u64,
     now_ms: u64,
 }
@@ -98,7 +109,7 @@ impl SimulatedSite {
             hosts: BTreeMap::new(),
             started: BTreeSet::new(),
             ended: BTreeSet::new(),
-            silenced: BTreeSet::new(),
+            silenced: BTreeMap::new(),
             lender_cut_until_ms: 0,
             now_ms: 0,
         }
@@ -124,6 +135,7 @@ impl SimulatedSite {
             holder: id.to_string(),
             parallel: self.rng.one_of(&[1, 16]),
             has_lender: self.groups[group].is_borrowed,
+            status_interval_ms: self.groups[group].has_status.then_some(3_000),
         };
         let process = SimulatedProvisioner {
             core: Provisioner::new(settings),
@@ -137,8 +149,21 @@ impl SimulatedSite {
         self.provisioners.insert(id, process);
     }
 
+    /// Whether the host is gone, or was silent for longer than its tasks wait.
     pub(super) fn has_ended(&self, agent: &str) -> bool {
-        self.ended.contains(agent)
+        let silence = self.silenced.get(agent);
+        self.ended.contains(agent) || silence.is_some_and(|it| it.start + REPLACE_MS <= it.end)
+    }
+
+    pub(super) fn is_broken(&self, agent: &str) -> bool {
+        self.hosts
+            .get(agent)
+            .is_some_and(|host| self.now_ms < host.broken_until_ms)
+    }
+
+    /// Whether a host is yet to end.
+    pub(super) fn has_notice(&self) -> bool {
+        self.hosts.values().any(|host| host.ends_ms.is_some())
     }
 
     /// Whether the agent runs its tasks and reports on them.
@@ -163,7 +188,18 @@ impl SimulatedSite {
                 .collect();
             (!agents.is_empty()).then(|| format!("{word} {}", agents.join(",")))
         });
-        lines.collect()
+        let mut lines: Vec<_> = lines.collect();
+        // Holds and timeouts advance with each report.
+        let is_held = server
+            .all("recoverystates")
+            .any(|it| !it["status"]["hold"].is_null());
+        let is_any_lost = server
+            .all("agents")
+            .any(|it| it["status"]["phase"] == "Unreachable");
+        if lines.is_empty() && (is_held || is_any_lost) {
+            lines.push("beat fixed".to_owned());
+        }
+        lines
     }
 
     fn fault(&mut self, one_in: u64) -> bool {
@@ -188,6 +224,7 @@ impl SimulatedSite {
     pub(super) fn tick(&mut self, server: &mut ScenarioServer) -> HistoryResult {
         self.now_ms = server.now_ms;
         self.inject_faults();
+        self.end_hosts();
         self.register_hosts(server);
         loop {
             for id in self.provisioners.keys().copied().collect::<Vec<_>>() {
@@ -212,56 +249,6 @@ impl SimulatedSite {
                 }
             }
         }
-    }
-
-    fn inject_faults(&mut self) {
-        if !self.fault(10) {
-            return;
-        }
-        self.counts.faults += 1;
-        let until_ms = self.now_ms + self.rng.below(30_000);
-        let id = self
-            .rng
-            .one_of(&self.provisioners.keys().copied().collect::<Vec<_>>());
-        let host = self
-            .hosts
-            .keys()
-            .nth(self.rng.below(self.hosts.len() as u64) as usize)
-            .cloned();
-        let what = match (self.rng.below(5), host) {
-            (0, _) => {
-                // Its start commands end with it.
-                let group = self
-                    .provisioners
-                    .remove(&id)
-                    .map_or("", |process| process.group);
-                self.add_provisioner(group, until_ms);
-                format!("a provisioner of {group} is killed")
-            }
-            (1, _) => {
-                self.provisioners
-                    .entry(id)
-                    .and_modify(|process| process.frozen_until_ms = until_ms);
-                "a provisioner is frozen".to_owned()
-            }
-            (2, Some(name)) if self.groups[self.hosts[&name].group].is_borrowed => {
-                self.hosts.remove(&name);
-                self.ended.insert(name.clone());
-                format!("the lender takes {name} back")
-            }
-            (2 | 3, Some(name)) => {
-                self.hosts
-                    .entry(name.clone())
-                    .and_modify(|host| host.silent_until_ms = until_ms);
-                self.silenced.insert(name.clone());
-                format!("{name} is silent")
-            }
-            _ => {
-                self.lender_cut_until_ms = until_ms;
-                "the lender is unreachable".to_owned()
-            }
-        };
-        self.record(&format!("{what} until {until_ms}"));
     }
 
     /// The server admits a host only while its Agent is wanted.
@@ -292,7 +279,7 @@ impl SimulatedSite {
             .filter(|task| task["spec"]["agent"] == agent && state(task).is_active());
         // Nothing else can stop an evicted task on an agent that is unreachable.
         let is_evicted = |task: &&Value| {
-            task["status"]["process"]["digest"] == EVICTED && self.silenced.contains(agent)
+            task["status"]["process"]["digest"] == EVICTED && self.silenced.contains_key(agent)
         };
         match tasks.find(|task| !is_evicted(task) && !self.has_ended(agent)) {
             Some(task) => Err(format!(

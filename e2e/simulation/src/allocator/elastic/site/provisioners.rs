@@ -2,7 +2,7 @@
 
 use controllers::model::ObjectKey;
 use manifests::codec;
-use provisioner::{LentHost, ProvisionAction, ProvisionEvent};
+use provisioner::{HostStatus, LentHost, ProvisionAction, ProvisionEvent};
 use serde_json::Value;
 
 use super::{SimulatedProvisioner, SimulatedSite, SimulatedStart, SiteHost};
@@ -27,6 +27,8 @@ impl SimulatedSite {
                     group: process.group,
                     registers_ms: Some(self.now_ms + boot_ms),
                     silent_until_ms: 0,
+                    broken_until_ms: 0,
+                    ends_ms: None,
                 };
                 self.hosts.insert(name.clone(), host);
             }
@@ -98,7 +100,9 @@ impl SimulatedSite {
                     return Err(format!("host {name} is started twice"));
                 }
                 self.counts.starts += 1;
-                let creates_ms = if self.fault(10) {
+                let creates_ms = if self.fault(10)
+                    || self.now_ms < self.groups[process.group].sold_out_until_ms
+                {
                     u64::MAX
                 } else {
                     self.delayed(25_000)
@@ -171,6 +175,9 @@ impl SimulatedSite {
                         .ok_or_else(|| "failed".to_owned()),
                 )
             }
+            ProvisionAction::Check(name) => {
+                ProvisionEvent::Checked(name.clone(), self.status(&name))
+            }
             ProvisionAction::ListHosts if is_cut => {
                 ProvisionEvent::Listed(Err("no response".to_owned()))
             }
@@ -190,6 +197,15 @@ impl SimulatedSite {
                 return Ok(None);
             }
         }))
+    }
+
+    fn status(&self, name: &str) -> Result<HostStatus, String> {
+        match self.hosts.get(name).map(|host| host.ends_ms) {
+            _ if self.now_ms < self.lender_cut_until_ms => Err("no response".to_owned()),
+            None => Ok(HostStatus::Gone),
+            Some(None) => Ok(HostStatus::Running),
+            Some(Some(ms)) => format!("ending {}", controllers::ops::format_time(ms)).parse(),
+        }
     }
 
     /// Applies a patch and returns the object, unless the request or its response is lost.

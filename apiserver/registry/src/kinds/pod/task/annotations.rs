@@ -1,0 +1,141 @@
+//! Reads and validates the annotations of a Pod that Stoa defines.
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use manifests::duration::Span;
+use manifests::kinds::{PodGang, Uri};
+use manifests::{codec, names, validate};
+use serde_json::json;
+
+use crate::kinds::causes::FieldCauses;
+
+/// The annotations that give a Pod what only a Task has.
+#[derive(Debug, Default)]
+pub(crate) struct PodAnnotations {
+    /// The pool that is charged.
+    pub pool: Option<String>,
+    pub(super) bid: Option<f64>,
+    pub(super) is_revocable: bool,
+    pub(super) expected_duration: Option<Span>,
+    pub(super) uris: Vec<Uri>,
+    pub(super) gang: Option<PodGang>,
+    /// The names of the ports whose host port the allocator chooses.
+    pub(in crate::kinds::pod) host_ports: Vec<String>,
+}
+
+impl PodAnnotations {
+    pub(crate) const POOL: &str = manifests::accept::POOL_ANNOTATION;
+    const BID: &str = "stoa.dev/bid";
+    const EXPECTED_DURATION: &str = "stoa.dev/expected-duration";
+    const REVOCABLE: &str = "stoa.dev/revocable";
+    const URIS: &str = "stoa.dev/uris";
+    pub(in crate::kinds::pod) const HOST_PORTS: &str = "stoa.dev/host-ports";
+
+    /// The annotations that take effect when the Pod is created.
+    pub(in crate::kinds::pod) const IMMUTABLE: [&str; 8] = [
+        Self::POOL,
+        Self::REVOCABLE,
+        Self::URIS,
+        Self::HOST_PORTS,
+        PodGang::NAME_ANNOTATION,
+        PodGang::SIZE_ANNOTATION,
+        PodGang::REQUIRED_TOPOLOGY_ANNOTATION,
+        PodGang::PREFERRED_TOPOLOGY_ANNOTATION,
+    ];
+
+    /// Reads the annotations of a valid Pod.
+    #[must_use]
+    pub(crate) fn of(pod: &Pod) -> Self {
+        Self::parse(&pod.metadata, &mut FieldCauses::default())
+    }
+
+    pub(in crate::kinds::pod) fn path(key: &str) -> String {
+        format!("metadata.annotations[{key}]")
+    }
+
+    pub(in crate::kinds::pod) fn parse(metadata: &ObjectMeta, causes: &mut FieldCauses) -> Self {
+        let mut found = Self::default();
+        for (key, text) in metadata.annotations.iter().flatten() {
+            if let Err(problem) = found.set(key, text) {
+                causes.invalid(Self::path(key), text, &problem);
+            }
+        }
+        let missing = match &found.gang {
+            Some(gang) if gang.name.is_empty() => Some(PodGang::NAME_ANNOTATION),
+            Some(gang) if gang.size == 0 => Some(PodGang::SIZE_ANNOTATION),
+            Some(_) | None => None,
+        };
+        if let Some(key) = missing {
+            causes.required(Self::path(key), "a gang needs a name and a size");
+        }
+        found
+    }
+
+    fn set(&mut self, key: &str, text: &str) -> Result<(), String> {
+        match key {
+            Self::POOL => {
+                let is_valid = text.len() <= 200
+                    && text
+                        .split('.')
+                        .all(|level| names::dns_label(level).is_none());
+                self.pool = Some(
+                    is_valid
+                        .then(|| text.to_owned())
+                        .ok_or("must be the name of a pool, e.g. eng.batch")?,
+                );
+            }
+            Self::BID => {
+                let bid = text
+                    .parse()
+                    .ok()
+                    .filter(|bid: &f64| bid.is_finite() && *bid >= 0.0);
+                self.bid = Some(bid.ok_or("must be a number that is at least 0")?);
+            }
+            Self::EXPECTED_DURATION => {
+                self.expected_duration =
+                    Some(text.parse::<Span>().map_err(|error| error.to_string())?)
+            }
+            PodGang::NAME_ANNOTATION => {
+                text.clone_into(&mut self.gang.get_or_insert_default().name)
+            }
+            PodGang::SIZE_ANNOTATION => {
+                let size = text
+                    .parse()
+                    .ok()
+                    .filter(|size| (1..=PodGang::SIZE_MAX).contains(size));
+                self.gang.get_or_insert_default().size =
+                    size.ok_or("must be a number from 1 to 256")?;
+            }
+            PodGang::REQUIRED_TOPOLOGY_ANNOTATION | PodGang::PREFERRED_TOPOLOGY_ANNOTATION => {
+                names::label_key(text).map_or(Ok(()), Err)?
+            }
+            Self::REVOCABLE => self.is_revocable = text.parse().or(Err("must be true or false"))?,
+            Self::URIS => self.uris = parse_uris(text)?,
+            Self::HOST_PORTS => {
+                self.host_ports = text.split(',').map(|name| name.trim().to_owned()).collect()
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Parses URLs that are separated by white space, or a Task's `uris` as JSON.
+fn parse_uris(text: &str) -> Result<Vec<Uri>, String> {
+    let uris = match text.trim_start().starts_with('[') {
+        true => codec::from_str(text).map_err(|error| error.to_string())?,
+        false => text
+            .split_whitespace()
+            .map(|value| json!({"value": value}))
+            .collect(),
+    };
+    let task = json!({"spec": {"framework": "pods", "command": ["true"], "uris": uris}});
+    match validate::validate("Task", &task).first() {
+        Some(error) => Err(format!(
+            "{}: {}",
+            error.path.trim_start_matches("spec."),
+            error.message
+        )),
+        None => codec::from_value(&uris).map_err(|error| error.to_string()),
+    }
+}

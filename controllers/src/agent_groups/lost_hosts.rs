@@ -1,0 +1,201 @@
+//! Chooses the unreachable hosts that are stopped although they have work. A successful stop proves
+//! that a host has ended, and its tasks then end with its Agent.
+//!
+//! A host is *overdue* once all its tasks have waited as long as they tolerate. If the silence of the
+//! groups' hosts is itself the cause of a hold, nothing would end that hold, so a new host tests the
+//! network:
+//!
+//! | during such a hold | action |
+//! |---|---|
+//! | a newer host of its group has registered | stop the overdue hosts |
+//! | one of another group has | stop one for each agent timeout |
+//! | a host is starting or stopping | wait |
+//! | a group can grow | start a host |
+//! | its group is at its maximum | stop one host, so that it can grow |
+//!
+//! If the provisioner reports the hosts that have ended, the others run, and only the first row stops them.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::Taint;
+use manifests::kinds::agent::UNREACHABLE_TAINT;
+use manifests::kinds::recovery::{HoldScope, OutageCause, RecoveryHold, unix_ms};
+use manifests::kinds::{AgentPhase, Scheduler};
+use manifests::lifecycle::UnreachableTimeout;
+use manifests::selector::toleration_seconds;
+
+use super::ScalingPass;
+use super::group::{GroupView, MemberStage};
+use crate::model::{CachedAgent, CachedTask, ObjectName};
+use crate::object_cache::ObjectCache;
+use crate::recovery::silent_after_ms;
+
+/// What a pass does about unreachable hosts.
+#[derive(Debug, Default)]
+pub(super) struct LostHostPlan {
+    pub(super) stopped: BTreeSet<ObjectName>,
+    /// The new agents that show that the network works. They stay although they are idle.
+    pub(super) kept: BTreeSet<ObjectName>,
+    /// The group that starts such an agent.
+    pub(super) growing: Option<ObjectName>,
+}
+
+/// The inputs of a [`LostHostPlan`].
+pub(super) struct LostHosts<'a> {
+    pub(super) cache: &'a ObjectCache,
+    pub(super) views: &'a [GroupView<'a>],
+    pub(super) agent_timeout_ms: u64,
+    pub(super) now_ms: u64,
+}
+
+/// Returns the hold for a partition, if only the agents of groups have gone silent.
+pub(super) fn hold_for_members(cache: &ObjectCache) -> Option<&RecoveryHold> {
+    let recovery = &cache.recovery;
+    let hold = recovery.hold.as_ref()?;
+    let since_ms = unix_ms(&hold.since);
+    let shows_partition = |agent: &CachedAgent| match agent.phase {
+        AgentPhase::Registering => false,
+        AgentPhase::Unreachable => agent.member.is_none() && since_ms <= agent.since_ms,
+        AgentPhase::Ready if recovery.silent_since.contains_key(&*agent.name) => {
+            agent.member.is_none()
+        }
+        // It has returned, and the hold waits for the others.
+        AgentPhase::Ready => {
+            hold.ends_at.is_some() && agent.meta.created_ms < since_ms && since_ms < agent.since_ms
+        }
+    };
+    let is_partition = matches!(
+        hold.cause,
+        OutageCause::MassPartition | OutageCause::MostAgentsLost
+    );
+    (is_partition && !cache.agents.iter().any(|it| shows_partition(it))).then_some(hold)
+}
+
+impl LostHosts<'_> {
+    /// `has_data` selects the agents that no silence may stop.
+    pub(super) fn plan(
+        &self,
+        has_data: impl Fn(&CachedAgent) -> bool,
+        pass: &mut ScalingPass,
+    ) -> LostHostPlan {
+        let mut plan = LostHostPlan::default();
+        let hold = hold_for_members(self.cache);
+        for view in self.views.iter().filter(|view| view.leases[0].is_some()) {
+            let lost = view.members.iter().filter(|(agent, stage)| {
+                agent.phase == AgentPhase::Unreachable
+                    && *stage != MemberStage::Stopping
+                    && !has_data(agent)
+            });
+            for (agent, _) in lost {
+                if !pass.is_due(self.overdue_ms(view, agent, hold.is_some()), self.now_ms) {
+                    continue;
+                }
+                let may_stop = hold.is_none_or(|hold| {
+                    let due_ms = self.test_network(view, agent, hold, &mut plan);
+                    pass.is_due(due_ms, self.now_ms)
+                });
+                plan.stopped.extend(may_stop.then(|| agent.name.clone()));
+            }
+        }
+        plan
+    }
+
+    /// Returns when the agent is overdue. Without a hold, the rule for lost hosts first replaces the
+    /// tasks that have a timeout, at its own rate.
+    fn overdue_ms(&self, view: &GroupView<'_>, agent: &CachedAgent, is_held: bool) -> Option<u64> {
+        let cache = self.cache;
+        let default = UnreachableTimeout::Standard
+            .duration(false)
+            .filter(|_| !view.checks_hosts());
+        let default_ms = default.map(|span| span.ms());
+        let tasks = cache
+            .work_on(&agent.name)
+            .filter(|task| !task.is_stopping());
+        let tasks = tasks.map(|task| match timeout_ms(cache, task) {
+            Some(own_ms) => is_held.then_some(own_ms),
+            None => default_ms.filter(|_| !task.waits_for_agent),
+        });
+        let reservations = cache.reservations.iter().filter(|it| it.is_on(&agent.name));
+        let mut waits = tasks.chain(reservations.map(|_| default_ms));
+        let wait_ms = waits.try_fold(0, |longest, ms| Some(ms?.max(longest)))?;
+        let due_ms = if is_held {
+            cache
+                .recovery
+                .after_outages_ms(HoldScope::Heartbeats, agent.since_ms, wait_ms)
+        } else {
+            let at_ms =
+                cache
+                    .recovery
+                    .deadline_ms(HoldScope::LostHosts, agent.since_ms, wait_ms)?;
+            cache.agent_contact.confirmed_ms(at_ms, self.now_ms)
+        };
+        // The agent may be back without a new leader knowing yet, or may return with the provisioner.
+        Some(due_ms.max(view.state.provided_since_ms + silent_after_ms(self.agent_timeout_ms)))
+    }
+
+    /// Applies the table above to an overdue agent. Returns when it may be stopped.
+    fn test_network(
+        &self,
+        own: &GroupView<'_>,
+        lost: &CachedAgent,
+        hold: &RecoveryHold,
+        plan: &mut LostHostPlan,
+    ) -> Option<u64> {
+        let quiet_ms = unix_ms(&hold.changed_at).max(own.state.provided_since_ms);
+        let usable = self.views.iter().filter(|view| {
+            let is_local = view.group.is_some_and(|it| !it.object.spec.borrowed);
+            is_local && (view.name == own.name || !own.checks_hosts())
+        });
+        let silent_ms = lost.since_ms.saturating_sub(self.agent_timeout_ms);
+        let is_stopping = !plan.stopped.is_empty() || own.count(MemberStage::Stopping) > 0;
+        let newer = usable.clone().flat_map(|view| {
+            let members = view.members.iter().filter(|(agent, stage)| {
+                *stage == MemberStage::Registered
+                    && agent.is_ready()
+                    && silent_ms < agent.meta.created_ms
+            });
+            members.map(|(agent, _)| (view.name != own.name, agent.since_ms, &agent.name))
+        });
+        if let Some((is_other_group, since_ms, name)) = newer.min() {
+            plan.kept.insert(name.clone());
+            return (!is_other_group || !is_stopping)
+                .then_some(quiet_ms.max(since_ms) + self.agent_timeout_ms);
+        }
+        let is_starting = usable
+            .clone()
+            .any(|view| view.count(MemberStage::Starting) + view.count(MemberStage::Failed) > 0);
+        if is_starting || is_stopping || hold.ends_at.is_some() {
+            return None;
+        }
+        let growing = usable.filter(|view| view.headroom() > 0);
+        let growing = growing.min_by_key(|view| {
+            (
+                view.failed_ms(self.cache, self.now_ms),
+                view.name != own.name,
+            )
+        });
+        if let Some(view) = growing {
+            plan.growing = Some(view.name.clone());
+            return None;
+        }
+        (own.state.size() >= own.bounds.1 && !own.checks_hosts())
+            .then_some(quiet_ms + self.agent_timeout_ms)
+    }
+}
+
+/// Returns after how long the rule for lost hosts replaces the task, if it does.
+fn timeout_ms(cache: &ObjectCache, task: &CachedTask) -> Option<u64> {
+    if task.pod.is_some() {
+        let taint = Taint {
+            key: UNREACHABLE_TAINT.to_owned(),
+            effect: "NoExecute".to_owned(),
+            ..Taint::default()
+        };
+        return Some(
+            toleration_seconds(&cache.tolerations_of(task), &taint)?.saturating_mul(1_000),
+        );
+    }
+    let framework = cache.frameworks.get(&task.framework);
+    let is_external = framework.is_some_and(|it| it.scheduler == Scheduler::External);
+    Some(task.unreachable_timeout.duration(is_external)?.ms())
+}
