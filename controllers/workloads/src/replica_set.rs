@@ -4,6 +4,7 @@
 //! the owner has at most as many active Pods as the larger of the two shows. Deployments rely on that.
 
 mod deletion_order;
+mod ending_hosts;
 #[cfg(test)]
 mod tests;
 
@@ -73,6 +74,7 @@ impl WorkloadController for ReplicaSetController {
         {
             queue_owners(pod, &cache.replica_sets, set_selector, queue);
         }
+        ending_hosts::observe(change, cache, "ReplicaSet", queue);
     }
 
     fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
@@ -113,6 +115,7 @@ impl WorkloadController for ReplicationManager {
         {
             queue_owners(pod, &cache.replication_controllers, map_selector, queue);
         }
+        ending_hosts::observe(change, cache, "ReplicationController", queue);
     }
 
     fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
@@ -154,6 +157,20 @@ fn recount(set: &ReplicaSet, context: &SyncContext<'_>) -> WritePlan {
     plan
 }
 
+/// Deletes the least useful Pods until `wanted` are left, and returns the deleted ones.
+fn shrink<'a>(
+    pods: &mut Vec<&'a Pod>,
+    wanted: usize,
+    batch: &mut PodBatch<'_, impl ApiObject>,
+    availability: PodAvailability,
+) -> Vec<&'a Pod> {
+    deletion_order::sort(pods, availability);
+    let surplus = wanted..pods.len();
+    surplus
+        .map_while(|_| pods.pop_if(|pod| batch.delete(pod)))
+        .collect()
+}
+
 fn set_selector(set: &ReplicaSet) -> LabelSelector {
     let selector = set.spec.as_ref().map(|spec| spec.selector.clone());
     selector.unwrap_or_default()
@@ -179,17 +196,13 @@ impl ReplicatedPods<'_> {
         let mut batch = PodBatch::new(WritePlan::default(), owner, context);
 
         let mut created = 0;
+        let mut leaving = ending_hosts::take_leaving(&mut active, owner, context.cache);
         let ends_max = wanted + EARLY_ENDS_EXTRA;
         let age = |pod: &Pod| context.now.duration_since(pod.created());
         ended.sort_by_key(|pod| age(pod));
         let exceeds = |count: usize, window| ended.get(count).is_some_and(|pod| age(pod) < window);
         if active.len() > wanted {
-            deletion_order::sort(&mut active, availability);
-            while active.len() > wanted
-                && let Some(pod) = active.pop_if(|pod| batch.delete(pod))
-            {
-                terminating.push(pod);
-            }
+            terminating.extend(shrink(&mut active, wanted, &mut batch, availability));
         } else if active.len() < wanted
             && (exceeds(ends_max, EARLY_END) || exceeds(2 * ends_max, REPEATED_END))
         {
@@ -204,6 +217,12 @@ impl ReplicatedPods<'_> {
                 .count();
         }
 
+        if !leaving.is_empty() {
+            let available = active.iter().filter(|pod| availability.is_available(pod));
+            let needed = wanted.saturating_sub(available.count());
+            terminating.extend(shrink(&mut leaving, needed, &mut batch, availability));
+            active.append(&mut leaving);
+        }
         let surplus = ended.iter().skip(2 * ends_max + 1);
         let expired = surplus.filter(|pod| age(pod) >= REPEATED_END && !pod.is_terminating());
         for pod in expired {

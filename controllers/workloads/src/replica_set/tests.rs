@@ -160,3 +160,24 @@ fn a_replication_controller_has_a_plain_selector_and_status() {
     assert_eq!(kind, "+ReplicationController");
     assert_eq!(status(&plan).get("terminatingReplicas"), None);
 }
+
+#[test]
+fn a_pod_on_an_ending_host_stays_until_its_replacement_is_available() {
+    for (replicas, pods, expected) in [
+        (1, "a", "+"),
+        (1, "a b:n2:unready", ""),
+        (1, "a b:n2", "-a"),
+        (2, "a b:young c:n2", "+ -b"),
+        (0, "a", "-a"),
+    ] {
+        let mut fixture = fixture(&json!({"replicas": replicas}), pods);
+        let status = json!({"provisioning": {"endsAt": "2030-01-01T00:02:00Z"}});
+        let metadata = json!({"name": "n1", "namespace": ""});
+        fixture.put(
+            "agents",
+            json!({"metadata": metadata, "spec": {}, "status": status}),
+        );
+        let plan = fixture.reconcile("web");
+        assert_eq!(writes(&plan, "pods", |_| &Value::Null), expected, "{pods}");
+    }
+}
