@@ -18,7 +18,7 @@ use kube::Resource;
 use manifests::codec;
 use manifests::kinds::peer_set::PeerSet;
 use manifests::kinds::recovery::RecoveryState;
-use manifests::kinds::{Agent, Framework};
+use manifests::kinds::{Agent, Framework, ResourcePool};
 
 use crate::endpoint_task::EndpointTask;
 use crate::kind_store::{KindStore, ObjectVersions};
@@ -132,6 +132,7 @@ watched_kinds! {
     ingresses: Ingress = "ingresses",
     ingress_classes: IngressClass = "ingressclasses",
     frameworks: Framework = "frameworks",
+    pools: ResourcePool = "resourcepools",
     network_policies: NetworkPolicy = "networkpolicies",
     peer_sets: PeerSet = "peersets",
     recovery_states: RecoveryState = "recoverystates",

@@ -137,7 +137,7 @@ impl WorkloadCore {
     }
 
     /// Whether the edge must watch this resource. Tasks change often, and matter only once something
-    /// selects them by their labels, or a Mesos framework gives them names in DNS.
+    /// selects them by their labels, a Mesos framework gives them names in DNS, or a Job needs its Pods' pool.
     #[must_use]
     pub fn needs(&self, plural: &str) -> bool {
         plural != "tasks" || self.needs_tasks
@@ -165,7 +165,8 @@ impl WorkloadCore {
         let mut keys = Vec::new();
         for change in self.cache.apply(plural, update) {
             let is_of_mesos = matches!(&change, ObjectChange::Framework(own) if own.latest().spec.mesos.is_some());
-            if (is_of_mesos || selects_tasks(&change))
+            let ignores_disruptions = matches!(&change, ObjectChange::ResourcePool(own) if own.latest().spec.ignore_disruptions);
+            if (is_of_mesos || ignores_disruptions || selects_tasks(&change))
                 && !std::mem::replace(&mut self.needs_tasks, true)
             {
                 let is_listed = self.revisions.contains_key("tasks");

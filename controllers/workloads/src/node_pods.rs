@@ -2,7 +2,7 @@
 //!
 //! | node | its Pods |
 //! |---|---|
-//! | deleted for 40 s | fail and are removed |
+//! | deleted for 40 s | fail and are removed, unless they had run to their end: their logs may outlive a host |
 //! | not ready, with the taint `out-of-service` | are deleted when their toleration ends, and removed |
 //! | has the host port that a Pod with `nodeName` needs in use | that Pod fails |
 //!
@@ -73,7 +73,10 @@ impl WorkloadController for NodePodsController {
     fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
         let (cache, now, mut plan) = (context.cache, context.now, WritePlan::default());
         let keys = self.pods_by_node.get(&key.name).into_iter().flatten();
-        let on_node: Vec<&Pod> = keys.filter_map(|key| cache.pods.get(key)).collect();
+        let mut on_node: Vec<&Pod> = keys.filter_map(|key| cache.pods.get(key)).collect();
+        if cache.nodes.get(key).is_none() {
+            on_node.retain(|pod| !has_completed(pod));
+        }
         let deleted_at = self
             .deleted_at
             .remove(&key.name)
@@ -107,6 +110,18 @@ impl WorkloadController for NodePodsController {
         }
         plan
     }
+}
+
+/// Whether the Pod was meant to end, has done so by itself, and is not being deleted.
+fn has_completed(pod: &Pod) -> bool {
+    let policy = pod
+        .spec
+        .as_ref()
+        .and_then(|it| it.restart_policy.as_deref());
+    matches!(policy, Some("Never" | "OnFailure"))
+        && pods::is_finished(pod)
+        && !pod.is_terminating()
+        && pods::condition(pod, "DisruptionTarget").is_none()
 }
 
 fn last_change(pod: &Pod) -> Option<Timestamp> {
@@ -303,6 +318,16 @@ mod tests {
             "DeletionByTaintManager"
         );
         assert_eq!(writes[1]["gracePeriodSeconds"], Value::Null);
+    }
+
+    #[test]
+    fn a_completed_pod_outlasts_its_node() {
+        let mut fixture = Fixture::new(NodePodsController::default());
+        let mut completed = pod("a", "True");
+        completed["spec"]["restartPolicy"] = "Never".into();
+        completed["status"]["phase"] = "Succeeded".into();
+        fixture.put("pods", completed);
+        assert!(after(&mut fixture, 0).is_empty() && after(&mut fixture, 600).is_empty());
     }
 
     #[test]

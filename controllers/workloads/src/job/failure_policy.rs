@@ -3,7 +3,8 @@
 use k8s_openapi::api::batch::v1::{JobSpec, PodFailurePolicyRule};
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::object::ApiObject;
+use crate::cache::WorkloadCache;
+use crate::object::{ApiObject, NamespacedName};
 use crate::pods;
 
 /// The action of the first rule that matches a failed Pod.
@@ -16,9 +17,23 @@ pub(super) enum FailureAction {
     FailJob(String),
 }
 
-pub(super) fn failure_action(spec: &JobSpec, pod: &Pod) -> FailureAction {
+/// Whether the Pod was disrupted, and its pool or an ancestor has `ignoreDisruptions`.
+pub(super) fn is_ignored_disruption(cache: &WorkloadCache, pod: &Pod) -> bool {
+    let pool = || {
+        pods::condition(pod, "DisruptionTarget").filter(|it| it.status == "True")?;
+        let framework = &cache.tasks.get(&pod.key())?.spec.framework;
+        let key = NamespacedName::new(pod.namespace(), framework);
+        Some(&*cache.frameworks.get(&key)?.spec.pool)
+    };
+    std::iter::successors(pool(), |pool| Some(pool.rsplit_once('.')?.0))
+        .filter_map(|pool| cache.pools.get(&NamespacedName::new("", pool)))
+        .any(|pool| pool.spec.ignore_disruptions)
+}
+
+/// Returns the action of the first rule that matches.
+pub(super) fn matching_action(spec: &JobSpec, pod: &Pod) -> Option<FailureAction> {
     let rules = spec.pod_failure_policy.iter().flat_map(|it| &it.rules);
-    let matched = rules.enumerate().find_map(|(index, rule)| {
+    rules.enumerate().find_map(|(index, rule)| {
         let cause = match_exit_code(rule, pod).or_else(|| match_condition(rule, pod))?;
         Some(match &*rule.action {
             "Ignore" => FailureAction::Ignore,
@@ -28,8 +43,7 @@ pub(super) fn failure_action(spec: &JobSpec, pod: &Pod) -> FailureAction {
             }
             _ => FailureAction::Count,
         })
-    });
-    matched.unwrap_or(FailureAction::Count)
+    })
 }
 
 fn match_exit_code(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {

@@ -1,15 +1,16 @@
 //! `JobProgress`: a Job's Pods by state, and its totals including the Pods that are not counted yet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
 use manifests::kinds::PodGang;
 
 use super::backoff::{FAILURES_KEY, earlier_failures};
-use super::failure_policy::{FailureAction, failure_action};
+use super::failure_policy::{FailureAction, is_ignored_disruption, matching_action};
 use super::indexes::{INDEX_KEY, IndexSet, annotated_number};
 use super::tracking::is_tracked;
+use crate::cache::WorkloadCache;
 use crate::object::ApiObject;
 use crate::pods;
 
@@ -30,6 +31,8 @@ pub(super) struct JobProgress<'a> {
     /// With `backoffLimitPerIndex`, the last failed Pod of each index that waits for another Pod.
     /// It keeps its finalizer, because its annotations are the only record of the index's failures.
     pub retried: BTreeMap<i32, &'a Pod>,
+    /// The uids of the uncounted Pods whose disruption their pool ignores.
+    disrupted: BTreeSet<&'a str>,
 }
 
 /// Whether the Pod has been given to an agent. `spec.nodeName` alone may be only a request.
@@ -49,12 +52,18 @@ impl<'a> JobProgress<'a> {
         spec: &'a JobSpec,
         status: &JobStatus,
         all: &'a [&'a Pod],
+        cache: &WorkloadCache,
     ) -> Self {
         let select = |wanted: fn(&Pod) -> bool| -> Vec<&'a Pod> {
             all.iter().copied().filter(|pod| wanted(pod)).collect()
         };
         let completions = spec.completions.unwrap_or(0);
+        let tracked = select(is_tracked);
+        let disrupted = tracked
+            .iter()
+            .filter(|pod| is_ignored_disruption(cache, pod));
         let mut progress = Self {
+            disrupted: disrupted.map(|pod| pod.uid()).collect(),
             spec,
             is_gang: job.annotation(PodGang::JOB_ANNOTATION) == Some("true"),
             all,
@@ -67,7 +76,7 @@ impl<'a> JobProgress<'a> {
             failed_indexes: IndexSet::parse(status.failed_indexes.as_deref(), completions),
             retried: BTreeMap::new(),
         };
-        progress.add_uncounted(&select(is_tracked));
+        progress.add_uncounted(&tracked);
         progress.failed = progress.limit_failed(status, progress.failed);
         if let Some(limit) = spec.backoff_limit_per_index {
             progress.add_failed_indexes(limit);
@@ -82,7 +91,7 @@ impl<'a> JobProgress<'a> {
                 self.succeeded = self.succeeded.saturating_add(1);
                 indexes.extend(self.index(pod));
             } else if self.has_failed(pod) && self.is_in_range(pod) {
-                let action = failure_action(self.spec, pod);
+                let action = self.failure_action(pod);
                 let counts = action != FailureAction::Ignore;
                 self.failed = self.failed.saturating_add(counts.into());
                 self.failures.push((pod, action));
@@ -94,6 +103,16 @@ impl<'a> JobProgress<'a> {
             self.succeeded_indexes = self.succeeded_indexes.with(new);
             self.succeeded = self.succeeded_indexes.count();
         }
+    }
+
+    /// Returns what the Pod's failure means. The disruption of a gang's Pod makes the others fail too.
+    pub(super) fn failure_action(&self, pod: &Pod) -> FailureAction {
+        let is_disrupted = self.disrupted.contains(pod.uid())
+            || self.fails_as_gang() && !self.disrupted.is_empty();
+        matching_action(self.spec, pod).unwrap_or(match is_disrupted {
+            true => FailureAction::Ignore,
+            false => FailureAction::Count,
+        })
     }
 
     /// Limits a new count of failures. The Pods of a gang that fail together count once.

@@ -12,7 +12,7 @@ use manifests::bundle::TransactionVerb;
 
 use super::backoff::{index_backoff_end, job_backoff_end};
 use super::completion::{JobOutcome, outcome};
-use super::failure_policy::{FailureAction, failure_action};
+use super::failure_policy::FailureAction;
 use super::gang::rejection_message;
 use super::new_pods::new_pod;
 use super::progress::{JobProgress, is_placed};
@@ -44,7 +44,7 @@ pub(super) fn reconcile(
     context: &SyncContext<'_>,
 ) -> WritePlan {
     let status = job.status.clone().unwrap_or_default();
-    let progress = JobProgress::new(job, spec, &status, pods);
+    let progress = JobProgress::new(job, spec, &status, pods, context.cache);
     let (mut plan, mut gang_rejection) = (WritePlan::default(), None);
     if let Some(failure) = context.failure {
         let (reason, verb) = match failure.verb {
@@ -285,7 +285,7 @@ impl<'a> JobSync<'a> {
             &mut self.status.succeeded
         } else if (job_fails || progress.has_failed(pod))
             && progress.is_in_range(pod)
-            && failure_action(progress.spec, pod) != FailureAction::Ignore
+            && progress.failure_action(pod) != FailureAction::Ignore
         {
             &mut self.status.failed
         } else {

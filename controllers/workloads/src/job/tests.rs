@@ -372,3 +372,38 @@ fn pods_lose_the_finalizer_when_their_job_is_gone() {
     assert!(matches!(plan.guards[..], [TransactionGuard::Absent(_)]));
     assert!(plan.operations[0].body["metadata"]["finalizers"].is_null());
 }
+
+#[test]
+fn a_pool_can_ignore_disruptions_and_nothing_else() {
+    for (ignores, condition, failed) in [
+        (true, "DisruptionTarget", 0),
+        (true, "Other", 1),
+        (false, "DisruptionTarget", 1),
+    ] {
+        let mut job = JobFixture::new(json!({ "backoffLimit": 0 }));
+        job.settle();
+        for (plural, namespace, name, spec) in [
+            (
+                "resourcepools",
+                "",
+                "a",
+                json!({ "ignoreDisruptions": ignores }),
+            ),
+            ("frameworks", "default", "f", json!({ "pool": "a.b" })),
+            (
+                "tasks",
+                "default",
+                &job.live("j-")[0],
+                json!({ "framework": "f", "pod": {} }),
+            ),
+        ] {
+            let metadata = json!({ "namespace": namespace, "name": name });
+            job.inner
+                .put(plural, json!({ "metadata": metadata, "spec": spec }));
+        }
+        job.pod("j-")["status"]["conditions"] = json!([{ "type": condition, "status": "True" }]);
+        job.exit("j-", 143);
+        job.wait(10);
+        assert_eq!(job.counts(), [1 - failed, 0, 0, failed]);
+    }
+}
