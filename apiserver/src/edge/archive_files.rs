@@ -27,7 +27,7 @@ pub(crate) const PREFIX: &str = "/archived-images/";
 pub(crate) const CHUNKS_MAX: u64 = 8_192;
 
 /// The store shares the disk, and must not run out of space because of images.
-const FREE_BYTES_MIN: u64 = 4 << 30;
+const FREE_BYTES_MIN: u64 = 2 << 30;
 
 /// How long an archive without a name stays after its last chunk. Agents unpack it before it is named.
 const UPLOAD_GRACE: Duration = Duration::from_secs(900);
@@ -81,7 +81,7 @@ impl ArchiveFiles {
     fn check_space(&self) -> io::Result<()> {
         let disk = rustix::fs::statvfs(&self.dir)?;
         if disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN {
-            return Err(io::Error::other("less than 4 GiB of its disk are free"));
+            return Err(io::Error::other("less than 2 GiB of its disk are free"));
         }
         let archives = fs::read_dir(&self.dir)?.flatten();
         let chunks = archives.flat_map(|one| fs::read_dir(one.path())).flatten();
