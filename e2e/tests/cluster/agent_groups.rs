@@ -1,6 +1,7 @@
 //! AgentGroups with real provisioners and agents: started by commands, or borrowed from a second
 //! cluster.
 
+mod batch;
 mod images_and_logs;
 mod lender_isolation;
 
