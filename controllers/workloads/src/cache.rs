@@ -18,7 +18,7 @@ use kube::Resource;
 use manifests::codec;
 use manifests::kinds::peer_set::PeerSet;
 use manifests::kinds::recovery::RecoveryState;
-use manifests::kinds::{Agent, Framework, ResourcePool};
+use manifests::kinds::{Agent, AgentGroup, Framework, ResourcePool};
 
 use crate::endpoint_task::EndpointTask;
 use crate::kind_store::{KindStore, ObjectVersions};
@@ -115,6 +115,7 @@ watched_kinds! {
     tasks: EndpointTask = "tasks",
     nodes: Node = "nodes",
     agents: Agent = "agents",
+    agent_groups: AgentGroup = "agentgroups",
     namespaces: Namespace = "namespaces",
     replica_sets: ReplicaSet = "replicasets",
     replication_controllers: ReplicationController = "replicationcontrollers",

@@ -2,7 +2,7 @@
 //!
 //! | node | its Pods |
 //! |---|---|
-//! | deleted for 40 s | fail and are removed, unless they had run to their end: their logs may outlive a host |
+//! | deleted for 40 s | fail and are removed, unless they had completed on a host of a group that still exists, which keeps their logs |
 //! | not ready, with the taint `out-of-service` | are deleted when their toleration ends, and removed |
 //! | has the host port that a Pod with `nodeName` needs in use | that Pod fails |
 //!
@@ -54,6 +54,14 @@ impl WorkloadController for NodePodsController {
                     .insert(node.latest().name().to_owned(), None);
             }
             queue.push(node.latest().key());
+        } else if let ObjectChange::AgentGroup(group) = change
+            && group.new.is_none()
+        {
+            let nodes = self
+                .pods_by_node
+                .keys()
+                .filter(|node| group_of(node) == Some(group.latest().key()));
+            queue.extend(nodes.map(|node| NamespacedName::new("", node)));
         } else if let ObjectChange::Pod(pod) = change
             && let Some(name) = pods::node_name(pod.latest())
         {
@@ -74,7 +82,9 @@ impl WorkloadController for NodePodsController {
         let (cache, now, mut plan) = (context.cache, context.now, WritePlan::default());
         let keys = self.pods_by_node.get(&key.name).into_iter().flatten();
         let mut on_node: Vec<&Pod> = keys.filter_map(|key| cache.pods.get(key)).collect();
-        if cache.nodes.get(key).is_none() {
+        if cache.nodes.get(key).is_none()
+            && group_of(&key.name).is_some_and(|group| cache.agent_groups.get(&group).is_some())
+        {
             on_node.retain(|pod| !has_completed(pod));
         }
         let deleted_at = self
@@ -110,6 +120,11 @@ impl WorkloadController for NodePodsController {
         }
         plan
     }
+}
+
+/// Returns the group that would have given a host this name. Nothing else is left of a stopped host.
+fn group_of(node: &str) -> Option<NamespacedName> {
+    Some(NamespacedName::new("", node.rsplit_once('-')?.0))
 }
 
 /// Whether the Pod was meant to end, has done so by itself, and is not being deleted.
@@ -321,13 +336,28 @@ mod tests {
     }
 
     #[test]
-    fn a_completed_pod_outlasts_its_node() {
-        let mut fixture = Fixture::new(NodePodsController::default());
-        let mut completed = pod("a", "True");
-        completed["spec"]["restartPolicy"] = "Never".into();
-        completed["status"]["phase"] = "Succeeded".into();
-        fixture.put("pods", completed);
-        assert!(after(&mut fixture, 0).is_empty() && after(&mut fixture, 600).is_empty());
+    fn a_completed_pod_outlasts_only_the_host_of_a_group() {
+        for (node, stays) in [("g-0123456", true), ("h-0123456", false)] {
+            let mut fixture = Fixture::new(NodePodsController::default());
+            let spec = json!({"max": 1, "template": {"resources": {}}});
+            fixture.put(
+                "agentgroups",
+                json!({"metadata": {"namespace": "", "name": "g"}, "spec": spec}),
+            );
+            let mut completed = pod("a", "True");
+            completed["spec"]["nodeName"] = node.into();
+            completed["spec"]["restartPolicy"] = "Never".into();
+            completed["status"]["phase"] = "Succeeded".into();
+            fixture.put("pods", completed);
+            let key = NamespacedName::new("", node);
+            fixture.reconcile_key(&key);
+            fixture.now += QUARANTINE;
+            assert_eq!(
+                fixture.reconcile_key(&key).operations.is_empty(),
+                stays,
+                "{node}"
+            );
+        }
     }
 
     #[test]
