@@ -36,7 +36,7 @@ int main(void) {
     FILE *file = fopen("checkpoint", "r");
     if (!file || fscanf(file, "%ld %ld", &step, &value) != 2) return 1;
     snprintf(host, sizeof host, "%s", getenv("STOA_AGENT"));
-    MPI_Gather(host, 64, MPI_CHAR, hosts, 64, MPI_CHAR, 0, MPI_COMM_WORLD);
+    MPI_Allgather(host, 64, MPI_CHAR, hosts, 64, MPI_CHAR, MPI_COMM_WORLD);
     if (rank == 0) {
         file = fopen("runs", "a");
         fprintf(file, "%ld", step);

@@ -25,6 +25,11 @@ fn example(kind: &str, field: &str) -> (&'static str, Value, Value) {
             json!({"framework": "f", "tasks": [member]}),
             json!({"framework": "g"}),
         ),
+        ("TaskGroup", "topology") => (
+            "taskgroups",
+            json!({"framework": "f", "tasks": [member]}),
+            json!({"topology": {"required": "rack"}}),
+        ),
         ("Framework", "pool") => ("frameworks", json!({"pool": "p"}), json!({"pool": "q"})),
         ("Reservation", "pool") => (
             "reservations",
