@@ -11,6 +11,8 @@ WHERE = (GROUP, "v1", "default", "gardens")
 FINALIZER = "kopf.zalando.org/KopfFinalizerMarker"
 config.load_kube_config()
 custom, extensions = client.CustomObjectsApi(), client.ApiextensionsV1Api()
+# The first wait includes the imports of kopf, which are slow on a busy host.
+START_SECONDS = 100
 
 
 def until(what, look, limit=40):
@@ -50,7 +52,7 @@ def gone():
 def live():
     custom.create_namespaced_custom_object(*WHERE, {
         "apiVersion": f"{GROUP}/v1", "kind": "Garden", "metadata": {"name": "eden"}, "spec": {"trees": 2}})
-    made = until("the status of creation", lambda: garden() if garden().get("status", {}).get("planted") else None)
+    made = until("the status of creation", lambda: garden() if garden().get("status", {}).get("planted") else None, limit=START_SECONDS)
     assert made["status"]["trees"] == 2 and made["status"]["planted"] == {"planted": 2}, made
     assert made["metadata"]["finalizers"] == [FINALIZER], made
     assert made["metadata"]["generation"] == 1, made
