@@ -128,11 +128,11 @@ fn apply(edit: &DocEdit, text: Option<String>) -> TestResult<String> {
 /// The build reuses the dependencies in the workspace's target directory. That needs the features
 /// of the whole workspace, so it passes `--workspace`, and selects the unit tests of two crates by
 /// giving them a test target of the same name. Another version number keeps the copy's artifacts
-/// apart from the workspace's.
+/// apart from the workspace's. Only its build metadata differs, so that requirements still match.
 fn test(sources: &Path, target: &Path) -> TestResult<()> {
     let manifest = fs::read_to_string(sources.join("Cargo.toml"))?;
     let version = concat!("version = \"", env!("CARGO_PKG_VERSION"));
-    let manifest = manifest.replacen(version, &format!("{version}-new-kind"), 1);
+    let manifest = manifest.replacen(version, &format!("{version}+new-kind"), 1);
     fs::write(sources.join("Cargo.toml"), manifest)?;
     for edited in ["manifests", "controllers"] {
         let path = sources.join(edited).join("Cargo.toml");
