@@ -214,6 +214,11 @@ impl<'a> CapacityPlanner<'a> {
         self.plan
             .needed
             .extend(needed.map(|slot| slot.agent.name.clone()));
+        // A starved gang keeps its hold on an empty agent. If that were stopped, another would be
+        // started for the tasks behind the gang, and would be held in turn.
+        let starved = self.allocator.starvation.units().iter();
+        let held = starved.flat_map(|unit| &unit.agents);
+        self.plan.needed.extend(held.cloned());
         self.plan
     }
 

@@ -66,6 +66,7 @@ impl ControllerCore {
         if self.preemptor.take_new_failure() || self.allocator.starvation.take_changed() {
             self.explainer.invalidate();
             self.placeholder_explainer.invalidate();
+            self.agent_groups.invalidate();
         }
     }
 

@@ -32,7 +32,7 @@ fn check_seeds(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn histories_of_agent_groups_pass_every_check() {
-    let counts = (0..5).chain([158]).map(|seed| {
+    let counts = (0..5).chain([158, 4992]).map(|seed| {
         elastic::run_history(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"))
     });
     assert!(counts.map(|counts| counts.stops).sum::<u64>() > 20);
