@@ -40,6 +40,7 @@ use objects::params::{FieldValidation, Params};
 use objects::registry::ResourceRegistry;
 use objects::selector::Selector;
 use objects::status::StatusError;
+use objects::user::User;
 use registry::admission::snapshot::AdmissionSnapshot;
 use registry::authorize::{AuthorizationMode, Authorizer};
 use registry::ids;
@@ -348,10 +349,7 @@ impl ApiEngine {
         call: TransactionCall,
         audit: impl FnOnce(&Transaction, &ResourceRegistry),
     ) -> Result<EngineReply, StatusError> {
-        let input = parse_body(&call.body, TRANSACTION_BYTES_MAX)?;
-        let has_id = input.value["requestId"].is_string();
-        let named = has_id.then(|| ids::transaction_seed(&call.user.name, &input.value));
-        let bundle = transaction::decode(input.value)?;
+        let (bundle, named) = decode_transaction(&call.user, &call.body)?;
         let registry = self.registry();
         audit(&bundle, &registry);
         let validation = call.params.field_validation;
@@ -374,6 +372,17 @@ impl ApiEngine {
         let committed = self.write(&request, &plan).await?;
         Ok(committed.transaction_result())
     }
+}
+
+/// Returns the transaction of a request, and the seed that its request id gives it.
+pub(crate) fn decode_transaction(
+    user: &User,
+    body: &RawBody,
+) -> Result<(Transaction, Option<u128>), StatusError> {
+    let input = parse_body(body, TRANSACTION_BYTES_MAX)?;
+    let has_id = input.value["requestId"].is_string();
+    let seed = has_id.then(|| ids::transaction_seed(&user.name, &input.value));
+    Ok((transaction::decode(input.value)?, seed))
 }
 
 fn is_dry_run(write: &ObjectWrite) -> bool {

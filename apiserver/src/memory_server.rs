@@ -9,6 +9,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use manifests::bundle::Transaction;
 use manifests::wire::AgentInventory;
+use objects::body::{BodyMediaType, RawBody};
 use objects::derived::Derived;
 use objects::managed::field_manager::FieldManager;
 use objects::params::Params;
@@ -27,10 +28,10 @@ use registry::write::WriteContext;
 use serde_json::Value;
 use store::{KeyChange, MemoryStore, StoreView, Txn, TxnOp, TxnOutcome};
 
-use crate::engine::ApiEngine;
 use crate::engine::commit::epoch_ended;
 use crate::engine::results::{CommittedResults, committed_results};
 use crate::engine::write::{WriteJob, WritePlanner, WriteRequest};
+use crate::engine::{ApiEngine, decode_transaction};
 
 pub(crate) type MemoryWriteResult = Result<(CommittedResults, Vec<KeyChange>), StatusError>;
 
@@ -78,6 +79,34 @@ impl MemoryApiServer {
         now: Timestamp,
         seed: u128,
     ) -> Result<(Vec<Value>, Vec<KeyChange>), StatusError> {
+        let (committed, changes) = self.transact_as(user, bundle, now, seed)?;
+        let objects = committed.results.iter().map(|it| it.object().to_value());
+        Ok((objects.collect(), changes))
+    }
+
+    /// Like [`Self::commit`], with the bodies of the request and the response. The request id is the seed.
+    ///
+    /// # Errors
+    /// The failure that a client would get.
+    pub fn serve(
+        &mut self,
+        user: &User,
+        bytes: Bytes,
+        now: Timestamp,
+    ) -> Result<(Bytes, Vec<KeyChange>), StatusError> {
+        let media = BodyMediaType::Json;
+        let (bundle, seed) = decode_transaction(user, &RawBody { bytes, media })?;
+        let (committed, changes) = self.transact_as(user, bundle, now, seed.unwrap_or_default())?;
+        Ok((committed.encode_transaction_result().0, changes))
+    }
+
+    fn transact_as(
+        &mut self,
+        user: &User,
+        bundle: Transaction,
+        now: Timestamp,
+        seed: u128,
+    ) -> MemoryWriteResult {
         let params = Params::default();
         let request = WriteRequest {
             user,
@@ -85,9 +114,7 @@ impl MemoryApiServer {
             runs_admission: true,
             ..WriteRequest::internal(now, seed)
         };
-        let (committed, changes) = self.transact(&request, bundle)?;
-        let objects = committed.results.iter().map(|it| it.object().to_value());
-        Ok((objects.collect(), changes))
+        self.transact(&request, bundle)
     }
 
     /// Returns to the objects of an earlier clone. All further revisions are above those so far.

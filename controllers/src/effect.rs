@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use client::FailureStatus;
 use client::transaction::WrittenObject;
 use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::codec;
@@ -127,6 +128,16 @@ pub struct WriteRejection {
     pub message: String,
     /// Index of the failed operation, if the server reported one.
     pub operation_index: Option<usize>,
+}
+
+impl From<FailureStatus> for WriteRejection {
+    fn from(status: FailureStatus) -> Self {
+        Self {
+            operation_index: status.operation_index(),
+            code: status.code,
+            message: status.message,
+        }
+    }
 }
 
 /// The result of one write: the resulting objects, or the rejection.

@@ -14,6 +14,7 @@ pub(crate) mod bench_workloads;
 pub(crate) mod campaign;
 pub(crate) mod compare;
 pub(crate) mod containers;
+pub(crate) mod cost;
 pub(crate) mod csi;
 pub(crate) mod install;
 pub(crate) mod mesos;

@@ -11,10 +11,6 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use harness::{TestResult, host};
 
-/// The allocator with which the store is benchmarked (docs/decisions/013-allocator.md).
-#[global_allocator]
-static ALLOCATOR: malloc::LazyZeroing = malloc::LazyZeroing;
-
 /// Benchmarks and fault tests against real clusters of the `stoa` binary next to this program.
 #[derive(Debug, Parser)]
 #[command(name = "stoa-e2e")]
@@ -58,6 +54,9 @@ enum E2eCommand {
     BenchWorkloads(cli::bench_workloads::Args),
     /// Compare the defaults and validation of Pods, the workload controllers, or sequences of writes with Kubernetes.
     Compare(cli::compare::Args),
+    /// Count the allocations and instructions of the whole life of a Pod, a Task and a Mesos task,
+    /// on the real verbs and controllers in one thread.
+    Cost(cli::cost::Args),
     /// Run unmodified Apache Mesos frameworks while servers, executors and agents are killed.
     #[command(subcommand)]
     Mesos(cli::mesos::MesosCommand),
@@ -148,6 +147,7 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         // Needs no lock: it starts no cluster and measures nothing.
         E2eCommand::Allocation(args) => cli::allocation::run(&args),
         E2eCommand::SimulateWorkloads(args) => cli::simulate_workloads::run(&args),
+        E2eCommand::Cost(args) => cli::cost::run(&args),
         E2eCommand::Install => run_with(host::HostLock::shared()?, cli::install::run()),
         E2eCommand::NewKind => cli::new_kind::run(),
         E2eCommand::Store(command) => run_exclusive(cli::store::run(&command)),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use manifests::kinds::API_VERSION;
 use objects::object::{ResponseObject, VERSION_BYTES_MAX};
 use objects::registry::ResourceDescriptor;
@@ -205,6 +206,16 @@ impl CommittedResults {
     /// The reply to a transaction.
     #[must_use]
     pub(crate) fn transaction_result(self) -> EngineReply {
+        let (json, warnings) = self.encode_transaction_result();
+        EngineReply::Encoded {
+            code: 200,
+            json,
+            warnings,
+        }
+    }
+
+    /// Returns the body of that reply, and its warnings.
+    pub(crate) fn encode_transaction_result(self) -> (Bytes, Vec<String>) {
         let mut out = format!(
             "{{\"apiVersion\":\"{API_VERSION}\",\"kind\":\"TransactionResult\",\"revision\":\"{}\",\"results\":[",
             self.revision
@@ -232,10 +243,6 @@ impl CommittedResults {
             out.extend_from_slice(format!(",\"warnings\":{}", json!(warnings)).as_bytes());
         }
         out.extend_from_slice(b"}\n");
-        EngineReply::Encoded {
-            code: 200,
-            json: out.into(),
-            warnings,
-        }
+        (out.into(), warnings)
     }
 }

@@ -1,11 +1,11 @@
 //! Submits transactions, retrying until the outcome is known.
 
 use client::transaction::{PATH, WrittenObjects};
-use client::{Backoff, FailureStatus, TransactionOutcome};
+use client::{Backoff, TransactionOutcome};
 use kube::Client;
 use manifests::bundle::{Transaction, TransactionGuard};
 
-use crate::effect::{BatchResponse, WriteRejection};
+use crate::effect::BatchResponse;
 use crate::operation::WriteOperation;
 
 /// This controller run was superseded: another replica is the leader, or a newer run has started.
@@ -28,15 +28,7 @@ pub(super) async fn submit(
     match client::submit_as::<WrittenObjects>(client, PATH, transaction, backoff, |_| true).await {
         TransactionOutcome::Applied(result) => Ok(BatchResponse::Applied(result.into_vec())),
         TransactionOutcome::Rejected(denial) if denial.is_guard_failure() => Err(Deposed),
-        TransactionOutcome::Rejected(denial) => Ok(BatchResponse::Rejected(to_rejection(denial))),
+        TransactionOutcome::Rejected(denial) => Ok(BatchResponse::Rejected(denial.into())),
         TransactionOutcome::Unknown(doubt) => unreachable!("controllers never give up: {doubt:?}"),
-    }
-}
-
-fn to_rejection(denial: FailureStatus) -> WriteRejection {
-    WriteRejection {
-        operation_index: denial.operation_index(),
-        code: denial.code,
-        message: denial.message,
     }
 }

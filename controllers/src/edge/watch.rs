@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Backoff, ListWatchUpdate, ObjectWatcher};
+use client::{Backoff, ObjectWatcher};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::task::{unconstrained, yield_now};
@@ -30,9 +30,9 @@ pub(super) async fn watch_kind<K: DeserializeOwned>(
 ) {
     let mut forwarded = 0;
     loop {
-        let mut next = Some(to_event(watcher.next_retrying().await));
+        let mut next = Some(watcher.next_retrying().await);
         while let Some(change) = next {
-            let sent = unconstrained(inbox.send(wrap(change)));
+            let sent = unconstrained(inbox.send(wrap(change.into())));
             if sent.await.is_err() {
                 return;
             }
@@ -43,20 +43,11 @@ pub(super) async fn watch_kind<K: DeserializeOwned>(
             next = if delay.is_zero() {
                 None
             } else {
-                watcher.try_next().map(to_event)
+                watcher.try_next()
             };
         }
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
-    }
-}
-
-fn to_event<K>(change: ListWatchUpdate<K>) -> ListWatchEvent<K> {
-    match change {
-        ListWatchUpdate::Reset => ListWatchEvent::Reset,
-        ListWatchUpdate::Item(object) => ListWatchEvent::Item(Box::new(object)),
-        ListWatchUpdate::Deleted(object) => ListWatchEvent::Deleted(Box::new(object)),
-        ListWatchUpdate::Synced(version) => ListWatchEvent::Synced(version.parse().unwrap_or(0)),
     }
 }

@@ -4,6 +4,8 @@ use std::borrow::Borrow;
 use std::hash::Hash;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use client::ListWatchUpdate;
 use client::index::IndexTerm;
 use manifests::codec;
 use serde::de::DeserializeOwned;
@@ -24,6 +26,28 @@ pub enum ListWatchEvent<K> {
     Deleted(Box<K>),
     /// The list is complete as of this resourceVersion.
     Synced(u64),
+}
+
+impl<K: DeserializeOwned> ListWatchEvent<K> {
+    /// Decodes an update of a watch.
+    ///
+    /// # Errors
+    /// Fails if the object is not of this type.
+    pub fn decode(update: &ListWatchUpdate<Bytes>) -> Result<Self, serde_json::Error> {
+        let decoded = update.clone().try_map(|json| codec::from_slice(&json));
+        decoded.map(Self::from)
+    }
+}
+
+impl<K> From<ListWatchUpdate<K>> for ListWatchEvent<K> {
+    fn from(update: ListWatchUpdate<K>) -> Self {
+        match update {
+            ListWatchUpdate::Reset => Self::Reset,
+            ListWatchUpdate::Item(object) => Self::Item(Box::new(object)),
+            ListWatchUpdate::Deleted(object) => Self::Deleted(Box::new(object)),
+            ListWatchUpdate::Synced(version) => Self::Synced(version.parse().unwrap_or(0)),
+        }
+    }
 }
 
 impl ListWatchEvent<&Value> {

@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
+use bytes::Bytes;
+use client::ListWatchUpdate;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -162,6 +164,16 @@ macro_rules! make {
                 $(
                     if <$Cached as Cacheable>::Kind::plural(&()) == plural {
                         return Some(seen.read().map(Self::$Name));
+                    }
+                )*
+                None
+            }
+
+            /// Like [`Self::read`], for the text of an object.
+            pub fn decode(plural: &str, update: &ListWatchUpdate<Bytes>) -> Option<Result<Self, Error>> {
+                $(
+                    if <$Cached as Cacheable>::Kind::plural(&()) == plural {
+                        return Some(ListWatchEvent::decode(update).map(Self::$Name));
                     }
                 )*
                 None

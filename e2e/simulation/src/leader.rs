@@ -25,7 +25,7 @@ const POLL_INTERVAL_MS: u64 = 1_000;
 const REQUESTS_PER_RUN: u64 = 1 << 32;
 
 /// The kinds whose metadata the garbage collector watches.
-static COLLECTED: LazyLock<Vec<Arc<ResourceType>>> = LazyLock::new(|| {
+pub(crate) static COLLECTED: LazyLock<Vec<Arc<ResourceType>>> = LazyLock::new(|| {
     let kinds = [
         ("v1", "Pod"),
         ("apps/v1", "ReplicaSet"),
@@ -169,11 +169,7 @@ impl LeaderControllers {
         } else if client == ApiClient::Controllers(self.epoch) {
             let response = match response {
                 Ok(results) => BatchResponse::applied(&*results),
-                Err(status) => BatchResponse::Rejected(WriteRejection {
-                    operation_index: status.operation_index(),
-                    code: status.code,
-                    message: status.message,
-                }),
+                Err(status) => BatchResponse::Rejected(WriteRejection::from(status)),
             };
             self.handle(Event::BatchCompleted(BatchId(id), response), network.now_ms);
         }

@@ -8,7 +8,8 @@
 //! Start reading at `world.rs`. Three campaigns run in it: `workload_campaign.rs` changes one workload
 //! (`scenario.rs`, `checks.rs`), `outage_campaign.rs` takes the servers away from a whole cluster, and
 //! `restore_campaign.rs` returns them to a snapshot.
-//! [`allocator`] is a second simulation, of the allocator alone, which scripts drive.
+//! [`allocator`] is a second simulation, of the allocator alone, which scripts drive. [`cost`] runs
+//! objects through their lives without faults, so that the work can be counted.
 //!
 //! Its own tests run a few seeds, and show that each check finds a violation.
 #![cfg_attr(
@@ -43,6 +44,8 @@ mod outage_campaign;
 mod restore_campaign;
 
 pub mod allocator;
+
+pub mod cost;
 
 #[cfg(test)]
 mod tests;

@@ -61,5 +61,6 @@ pub use edge::servers::SharedServerList;
 pub use edge::submit::{submit, submit_as};
 pub use error::{ApiRequestError, FailureStatus, error_chain};
 pub use list_watch::ListWatchUpdate;
+pub use raw_objects::split_event;
 pub use reflector::Reflector;
 pub use transaction::TransactionOutcome;

@@ -85,8 +85,11 @@ pub(crate) fn split_page(body: &Bytes) -> Result<ListedPage<Bytes>, ApiRequestEr
     })
 }
 
-/// Splits one line of a watch. An `ERROR` event is returned as an error.
-pub(crate) fn split_event(line: &Bytes) -> Result<Event<Bytes>, ApiRequestError> {
+/// Splits one line of a watch.
+///
+/// # Errors
+/// The line is not a watch event, or it is an `ERROR` event.
+pub fn split_event(line: &Bytes) -> Result<Event<Bytes>, ApiRequestError> {
     let (event_type, object) = match strip_envelope(line) {
         Some(parts) => parts,
         None => {
