@@ -237,7 +237,8 @@ fn tasks(agent_info: &LocalAgentInfo, objects: &[MesosTaskVersion]) -> Value {
                 &mut queued
             } else if !task.state().is_terminal() {
                 &mut launched
-            } else if task.status().updates.is_empty() {
+            } else if task.status().updates.is_empty() || task.executor_key().is_none() {
+                // The acknowledged updates of a command stay in its task.
                 &mut completed
             } else {
                 &mut terminated

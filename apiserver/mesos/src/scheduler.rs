@@ -20,3 +20,9 @@ pub(crate) mod legacy_pools;
 pub(crate) mod session;
 
 pub(crate) mod submission;
+
+/// Returns the resourceVersion of a task.
+pub(crate) fn revision_of(task: &manifests::kinds::Task) -> u64 {
+    let version = task.metadata.resource_version.as_deref();
+    version.and_then(|text| text.parse().ok()).unwrap_or(0)
+}

@@ -161,6 +161,11 @@ impl FrameworkReconciler {
         if new.has_ended() && old.is_none_or(|old| !old.has_ended()) {
             self.ended.insert(key.clone());
         }
+        let acknowledged = new.status.acknowledged.unwrap_or_default();
+        let settled = self.history.take_acknowledged(key, acknowledged.all);
+        for task in settled.iter().filter_map(|key| cache.tasks.get(key)) {
+            self.mark_task(cache, task);
+        }
         // Skip the initial list: a previous leader already recorded those Events.
         if cache.is_complete() && old.is_some_and(|old| ended_event(old).is_none()) {
             self.records.extend(ended_event(new));
@@ -185,7 +190,10 @@ impl FrameworkReconciler {
     /// terminated tasks displaces an older task, marks that one too.
     fn mark_task(&mut self, cache: &ObjectCache, task: &CachedTask) {
         let is_over = framework_has_ended(cache, task);
-        if let Some(oldest) = self.history.insert(task, is_over) {
+        let framework = cache.frameworks.get(&task.framework);
+        let acknowledged = framework.and_then(|it| it.status.acknowledged);
+        let is_acknowledged = acknowledged.is_some_and(|it| task.meta.version <= it.all);
+        if let Some(oldest) = self.history.insert(task, is_over || is_acknowledged) {
             self.tasks.mark(oldest);
         }
         if is_over && !task.killed && !task.state.is_terminal() || is_orphaned(cache, task) {

@@ -181,6 +181,9 @@ pub struct FrameworkStatus {
     /// For a Mesos framework: the state of its connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<Connection>,
+    /// For a Mesos framework: which of the `status.updates` of its tasks it has acknowledged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acknowledged: Option<super::AcknowledgedUpdates>,
     /// For a Mesos framework: the results of its offer operations (`OperationStatus`) that it has not
     /// acknowledged yet, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -1,24 +1,25 @@
 //! `FrameworkStream`: the event stream of a subscribed framework. It watches the framework's
 //! objects and executes the session's effects.
 
+mod acknowledgements;
 mod offers;
 mod writes;
 
 use std::iter;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::Api;
 use client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector};
 use kube::Client;
-use manifests::kinds::{Framework, Offer, Task};
+use manifests::kinds::{AcknowledgedUpdates, Framework, Offer, Task};
 use mesos::message::FrameworkInfo;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use mesos_listener::RecordSender;
 use serde_json::{Value, json};
-use tokio::sync::{broadcast, mpsc, watch};
+use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -50,9 +51,6 @@ const TEARDOWN_LINGER: Duration = Duration::from_millis(500);
 /// but for at most this long.
 const FIRST_OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a new stream waits until the acknowledgements of the previous one are stored.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Maximum number of offers in one event.
 const OFFER_BATCH_MAX: usize = 128;
 
@@ -76,7 +74,9 @@ pub(crate) struct FrameworkStream {
     session: Mutex<SchedulerSession>,
     sender: RecordSender,
     writes: mpsc::Sender<SessionWrite>,
-    /// The acknowledgements of updates and messages that are not stored yet.
+    /// Wakes the task that stores acknowledgements.
+    has_acknowledgements: Notify,
+    /// The removals of updates and messages that are not stored yet.
     pending_removals: TaskTracker,
     /// Cancelled once the session has seen the initial list of tasks.
     tasks_synced: CancellationToken,
@@ -95,6 +95,7 @@ pub(super) struct FrameworkStreamParams {
     pub(super) format: MesosWireFormat,
     pub(super) info: FrameworkInfo,
     pub(super) legacy_pools: LegacyPools,
+    pub(super) acknowledged: AcknowledgedUpdates,
 }
 
 impl FrameworkStream {
@@ -103,7 +104,8 @@ impl FrameworkStream {
         sender: RecordSender,
     ) -> (Arc<Self>, mpsc::Receiver<SessionWrite>) {
         let (writes, waiting) = mpsc::channel(QUEUED_WRITES_MAX);
-        let session = SchedulerSession::new(&params.stream, &params.info);
+        let session = SchedulerSession::new(&params.stream, &params.info)
+            .with_acknowledged(params.acknowledged);
         let stream = Self {
             session: Mutex::new(session.with_legacy_pools(params.legacy_pools)),
             id: params.info.id.unwrap_or_default().0,
@@ -115,6 +117,7 @@ impl FrameworkStream {
             format: params.format,
             sender,
             writes,
+            has_acknowledgements: Notify::new(),
             pending_removals: TaskTracker::new(),
             tasks_synced: CancellationToken::new(),
             ended: CancellationToken::new(),
@@ -129,7 +132,7 @@ impl FrameworkStream {
     ) {
         // Hold the lock while sending, so that events go out in the order in which they were
         // produced.
-        let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut session = self.lock_session();
         for effect in update(&mut session) {
             self.execute_effect(effect);
         }
@@ -137,7 +140,11 @@ impl FrameworkStream {
 
     /// Reads from the session.
     pub(crate) fn with_session<T>(&self, read: impl FnOnce(&SchedulerSession) -> T) -> T {
-        read(&self.session.lock().unwrap_or_else(PoisonError::into_inner))
+        read(&self.lock_session())
+    }
+
+    fn lock_session(&self) -> MutexGuard<'_, SchedulerSession> {
+        self.session.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn execute_effect(&self, effect: SessionEffect) {
@@ -148,12 +155,12 @@ impl FrameworkStream {
                 return self.ended.cancel();
             }
             SessionEffect::Close => return self.ended.cancel(),
-            SessionEffect::Acknowledge { task, uuid } => return self.acknowledge(task, uuid),
+            SessionEffect::StoreAcknowledgements => return self.has_acknowledgements.notify_one(),
             SessionEffect::Delivered { task, message_id } => SessionWrite::Dequeue(Dequeue {
                 task,
                 list: "outbox",
                 field: "id",
-                value: message_id,
+                values: vec![message_id],
                 _pending: self.pending_removals.token(),
             }),
             SessionEffect::Kill(task) => SessionWrite::Kill(task),
@@ -163,24 +170,6 @@ impl FrameworkStream {
             },
         };
         self.queue_write(write);
-    }
-
-    /// Records that the framework has acknowledged this status update.
-    fn acknowledge(&self, task: String, uuid: String) {
-        self.queue_write(SessionWrite::Dequeue(Dequeue {
-            task,
-            list: "updates",
-            field: "uuid",
-            value: uuid,
-            _pending: self.pending_removals.token(),
-        }));
-    }
-
-    /// Waits until the acknowledgements are stored, so that the next stream does not resend their
-    /// updates. After the timeout it may, which Mesos allows.
-    pub(super) async fn flush_acknowledgements(&self) {
-        self.pending_removals.close();
-        _ = tokio::time::timeout(FLUSH_TIMEOUT, self.pending_removals.wait()).await;
     }
 
     fn queue_write(&self, write: SessionWrite) {
@@ -294,9 +283,10 @@ pub(super) async fn run(
     client: Client,
     stop: CancellationToken,
 ) {
+    let subresources = SubresourceClient::new(client.clone(), &stream.namespace);
     // The writer exits after the stream is dropped and all queued writes are done.
     tokio::spawn(run_writes(
-        SubresourceClient::new(client.clone(), &stream.namespace),
+        subresources.clone(),
         Api::namespaced(stream.caller.client.clone(), &stream.namespace),
         Api::namespaced(client.clone(), &stream.namespace),
         writes,
@@ -306,6 +296,7 @@ pub(super) async fn run(
         () = stop.cancelled() => {}
         () = stream.caller.access_ended(|| stream.is_permitted()) => stream.close(),
         () = watch_objects(&stream, &agents.windows, &client) => {}
+        () = stream.store_acknowledgements(&subresources) => {}
         () = report_losses(&stream, &mut agents.losses) => {}
     }
     let was_ended = stream.ended.is_cancelled();

@@ -4,7 +4,7 @@ use client::{Backoff, TransactionOutcome};
 use http::Request;
 use kube::{Client, Error};
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::{API_VERSION, Offer, Refusal};
+use manifests::kinds::{API_VERSION, AcknowledgedUpdates, Framework, Offer, Refusal};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
@@ -13,14 +13,14 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 const JSON: &str = "application/json";
 const JSON_PATCH: &str = "application/json-patch+json";
 
-/// The removal of the first item of `list` in a task's status, provided that the item's `field`
-/// still equals `value`.
+/// The removal of the first items of `list` in a task's status, provided that their `field`
+/// still has these values.
 #[derive(Debug)]
 pub(crate) struct Dequeue {
     pub(crate) task: String,
     pub(crate) list: &'static str,
     pub(crate) field: &'static str,
-    pub(crate) value: String,
+    pub(crate) values: Vec<String>,
     /// Dropped once the removal has been stored, or has failed.
     pub(crate) _pending: TaskTrackerToken,
 }
@@ -28,10 +28,11 @@ pub(crate) struct Dequeue {
 impl Dequeue {
     fn patch(&self) -> Value {
         let first = format!("/status/{}/0", self.list);
-        json!([
-            {"op": "test", "path": format!("{first}/{}", self.field), "value": self.value},
-            {"op": "remove", "path": first},
-        ])
+        let steps = self.values.iter().flat_map(|value| {
+            let test = json!({"op": "test", "path": format!("{first}/{}", self.field), "value": value});
+            [test, json!({"op": "remove", "path": first})]
+        });
+        steps.collect()
     }
 }
 
@@ -67,6 +68,24 @@ impl SubresourceClient {
     pub async fn decline(&self, offer: &str, refusal: &Refusal) -> Result<Offer, Error> {
         self.send("POST", &format!("offers/{offer}/decline"), JSON, refusal)
             .await
+    }
+
+    /// Records what a framework has acknowledged on this stream.
+    ///
+    /// # Errors
+    /// 422 if another stream has replaced it. That may have recorded more.
+    pub(crate) async fn record_acknowledged(
+        &self,
+        framework: &str,
+        stream: &str,
+        revisions: AcknowledgedUpdates,
+    ) -> Result<Framework, Error> {
+        let patch = json!([
+            {"op": "test", "path": "/status/connection/stream", "value": stream},
+            {"op": "add", "path": "/status/acknowledged", "value": revisions},
+        ]);
+        let path = format!("frameworks/{framework}/status");
+        self.send("PATCH", &path, JSON_PATCH, &patch).await
     }
 
     /// Applies one removal.

@@ -11,7 +11,9 @@ use client::Api;
 use http::{Response, StatusCode};
 use kube::api::PostParams;
 use kube::core::ObjectMeta;
-use manifests::kinds::{Connection, Framework, ResourcePool, ResourcePoolSpec};
+use manifests::kinds::{
+    AcknowledgedUpdates, Connection, Framework, ResourcePool, ResourcePoolSpec,
+};
 use mesos::message::{FrameworkInfo, MesosId, SubscribeCall};
 use mesos::names;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
@@ -83,7 +85,7 @@ pub(super) async fn subscribe(
         None => register(&state.context, &caller, &mut info, &body, &stream).await,
     };
     match registered {
-        Ok((name, previous)) => {
+        Ok((name, previous, acknowledged)) => {
             let params = FrameworkStreamParams {
                 namespace: caller.namespace.clone(),
                 framework: name,
@@ -92,6 +94,7 @@ pub(super) async fn subscribe(
                 caller,
                 format,
                 info,
+                acknowledged,
             };
             tracing::info!(framework = params.framework, peer = %request.peer, "a framework has subscribed");
             let context = state.context.for_local_address(request.local);
@@ -127,14 +130,14 @@ pub(super) fn authorize(caller: &MesosCaller, framework: &str) -> Result<(), Str
 }
 
 /// Creates or updates the Framework and records its new stream. Returns the name of the Framework,
-/// and its previous connection.
+/// its previous connection, and what it has acknowledged.
 async fn register(
     context: &MasterContext,
     caller: &MesosCaller,
     info: &mut FrameworkInfo,
     body: &SubscribeCall,
     stream: &str,
-) -> Result<(String, Option<Connection>), SubscribeError> {
+) -> Result<(String, Option<Connection>, AcknowledgedUpdates), SubscribeError> {
     let options =
         OfferOptions::from_call(body, &context.legacy_pools).map_err(SubscribeError::Rejected)?;
     let frameworks: Api<Framework> = Api::namespaced(caller.client.clone(), &caller.namespace);
@@ -184,8 +187,9 @@ async fn register(
     for pool in &options.pools {
         ensure_pool(context, caller, pool).await?;
     }
-    record_connection(context, &caller.namespace, &name, stream).await?;
-    Ok((name, written.status.and_then(|status| status.connection)))
+    let acknowledged = record_connection(context, &caller.namespace, &name, stream).await?;
+    let previous = written.status.and_then(|status| status.connection);
+    Ok((name, previous, acknowledged))
 }
 
 fn check_resubscribe(known: &Framework, info: &FrameworkInfo) -> Result<(), SubscribeError> {

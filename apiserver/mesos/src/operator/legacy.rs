@@ -162,9 +162,9 @@ pub(crate) fn frameworks(
                 ("unreachable_tasks", MesosTaskList::Unreachable),
                 ("completed_tasks", MesosTaskList::Completed),
             ] {
-                let staged = own
-                    .clone()
-                    .filter(|(_, summary)| summary.is_task() && summary.task_list(ended) == stage);
+                let staged = own.clone().filter(|(_, summary)| {
+                    summary.is_task() && view.totals.task_list(&key.0, summary) == stage
+                });
                 writer.list(
                     name,
                     staged.map(|(key, summary)| item::task(summary, &view.role(key, summary))),

@@ -43,9 +43,7 @@ impl<'a> OperatorView<'a> {
         stage: MesosTaskList,
     ) -> impl Iterator<Item = (&'a SnapshotKey, &'a MesosTaskSummary)> {
         let tasks = self.summaries().filter(|(_, summary)| summary.is_task());
-        tasks.filter(move |(key, summary)| {
-            summary.task_list(self.totals.framework_has_ended(&key.0, summary)) == stage
-        })
+        tasks.filter(move |(key, summary)| self.totals.task_list(&key.0, summary) == stage)
     }
 
     /// Returns the non-terminal executors.

@@ -6,6 +6,8 @@ use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
 use serde_json::{Map, Value, json};
 
+use crate::scheduler::revision_of;
+
 /// Fields that Mesos's `Task` copies from `TaskInfo`.
 const TASK_INFO_FIELDS: [&str; 6] = [
     "labels",
@@ -65,8 +67,8 @@ pub(crate) struct MesosTaskSummary {
     pub(crate) volumes: Vec<String>,
     /// Time of the task's last status, in Unix seconds. Task lists are sorted by this time.
     pub(crate) timestamp_s: f64,
-    /// True once the framework has acknowledged all status updates of the task.
-    pub(crate) acknowledged: bool,
+    /// The resourceVersion of the task if it has status updates, and otherwise 0.
+    pub(crate) updates_revision: u64,
     /// The task's `TaskStatus` as JSON text. Text takes a fraction of the memory of a `Value`.
     pub(crate) status: Box<str>,
     /// JSON text. For a task, it holds the remaining fields of Mesos's `Task` message. For an
@@ -144,7 +146,10 @@ impl MesosTaskSummary {
                 .filter_map(|one| Some(one.persistent.as_ref()?.name.clone()))
                 .collect(),
             timestamp_s: mesos_status.timestamp.unwrap_or_default(),
-            acknowledged: status.updates.is_empty(),
+            updates_revision: match status.updates.is_empty() {
+                true => 0,
+                false => revision_of(task).max(1),
+            },
             status: Value::from(mesos_status).to_string().into(),
             details: details.to_string().into(),
         })
@@ -155,12 +160,12 @@ impl MesosTaskSummary {
         self.role == MesosTaskRole::Task
     }
 
-    /// Returns the list in which Mesos would show this task. If `framework_ended` is set, a
-    /// terminal task counts as completed without an acknowledgement, because none will come.
-    pub(crate) fn task_list(&self, framework_ended: bool) -> MesosTaskList {
+    /// Returns the list in which Mesos would show this task. No acknowledgement is outstanding up to
+    /// the revision `settled`.
+    pub(crate) fn task_list(&self, settled: u64) -> MesosTaskList {
         if self.state == TaskState::Unreachable {
             MesosTaskList::Unreachable
-        } else if self.state.is_terminal() && (self.acknowledged || framework_ended) {
+        } else if self.state.is_terminal() && self.updates_revision <= settled {
             MesosTaskList::Completed
         } else {
             MesosTaskList::Live

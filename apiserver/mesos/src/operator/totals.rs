@@ -10,7 +10,7 @@ use manifests::resources::{Milli, Resources};
 
 use super::message::has_ended;
 use super::snapshot::{OperatorSnapshot, SnapshotKey, mesos_framework_id};
-use super::task_summary::MesosTaskSummary;
+use super::task_summary::{MesosTaskList, MesosTaskSummary};
 
 /// The totals of one framework, agent or pool.
 #[derive(Clone, Debug, Default)]
@@ -74,8 +74,8 @@ pub(crate) struct SnapshotTotals<'a> {
     pub(crate) all: UsageTotals<'a>,
     /// The default pool of each framework.
     default_pools: BTreeMap<(&'a str, &'a str), &'a str>,
-    /// Frameworks that have ended.
-    ended: BTreeSet<(&'a str, &'a str)>,
+    /// For each framework, the revision up to which its tasks wait for no acknowledgement.
+    settled: BTreeMap<(&'a str, &'a str), u64>,
 }
 
 impl<'a> SnapshotTotals<'a> {
@@ -88,9 +88,14 @@ impl<'a> SnapshotTotals<'a> {
                 .default_pools
                 .insert(framework_key, &framework.spec.pool);
             if has_ended(framework) {
-                totals.ended.insert(framework_key);
+                // No acknowledgement will come.
+                totals.settled.insert(framework_key, u64::MAX);
                 continue;
             }
+            let acknowledged = framework.status.as_ref().and_then(|it| it.acknowledged);
+            totals
+                .settled
+                .extend(acknowledged.map(|it| (framework_key, it.all)));
             for pool in std::iter::once(&framework.spec.pool).chain(&framework.spec.pools) {
                 let id = mesos_framework_id(key, framework);
                 totals.pools.entry(pool).or_default().framework_ids.push(id);
@@ -142,10 +147,10 @@ impl<'a> SnapshotTotals<'a> {
         own.or_else(first).unwrap_or(mesos::names::DEFAULT_POOL)
     }
 
-    /// Returns true if the task's framework has ended.
-    pub(crate) fn framework_has_ended(&self, namespace: &str, summary: &MesosTaskSummary) -> bool {
-        self.ended
-            .contains(&(namespace, summary.framework.as_str()))
+    /// Returns the list in which Mesos would show the task.
+    pub(crate) fn task_list(&self, namespace: &str, summary: &MesosTaskSummary) -> MesosTaskList {
+        let settled = self.settled.get(&(namespace, summary.framework.as_str()));
+        summary.task_list(settled.copied().unwrap_or(0))
     }
 
     fn add_task(&mut self, (namespace, _): &'a SnapshotKey, summary: &'a MesosTaskSummary) {

@@ -4,6 +4,7 @@
 //! All durable state is in those objects. A session only remembers what it has sent on its own
 //! stream. When the framework resubscribes, a new session rebuilds its state from the objects.
 
+mod acknowledgements;
 mod executors;
 mod inverse;
 mod operations;
@@ -12,12 +13,13 @@ mod task_changes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::{Framework, Offer, OfferPhase};
+use manifests::kinds::{AcknowledgedUpdates, Framework, Offer, OfferPhase};
 use manifests::lifecycle::TaskState;
 use mesos::message::{FrameworkInfo, MesosTaskStatus};
 use mesos::status::FrameworkCapabilities;
 use serde_json::{Value, json};
 
+use self::acknowledgements::AcknowledgementState;
 pub(crate) use self::inverse::MaintenanceWindowsByAgent;
 use super::legacy_pools::{self, LegacyPools};
 use super::{check, events};
@@ -36,14 +38,8 @@ const RESEND_MAX_MS: u64 = 600_000;
 pub(crate) enum SessionEffect {
     /// Send this event on the stream.
     Send(Value),
-    /// Remove a status update that the framework has acknowledged, or whose task state it does not
-    /// support.
-    Acknowledge {
-        /// Name of the Task.
-        task: String,
-        /// The update's uuid.
-        uuid: String,
-    },
+    /// Perform the writes of [`SchedulerSession::take_acknowledgement_writes`].
+    StoreAcknowledgements,
     /// Remove an executor message from the outbox, because it has been sent.
     Delivered {
         /// Name of the executor's Task.
@@ -116,6 +112,7 @@ pub(crate) struct SchedulerSession {
     holds_updates: bool,
     /// When the update that was acknowledged last was sent, and when it was acknowledged.
     last_acknowledged: Option<(u64, u64)>,
+    acknowledgements: AcknowledgementState,
     /// True once the framework has sent TEARDOWN.
     expects_removal: bool,
 }
@@ -129,7 +126,13 @@ struct SessionTask {
     state: TaskState,
     /// The task's current Mesos `TaskStatus`.
     status: MesosTaskStatus,
-    /// Unacknowledged status updates.
+    /// The task's resourceVersion.
+    revision: u64,
+    /// The uuids of the task's oldest updates, which the framework has acknowledged.
+    acknowledged: Vec<String>,
+    /// Whether an executor of the framework runs the task.
+    has_executor: bool,
+    /// The task's other status updates.
     updates: Vec<MesosTaskStatus>,
     last_sent: Option<SentUpdate>,
     group: Option<String>,
@@ -178,8 +181,16 @@ impl SchedulerSession {
             disconnected_version: None,
             holds_updates: true,
             last_acknowledged: None,
+            acknowledgements: AcknowledgementState::default(),
             expects_removal: false,
         }
+    }
+
+    /// Sets what earlier streams have recorded in the Framework.
+    #[must_use]
+    pub(crate) fn with_acknowledged(mut self, stored: AcknowledgedUpdates) -> Self {
+        self.acknowledgements.stored = stored;
+        self
     }
 
     /// Sets the pools that several spellings of a role share.
@@ -334,6 +345,7 @@ impl SchedulerSession {
                 .clone()
                 .map(SessionEffect::MarkConnected),
         );
+        effects.extend(self.acknowledgements.retry());
         effects.extend(self.send_operation_results(now_ms));
         effects.extend(due.iter().filter_map(|name| self.next_update(name, now_ms)));
         effects
@@ -355,28 +367,6 @@ impl SchedulerSession {
     #[must_use]
     pub(crate) fn task_name(&self, id: &str) -> Option<&str> {
         self.names_by_id.get(id).map(String::as_str)
-    }
-
-    /// Handles the acknowledgement of an update. An outdated one is dropped, because it would fail
-    /// the transaction of its whole batch.
-    pub(crate) fn on_acknowledge(
-        &mut self,
-        id: &str,
-        uuid: &str,
-        now_ms: u64,
-    ) -> Option<SessionEffect> {
-        let name = self.names_by_id.get(id)?;
-        let task = self.tasks.get(name)?;
-        task.updates
-            .iter()
-            .find(|update| update.uuid.as_deref() == Some(uuid))?;
-        if let Some(sent) = &task.last_sent {
-            self.last_acknowledged = Some((sent.sent_ms(), now_ms));
-        }
-        Some(SessionEffect::Acknowledge {
-            task: name.clone(),
-            uuid: uuid.to_owned(),
-        })
     }
 
     /// Returns true if the Task with this name is terminal.

@@ -6,7 +6,7 @@ pub(crate) mod progress;
 pub(crate) mod size;
 
 pub(crate) mod specs;
-mod status_updates;
+pub(crate) mod status_updates;
 
 pub(crate) mod process;
 
@@ -27,6 +27,7 @@ pub(super) const TASK: ResourceStrategy = ResourceStrategy {
     prepare,
     prepare_subresource: prepare_status,
     on_create: queue_time::assign,
+    on_store: |staged, key, task, _| status_updates::trim_acknowledged(staged, key, task),
     ..ResourceStrategy::new((GROUP, "tasks"))
 };
 

@@ -15,6 +15,7 @@ use super::paired::pod::UNREAD_TASK_FIELDS;
 use super::{PlannedResult, fields, patch, validation};
 use crate::draft::DraftObject;
 use crate::kinds::ObjectChange;
+use crate::kinds::task::status_updates;
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::decode_status;
 use crate::verbs::admit;
@@ -75,6 +76,7 @@ pub(super) fn try_patch(
         ..ObjectChange::new(write, context, Some(&old))
     };
     change.prepare(&mut new).ok()?;
+    status_updates::trim_acknowledged(staged, &key, new.json_mut());
     new.json_mut()
         .as_object_mut()?
         .retain(|name, _| name == "metadata" || name == "status");
@@ -86,7 +88,7 @@ pub(super) fn try_patch(
     Some(PlannedResult::stored(write, 200, key, Vec::new()))
 }
 
-/// Returns true if the patch only removes a Mesos task's oldest status update.
+/// Returns true if the patch only removes a Mesos task's oldest status updates.
 fn is_acknowledgement(write: &ObjectWrite, media: BodyMediaType) -> bool {
     let is_step = |step: &Value| {
         matches!(

@@ -19,6 +19,8 @@ const TASKS_MAX: usize = 1_000;
 pub(super) struct CompletedHistory {
     /// By framework, oldest first.
     by_framework: BTreeMap<ObjectKey, BTreeSet<(u64, ObjectKey)>>,
+    /// By framework and resourceVersion, those with updates that may not be acknowledged yet.
+    unacknowledged: BTreeMap<(ObjectKey, u64), ObjectKey>,
     /// Tasks that were displaced from the history and must be deleted.
     displaced: BTreeSet<ObjectKey>,
 }
@@ -28,12 +30,15 @@ impl CompletedHistory {
     /// framework's oldest task.
     ///
     /// A task is added only once its framework has acknowledged all its status updates.
-    /// `framework_ended` lifts that condition, since a terminated framework acknowledges nothing.
-    pub(super) fn insert(&mut self, task: &CachedTask, framework_ended: bool) -> Option<ObjectKey> {
-        let acks = task
-            .mesos
-            .filter(|acks| acks.all_acked || framework_ended)?;
+    /// `is_settled` says that the framework has recorded so, or has terminated and acknowledges nothing.
+    pub(super) fn insert(&mut self, task: &CachedTask, is_settled: bool) -> Option<ObjectKey> {
+        let acks = task.mesos?;
         if !task.state.is_terminal() || task.meta.deleting || self.displaced.contains(&task.key) {
+            return None;
+        }
+        if !acks.all_acked && !is_settled {
+            let version = (task.framework.clone(), task.meta.version);
+            self.unacknowledged.insert(version, task.key.clone());
             return None;
         }
         let kept = self.by_framework.entry(task.framework.clone()).or_default();
@@ -49,12 +54,25 @@ impl CompletedHistory {
     /// Removes a task from the history. `task` must be the version that was inserted.
     pub(super) fn remove(&mut self, task: &CachedTask) {
         let Some(acks) = task.mesos else { return };
+        self.unacknowledged
+            .remove(&(task.framework.clone(), task.meta.version));
         if let Some(kept) = self.by_framework.get_mut(&task.framework) {
             kept.remove(&(acks.finished_ms, task.key.clone()));
             if kept.is_empty() {
                 self.by_framework.remove(&task.framework);
             }
         }
+    }
+
+    /// Returns the tasks that can be inserted now that the framework has acknowledged all up to `revision`.
+    pub(super) fn take_acknowledged(
+        &mut self,
+        framework: &ObjectKey,
+        revision: u64,
+    ) -> Vec<ObjectKey> {
+        let range = (framework.clone(), 0)..=(framework.clone(), revision);
+        let taken = self.unacknowledged.extract_if(range, |_, _| true);
+        taken.map(|(_, task)| task).collect()
     }
 
     /// Handles the deletion of a task.
@@ -122,6 +140,8 @@ mod tests {
             None,
             "it is on its way out"
         );
+        let acknowledged = history.take_acknowledged(&unheard.framework, unheard.meta.version);
+        assert_eq!(acknowledged, std::slice::from_ref(&unheard.key));
         assert_eq!(history.insert(&unheard, true), Some(unheard.key.clone()));
     }
 

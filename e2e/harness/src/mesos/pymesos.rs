@@ -172,8 +172,13 @@ async fn wait_for_teardown(up: &UpCluster) -> TestResult<String> {
         let active = tasks.iter().filter(|t| !objects::state(t).is_terminal());
         let active = active.count();
         error::ensure(active == 0, || format!("{active} tasks are still running"))?;
-        let updates = tasks.iter().filter_map(|task| task.status.as_ref());
-        let waiting: usize = updates.map(|status| status.updates.len()).sum();
+        let acknowledged = status.acknowledged.unwrap_or_default();
+        let open = tasks.iter().filter_map(|task| {
+            let revision = task.metadata.resource_version.as_ref()?.parse().ok()?;
+            let stored = task.status.as_ref()?.updates.len();
+            Some(stored - acknowledged.count(revision, stored))
+        });
+        let waiting: usize = open.sum();
         error::ensure(waiting == 0, || {
             format!("{waiting} updates are not acknowledged")
         })?;

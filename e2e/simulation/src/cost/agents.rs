@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::server::status_patch;
 
-/// They have room for 2,000 Pods.
+/// They have capacity for 2,000 Pods.
 pub(super) const AGENT_COUNT: usize = 20;
 
 pub(super) fn agent_name(index: usize) -> String {
@@ -24,14 +24,15 @@ pub(super) struct SeenTask<'a> {
     #[serde(borrow)]
     pub metadata: SeenMetadata<'a>,
     spec: SeenSpec<'a>,
-    pub status: SeenStatus<'a>,
+    pub status: SeenStatus,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct SeenMetadata<'a> {
-    pub name: &'a str,
+    name: &'a str,
     uid: &'a str,
+    pub resource_version: &'a str,
 }
 
 #[derive(Debug, Deserialize)]
@@ -43,16 +44,11 @@ struct SeenSpec<'a> {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct SeenStatus<'a> {
+pub(super) struct SeenStatus {
     #[serde(default)]
     state: TaskState,
-    #[serde(borrow, default)]
-    pub updates: Vec<SeenUpdate<'a>>,
-}
-
-#[derive(Debug, Deserialize)]
-pub(super) struct SeenUpdate<'a> {
-    pub uuid: &'a str,
+    #[serde(default)]
+    pub updates: Vec<IgnoredAny>,
 }
 
 #[derive(Debug, Default)]
@@ -76,7 +72,7 @@ impl ModelledAgents {
             (TaskState::Running, false) if self.finishes_tasks => TaskState::Finished,
             (_, _) => return,
         };
-        let SeenMetadata { name, uid } = task.metadata;
+        let SeenMetadata { name, uid, .. } = task.metadata;
         if self.reported.insert(name.to_owned(), next) == Some(next) {
             return;
         }

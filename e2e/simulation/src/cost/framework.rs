@@ -6,8 +6,8 @@ use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::kinds::{Offer, OfferPhase};
 use serde_json::{Value, json};
 
-use super::BATCH;
 use super::agents::SeenTask;
+use super::{BATCH, NAME};
 use crate::server::{operation, status_patch};
 
 #[derive(Debug, Default)]
@@ -16,9 +16,8 @@ pub(super) struct ModelledFramework {
     waiting: VecDeque<String>,
     /// The name and the agent of each offer that it has not used.
     offers: BTreeMap<String, String>,
-    /// The update of each task that it has acknowledged last.
-    acknowledged: BTreeMap<String, String>,
-    acknowledgements: Vec<TransactionOperation>,
+    /// The newest revision of a task with updates, unless it has recorded that it acknowledges them.
+    unacknowledged: Option<u64>,
 }
 
 impl ModelledFramework {
@@ -36,20 +35,8 @@ impl ModelledFramework {
     }
 
     pub(super) fn on_task(&mut self, task: &SeenTask<'_>) {
-        let name = task.metadata.name;
-        let Some(update) = task.status.updates.first() else {
-            return;
-        };
-        let last = self
-            .acknowledged
-            .insert(name.to_owned(), update.uuid.to_owned());
-        if last.as_deref() != Some(update.uuid) {
-            let patch = json!([
-                { "op": "test", "path": "/status/updates/0/uuid", "value": update.uuid },
-                { "op": "remove", "path": "/status/updates/0" },
-            ]);
-            let target = ("stoa.dev/v1", "tasks", name);
-            self.acknowledgements.push(status_patch(target, patch));
+        if !task.status.updates.is_empty() {
+            self.unacknowledged = task.metadata.resource_version.parse().ok();
         }
     }
 
@@ -67,8 +54,14 @@ impl ModelledFramework {
                 ..operation(TransactionVerb::Create, target, json!({ "tasks": tasks }))
             }]);
         }
-        let acknowledgements = std::mem::take(&mut self.acknowledgements);
-        all.extend(acknowledgements.chunks(BATCH).map(<[_]>::to_vec));
+        if let Some(revision) = self.unacknowledged.take() {
+            let patch =
+                json!({ "status": { "acknowledged": { "all": revision, "oldest": revision } } });
+            all.push(vec![status_patch(
+                ("stoa.dev/v1", "frameworks", NAME),
+                patch,
+            )]);
+        }
         all
     }
 }

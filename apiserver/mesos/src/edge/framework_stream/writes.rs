@@ -90,7 +90,7 @@ async fn dequeue_in_batches(
         if batch.len() > 1 && subresources.dequeue_all(&batch).await {
             continue;
         }
-        // One repeated acknowledgement or deleted task fails a transaction, so send each on its own.
+        // A task that was trimmed or deleted meanwhile fails a transaction, so send each on its own.
         let dequeue = |removal: Dequeue| async move {
             log_failure(&removal.task, subresources.dequeue(&removal).await);
         };

@@ -6,7 +6,7 @@ use client::Api;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{GetParams, Patch, PatchParams, PostParams};
-use manifests::kinds::{Connection, Framework};
+use manifests::kinds::{AcknowledgedUpdates, Connection, Framework};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -24,13 +24,14 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which the new server reads its own copy of the Framework meanwhile.
 const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Records the framework's new stream.
+/// Records the framework's new stream. Returns what earlier streams have recorded, which they cannot change
+/// after this write.
 pub(super) async fn record_connection(
     context: &MasterContext,
     namespace: &str,
     framework: &str,
     stream: &str,
-) -> kube::Result<()> {
+) -> kube::Result<AcknowledgedUpdates> {
     let frameworks: Api<Framework> = Api::namespaced(context.client.clone(), namespace);
     let patch = Patch::Merge(json!({"status": {"connection": {
         "stream": stream, "server": context.server, "connected": true,
@@ -38,10 +39,11 @@ pub(super) async fn record_connection(
         "region": context.domain.as_ref().map(|domain| &domain.region),
     }}}));
     let params = PatchParams::default();
-    frameworks
-        .patch_status(framework, &params, &patch)
-        .await
-        .map(drop)
+    let written = frameworks.patch_status(framework, &params, &patch).await?;
+    Ok(written
+        .status
+        .and_then(|it| it.acknowledged)
+        .unwrap_or_default())
 }
 
 /// Waits until another server has stored the acknowledgements of the `previous` stream, so that

@@ -7,16 +7,18 @@ use manifests::kinds::{Letter, Task};
 use manifests::lifecycle::TaskState;
 use mesos::message::MesosTaskStatus;
 use mesos::status;
+use serde_json::Value;
 
 use super::{
     GROUP_LABEL, RESEND_INITIAL_MS, RESEND_MAX_MS, SchedulerSession, SentUpdate, SessionEffect,
     SessionTask,
 };
-use crate::scheduler::events;
+use crate::scheduler::{events, revision_of};
 
 impl SchedulerSession {
     /// Handles the start of a relist of the framework's tasks. Marks all known tasks as stale.
     pub(crate) fn start_task_list(&mut self) {
+        self.acknowledgements.is_listing = true;
         for task in self.tasks.values_mut() {
             task.stale = true;
         }
@@ -25,6 +27,7 @@ impl SchedulerSession {
     /// Handles the end of a relist of the framework's tasks. Known tasks that were missing from the
     /// list are treated as deleted.
     pub(crate) fn finish_task_list(&mut self) -> Vec<SessionEffect> {
+        self.acknowledgements.is_listing = false;
         // If no task has a pending status update, there is no need to delay updates until the first
         // offer.
         self.holds_updates &= self.tasks.values().any(|task| !task.updates.is_empty());
@@ -62,8 +65,6 @@ impl SchedulerSession {
             .or_else(|| task.spec.agent.clone());
         known.state = task_status.state;
         known.status = status::from_task(task, &id);
-        let updates = task_status.updates.iter().cloned();
-        known.updates = updates.map(MesosTaskStatus::from).collect();
         known.executor = executor.map(str::to_owned);
         known.killed = task.spec.killed;
         let labels = task.metadata.labels.as_ref();
@@ -72,7 +73,7 @@ impl SchedulerSession {
         if let (Some(executor), Some(agent)) = (known.executor.clone(), known.agent.clone()) {
             let here = self.executors_by_agent.entry(agent.clone()).or_default();
             here.insert(name.clone());
-            effects = known.send_messages(&name, (&agent, &executor), &task_status.outbox);
+            effects.extend(known.send_messages(&name, (&agent, &executor), &task_status.outbox));
             let ends =
                 task_status.state.is_terminal() && before.is_some_and(|state| !state.is_terminal());
             if ends {
@@ -85,6 +86,7 @@ impl SchedulerSession {
         } else {
             known.id.clone_from(&id);
             self.names_by_id.insert(id, name.clone());
+            effects.extend(self.read_updates(&name, task, now_ms));
             effects.extend(self.next_update(&name, now_ms));
         }
         let failed = task_status.state.is_terminal() && task_status.state != TaskState::Finished;
@@ -94,6 +96,26 @@ impl SchedulerSession {
             effects.extend(self.kill_failed_groups());
         }
         effects
+    }
+
+    /// Splits the updates of a new version of a task into the acknowledged and the open ones.
+    fn read_updates(&mut self, name: &str, task: &Task, now_ms: u64) -> Option<SessionEffect> {
+        let state = &mut self.acknowledgements;
+        let known = self.tasks.entry(name.to_owned()).or_default();
+        state.remove(name, known);
+        known.revision = revision_of(task);
+        known.has_executor = task.spec.executor.is_some();
+        state.newest = state.newest.max(known.revision);
+        let stored = task.status.as_ref().map_or(&[][..], |it| &it.updates);
+        let uuid = |update: &Value| update["uuid"].as_str().unwrap_or_default().to_owned();
+        let remembered = stored
+            .iter()
+            .take_while(|it| known.acknowledged.contains(&uuid(it)));
+        let recorded = state.stored.count(known.revision, stored.len());
+        let (acknowledged, open) = stored.split_at(remembered.count().max(recorded));
+        known.acknowledged = acknowledged.iter().map(uuid).collect();
+        known.updates = open.iter().cloned().map(MesosTaskStatus::from).collect();
+        state.insert(name, known, now_ms)
     }
 
     /// Kills the remaining tasks of groups in which a task failed.
@@ -126,12 +148,13 @@ impl SchedulerSession {
     }
 
     /// Sends the task's oldest unacknowledged status update. Does nothing if that update was
-    /// already sent and its resend is not due yet.
+    /// already sent and its resend is not due yet, or the previous acknowledgement is not stored.
     pub(super) fn next_update(&mut self, name: &str, now_ms: u64) -> Option<SessionEffect> {
         if self.holds_updates {
             return None;
         }
-        let task = self.tasks.get_mut(name)?;
+        let task = self.tasks.get_mut(name);
+        let task = task.filter(|it| it.is_covered_by(self.acknowledgements.stored))?;
         let update = task.updates.first()?;
         let uuid = update.uuid.clone().unwrap_or_default();
         let backoff_ms = match &task.last_sent {
@@ -141,17 +164,15 @@ impl SchedulerSession {
         };
         let sent = status::for_framework(update.clone(), self.capabilities);
         task.last_sent = Some(SentUpdate {
-            uuid: uuid.clone(),
+            uuid,
             resend_at_ms: now_ms.saturating_add(backoff_ms),
             backoff_ms,
         });
-        Some(match sent {
-            Some(status) => SessionEffect::Send(events::update(status)),
-            None => SessionEffect::Acknowledge {
-                task: name.to_owned(),
-                uuid,
-            },
-        })
+        match sent {
+            Some(status) => Some(SessionEffect::Send(events::update(status))),
+            // The framework does not support this state.
+            None => self.acknowledge_oldest(name, now_ms),
+        }
     }
 
     /// Handles a deleted task. Its unsent updates are sent now, without requiring acknowledgement.
@@ -159,6 +180,7 @@ impl SchedulerSession {
         let Some(task) = self.tasks.remove(name) else {
             return Vec::new();
         };
+        self.acknowledgements.remove(name, &task);
         if self
             .names_by_id
             .get(&task.id)

@@ -49,7 +49,7 @@ fn describe(out: impl IntoIterator<Item = SessionEffect>) -> Vec<String> {
                 };
                 format!("{} {state}{uuid}", event["type"].as_str().unwrap())
             }
-            other @ (SessionEffect::Acknowledge { .. }
+            other @ (SessionEffect::StoreAcknowledgements
             | SessionEffect::Delivered { .. }
             | SessionEffect::Kill(_)
             | SessionEffect::MarkConnected(_)
@@ -152,11 +152,9 @@ fn updates_wait_for_the_first_offers() {
 fn updates_with_unsupported_states_are_acknowledged_automatically() {
     let mut session = session();
     let out = session.on_task(&task("Killing", &[("TASK_KILLING", A)]), 0);
-    let wanted = SessionEffect::Acknowledge {
-        task: "f.t".to_owned(),
-        uuid: A.to_owned(),
-    };
-    assert_eq!(out, [wanted]);
+    assert_eq!(out, [SessionEffect::StoreAcknowledgements]);
+    let removal = ("f.t".to_owned(), vec![A.to_owned()]);
+    assert_eq!(session.take_final_removals(), [removal]);
 }
 
 #[test]

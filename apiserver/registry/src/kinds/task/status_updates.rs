@@ -3,16 +3,19 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use manifests::codec;
-use manifests::kinds::{MesosTask, TaskStatus};
+use manifests::kinds::{AcknowledgedUpdates, GROUP, MesosTask, TaskStatus};
 use manifests::lifecycle::TaskState;
 use mesos::{check_status, launch, network_status, status};
-use objects::metadata;
+use objects::{keys, metadata, object};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use crate::staged_txn::StagedTxn;
 use crate::task_fields::decode_status;
 
 /// Maximum number of updates kept per task. A framework that acknowledges none receives only the
@@ -91,6 +94,62 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
     let surplus = updates.len().saturating_sub(UPDATES_MAX);
     updates.drain(..surplus);
     object["status"]["updates"] = updates.into();
+}
+
+/// Removes the updates that the framework has acknowledged, from a task that is written anyway.
+pub(crate) fn trim_acknowledged(staged: &StagedTxn, key: &Bytes, task: &mut Value) {
+    if task["status"]["updates"].get(0).is_none() {
+        return;
+    }
+    let framework = task["spec"]["framework"].as_str().unwrap_or_default();
+    let uuids = acknowledged_uuids(staged, key, framework).unwrap_or_default();
+    let Some(status) = task["status"].as_object_mut().filter(|_| !uuids.is_empty()) else {
+        return;
+    };
+    if let Some(updates) = status["updates"].as_array_mut() {
+        updates.retain(|update| !uuids.iter().any(|it| update["uuid"] == *it.uuid));
+        if updates.is_empty() {
+            status.remove("updates");
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct WithStatus<S> {
+    status: S,
+}
+
+#[derive(Deserialize)]
+struct AcknowledgingFramework {
+    acknowledged: AcknowledgedUpdates,
+}
+
+#[derive(Deserialize)]
+struct QueuedUpdates {
+    updates: Vec<QueuedUpdate>,
+}
+
+#[derive(Deserialize)]
+struct QueuedUpdate {
+    uuid: String,
+}
+
+/// Reads the stored task, because the revisions say nothing about what this transaction has added. The
+/// Framework needs no guard: what it has acknowledged stays so.
+fn acknowledged_uuids(
+    staged: &StagedTxn,
+    key: &Bytes,
+    framework: &str,
+) -> Option<Vec<QueuedUpdate>> {
+    let framework = keys::object(GROUP, "frameworks", keys::parse(key)?.namespace, framework);
+    let framework: WithStatus<AcknowledgingFramework> = staged.peek(&framework)?;
+    let revisions = framework.status.acknowledged;
+    let stored = staged.view().get(key);
+    let stored = stored.filter(|it| revisions.count(it.mod_revision, 1) > 0)?;
+    let task: WithStatus<QueuedUpdates> = object::decode_as(&stored.value)?;
+    let mut updates = task.status.updates;
+    updates.truncate(revisions.count(stored.mod_revision, updates.len()));
+    Some(updates)
 }
 
 /// Returns the fields of the status that an acknowledgement leaves unchanged.
