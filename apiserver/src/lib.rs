@@ -44,8 +44,6 @@ pub mod authn;
 
 pub mod fair;
 
-pub mod rate;
-
 pub mod audit;
 
 mod impersonation;

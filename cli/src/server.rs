@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use apiserver::ServerBootstrap;
-use apiserver::rate::RateLimit;
+use client::rate_limit::TokenRate;
 use manifests::duration::Span;
 use manifests::kinds::pod_network::PodNetworkSpec;
 use manifests::resources::canonical;
@@ -345,10 +345,9 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
         })),
         ..apiserver::Options::default()
     };
-    options.limits.rate = args.max_requests_per_second.map(|per_second| RateLimit {
-        per_second,
-        burst: per_second.saturating_mul(2),
-    });
+    options.limits.rate = args
+        .max_requests_per_second
+        .map(|per_second| TokenRate::per_second(per_second, per_second.saturating_mul(2)));
     let unauthenticated = args.max_connections_per_address;
     options.limits.unauthenticated = unauthenticated.unwrap_or(options.limits.unauthenticated);
     let limits = &mut options.store_limits;

@@ -3,8 +3,9 @@
 //! summary Event on the tasks' framework.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use client::rate_limit::{EventRate, EventTokens};
+use client::rate_limit::{TokenBucket, TokenRate};
 use client::recorder::{
     EventGrouping, EventPolicy, EventRecorder, EventReport, event_operation, event_source,
     object_reference,
@@ -21,14 +22,14 @@ use crate::ops;
 pub(crate) const COMPONENT: &str = "stoa-controllers";
 
 /// Token bucket size: enough for the full lifecycle of a few dozen tasks.
-const BURST: u64 = 300;
+const BURST: u32 = 300;
 
 /// Sustained rate of Events per second. The store keeps each Event for an hour.
-const PER_SECOND: u64 = 20;
+const PER_SECOND: u32 = 20;
 
 /// Number of tokens in the bucket that only warnings may use, so that normal Events cannot crowd
 /// out warnings.
-const WARNING_RESERVE: u64 = 60;
+const WARNING_RESERVE: u32 = 60;
 
 /// Minimum interval between batches.
 const BATCH_INTERVAL_MS: u64 = 250;
@@ -43,7 +44,7 @@ const SUMMARY_INTERVAL_MS: u64 = 10_000;
 #[derive(Debug)]
 pub(crate) struct EventBatcher {
     recorder: EventRecorder,
-    tokens: EventTokens,
+    tokens: TokenBucket,
     waiting: Vec<EventRecord>,
     /// Counts of rate-limited Events, by framework and reason.
     suppressed: BTreeMap<ObjectKey, BTreeMap<&'static str, u64>>,
@@ -62,7 +63,7 @@ impl EventBatcher {
                 merged_by: Some(EventGrouping::Reason),
                 ..EventPolicy::default()
             }),
-            tokens: EventTokens::default(),
+            tokens: TokenBucket::default(),
             waiting: Vec::new(),
             suppressed: BTreeMap::new(),
             in_flight: 0,
@@ -73,11 +74,10 @@ impl EventBatcher {
 
     /// Queues an Event, or only counts it if the rate limit is exceeded.
     pub(crate) fn record(&mut self, record: EventRecord, now_ms: u64) {
-        let rate = EventRate {
-            burst: BURST - if record.warning { 0 } else { WARNING_RESERVE },
-            interval_ms: 1_000 / PER_SECOND,
-        };
-        if self.waiting.len() < BURST as usize && self.tokens.take(rate, now_ms) {
+        let burst = BURST - if record.warning { 0 } else { WARNING_RESERVE };
+        let rate = TokenRate::per_second(PER_SECOND, burst);
+        let now = Duration::from_millis(now_ms);
+        if self.waiting.len() < BURST as usize && self.tokens.take(rate, now).is_ok() {
             self.waiting.push(record);
         } else if let Some(framework) = record.framework {
             let sums = self.suppressed.entry(framework).or_default();

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use client::edge::event_writer::{EventPacing, EventWriter};
-use client::rate_limit::EventRate;
+use client::rate_limit::TokenRate;
 use client::recorder::{EventGrouping, EventPolicy, event_source};
 use runtime::RunSpec;
 use runtime::edge::kernel::clock;
@@ -12,9 +12,9 @@ use runtime::edge::kernel::clock;
 use crate::lifecycle::events::PodEvent;
 
 /// The limit of each type of event of one Pod.
-const POD_RATE: EventRate = EventRate {
+const POD_RATE: TokenRate = TokenRate {
     burst: 25,
-    interval_ms: 300_000,
+    interval: Duration::from_secs(300),
 };
 
 /// At most 50 events per second, each after the status that it accompanies.

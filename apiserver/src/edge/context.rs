@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::rate_limit::TokenRate;
 use futures::FutureExt;
 use manifests::codec;
 use manifests::wire::HeartbeatAges;
@@ -39,7 +40,6 @@ use crate::hub::WatchHub;
 use crate::load_balancer::LoadBalancerAddress;
 use crate::members;
 use crate::pki::CaSet;
-use crate::rate::RateLimit;
 
 /// Limits of size, number and time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub struct ApiLimits {
     /// Maximum number of open watches per user.
     pub user_watches: usize,
     /// How many requests a user may send per second; none: no limit.
-    pub rate: Option<RateLimit>,
+    pub rate: Option<TokenRate>,
     /// Time limit for a TLS handshake.
     pub handshake_timeout: Duration,
     /// Time limit for a request's headers. Also the idle timeout of a connection, and how long a

@@ -5,18 +5,19 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use client::rate_limit::{KeyedTokenBuckets, TokenRate};
 use objects::status::StatusError;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::fair::{FairQueue, FairQueueDecision, FairQueueLimits, FairQueueTicket};
-use crate::rate::{RateLimit, UserTokenBuckets};
 
 /// Issues concurrency permits.
 #[derive(Debug)]
 pub(crate) struct RequestLimiter {
     state: Mutex<RequestLimiterState>,
-    rate: Option<Mutex<UserTokenBuckets>>,
+    rate: Option<TokenRate>,
+    user_buckets: Mutex<KeyedTokenBuckets<String, 1>>,
     timeout: Duration,
     started: Instant,
 }
@@ -46,7 +47,7 @@ impl RequestLimiter {
     /// Creates a limiter in which a request waits at most `timeout` for a permit.
     pub(crate) fn new(
         shape: FairQueueLimits,
-        rate: Option<RateLimit>,
+        rate: Option<TokenRate>,
         timeout: Duration,
     ) -> Arc<Self> {
         let state = RequestLimiterState {
@@ -55,7 +56,9 @@ impl RequestLimiter {
         };
         Arc::new(Self {
             state: Mutex::new(state),
-            rate: rate.map(UserTokenBuckets::new).map(Mutex::new),
+            rate,
+            // Users never share a bucket. Only those whose bucket is not yet full again take memory.
+            user_buckets: Mutex::new(KeyedTokenBuckets::new(usize::MAX)),
             timeout,
             started: Instant::now(),
         })
@@ -122,13 +125,15 @@ impl RequestLimiter {
     }
 
     fn check_rate(&self, flow: &str) -> Result<(), StatusError> {
-        let Some(buckets) = &self.rate else {
+        if self.rate.is_none() {
             return Ok(());
-        };
-        let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let mut buckets = buckets.lock().unwrap_or_else(PoisonError::into_inner);
-        buckets.take(flow, now_ms).map_err(|wait_ms| {
-            let seconds = u32::try_from(wait_ms.div_ceil(1_000)).unwrap_or(u32::MAX);
+        }
+        let locked = self.user_buckets.lock();
+        let mut buckets = locked.unwrap_or_else(PoisonError::into_inner);
+        // The clock is read under the lock, because times that arrive out of order would refill twice.
+        let taken = buckets.take(flow.to_owned(), [self.rate], self.started.elapsed());
+        taken.map_err(|wait| {
+            let seconds = wait.as_secs_f64().ceil() as u32;
             StatusError::too_many_requests("this user has exceeded the request rate limit")
                 .retry_after(seconds)
         })

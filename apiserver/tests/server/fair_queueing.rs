@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use apiserver::fair::FairQueueLimits;
 use apiserver::pki::CertSubject;
-use apiserver::rate::RateLimit;
+use client::rate_limit::TokenRate;
 use futures::future::join_all;
 
 use crate::rig::{TIMEOUT, TestApiServer, raw};
@@ -79,10 +79,7 @@ async fn watches(client: &kube::Client) {
 async fn a_user_can_be_rate_limited() {
     let dir = tempfile::tempdir().unwrap();
     let server = TestApiServer::with_options(dir, |options| {
-        options.limits.rate = Some(RateLimit {
-            per_second: 1,
-            burst: 3,
-        });
+        options.limits.rate = Some(TokenRate::per_second(1, 3));
         options.limits.queue_timeout = Duration::ZERO;
     })
     .await;

@@ -1,6 +1,8 @@
 //! `WorkloadRecorder`: turns the controllers' Events into writes, at a limited rate.
 
-use client::rate_limit::EventRate;
+use std::time::Duration;
+
+use client::rate_limit::TokenRate;
 use client::recorder::{
     EventGrouping, EventPolicy, EventRecorder, EventReport, event_operation, event_source,
 };
@@ -8,15 +10,15 @@ use jiff::Timestamp;
 use manifests::bundle::{TransactionOperation, TransactionVerb};
 
 /// One object gets 25 Events of one reason at once, as in Kubernetes, and then one a minute.
-const OBJECT_LIMIT: EventRate = EventRate {
+const OBJECT_LIMIT: TokenRate = TokenRate {
     burst: 25,
-    interval_ms: 60_000,
+    interval: Duration::from_secs(60),
 };
 
 /// All objects together get 1,000 Normal Events at once and then 50 a second, and as many Warnings.
-const TOTAL_LIMIT: EventRate = EventRate {
+const TOTAL_LIMIT: TokenRate = TokenRate {
     burst: 1_000,
-    interval_ms: 20,
+    interval: Duration::from_millis(20),
 };
 
 /// Queues the writes of Events.

@@ -5,8 +5,8 @@
 //! lists and watches objects (`list_watch.rs`). When TLS rejects a certificate as expired or not
 //! yet valid, the error points to clock skew (`clock.rs`). `channel.rs` and `edge/socket.rs` carry
 //! the streams of exec, attach and port-forward. Components also share the copy of watched objects
-//! (`reflector.rs`, `index.rs`), the recording of Events (`recorder.rs`), and HTTP/1.1 over a given
-//! stream (`edge/dialler.rs`).
+//! (`reflector.rs`, `index.rs`), the recording of Events (`recorder.rs`), the token bucket
+//! (`rate_limit.rs`), and HTTP/1.1 over a given stream (`edge/dialler.rs`).
 //!
 //! The crate uses only the wire API: it links neither the API server nor the store, and has no
 //! logic about kinds other than Event.

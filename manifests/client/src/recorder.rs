@@ -2,6 +2,7 @@
 //! repetitions and limits their rate. Components differ only in their [`EventPolicy`].
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
@@ -9,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use sha2::{Digest, Sha256};
 
-use crate::rate_limit::{EventRate, EventTokens};
+use crate::rate_limit::{TokenBucket, TokenRate};
 
 /// Most Events, and most rate limits, that a recorder remembers.
 const REMEMBERED_MAX: usize = 8_192;
@@ -50,9 +51,9 @@ pub struct EventPolicy {
     /// The reports that are counted in one Event. Without it, every count is 1.
     pub merged_by: Option<EventGrouping>,
     /// The limit of each group of reports about one object.
-    pub object_limit: Option<(EventGrouping, EventRate)>,
+    pub object_limit: Option<(EventGrouping, TokenRate)>,
     /// The limit of all Normal Events together, and that of all Warnings.
-    pub total_limit: Option<EventRate>,
+    pub total_limit: Option<TokenRate>,
 }
 
 /// The recent Events and the rate limits of one component. Both are keyed by the hash of a group.
@@ -63,8 +64,8 @@ pub struct EventRecorder {
     /// The keys of `series`, oldest first.
     order: VecDeque<u64>,
     sequence: u64,
-    object_tokens: BTreeMap<u64, EventTokens>,
-    total_tokens: [EventTokens; 2],
+    object_tokens: BTreeMap<u64, TokenBucket>,
+    total_tokens: [TokenBucket; 2],
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -126,15 +127,17 @@ impl EventRecorder {
     }
 
     fn take_tokens(&mut self, report: &EventReport, now_ms: u64) -> bool {
+        let now = Duration::from_millis(now_ms);
         if self.object_tokens.len() > REMEMBERED_MAX {
             self.object_tokens.clear();
         }
         let object_has_token = self.policy.object_limit.is_none_or(|(grouping, rate)| {
             let tokens = self.object_tokens.entry(report.group(grouping));
-            tokens.or_default().take(rate, now_ms)
+            tokens.or_default().take(rate, now).is_ok()
         });
         let total = &mut self.total_tokens[usize::from(report.is_warning)];
-        object_has_token && (self.policy.total_limit).is_none_or(|rate| total.take(rate, now_ms))
+        object_has_token
+            && (self.policy.total_limit).is_none_or(|rate| total.take(rate, now).is_ok())
     }
 
     fn start_series(&mut self, key: Option<u64>, now: Timestamp) -> EventSeries {
@@ -250,9 +253,9 @@ fn hash(parts: &[&str]) -> u64 {
 mod tests {
     use super::*;
 
-    const RATE: EventRate = EventRate {
+    const RATE: TokenRate = TokenRate {
         burst: 2,
-        interval_ms: 1_000,
+        interval: Duration::from_secs(1),
     };
 
     /// Returns the name and the count of the Event.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::edge::event_writer::{EventPacing, EventWriter};
-use client::rate_limit::EventRate;
+use client::rate_limit::TokenRate;
 use client::recorder::{EventGrouping, EventPolicy, EventReport, event_source, object_reference};
 
 use super::handle::ServicesHandle;
@@ -35,9 +35,9 @@ impl ServiceEventRecorder {
     /// Starts the task that writes the events.
     #[must_use]
     pub fn spawn(handle: ServicesHandle, client: kube::Client) -> Self {
-        let rate = EventRate {
+        let rate = TokenRate {
             burst: 1,
-            interval_ms: REPEAT_INTERVAL.as_secs() * 1_000,
+            interval: REPEAT_INTERVAL,
         };
         let policy = EventPolicy {
             object_limit: Some((EventGrouping::Message, rate)),

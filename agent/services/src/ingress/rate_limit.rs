@@ -1,20 +1,17 @@
 //! Limits the rate of each client's requests to one Ingress, as nginx's `limit_req ... nodelay` does.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Instant;
 
+use client::rate_limit::{KeyedTokenBuckets, TokenRate};
 use manifests::ingress::ClientRateLimit;
 
 /// Maximum number of clients that are remembered. Further ones share one limit.
 const CLIENTS_MAX: usize = 10_000;
 
-/// For each client and rate, the time until which its earlier requests have used the rate up.
+/// The time of the first request, from which the buckets count, and the buckets of each client.
 #[derive(Debug, Default)]
-pub(crate) struct ClientRates {
-    used_until: BTreeMap<Option<IpAddr>, [Instant; 2]>,
-    requests_since_cleanup: usize,
-}
+pub(crate) struct ClientRates(Option<(Instant, KeyedTokenBuckets<IpAddr, 2>)>);
 
 impl ClientRates {
     /// Counts a request, unless it is over the limit.
@@ -22,30 +19,17 @@ impl ClientRates {
         if limit.exempt.iter().any(|range| range.contains(&client)) {
             return true;
         }
-        self.requests_since_cleanup += 1;
-        if self.requests_since_cleanup > self.used_until.len() {
-            self.requests_since_cleanup = 0;
-            self.used_until
-                .retain(|_, times| times.iter().any(|until| *until > now));
-        }
-        let is_tracked =
-            self.used_until.len() < CLIENTS_MAX || self.used_until.contains_key(&Some(client));
-        let stored = self
-            .used_until
-            .entry(is_tracked.then_some(client))
-            .or_insert([now; 2]);
-        let mut next = *stored;
-        for (until, rate) in next.iter_mut().zip(limit.rates) {
-            let Some((interval, burst)) = rate else {
-                continue;
-            };
-            if until.saturating_duration_since(now) > interval.saturating_mul(burst) {
-                return false;
-            }
-            *until = now.max(*until) + interval;
-        }
-        *stored = next;
-        true
+        let empty = || (now, KeyedTokenBuckets::new(CLIENTS_MAX));
+        let (start, buckets) = self.0.get_or_insert_with(empty);
+        let rates = limit.rates.map(|rate| {
+            // nginx's burst counts only the requests that come early, so the bucket holds one more.
+            rate.map(|(interval, early)| TokenRate {
+                burst: early.saturating_add(1),
+                interval,
+            })
+        });
+        let elapsed = now.saturating_duration_since(*start);
+        buckets.take(client, rates, elapsed).is_ok()
     }
 }
 
@@ -79,6 +63,5 @@ mod tests {
             ],
             [11, 2, 11, 50, 11]
         );
-        assert_eq!(rates.used_until.len(), 1);
     }
 }

@@ -110,7 +110,6 @@ const TABLES: &[LayerTable] = &[
         &[
             &[
                 "ambient",
-                "rate",
                 "fair",
                 "heartbeats",
                 "leader_contact",
