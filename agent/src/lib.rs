@@ -26,6 +26,7 @@ mod failback;
 mod finding;
 mod gpu;
 mod lifecycle;
+mod metrics_page;
 mod options;
 mod pod_stats;
 mod pressure;

@@ -1,11 +1,10 @@
 //! The usage of Pods in the kubelet's formats: `/metrics/cadvisor`, `/metrics/resource` and `/stats/summary`.
 
-use std::collections::BTreeMap;
-
 use jiff::Timestamp;
 use manifests::wire::ResourceUsageSample;
-
 use serde_json::{Value, json};
+
+use crate::metrics_page::{MetricLabel, MetricsPage};
 
 /// The counters of a cgroup, or of the host.
 #[derive(Clone, Debug, Default)]
@@ -63,59 +62,43 @@ const NETWORK_COLUMNS: [(&str, usize); 8] = [
     ("container_network_transmit_packets_dropped_total", 11),
 ];
 
-/// A page in the Prometheus text format, in which the samples of one metric must be adjacent.
-#[derive(Default)]
-struct MetricFamilies(BTreeMap<String, String>);
+const HELP: &str = "The kubelet's metric of this name.";
 
-impl MetricFamilies {
-    fn add(&mut self, name: &str, labels: &str, value: Option<f64>) {
-        let Some(value) = value else { return };
-        let kind = if name.ends_with("_total") {
-            "counter"
-        } else {
-            "gauge"
-        };
-        let family = self.0.entry(name.to_owned()).or_insert_with(|| {
-            format!("# HELP {name} The kubelet's metric of this name.\n# TYPE {name} {kind}\n")
-        });
-        *family += &match labels {
-            "" => format!("{name} {value}\n"),
-            _ => format!("{name}{{{labels}}} {value}\n"),
-        };
-    }
-
-    fn add_cgroup(&mut self, labels: &str, cgroup: &CgroupStats, started: Option<Timestamp>) {
-        let usage = &cgroup.usage;
-        self.add(
-            "container_cpu_usage_seconds_total",
-            &format!("cpu=\"total\",{labels}"),
-            Some(cgroup.cpu_seconds()),
-        );
-        let throttled_ns = cgroup
+impl CgroupStats {
+    fn add_to_cadvisor(
+        &self,
+        page: &mut MetricsPage,
+        labels: &[MetricLabel<'_>],
+        started: Option<Timestamp>,
+    ) {
+        let name = "container_cpu_usage_seconds_total";
+        let with_cpu = [[("cpu", "total")].as_slice(), labels].concat();
+        page.add(name, HELP, &with_cpu, self.cpu_seconds());
+        let throttled_ns = self
             .first_of(&["throttled_time"])
-            .or_else(|| Some(cgroup.first_of(&["throttled_usec"])? * 1_000));
-        self.add(
-            "container_cpu_cfs_throttled_seconds_total",
-            labels,
-            throttled_ns.map(|it| it as f64 / 1e9),
-        );
+            .or_else(|| Some(self.first_of(&["throttled_usec"])? * 1_000));
+        if let Some(throttled_ns) = throttled_ns {
+            let name = "container_cpu_cfs_throttled_seconds_total";
+            page.add(name, HELP, labels, throttled_ns as f64 / 1e9);
+        }
+        let usage = &self.usage;
         for (name, value) in [
             (
                 "container_cpu_cfs_periods_total",
-                cgroup.first_of(&["nr_periods"]),
+                self.first_of(&["nr_periods"]),
             ),
             (
                 "container_cpu_cfs_throttled_periods_total",
-                cgroup.first_of(&["nr_throttled"]),
+                self.first_of(&["nr_throttled"]),
             ),
             ("container_fs_reads_bytes_total", Some(usage.read_bytes)),
             ("container_fs_writes_bytes_total", Some(usage.written_bytes)),
             (
                 "container_memory_cache",
-                cgroup.first_of(&["total_cache", "file"]),
+                self.first_of(&["total_cache", "file"]),
             ),
-            ("container_memory_rss", cgroup.rss_bytes()),
-            ("container_memory_usage_bytes", cgroup.memory_usage_bytes),
+            ("container_memory_rss", self.rss_bytes()),
+            ("container_memory_usage_bytes", self.memory_usage_bytes),
             (
                 "container_memory_working_set_bytes",
                 Some(usage.memory_bytes),
@@ -125,35 +108,29 @@ impl MetricFamilies {
                 started.map(|it| it.as_second().unsigned_abs()),
             ),
         ] {
-            self.add(name, labels, value.map(|it| it as f64));
-        }
-    }
-
-    fn add_resources(&mut self, scope: &str, labels: &str, cgroup: &CgroupStats, time: Timestamp) {
-        for (name, value) in [
-            (
-                format!("{scope}_cpu_usage_seconds_total"),
-                cgroup.cpu_seconds(),
-            ),
-            (
-                format!("{scope}_memory_working_set_bytes"),
-                cgroup.usage.memory_bytes as f64,
-            ),
-        ] {
-            self.add(&name, labels, Some(value));
-            // metrics-server needs the time of each sample.
-            if let Some(family) = self.0.get_mut(&name) {
-                family.insert_str(family.len() - 1, &format!(" {}", time.as_millisecond()));
+            if let Some(value) = value {
+                page.add(name, HELP, labels, value);
             }
         }
     }
 
-    fn text(self) -> String {
-        self.0.into_values().collect()
+    fn add_to_resources(
+        &self,
+        page: &mut MetricsPage,
+        scope: &str,
+        labels: &[MetricLabel<'_>],
+        time: Timestamp,
+    ) {
+        for (name, value) in [
+            ("cpu_usage_seconds_total", self.cpu_seconds()),
+            ("memory_working_set_bytes", self.usage.memory_bytes as f64),
+        ] {
+            // metrics-server needs the time of each sample, which follows the value.
+            let sample = format!("{value} {}", time.as_millisecond());
+            page.add(&format!("{scope}_{name}"), HELP, labels, sample);
+        }
     }
-}
 
-impl CgroupStats {
     fn cpu_seconds(&self) -> f64 {
         self.usage.cpu_us as f64 / 1e6
     }
@@ -183,8 +160,10 @@ impl CgroupStats {
 }
 
 impl PodStats {
-    fn labels(&self) -> String {
-        format!("namespace=\"{}\",pod=\"{}\"", self.namespace, self.name)
+    /// Returns `first` and then the Pod's own labels.
+    fn labels<'a>(&'a self, first: &[MetricLabel<'a>]) -> Vec<MetricLabel<'a>> {
+        let own = [("namespace", &*self.namespace), ("pod", &*self.name)];
+        [first, own.as_slice()].concat()
     }
 
     /// Returns the name and the counters of each interface but loopback.
@@ -203,66 +182,56 @@ impl PodStats {
 
 impl NodeStats {
     pub(crate) fn cadvisor(&self) -> String {
-        let mut page = MetricFamilies::default();
-        page.add("machine_cpu_cores", "", Some(self.cores as f64));
-        page.add("machine_memory_bytes", "", Some(self.memory_bytes as f64));
-        page.add_cgroup("id=\"/\"", &self.host, None);
+        let mut page = MetricsPage::default();
+        page.add("machine_cpu_cores", HELP, &[], self.cores);
+        page.add("machine_memory_bytes", HELP, &[], self.memory_bytes);
+        self.host.add_to_cadvisor(&mut page, &[("id", "/")], None);
         for pod in &self.pods {
             // Dashboards distinguish a Pod's sum from its containers by the missing `container` and `image`.
-            let (own, id) = (pod.labels(), format!("/kubepods/pod{}", pod.uid));
-            page.add_cgroup(
-                &format!("id=\"{id}\",{own}"),
-                &pod.cgroup,
-                Some(pod.started),
-            );
+            let id = format!("/kubepods/pod{}", pod.uid);
+            let labels = pod.labels(&[("id", &*id)]);
+            pod.cgroup
+                .add_to_cadvisor(&mut page, &labels, Some(pod.started));
             for (interface, counters) in pod.interfaces() {
-                let labels = format!(
-                    "id=\"{id}\",interface=\"{}\",{own}",
-                    escape_label(interface)
-                );
+                let labels = pod.labels(&[("id", &*id), ("interface", interface)]);
                 for (name, column) in NETWORK_COLUMNS {
-                    page.add(name, &labels, counters.get(column).map(|it| *it as f64));
+                    if let Some(count) = counters.get(column) {
+                        page.add(name, HELP, &labels, count);
+                    }
                 }
             }
-            for ContainerStats {
-                name,
-                id: instance,
-                image,
-                started,
-                cgroup,
-            } in &pod.containers
-            {
-                let image = escape_label(image);
-                let labels = format!(
-                    "container=\"{name}\",id=\"{id}/{instance}\",image=\"{image}\",name=\"{instance}\",{own}"
-                );
-                page.add_cgroup(&labels, cgroup, Some(*started));
-                page.add(
-                    "container_last_seen",
-                    &labels,
-                    Some(self.time.as_second() as f64),
-                );
+            for container in &pod.containers {
+                let id = format!("{id}/{}", container.id);
+                let labels = pod.labels(&[
+                    ("container", &*container.name),
+                    ("id", &*id),
+                    ("image", &*container.image),
+                    ("name", &*container.id),
+                ]);
+                let cgroup = &container.cgroup;
+                cgroup.add_to_cadvisor(&mut page, &labels, Some(container.started));
+                page.add("container_last_seen", HELP, &labels, self.time.as_second());
             }
         }
-        page.text()
+        page.into_text()
     }
 
     pub(crate) fn resource_metrics(&self) -> String {
-        let mut page = MetricFamilies::default();
-        page.add_resources("node", "", &self.host, self.time);
+        let mut page = MetricsPage::default();
+        let time = self.time;
+        self.host.add_to_resources(&mut page, "node", &[], time);
         for pod in &self.pods {
-            page.add_resources("pod", &pod.labels(), &pod.cgroup, self.time);
+            let labels = pod.labels(&[]);
+            pod.cgroup.add_to_resources(&mut page, "pod", &labels, time);
             for container in &pod.containers {
-                let labels = format!("container=\"{}\",{}", container.name, pod.labels());
-                page.add_resources("container", &labels, &container.cgroup, self.time);
-                page.add(
-                    "container_start_time_seconds",
-                    &labels,
-                    Some(container.started.as_second() as f64),
-                );
+                let labels = pod.labels(&[("container", &*container.name)]);
+                let cgroup = &container.cgroup;
+                cgroup.add_to_resources(&mut page, "container", &labels, time);
+                let started_s = container.started.as_second();
+                page.add("container_start_time_seconds", HELP, &labels, started_s);
             }
         }
-        page.text()
+        page.into_text()
     }
 
     pub(crate) fn summary(&self) -> Value {
@@ -279,13 +248,6 @@ impl NodeStats {
         let disk = json!({"time": time.to_string(), "capacityBytes": size, "availableBytes": free, "usedBytes": size.saturating_sub(free)});
         json!({"node": self.host.summary(time, json!({"nodeName": self.name, "fs": disk})), "pods": Vec::from_iter(pods)})
     }
-}
-
-/// Escapes a label value.
-pub(crate) fn escape_label(text: &str) -> String {
-    text.replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n")
 }
 
 #[cfg(test)]

@@ -135,10 +135,12 @@ fn unscraped() -> TestResult<MetricRows> {
                     format!("{} lacks {text}", group.source)
                 })?;
             }
+            let mut histograms = source.split("add_histogram(").skip(1);
+            let is_histogram = histograms.any(|call| call.split('"').nth(1) == Some(*name));
             let name = format!("{}{name}", group.prefix);
             let kind = match counter {
                 Some(_) => "counter",
-                None if source.contains(&format!("{name}_{{suffix}}")) => "histogram",
+                None if is_histogram => "histogram",
                 None => "gauge",
             };
             let line = row(&[&code(&name), kind, &code(group.labels), help]);

@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::edge::service_network::ServiceNetwork;
 use crate::edge::sync::inventory::RunListQuery;
-use crate::pod_stats::escape_label;
+use crate::metrics_page::MetricsPage;
 
 /// Content type of the text format that all Prometheus versions support.
 pub(crate) const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -48,136 +48,89 @@ pub(crate) fn router(state: AgentMetricsState) -> Router {
 }
 
 async fn metrics(State(state): State<AgentMetricsState>) -> impl IntoResponse {
-    let mut page = AgentMetricsText::default();
-    let version = format!("version=\"{}\"", env!("CARGO_PKG_VERSION"));
-    page.add(
-        "build_info",
-        "gauge",
-        "The version of this agent",
-        &[(version.as_str(), 1)],
-    );
+    let mut page = MetricsPage::with_prefix("stoa_agent_");
+    let version = [("version", env!("CARGO_PKG_VERSION"))];
+    page.add("build_info", "The version of this agent", &version, 1);
     if let Some(runs) = list_runs(&state.run_queries).await {
         let help = "Runs known to this agent, including finished ones";
-        page.add("runs", "gauge", help, &count_by_state(&runs));
+        for (run_state, count) in count_by_state(&runs) {
+            page.add("runs", help, &[("state", run_state)], count);
+        }
     }
     if let Ok(disk) = disk_space::measure(state.data_dir.root()) {
         let help = "Size of the file system that holds the sandboxes";
-        page.add("disk_size_bytes", "gauge", help, &[("", disk.bytes)]);
+        page.add("disk_size_bytes", help, &[], disk.bytes);
         let help = "Free space available to the agent on the file system that holds the sandboxes";
-        page.add("disk_free_bytes", "gauge", help, &[("", disk.free_bytes)]);
+        page.add("disk_free_bytes", help, &[], disk.free_bytes);
     }
     if let Some(ends_s) = certificate_expiry_s(&state.data_dir.pki().join("agent.crt")) {
-        let name = "certificate_expiry_timestamp_seconds";
         let help = "Expiry time of the agent's certificate, in seconds since the Unix epoch";
-        page.add(name, "gauge", help, &[("", ends_s)]);
+        page.add("certificate_expiry_timestamp_seconds", help, &[], ends_s);
     }
     let used = state.servers.current();
-    let server = format!("server=\"{}\"", escape_label(&used.url));
-    page.add(
-        "server_info",
-        "gauge",
-        "The server that the agent is connected to",
-        &[(server.as_str(), 1)],
-    );
+    let help = "The server that the agent is connected to";
+    page.add("server_info", help, &[("server", used.url.as_str())], 1);
     let help = "Number of times the agent switched to another server";
-    page.add(
-        "server_changes_total",
-        "counter",
-        help,
-        &[("", used.generation)],
-    );
+    page.add("server_changes_total", help, &[], used.generation);
     if let Some(stats) = state.services.stats() {
         add_service_rules(&mut page, stats);
     }
     add_share_rejections(&mut page, &state.services);
     add_ingress_requests(&mut page, &state.services);
-    ([(header::CONTENT_TYPE, MEDIA_TYPE)], page.0)
+    ([(header::CONTENT_TYPE, MEDIA_TYPE)], page.into_text())
 }
 
-fn add_share_rejections(page: &mut AgentMetricsText, services: &ServiceNetwork) {
-    let counts = services.routes.share_rejections().into_iter();
-    let counts = counts.map(|((resource, namespace), count)| {
-        let namespace = escape_label(&namespace);
-        (
-            format!("namespace=\"{namespace}\",resource=\"{resource}\""),
-            count,
-        )
-    });
-    let counts: Vec<_> = counts.collect();
-    let values: Vec<_> = counts.iter().map(|(labels, n)| (&**labels, n)).collect();
-    if !values.is_empty() {
-        let help = "Connections and DNS queries rejected because their namespace had its share";
-        page.add("share_rejections_total", "counter", help, &values);
+fn add_share_rejections(page: &mut MetricsPage, services: &ServiceNetwork) {
+    let help = "Connections and DNS queries rejected because their namespace had its share";
+    for ((resource, namespace), count) in services.routes.share_rejections() {
+        let labels = [("namespace", &*namespace), ("resource", &*resource)];
+        page.add("share_rejections_total", help, &labels, count);
     }
 }
 
-fn add_ingress_requests(page: &mut AgentMetricsText, services: &ServiceNetwork) {
-    let (mut responses, mut durations) = (Vec::new(), String::new());
-    for ((namespace, name), stats) in services.routes.ingress_stats() {
-        let labels = format!(
-            "namespace=\"{}\",ingress=\"{}\"",
-            escape_label(&namespace),
-            escape_label(&name)
-        );
-        let classes = (1..).zip(stats.responses).filter(|(_, count)| *count > 0);
-        responses.extend(
-            classes.map(|(class, count)| (format!("{labels},status=\"{class}xx\""), count)),
-        );
-        let mut add = |suffix: &str, more: &str, value: &dyn Display| {
-            durations += &format!(
-                "stoa_agent_ingress_response_seconds_{suffix}{{{labels}{more}}} {value}\n"
-            );
-        };
-        let mut within = 0;
-        for (ms, count) in services::DURATION_BUCKETS_MS
-            .into_iter()
-            .zip(stats.durations)
-        {
-            within += count;
-            add("bucket", &format!(",le=\"{}\"", ms as f64 / 1e3), &within);
+fn add_ingress_requests(page: &mut MetricsPage, services: &ServiceNetwork) {
+    let ingresses = services.routes.ingress_stats();
+    if ingresses.iter().all(|(_, stats)| stats.responses == [0; 5]) {
+        return;
+    }
+    for ((namespace, name), stats) in ingresses {
+        let labels = [("namespace", &*namespace), ("ingress", &*name)];
+        let help = "Requests that matched an Ingress";
+        for (class, count) in (1..).zip(stats.responses).filter(|(_, count)| *count > 0) {
+            let status = format!("{class}xx");
+            let labels = [labels[0], labels[1], ("status", &*status)];
+            page.add("ingress_requests_total", help, &labels, count);
         }
-        let count = stats.responses.iter().sum::<u64>().max(within);
-        add("bucket", ",le=\"+Inf\"", &count);
-        add("sum", "", &(stats.total_us as f64 / 1e6));
-        add("count", "", &count);
-    }
-    if !responses.is_empty() {
-        let values: Vec<_> = responses.iter().map(|(labels, n)| (&**labels, n)).collect();
-        page.add(
-            "ingress_requests_total",
-            "counter",
-            "Requests that matched an Ingress",
-            &values,
-        );
         let help = "Time from a request to the start of its response";
-        page.add("ingress_response_seconds", "histogram", help, &[("", 0); 0]);
-        page.0 += &durations;
+        let bounds = services::DURATION_BUCKETS_MS.map(|ms| ms as f64 / 1e3);
+        page.add_histogram(
+            "ingress_response_seconds",
+            help,
+            &labels,
+            bounds.into_iter().zip(stats.durations),
+            stats.total_us as f64 / 1e6,
+            stats.responses.iter().sum(),
+        );
     }
 }
 
-fn add_service_rules(page: &mut AgentMetricsText, stats: ServiceTableStats) {
-    let mut add = |name: &str, kind, help, value: &dyn Display| {
-        page.add(&format!("service_rules_{name}"), kind, help, &[("", value)]);
+fn add_service_rules(page: &mut MetricsPage, stats: ServiceTableStats) {
+    let mut add = |name: &str, help: &str, value: &dyn Display| {
+        page.add(&format!("service_rules_{name}"), help, &[], value);
     };
     let help = "Revision of EndpointSlices that the nftables rules of Services have reached";
-    add("revision", "gauge", help, &stats.revision);
+    add("revision", help, &stats.revision);
     let help = "Time that the last change of the rules took";
     add(
         "last_change_seconds",
-        "gauge",
         help,
         &stats.last_change.as_secs_f64(),
     );
-    add(
-        "changes_total",
-        "counter",
-        "Changes of the rules",
-        &stats.changes,
-    );
+    add("changes_total", "Changes of the rules", &stats.changes);
     let help = "Failed attempts to change the rules";
-    add("failures_total", "counter", help, &stats.failures);
+    add("failures_total", help, &stats.failures);
     let help = "Addresses and ports of Services that have no rules because the host uses them";
-    add("blocked_ports", "gauge", help, &stats.blocked_ports);
+    add("blocked_ports", help, &stats.blocked_ports);
 }
 
 /// Returns all runs, or `None` if the agent is shutting down.
@@ -198,37 +151,20 @@ fn count_by_state(runs: &[KnownRun]) -> [(&'static str, u64); 3] {
         |wanted: fn(&KnownRun) -> bool| runs.iter().filter(|run| wanted(run)).count() as u64;
     [
         (
-            "state=\"starting\"",
+            "starting",
             count(|run| !run.is_over && run.started_us.is_none()),
         ),
         (
-            "state=\"running\"",
+            "running",
             count(|run| !run.is_over && run.started_us.is_some()),
         ),
-        ("state=\"ended\"", count(|run| run.is_over)),
+        ("ended", count(|run| run.is_over)),
     ]
 }
 
 fn certificate_expiry_s(path: &Path) -> Option<u64> {
     let certificate = CertificateDer::from_pem_file(path).ok()?;
     u64::try_from(Validity::from_certificate(&certificate)?.not_after_s).ok()
-}
-
-/// A response in the Prometheus text format.
-#[derive(Debug, Default)]
-struct AgentMetricsText(String);
-
-impl AgentMetricsText {
-    /// Appends a metric with its type, help text and labelled values.
-    fn add(&mut self, name: &str, kind: &str, help: &str, values: &[(&str, impl Display)]) {
-        self.0 += &format!("# HELP stoa_agent_{name} {help}\n# TYPE stoa_agent_{name} {kind}\n");
-        for (labels, value) in values {
-            self.0 += &match *labels {
-                "" => format!("stoa_agent_{name} {value}\n"),
-                labels => format!("stoa_agent_{name}{{{labels}}} {value}\n"),
-            };
-        }
-    }
 }
 
 #[cfg(test)]

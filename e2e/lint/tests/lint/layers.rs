@@ -183,6 +183,7 @@ const TABLES: &[LayerTable] = &[
                 "pressure",
                 "cpu_average",
                 "idle_cpus",
+                "metrics_page",
                 "pod_stats",
             ],
             &[
