@@ -4,15 +4,13 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 /// An IPv4 network such as `10.209.0.0/16`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Subnet {
-    network: Ipv4Addr,
-    prefix: u8,
-}
+pub struct Subnet(Ipv4Net);
 
 /// The longest prefix allowed. A subnet of this size has addresses for the bridge and one run.
 const PREFIX_MAX: u8 = 30;
@@ -21,10 +19,7 @@ const PREFIX_MAX: u8 = 30;
 /// do not use.
 impl Default for Subnet {
     fn default() -> Self {
-        Self {
-            network: Ipv4Addr::new(10, 209, 0, 0),
-            prefix: 16,
-        }
+        Self(Ipv4Net::new_assert(Ipv4Addr::new(10, 209, 0, 0), 16))
     }
 }
 
@@ -40,15 +35,11 @@ impl FromStr for Subnet {
     type Err = InvalidSubnet;
 
     fn from_str(text: &str) -> Result<Self, InvalidSubnet> {
-        let parsed = text.split_once('/').and_then(|(network, prefix)| {
-            let subnet = Self {
-                network: network.parse().ok()?,
-                prefix: prefix.parse().ok()?,
-            };
-            let fits = (8..=PREFIX_MAX).contains(&subnet.prefix);
-            (fits && subnet.bits() & !subnet.mask_bits() == 0).then_some(subnet)
-        });
-        parsed.ok_or_else(|| InvalidSubnet(text.to_owned()))
+        let fits = |net: &Ipv4Net| (8..=PREFIX_MAX).contains(&net.prefix_len());
+        let parsed = parse_cidr(text).filter(|net| fits(net) && net.addr() == net.network());
+        parsed
+            .map(Self)
+            .ok_or_else(|| InvalidSubnet(text.to_owned()))
     }
 }
 
@@ -68,35 +59,27 @@ impl From<Subnet> for String {
 
 impl fmt::Display for Subnet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.network, self.prefix)
+        write!(f, "{}", self.0)
     }
 }
 
 impl Subnet {
-    fn bits(self) -> u32 {
-        self.network.to_bits()
-    }
-
-    fn mask_bits(self) -> u32 {
-        mask_bits(self.prefix)
-    }
-
     /// Returns the network address.
     #[must_use]
     pub const fn network(self) -> Ipv4Addr {
-        self.network
+        self.0.addr()
     }
 
     /// Returns the prefix length.
     #[must_use]
     pub const fn prefix(self) -> u8 {
-        self.prefix
+        self.0.prefix_len()
     }
 
     /// Returns the netmask.
     #[must_use]
     pub fn mask(self) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.mask_bits())
+        self.0.netmask()
     }
 
     /// The address of the bridge.
@@ -108,27 +91,27 @@ impl Subnet {
     /// Returns the address at this offset.
     #[must_use]
     pub fn address_at(self, offset: u32) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.bits().saturating_add(offset))
+        Ipv4Addr::from_bits(self.network().to_bits().saturating_add(offset))
     }
 
     /// Returns the offset of an address within the subnet.
     #[must_use]
     pub fn offset(self, address: Ipv4Addr) -> Option<u32> {
-        let is_inside = address.to_bits() & self.mask_bits() == self.bits();
-        is_inside.then(|| address.to_bits() - self.bits())
+        let is_inside = self.0.contains(&address);
+        is_inside.then(|| address.to_bits() - self.network().to_bits())
     }
 
     /// Whether the subnet overlaps the given network. `address` may be any address in that network.
     #[must_use]
     pub fn overlaps(self, address: Ipv4Addr, prefix: u8) -> bool {
-        (self.bits() ^ address.to_bits()) & mask_bits(self.prefix.min(prefix)) == 0
+        Ipv4Net::new_assert(address, self.prefix().min(prefix)).contains(&self.network())
     }
 
     /// Returns the number of blocks with this prefix length in the subnet.
     #[must_use]
     pub fn block_count(self, prefix: u8) -> u32 {
-        if (self.prefix..=PREFIX_MAX).contains(&prefix) {
-            1 << (prefix - self.prefix)
+        if (self.prefix()..=PREFIX_MAX).contains(&prefix) {
+            1 << (prefix - self.prefix())
         } else {
             0
         }
@@ -137,22 +120,23 @@ impl Subnet {
     /// Returns one of the blocks with this prefix length.
     #[must_use]
     pub fn block(self, prefix: u8, index: u32) -> Option<Self> {
-        (index < self.block_count(prefix)).then(|| Self {
-            network: self.address_at(index << (32 - prefix)),
-            prefix,
+        (index < self.block_count(prefix)).then(|| {
+            let network = self.address_at(index << (32 - prefix));
+            Self(Ipv4Net::new_assert(network, prefix))
         })
     }
 
     /// Whether `block` is one of the blocks with this prefix length.
     #[must_use]
     pub fn has_block(self, prefix: u8, block: Self) -> bool {
-        block.prefix == prefix && prefix >= self.prefix && self.offset(block.network).is_some()
+        block.prefix() == prefix && self.0.contains(&block.0)
     }
 }
 
-fn mask_bits(prefix: u8) -> u32 {
-    let host_bits = 32_u32.saturating_sub(u32::from(prefix));
-    u32::MAX.checked_shl(host_bits).unwrap_or(0)
+/// The parser of `ipnet` would reject prefixes such as `016`, which stored objects may have.
+fn parse_cidr(text: &str) -> Option<Ipv4Net> {
+    let (address, prefix) = text.split_once('/')?;
+    Ipv4Net::new(address.parse().ok()?, prefix.parse().ok()?).ok()
 }
 
 /// Consecutive IPv4 addresses. As text: `10.0.0.1` or `10.0.0.1-10.0.0.9`.
@@ -168,10 +152,10 @@ impl Ipv4Range {
     /// Parses an address, a range or a CIDR of any length. Returns `None` for IPv6.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        if let Some((address, prefix)) = text.split_once('/') {
-            let bits = address.parse::<Ipv4Addr>().ok()?.to_bits();
-            let mask = mask_bits(prefix.parse().ok().filter(|prefix| *prefix <= 32)?);
-            return Some(Self::from_bits(bits & mask, bits | !mask));
+        if let Some(net) = parse_cidr(text) {
+            let first = net.network();
+            let last = net.broadcast();
+            return Some(Self { first, last });
         }
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         let (first, last) = (first.parse().ok()?, last.parse().ok()?);

@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use std::fmt;
 
 use authz::AuthzValue;
-pub(crate) use network::{Cidr, parse_cidr, parse_ip};
+pub(crate) use network::{parse_cidr, parse_ip};
 pub(crate) use quantity::Quantity;
 pub(crate) use semver::Semver;
 pub(crate) use url::CelUrl;
@@ -22,7 +22,7 @@ pub enum ExtensionValue {
     Quantity(Quantity),
     Url(CelUrl),
     Ip(std::net::IpAddr),
-    Cidr(Cidr),
+    Cidr(ipnet::IpNet),
     Semver(Semver),
     /// A named format.
     Format(&'static str),

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ipnet::IpNet;
+
 use super::{FunctionResult, string_value};
 use crate::eval::Error;
-use crate::kinds::{CelUrl, Cidr, ExtensionValue, Quantity, Semver, parse_cidr, parse_ip};
+use crate::kinds::{CelUrl, ExtensionValue, Quantity, Semver, parse_cidr, parse_ip};
 use crate::value::{CelMapKey, Value};
 
 fn extension_value<'a>(value: ExtensionValue) -> Value<'a> {
@@ -167,20 +169,20 @@ fn ip_method<'a>(name: &str, ip: IpAddr, rest: &[Value<'a>]) -> Option<FunctionR
     }))
 }
 
-fn cidr_method<'a>(name: &str, cidr: Cidr, rest: &[Value<'a>]) -> Option<FunctionResult<'a>> {
+fn cidr_method<'a>(name: &str, cidr: IpNet, rest: &[Value<'a>]) -> Option<FunctionResult<'a>> {
     Some(match (name, rest) {
-        ("ip", []) => Ok(extension_value(ExtensionValue::Ip(cidr.ip))),
-        ("masked", []) => Ok(extension_value(ExtensionValue::Cidr(cidr.masked()))),
-        ("prefixLength", []) => Ok(Value::Int(cidr.bits.into())),
+        ("ip", []) => Ok(extension_value(ExtensionValue::Ip(cidr.addr()))),
+        ("masked", []) => Ok(extension_value(ExtensionValue::Cidr(cidr.trunc()))),
+        ("prefixLength", []) => Ok(Value::Int(cidr.prefix_len().into())),
         ("containsIP", [Value::String(text)]) => parse_ip(text)
-            .map(|ip| Value::Bool(cidr.contains_ip(ip)))
+            .map(|ip| Value::Bool(cidr.contains(&ip)))
             .map_err(Error::other),
         ("containsCIDR", [Value::String(text)]) => parse_cidr(text)
-            .map(|net| Value::Bool(cidr.contains(net)))
+            .map(|net| Value::Bool(cidr.contains(&net)))
             .map_err(Error::other),
         (_, [Value::Extension(other)]) => match (name, &**other) {
-            ("containsIP", ExtensionValue::Ip(ip)) => Ok(Value::Bool(cidr.contains_ip(*ip))),
-            ("containsCIDR", ExtensionValue::Cidr(net)) => Ok(Value::Bool(cidr.contains(*net))),
+            ("containsIP", ExtensionValue::Ip(ip)) => Ok(Value::Bool(cidr.contains(ip))),
+            ("containsCIDR", ExtensionValue::Cidr(net)) => Ok(Value::Bool(cidr.contains(net))),
             _ => return None,
         },
         _ => return None,

@@ -1,14 +1,8 @@
 //! The IP address and CIDR types: `ip("::1")` and `cidr("10.0.0.0/8")`.
 
-use std::fmt;
 use std::net::IpAddr;
 
-/// A network prefix. The address is kept as written, without masking.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cidr {
-    pub(crate) ip: IpAddr,
-    pub(crate) bits: u8,
-}
+use ipnet::IpNet;
 
 /// Parses an IP address. IPv4-mapped IPv6 addresses are rejected.
 pub(crate) fn parse_ip(text: &str) -> Result<IpAddr, String> {
@@ -23,8 +17,8 @@ pub(crate) fn parse_ip(text: &str) -> Result<IpAddr, String> {
     }
 }
 
-/// Parses a CIDR.
-pub(crate) fn parse_cidr(text: &str) -> Result<Cidr, String> {
+/// Parses a CIDR as strictly as Go does. The address is kept as written, without masking.
+pub(crate) fn parse_cidr(text: &str) -> Result<IpNet, String> {
     let wrong = || {
         format!(
             "network address parse error during conversion from string: netip.ParsePrefix({text:?}): no valid prefix"
@@ -35,53 +29,7 @@ pub(crate) fn parse_cidr(text: &str) -> Result<Cidr, String> {
     let plain = plain && (bits == "0" || !bits.starts_with('0'));
     let ip = parse_ip(ip)?;
     let bits: u8 = bits.parse().ok().filter(|_| plain).ok_or_else(wrong)?;
-    if bits > width(ip) {
-        return Err(wrong());
-    }
-    Ok(Cidr { ip, bits })
-}
-
-fn width(ip: IpAddr) -> u8 {
-    if ip.is_ipv4() { 32 } else { 128 }
-}
-
-fn to_bits(ip: IpAddr) -> u128 {
-    match ip {
-        IpAddr::V4(v4) => u128::from(v4.to_bits()) << 96,
-        IpAddr::V6(v6) => v6.to_bits(),
-    }
-}
-
-fn mask(bits: u8) -> u128 {
-    u128::MAX.checked_shl(128 - u32::from(bits)).unwrap_or(0)
-}
-
-impl Cidr {
-    pub(crate) fn contains_ip(self, ip: IpAddr) -> bool {
-        self.ip.is_ipv4() == ip.is_ipv4() && (to_bits(self.ip) ^ to_bits(ip)) & mask(self.bits) == 0
-    }
-
-    pub(crate) fn contains(self, other: Self) -> bool {
-        other.bits >= self.bits && self.contains_ip(other.ip)
-    }
-
-    pub(crate) fn masked(self) -> Self {
-        let masked = to_bits(self.ip) & mask(self.bits);
-        let ip = match self.ip {
-            IpAddr::V4(_) => {
-                let bits = u32::try_from(masked >> 96).unwrap_or_default();
-                IpAddr::V4(bits.into())
-            }
-            IpAddr::V6(_) => IpAddr::V6(masked.into()),
-        };
-        Self { ip, ..self }
-    }
-}
-
-impl fmt::Display for Cidr {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.ip, self.bits)
-    }
+    IpNet::new(ip, bits).map_err(|_too_long| wrong())
 }
 
 #[cfg(test)]
@@ -91,13 +39,13 @@ mod tests {
     #[test]
     fn networks() {
         let net = parse_cidr("192.168.1.7/24").unwrap();
-        assert_eq!(net.masked().to_string(), "192.168.1.0/24");
-        assert!(net.contains_ip(parse_ip("192.168.1.255").unwrap()));
-        assert!(!net.contains_ip(parse_ip("::1").unwrap()));
+        assert_eq!(net.trunc().to_string(), "192.168.1.0/24");
+        assert!(net.contains(&parse_ip("192.168.1.255").unwrap()));
+        assert!(!net.contains(&parse_ip("::1").unwrap()));
         assert!(
             parse_cidr("::/0")
                 .unwrap()
-                .contains(parse_cidr("::1/128").unwrap())
+                .contains(&parse_cidr("::1/128").unwrap())
         );
         for bad in [
             "1.2.3.4",
