@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
+use mesos_listener::owner::SocketTableRow;
 use network::VXLAN_PORT;
 use runtime::edge::kernel::procs;
 use rustix::process::geteuid;
@@ -17,7 +18,7 @@ use crate::finding::HostFinding;
 const TOPIC: &str = "ports";
 
 /// The states of a listening TCP socket and an unconnected UDP socket in `/proc/net`.
-const LISTENING_STATES: [&str; 2] = ["0A", "07"];
+const LISTENING_STATES: [u8; 2] = [0x0A, 0x07];
 
 pub(super) fn tcp(flag: &str, text: &str) -> HostFinding {
     let subject = format!("{text} ({flag})");
@@ -92,32 +93,13 @@ fn sockets(protocol: &str, address: SocketAddr) -> Vec<PathBuf> {
         |version| fs::read_to_string(format!("/proc/net/{protocol}{version}")).unwrap_or_default();
     let table = ["", "6"].map(read).concat();
     let socket = |line: &str| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let (local, inode) = (parse_address(fields.get(1)?)?, fields.get(9)?);
-        let ips = [local.ip(), address.ip()];
+        let row = SocketTableRow::parse(line)?;
+        let ips = [row.local.ip().to_canonical(), address.ip()];
         let overlaps = ips[0] == ips[1] || ips.iter().any(IpAddr::is_unspecified);
-        (overlaps && local.port() == address.port() && LISTENING_STATES.contains(&fields[3]))
-            .then(|| PathBuf::from(format!("socket:[{inode}]")))
+        (overlaps && row.local.port() == address.port() && LISTENING_STATES.contains(&row.state))
+            .then(|| PathBuf::from(format!("socket:[{}]", row.owner.inode)))
     };
     table.lines().filter_map(socket).collect()
-}
-
-/// Parses an address of `/proc/net`, which has 32-bit words in the host's byte order.
-fn parse_address(text: &str) -> Option<SocketAddr> {
-    let (words, port) = text.split_once(':')?;
-    let mut bytes = Vec::new();
-    for at in (0..words.len()).step_by(8) {
-        bytes.extend(
-            u32::from_str_radix(words.get(at..at + 8)?, 16)
-                .ok()?
-                .to_ne_bytes(),
-        );
-    }
-    let ip = match <[u8; 4]>::try_from(bytes) {
-        Ok(octets) => IpAddr::from(octets),
-        Err(bytes) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
-    };
-    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
 /// Returns the PID of a process that has one of these sockets open.

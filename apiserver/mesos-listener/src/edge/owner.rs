@@ -19,6 +19,7 @@ use std::path::PathBuf;
 pub(crate) use origin::is_from_agent;
 pub use origin::{AGENT_VIA, ConnectionOrigin, mark_for_task};
 pub use process::{ProcessId, SocketHolder};
+pub use table::SocketTableRow;
 
 /// The owner of a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,10 +1,40 @@
-//! Finds a TCP socket in the kernel's tables, `/proc/net/tcp` and `/proc/net/tcp6` (`proc_net_tcp.txt`).
+//! Parses the kernel's socket tables in `/proc/net` (`proc_net_tcp.txt`), and finds a TCP socket in them.
 
 use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use super::SocketOwner;
+
+/// A socket in `/proc/net/tcp`, `tcp6`, `udp` or `udp6`.
+#[derive(Clone, Copy, Debug)]
+pub struct SocketTableRow {
+    /// The socket's own address. In an IPv6 table, an IPv4 address is IPv4-mapped.
+    pub local: SocketAddr,
+    /// The address of its peer.
+    pub remote: SocketAddr,
+    /// The kernel's number of its state, such as 10 for `TCP_LISTEN`.
+    pub state: u8,
+    /// Its uid and inode.
+    pub owner: SocketOwner,
+}
+
+impl SocketTableRow {
+    /// Parses a line of a table. Returns `None` for the heading and for a malformed line.
+    #[must_use]
+    pub fn parse(line: &str) -> Option<Self> {
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        let [_, local, remote, state, _, _, _, uid, _, inode, ..] = fields[..] else {
+            return None;
+        };
+        Some(Self {
+            local: parse_address(local)?,
+            remote: parse_address(remote)?,
+            state: u8::from_str_radix(state, 16).ok()?,
+            owner: SocketOwner::new(uid.parse().ok()?, inode.parse().ok()?),
+        })
+    }
+}
 
 /// Finds the socket with local address `own` and peer address `other`.
 pub(super) fn find(own: SocketAddr, other: SocketAddr) -> io::Result<Option<SocketOwner>> {
@@ -32,32 +62,24 @@ fn to_ipv6_mapped(end: SocketAddr) -> SocketAddr {
 }
 
 fn search(table: &str, own: SocketAddr, other: SocketAddr) -> Option<SocketOwner> {
-    let ends = [format_address(own), format_address(other)];
-    table.lines().skip(1).find_map(|line| {
-        let mut fields = line.split_ascii_whitespace().skip(1);
-        let is_it = ends.iter().all(|end| fields.next() == Some(end));
-        if !is_it {
-            return None;
-        }
-        // The state, queues, timer and retransmits precede the uid. The timeout lies between uid
-        // and inode.
-        let uid = fields.nth(4)?.parse().ok()?;
-        let inode = fields.nth(1)?.parse().ok()?;
-        Some(SocketOwner::new(uid, inode))
-    })
+    let mut rows = table.lines().filter_map(SocketTableRow::parse);
+    let found = rows.find(|row| row.local == own && row.remote == other)?;
+    Some(found.owner)
 }
 
-/// Formats an address as in `/proc/net/tcp`: 32-bit words in host byte order.
-fn format_address(end: SocketAddr) -> String {
-    let octets = match end.ip() {
-        IpAddr::V4(four) => four.octets().to_vec(),
-        IpAddr::V6(six) => six.octets().to_vec(),
+/// Parses an address of a table, which has 32-bit words in the host's byte order.
+fn parse_address(text: &str) -> Option<SocketAddr> {
+    let (words, port) = text.split_once(':')?;
+    let mut bytes = Vec::new();
+    for at in (0..words.len()).step_by(8) {
+        let word = u32::from_str_radix(words.get(at..at + 8)?, 16).ok()?;
+        bytes.extend(word.to_ne_bytes());
+    }
+    let ip = match <[u8; 4]>::try_from(bytes) {
+        Ok(octets) => IpAddr::from(octets),
+        Err(bytes) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
     };
-    let words = octets
-        .chunks_exact(4)
-        .filter_map(|word| word.try_into().ok());
-    let words = words.map(|word| format!("{:08X}", u32::from_ne_bytes(word)));
-    format!("{}:{:04X}", words.collect::<String>(), end.port())
+    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
 #[cfg(test)]
