@@ -2,30 +2,7 @@
 
 use std::borrow::Cow;
 
-/// CEL keywords. A field with such a name must be escaped.
-const KEYWORDS: [&str; 21] = [
-    "true",
-    "false",
-    "null",
-    "in",
-    "as",
-    "break",
-    "const",
-    "continue",
-    "else",
-    "for",
-    "function",
-    "if",
-    "import",
-    "let",
-    "loop",
-    "package",
-    "namespace",
-    "return",
-    "var",
-    "void",
-    "while",
-];
+use super::lexer::RESERVED_WORDS;
 
 const ESCAPES: [(&str, char); 4] = [
     ("dot", '.'),
@@ -41,7 +18,7 @@ pub(crate) fn unescape(name: &str) -> Cow<'_, str> {
         return Cow::Borrowed(name);
     }
     let inner = name.strip_prefix("__").and_then(|n| n.strip_suffix("__"));
-    if let Some(word) = inner.filter(|inner| KEYWORDS.contains(inner)) {
+    if let Some(word) = inner.filter(|inner| RESERVED_WORDS.contains(inner)) {
         return Cow::Borrowed(word);
     }
     let mut out = String::with_capacity(name.len());

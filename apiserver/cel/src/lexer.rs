@@ -5,6 +5,31 @@ use std::sync::Arc;
 use super::ast::CelLiteral;
 use super::problem::CompileIssue;
 
+/// CEL's reserved words. A variable cannot have such a name, and a field with one is escaped.
+pub const RESERVED_WORDS: [&str; 21] = [
+    "true",
+    "false",
+    "null",
+    "in",
+    "as",
+    "break",
+    "const",
+    "continue",
+    "else",
+    "for",
+    "function",
+    "if",
+    "import",
+    "let",
+    "loop",
+    "package",
+    "namespace",
+    "return",
+    "var",
+    "void",
+    "while",
+];
+
 /// A token and its character offset in the source.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Token {

@@ -45,6 +45,7 @@ pub use convert::parse_duration;
 pub use eval::{Error, VariableResolver};
 pub use functions::regexes::validate_schema_pattern;
 pub use kinds::authz::{CelAuthorizer, CelAuthzDecision, CelResourceAttributes};
+pub use lexer::RESERVED_WORDS;
 pub use program::{CALL_COST_MAX, CelProgram, CostBudget, EvaluationError, OBJECT_COST_MAX};
 pub use shape::{ValueShape, flag, map_value_schema};
 pub use types::CelType;

@@ -4,7 +4,7 @@
 mod literals;
 
 use super::ast::{BinaryOperator, CelLiteral, Expr, ExprKind};
-use super::lexer::{CelTokenKind, Token, tokenize};
+use super::lexer::{CelTokenKind, RESERVED_WORDS, Token, tokenize};
 use super::macros::call;
 use super::problem::CompileIssue;
 
@@ -13,29 +13,6 @@ pub(crate) const LENGTH_MAX: usize = 64 << 10;
 
 /// Maximum nesting depth. Each level takes a few stack frames during evaluation.
 const DEPTH_MAX: usize = 96;
-
-/// Reserved words, which cannot be variable names.
-const RESERVED: [&str; 19] = [
-    "as",
-    "break",
-    "const",
-    "continue",
-    "else",
-    "for",
-    "function",
-    "if",
-    "import",
-    "let",
-    "loop",
-    "package",
-    "namespace",
-    "return",
-    "var",
-    "void",
-    "while",
-    "in",
-    "null",
-];
 
 /// Parses an expression.
 ///
@@ -397,7 +374,9 @@ impl CelParser {
     }
 
     fn name(&mut self, offset: usize, name: String) -> Result<Expr, CompileIssue> {
-        if RESERVED.contains(&name.as_str()) {
+        // The booleans are literals unless they are in backticks, and then they are plain names.
+        let is_boolean = matches!(name.as_str(), "true" | "false");
+        if RESERVED_WORDS.contains(&name.as_str()) && !is_boolean {
             return Err(CompileIssue::new(
                 offset,
                 format!("reserved identifier: {name}"),

@@ -9,31 +9,6 @@ use serde_json::Value as Json;
 
 use super::variables::{namespace_schema, request_schema};
 
-/// CEL's reserved words, which cannot be used as identifiers.
-const RESERVED: [&str; 21] = [
-    "true",
-    "false",
-    "null",
-    "in",
-    "as",
-    "break",
-    "const",
-    "continue",
-    "else",
-    "for",
-    "function",
-    "if",
-    "import",
-    "let",
-    "loop",
-    "package",
-    "namespace",
-    "return",
-    "var",
-    "void",
-    "while",
-];
-
 /// The variables that an expression may use besides `object`, `oldObject`, `request` and
 /// `namespaceObject`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -220,7 +195,7 @@ pub(crate) fn is_identifier(name: &str) -> bool {
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     name.starts_with(|c: char| word(c) && !c.is_ascii_digit())
         && name.chars().all(word)
-        && !RESERVED.contains(&name)
+        && !cel::RESERVED_WORDS.contains(&name)
 }
 
 #[cfg(test)]
