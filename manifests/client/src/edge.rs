@@ -35,3 +35,6 @@ pub(crate) mod servers;
 pub mod socket;
 
 pub mod submit;
+
+#[cfg(unix)]
+pub mod task_mark;

@@ -16,8 +16,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+pub use origin::ConnectionOrigin;
 pub(crate) use origin::is_from_agent;
-pub use origin::{AGENT_VIA, ConnectionOrigin, mark_for_task};
 pub use process::{ProcessId, SocketHolder};
 pub use table::SocketTableRow;
 

@@ -59,7 +59,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     ),
     ("stoa-client", &["stoa-manifests"]),
     ("stoa-framework", &["stoa-manifests", "stoa-client"]),
-    ("stoa-mesos-listener", &[]),
+    ("stoa-mesos-listener", &["stoa-client"]),
     (
         "stoa-master",
         &[
@@ -88,18 +88,10 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-runtime",
         ],
     ),
-    (
-        "stoa-runtime",
-        &["stoa-manifests", "stoa-client", "stoa-mesos-listener"],
-    ),
+    ("stoa-runtime", &["stoa-manifests", "stoa-client"]),
     (
         "stoa-image",
-        &[
-            "stoa-manifests",
-            "stoa-client",
-            "stoa-mesos-listener",
-            "stoa-runtime",
-        ],
+        &["stoa-manifests", "stoa-client", "stoa-runtime"],
     ),
     (
         "stoa-network",

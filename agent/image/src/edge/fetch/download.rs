@@ -7,6 +7,7 @@ use bytes::Bytes;
 use client::edge::outgoing::{
     FailedResponse, OutgoingClient, OutgoingError, REDIRECTS_MAX, ServerTrust,
 };
+use client::edge::task_mark::AGENT_VIA;
 use client::error_chain;
 use http::header::{ACCEPT, AUTHORIZATION, IF_RANGE, RANGE, USER_AGENT, VIA};
 use http::{Request, Response, request};
@@ -202,7 +203,7 @@ impl Downloader {
         let agent = concat!("stoa/", env!("CARGO_PKG_VERSION"));
         // Mark the request as coming from the agent. The task chooses the URL, and the URL may
         // point or redirect to a port that trusts local clients.
-        let request = request.header(VIA, mesos_listener::owner::AGENT_VIA);
+        let request = request.header(VIA, AGENT_VIA);
         let mut request = request.header(USER_AGENT, agent);
         if let Some(value) = address.authorization() {
             request = request.header(AUTHORIZATION, value);

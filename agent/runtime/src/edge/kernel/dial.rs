@@ -19,7 +19,7 @@ pub async fn connect_for_task(address: SocketAddr) -> io::Result<TcpStream> {
     // The kernel also routes the unspecified address to loopback.
     let ip = address.ip().to_canonical();
     if ip.is_loopback() || ip.is_unspecified() {
-        mesos_listener::owner::mark_for_task(&socket)?;
+        client::edge::task_mark::mark_for_task(&socket)?;
     }
     socket.connect(address).await
 }

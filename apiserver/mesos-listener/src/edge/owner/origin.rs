@@ -5,24 +5,14 @@
 //! attributed to the host only on positive evidence, so a task gains nothing by hiding its socket.
 
 use std::fs;
-use std::io;
-use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 
+use client::edge::task_mark::{AGENT_UID, AGENT_VIA};
 use http::HeaderMap;
 use http::header::VIA;
-use rustix::fs::{Mode, Uid, fchmod, fchown};
 
 use super::process::{self, SocketHolder};
 use super::{SocketOwner, cgroup};
-
-/// The `Via` header of HTTP requests that an agent sends for a task. Unlike the socket mark set by
-/// [`mark_for_task`], the header is preserved when a request passes through a proxy.
-pub const AGENT_VIA: &str = "1.1 stoa-agent";
-
-/// The uid that an agent sets as the owner of the sockets it opens for a task. No account has this
-/// uid.
-const AGENT_UID: u32 = u32::MAX - 1;
 
 /// The inode number of the host's pid namespace (`PROC_PID_INIT_INO`).
 const HOST_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
@@ -39,20 +29,6 @@ pub enum ConnectionOrigin {
     /// The origin could not be determined, so it may be a task. This is always the case for users
     /// other than root and this process's user.
     Unknown,
-}
-
-/// Marks an unconnected socket as opened by an agent for a task, so that its origin is
-/// [`ConnectionOrigin::Agent`].
-///
-/// # Errors
-/// `fchmod` fails on the socket.
-pub fn mark_for_task(socket: impl AsFd) -> io::Result<()> {
-    // Mark the socket in two ways, by its mode and by its owner. A server sees the mode only if it
-    // can read the agent's `/proc/PID/fd`. Every server sees the owner, but only an agent running
-    // as root can change it.
-    fchmod(&socket, Mode::empty())?;
-    let _not_root = fchown(&socket, Some(Uid::from_raw(AGENT_UID)), None);
-    Ok(())
 }
 
 /// Returns true if a request carries [`AGENT_VIA`]. Proxies append their own names to the header.
