@@ -14,6 +14,7 @@ mod binding;
 pub mod console;
 pub mod etcd;
 mod failover;
+pub mod growth;
 mod latency;
 mod memory;
 pub mod mesos_api;

@@ -1,6 +1,8 @@
 //! Reads the CPU time and memory use of processes from `/proc`.
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use harness::measurement::to_f64;
@@ -73,6 +75,39 @@ fn parse_ticks(stat: &str) -> Option<u32> {
     let user: u32 = fields.next()?.parse().ok()?;
     let system: u32 = fields.next()?.parse().ok()?;
     Some(user + system)
+}
+
+/// The CPU time of each thread of a process, in nanoseconds. The time of the whole process has only
+/// the precision of [`TICK`].
+#[derive(Debug)]
+pub(super) struct ThreadCpuTimes(BTreeMap<PathBuf, u64>);
+
+impl ThreadCpuTimes {
+    pub(super) fn read(pid: u32) -> TestResult<Self> {
+        let mut times = BTreeMap::new();
+        for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+            let path = thread?.path().join("schedstat");
+            // The thread may have just exited.
+            if let Ok(text) = fs::read_to_string(&path) {
+                let time_ns: u64 = text.split(' ').next().unwrap_or_default().parse()?;
+                times.insert(path, time_ns);
+            }
+        }
+        match times.is_empty() {
+            true => Err(TestError::new("this kernel has no /proc/PID/schedstat")),
+            false => Ok(Self(times)),
+        }
+    }
+
+    /// Returns the CPU time used since `before`. It is summed by thread, because a total would
+    /// shrink when an idle thread exits.
+    pub(super) fn since(&self, before: &Self) -> Duration {
+        let used = self.0.iter().map(|(thread, now_ns)| {
+            let before_ns = before.0.get(thread).copied().unwrap_or(0);
+            now_ns.saturating_sub(before_ns)
+        });
+        Duration::from_nanos(used.sum())
+    }
 }
 
 /// Returns the anonymous memory of each process.

@@ -22,6 +22,7 @@ mod external;
 mod formats;
 mod framework_library;
 mod gangs;
+mod growth_cases;
 mod isolation;
 mod jobs;
 mod load_balancer;
