@@ -29,13 +29,13 @@ const SYNCS_PER_STEP_MAX: usize = 256;
 fn pod_owners() -> Vec<Box<dyn WorkloadController>> {
     vec![
         // Workloads that keep Pods running.
-        Box::new(crate::replica_set::ReplicaSetController),
-        Box::new(crate::replica_set::ReplicationManager),
-        Box::new(crate::deployment::DeploymentController),
+        Box::<crate::replica_set::ReplicaSetController>::default(),
+        Box::<crate::replica_set::ReplicationManager>::default(),
+        Box::<crate::deployment::DeploymentController>::default(),
         Box::<crate::stateful_set::StatefulSetController>::default(),
         Box::<crate::daemon_set::DaemonSetController>::default(),
         // Workloads that run to completion, and autoscaling.
-        Box::new(crate::job::JobController),
+        Box::<crate::job::JobController>::default(),
         Box::new(crate::job::UntrackedPodController),
         Box::new(crate::cron_job::CronJobController),
     ]

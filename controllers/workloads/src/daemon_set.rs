@@ -11,13 +11,12 @@ use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec, DaemonSetStatus};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::selector::matches_labels;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
 use crate::history::{self, HistoryOwnerSpec, REVISION_LABEL, RevisionHistory};
 use crate::object::{ApiObject, NamespacedName};
-use crate::ownership::queue_owners;
+use crate::ownership::OwnerSelectors;
 use crate::plan::WritePlan;
 use crate::pods;
 use crate::replicas::{self, PodAvailability, PodBatch, ReplacementBackoff, nonzero};
@@ -34,6 +33,7 @@ const REPLACEMENT_DELAY_MAX: SignedDuration = SignedDuration::from_mins(15);
 /// The controller of DaemonSets.
 #[derive(Debug, Default)]
 pub(crate) struct DaemonSetController {
+    selectors: OwnerSelectors<DaemonSet>,
     backoffs: BTreeMap<NamespacedName, ReplacementBackoff>,
 }
 
@@ -61,9 +61,10 @@ impl WorkloadController for DaemonSetController {
         queue: &mut Vec<NamespacedName>,
     ) {
         if let ObjectChange::DaemonSet(set) = change {
+            self.selectors.update(set, selector);
             queue.push(set.latest().key());
         } else if let ObjectChange::ControllerRevision(revision) = change {
-            queue_owners(revision, &cache.daemon_sets, selector, queue);
+            self.selectors.queue_owners(revision, queue);
         } else if let ObjectChange::Node(node) = change
             && node.differs(|node| (node.labels(), placement::taints(node)))
         {
@@ -71,7 +72,7 @@ impl WorkloadController for DaemonSetController {
         } else if let ObjectChange::Pod(pod) = change
             && replicas::affects_owner(pod)
         {
-            queue_owners(pod, &cache.daemon_sets, selector, queue);
+            self.selectors.queue_owners(pod, queue);
         }
     }
 
@@ -106,8 +107,7 @@ impl<'a> DaemonSetSync<'a> {
         context: &'a SyncContext<'a>,
     ) -> Result<(Self, WritePlan), WritePlan> {
         let selector = &selector(set);
-        let matches = |pod: &Pod| matches_labels(selector, pod.labels());
-        let pods = replicas::claim(set, &context.cache.pods, context, matches)?;
+        let pods = replicas::claim(set, selector, &context.cache.pods, context)?;
         let source = HistoryOwnerSpec {
             selector,
             template: &spec.template,

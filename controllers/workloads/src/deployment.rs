@@ -14,7 +14,6 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::bundle::TransactionVerb;
-use manifests::selector::matches_labels;
 use manifests::workload::{HASH_LABEL, replica_set};
 use serde_json::json;
 
@@ -22,7 +21,7 @@ use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::history::{self, TemplateName};
 use crate::object::{ApiObject, NamespacedName};
-use crate::ownership::queue_owners;
+use crate::ownership::OwnerSelectors;
 use crate::plan::WritePlan;
 use crate::replicas::{self, nonzero};
 use sizes::{RolloutLimits, RolloutSizes};
@@ -32,8 +31,10 @@ use status::StatusWriter;
 const NAME_PREFIX_MAX: usize = 242;
 
 /// The controller of Deployments.
-#[derive(Debug)]
-pub(crate) struct DeploymentController;
+#[derive(Debug, Default)]
+pub(crate) struct DeploymentController {
+    selectors: OwnerSelectors<Deployment>,
+}
 
 /// One reconciliation.
 struct DeploymentSync<'a> {
@@ -55,13 +56,14 @@ impl WorkloadController for DeploymentController {
     fn observe(
         &mut self,
         change: &ObjectChange,
-        cache: &WorkloadCache,
+        _cache: &WorkloadCache,
         queue: &mut Vec<NamespacedName>,
     ) {
         if let ObjectChange::Deployment(deployment) = change {
+            self.selectors.update(deployment, selector);
             queue.push(deployment.latest().key());
         } else if let ObjectChange::ReplicaSet(set) = change {
-            queue_owners(set, &cache.deployments, selector, queue);
+            self.selectors.queue_owners(set, queue);
         }
     }
 
@@ -75,9 +77,8 @@ impl WorkloadController for DeploymentController {
             return WritePlan::default();
         };
         let selector = selector(deployment);
-        let matches = |set: &ReplicaSet| matches_labels(&selector, set.labels());
         let mut sets =
-            match replicas::claim(deployment, &context.cache.replica_sets, context, matches) {
+            match replicas::claim(deployment, &selector, &context.cache.replica_sets, context) {
                 Ok(sets) if sets.iter().all(|set| is_observed(set)) => sets,
                 Ok(_) => return WritePlan::default(),
                 Err(plan) => return plan,

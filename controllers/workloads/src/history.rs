@@ -5,7 +5,6 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use manifests::codec;
-use manifests::selector::matches_labels;
 use serde_json::json;
 
 use crate::controller::{BATCH_MAX, SyncContext, short_hash};
@@ -85,8 +84,7 @@ impl<'a> RevisionHistory<'a> {
         context: &SyncContext<'a>,
     ) -> Result<(Self, WritePlan), WritePlan> {
         let store = &context.cache.revisions;
-        let matches = |one: &ControllerRevision| matches_labels(source.selector, one.labels());
-        let mut old = replicas::claim(owner, store, context, matches)?;
+        let mut old = replicas::claim(owner, source.selector, store, context)?;
         old.sort_by_key(|one| (one.revision, one.created()));
         let data = Some(patch_of(source.template));
         let found = old

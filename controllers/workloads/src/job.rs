@@ -24,15 +24,17 @@ use serde_json::json;
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
-use crate::ownership::{claim, queue_owners};
+use crate::ownership::{OwnerSelectors, claim};
 use crate::plan::WritePlan;
 pub(crate) use tracking::UntrackedPodController;
 
 /// The value of `spec.managedBy` that names this controller.
 const MANAGER: &str = "kubernetes.io/job-controller";
 
-#[derive(Debug)]
-pub(crate) struct JobController;
+#[derive(Debug, Default)]
+pub(crate) struct JobController {
+    selectors: OwnerSelectors<Job>,
+}
 
 impl WorkloadController for JobController {
     fn name(&self) -> &'static str {
@@ -42,13 +44,14 @@ impl WorkloadController for JobController {
     fn observe(
         &mut self,
         change: &ObjectChange,
-        cache: &WorkloadCache,
+        _cache: &WorkloadCache,
         queue: &mut Vec<NamespacedName>,
     ) {
         if let ObjectChange::Job(job) = change {
+            self.selectors.update(job, selector);
             queue.push(job.latest().key());
         } else if let ObjectChange::Pod(pod) = change {
-            queue_owners(pod, &cache.jobs, selector, queue);
+            self.selectors.queue_owners(pod, queue);
         }
     }
 

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use client::index::{IndexTerm, RelationIndex};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use manifests::selector::matches_labels;
 
 use crate::object::{ApiObject, NamespacedName};
 
@@ -81,14 +83,6 @@ impl<K: ApiObject> KindStore<K> {
         values(self.index.get(&IndexTerm::owner(namespace, uid)))
     }
 
-    /// Returns the objects that have no controller.
-    pub(crate) fn orphans<'a>(
-        &'a self,
-        namespace: &str,
-    ) -> impl Iterator<Item = &'a K> + use<'a, K> {
-        self.controlled_by(namespace, "")
-    }
-
     pub(crate) fn with_label<'a>(
         &'a self,
         namespace: &str,
@@ -98,21 +92,29 @@ impl<K: ApiObject> KindStore<K> {
         values(self.index.get(&IndexTerm::label(namespace, key, value)))
     }
 
-    /// Returns the objects that have all these labels. No labels select nothing.
-    pub(crate) fn with_labels(
-        &self,
-        namespace: &str,
-        labels: &BTreeMap<String, String>,
-    ) -> Vec<&K> {
-        let entries = labels
-            .iter()
-            .map(|(key, value)| self.index.get(&IndexTerm::label(namespace, key, value)));
-        let smallest = entries.min_by_key(|entry| entry.map_or(0, BTreeMap::len));
-        let matches = |object: &&K| {
-            let mut wanted = labels.iter();
-            wanted.all(|(key, value)| object.label(key) == Some(value))
+    /// Returns the objects that the selector matches.
+    pub(crate) fn selected(&self, namespace: &str, selector: &LabelSelector) -> Vec<&K> {
+        let mut found = self.candidates(namespace, IndexTerm::required_by(namespace, selector));
+        found.retain(|object| matches_labels(selector, object.labels()));
+        found
+    }
+
+    /// Returns the objects that the selector matches and that have no controller.
+    pub(crate) fn selected_orphans(&self, namespace: &str, selector: &LabelSelector) -> Vec<&K> {
+        let mut required = IndexTerm::required_by(namespace, selector);
+        required.push(vec![IndexTerm::owner(namespace, "")]);
+        let mut found = self.candidates(namespace, required);
+        found.retain(|it| it.controller().is_none() && matches_labels(selector, it.labels()));
+        found
+    }
+
+    /// Returns the objects of the requirement that has the fewest.
+    fn candidates(&self, namespace: &str, required: Vec<Vec<IndexTerm>>) -> Vec<&K> {
+        let Some(terms) = self.index.rarest(required) else {
+            return self.in_namespace(namespace).collect();
         };
-        values(smallest.flatten()).filter(matches).collect()
+        let objects = self.index.with_any(&terms).into_values();
+        objects.map(Arc::as_ref).collect()
     }
 
     /// Stores an object. One that replaces another uid is a removal and an addition.

@@ -1,5 +1,8 @@
 //! Which objects belong to an owner: label selectors, adoption and release.
 
+use std::marker::PhantomData;
+
+use client::index::SelectorIndex;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::selector::matches_labels;
 use serde_json::json;
@@ -8,6 +11,10 @@ use crate::controller::BATCH_MAX;
 use crate::kind_store::{KindStore, ObjectVersions};
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
+
+/// The selectors of the owners of kind `O`, by which they adopt orphans.
+#[derive(Debug, Default)]
+pub(crate) struct OwnerSelectors<O>(SelectorIndex<NamespacedName>, PhantomData<O>);
 
 /// Returns the objects that `owner` controls.
 ///
@@ -19,24 +26,24 @@ pub(crate) fn claim<'a, K: ApiObject>(
     selector: &LabelSelector,
     store: &'a KindStore<K>,
 ) -> Result<Vec<&'a K>, WritePlan> {
-    claim_if(owner, store, |object| {
-        matches_labels(selector, object.labels())
-    })
+    claim_if(owner, selector, store, |_| true)
 }
 
 /// Like [`claim`], for an owner that chooses its children by more than their labels.
 pub(crate) fn claim_if<'a, K: ApiObject>(
     owner: &impl ApiObject,
+    selector: &LabelSelector,
     store: &'a KindStore<K>,
     is_child: impl Fn(&K) -> bool,
 ) -> Result<Vec<&'a K>, WritePlan> {
-    let matches = |object: &&K| is_child(object);
+    let matches = |object: &&K| matches_labels(selector, object.labels()) && is_child(object);
     let children = store.controlled_by(owner.namespace(), owner.uid());
     let (children, strays): (Vec<_>, Vec<_>) = children.partition(matches);
     if owner.is_terminating() {
         return Ok(children);
     }
-    let orphans = store.orphans(owner.namespace()).filter(matches);
+    let orphans = store.selected_orphans(owner.namespace(), selector);
+    let orphans = orphans.into_iter().filter(|orphan| is_child(orphan));
     let adopted = orphans.filter(|orphan| !orphan.is_terminating());
     let changes = adopted
         .map(|orphan| (orphan, Some(owner.as_controller())))
@@ -56,22 +63,28 @@ pub(crate) fn claim_if<'a, K: ApiObject>(
     Err(plan)
 }
 
-/// Queues the owners that the change of a child affects: its old and its new controller, and for an
-/// orphan those that may adopt it.
-pub(crate) fn queue_owners<O: ApiObject, K: ApiObject>(
-    change: &ObjectVersions<K>,
-    owners: &KindStore<O>,
-    selector: impl Fn(&O) -> LabelSelector,
-    queue: &mut Vec<NamespacedName>,
-) {
-    queue.extend(change.both().filter_map(ApiObject::controller_key::<O>));
-    let orphan = change.new.as_deref();
-    let orphan = orphan.filter(|child| child.controller().is_none());
-    if let Some(orphan) = orphan
-        && change.differs(|child| (child.labels(), child.controller()))
-    {
-        let candidates = owners.in_namespace(orphan.namespace());
-        let matching = candidates.filter(|owner| matches_labels(&selector(owner), orphan.labels()));
-        queue.extend(matching.map(ApiObject::key));
+impl<O: ApiObject> OwnerSelectors<O> {
+    /// Follows the change of an owner.
+    pub(crate) fn update(&mut self, owner: &ObjectVersions<O>, selector: fn(&O) -> LabelSelector) {
+        let key = owner.latest().key();
+        let selector = owner.new.as_deref().map(selector);
+        self.0.set(&key, &key.namespace, selector);
+    }
+
+    /// Queues the owners that the change of a child affects: its old and its new controller, and for
+    /// an orphan those that may adopt it.
+    pub(crate) fn queue_owners<K: ApiObject>(
+        &self,
+        change: &ObjectVersions<K>,
+        queue: &mut Vec<NamespacedName>,
+    ) {
+        queue.extend(change.both().filter_map(ApiObject::controller_key::<O>));
+        let orphan = change.new.as_deref();
+        let orphan = orphan.filter(|child| child.controller().is_none());
+        if let Some(orphan) = orphan
+            && change.differs(|child| (child.labels(), child.controller()))
+        {
+            queue.extend(self.0.selecting(orphan.namespace(), orphan.labels()));
+        }
     }
 }

@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use client::index::SelectorIndex;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::kinds::peer_set::{PeerGroup, PeerPort, PeerQuery, PeerSet, PeerSetSpec};
-use manifests::selector::matches_labels;
+use manifests::selector::is_empty;
 use manifests::subnet::Ipv4Range;
 
 use crate::cache::{ObjectChange, WorkloadCache};
@@ -18,11 +19,70 @@ use crate::endpoint_task::EndpointTask;
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
 
-/// Keeps the PeerSets current.
+/// Keeps the PeerSets current. Its indexes find the policies that a change affects. Those that apply
+/// to the whole cluster have the empty namespace.
 #[derive(Debug, Default)]
 pub(crate) struct PeerSetController {
-    /// The policies that can select Tasks of other namespaces, with the selectors of those Tasks.
-    across_namespaces: BTreeMap<NamespacedName, Vec<LabelSelector>>,
+    /// The Tasks that each policy applies to.
+    subjects: SelectorIndex<NamespacedName>,
+    /// Its peers in its own namespace.
+    local_peers: SelectorIndex<NamespacedName>,
+    /// Its peers in any namespace, other than `whole_namespaces`.
+    foreign_peers: SelectorIndex<NamespacedName>,
+    /// The namespaces in which every Task is its peer.
+    whole_namespaces: SelectorIndex<NamespacedName>,
+    /// The namespaces in which it may have peers.
+    namespaces: SelectorIndex<NamespacedName>,
+}
+
+impl PeerSetController {
+    fn index(&mut self, key: &NamespacedName, spec: Option<&NetworkPolicySpec>) {
+        let rules: Vec<PeerQuery<'_>> = spec.into_iter().flat_map(queries).collect();
+        let mut local_peers = Vec::new();
+        let mut foreign_peers = Vec::new();
+        let mut whole_namespaces = Vec::new();
+        let mut namespaces = Vec::new();
+        let peers = rules.iter().flat_map(|query| query.peers);
+        for peer in peers.filter(|peer| peer.ip_block.is_none()) {
+            let pods = pod_selector(peer);
+            match &peer.namespace_selector {
+                None => local_peers.push(pods),
+                Some(selector) if is_empty(&pods) => whole_namespaces.push(selector.clone()),
+                Some(_) => foreign_peers.push(pods),
+            }
+            namespaces.extend(peer.namespace_selector.clone());
+        }
+        if rules.iter().any(names_ports_of_any_pod) {
+            foreign_peers.push(LabelSelector::default());
+        }
+        let subjects = spec.map(|spec| spec.pod_selector.clone().unwrap_or_default());
+        self.subjects.set(key, &key.namespace, subjects);
+        self.local_peers.set(key, &key.namespace, local_peers);
+        self.foreign_peers.set(key, "", foreign_peers);
+        self.whole_namespaces.set(key, "", whole_namespaces);
+        self.namespaces.set(key, "", namespaces);
+    }
+
+    /// Queues the policies whose PeerSet counts this version of a Task.
+    fn queue_selecting(
+        &self,
+        task: &EndpointTask,
+        cache: &WorkloadCache,
+        queue: &mut Vec<NamespacedName>,
+    ) {
+        if is_unprotected(task) {
+            queue.extend(self.subjects.selecting(task.namespace(), task.labels()));
+        }
+        if !is_active(task) || address(task).is_none() {
+            return;
+        }
+        queue.extend(self.local_peers.selecting(task.namespace(), task.labels()));
+        queue.extend(self.foreign_peers.selecting("", task.labels()));
+        let key = NamespacedName::new("", task.namespace());
+        if let Some(namespace) = cache.namespaces.get(&key) {
+            queue.extend(self.whole_namespaces.selecting("", namespace.labels()));
+        }
+    }
 }
 
 impl WorkloadController for PeerSetController {
@@ -39,39 +99,31 @@ impl WorkloadController for PeerSetController {
         if let ObjectChange::NetworkPolicy(policy) = change {
             let key = policy.latest().key();
             let spec = policy.new.as_ref().and_then(|new| new.spec.as_ref());
-            match spec.map(foreign_selectors).filter(|all| !all.is_empty()) {
-                Some(selectors) => self.across_namespaces.insert(key.clone(), selectors),
-                None => self.across_namespaces.remove(&key),
-            };
+            self.index(&key, spec);
             queue.push(key);
         } else if let ObjectChange::PeerSet(set) = change {
             queue.push(set.latest().key());
         } else if let ObjectChange::Namespace(namespace) = change
             && namespace.differs(ApiObject::labels)
         {
-            queue.extend(self.across_namespaces.keys().cloned());
+            for version in namespace.both() {
+                queue.extend(self.namespaces.selecting("", version.labels()));
+            }
         } else if let ObjectChange::EndpointTask(task) = change
             && task.both().any(is_active)
             && task.differs(|own| {
                 (
                     is_active(own),
+                    is_unprotected(own),
                     own.labels(),
                     address(own),
                     &own.status.ports,
                 )
             })
         {
-            let own = cache
-                .network_policies
-                .in_namespace(task.latest().namespace());
-            queue.extend(own.map(ApiObject::key));
-            let selects = |selector: &LabelSelector| {
-                let mut addressed = task.both().filter(|own| address(own).is_some());
-                addressed.any(|own| matches_labels(selector, own.labels()))
-            };
-            let others = self.across_namespaces.iter();
-            let others = others.filter(|(_, selectors)| selectors.iter().any(selects));
-            queue.extend(others.map(|(key, _)| key.clone()));
+            for version in task.both() {
+                self.queue_selecting(version, cache, queue);
+            }
         }
     }
 
@@ -125,6 +177,12 @@ fn is_active(task: &EndpointTask) -> bool {
     task.spec.agent.is_some() && !task.status.state.is_terminal()
 }
 
+/// Whether the Task may be running, and its traffic does not pass through an agent's bridge.
+fn is_unprotected(task: &EndpointTask) -> bool {
+    let mode = task.spec.network.as_ref().map(|own| own.mode.as_str());
+    is_active(task) && !matches!(mode, Some("Bridge" | "None"))
+}
+
 fn address(task: &EndpointTask) -> Option<Ipv4Addr> {
     task.status.address.as_ref()?.parse().ok()
 }
@@ -145,30 +203,15 @@ fn pod_selector(peer: &NetworkPolicyPeer) -> LabelSelector {
     selector.cloned().unwrap_or_default()
 }
 
-fn foreign_selectors(spec: &NetworkPolicySpec) -> Vec<LabelSelector> {
-    let mut selectors = Vec::new();
-    for query in queries(spec) {
-        let peers = query.peers.iter();
-        let foreign = peers.filter(|peer| peer.namespace_selector.is_some());
-        selectors.extend(foreign.map(pod_selector));
-        selectors.extend(names_ports_of_any_pod(&query).then(LabelSelector::default));
-    }
-    selectors
-}
-
-/// Returns the names of the selected Tasks whose traffic does not pass through an agent's bridge.
+/// Returns the names of the selected Tasks on which the policy has no effect.
 fn unprotected<'a>(
     cache: &'a WorkloadCache,
     policy: &NetworkPolicy,
     spec: &NetworkPolicySpec,
 ) -> Vec<&'a str> {
     let selector = spec.pod_selector.clone().unwrap_or_default();
-    let tasks = cache.tasks.in_namespace(policy.namespace()).filter(|task| {
-        let mode = task.spec.network.as_ref().map(|own| own.mode.as_str());
-        is_active(task)
-            && !matches!(mode, Some("Bridge" | "None"))
-            && matches_labels(&selector, task.labels())
-    });
+    let tasks = cache.tasks.selected(policy.namespace(), &selector);
+    let tasks = tasks.into_iter().filter(|task| is_unprotected(task));
     tasks.map(ApiObject::name).collect()
 }
 
@@ -206,20 +249,13 @@ fn selected<'a>(
         _ if peer.ip_block.is_some() => Vec::new(),
         None => vec![namespace],
         Some(selector) => {
-            let all = cache.namespaces.all();
-            let matching = all.filter(|one| matches_labels(selector, one.labels()));
-            matching.map(ApiObject::name).collect()
+            let matching = cache.namespaces.selected("", selector);
+            matching.into_iter().map(ApiObject::name).collect()
         }
     };
     let selector = pod_selector(peer);
-    let labels = peer.pod_selector.as_ref();
-    let labels = labels.and_then(|own| own.match_labels.as_ref());
-    let labels = labels.filter(|all| !all.is_empty());
-    let candidates = namespaces.into_iter().flat_map(|name| match labels {
-        Some(labels) => cache.tasks.with_labels(name, labels),
-        None => cache.tasks.in_namespace(name).collect(),
-    });
-    with_address(candidates.filter(|task| matches_labels(&selector, task.labels()))).collect()
+    let namespaces = namespaces.into_iter();
+    with_address(namespaces.flat_map(|name| cache.tasks.selected(name, &selector))).collect()
 }
 
 /// Leaves out finished Tasks, because their addresses may belong to others by now.

@@ -14,13 +14,13 @@ use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
 use manifests::codec;
 use manifests::restore::RECOUNT_ANNOTATION;
-use manifests::selector::{matches_labels, selector_of};
+use manifests::selector::selector_of;
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
-use crate::ownership::queue_owners;
+use crate::ownership::OwnerSelectors;
 use crate::plan::WritePlan;
 use crate::pods;
 use crate::replicas::{self, PodAvailability, PodBatch, nonzero};
@@ -38,12 +38,16 @@ const EARLY_ENDS_EXTRA: usize = 10;
 const REPEATED_END: SignedDuration = SignedDuration::from_mins(5);
 
 /// The controller of ReplicaSets.
-#[derive(Debug)]
-pub(crate) struct ReplicaSetController;
+#[derive(Debug, Default)]
+pub(crate) struct ReplicaSetController {
+    selectors: OwnerSelectors<ReplicaSet>,
+}
 
 /// The controller of ReplicationControllers.
-#[derive(Debug)]
-pub(crate) struct ReplicationManager;
+#[derive(Debug, Default)]
+pub(crate) struct ReplicationManager {
+    selectors: OwnerSelectors<ReplicationController>,
+}
 
 /// What both kinds have.
 struct ReplicatedPods<'a> {
@@ -68,11 +72,12 @@ impl WorkloadController for ReplicaSetController {
         queue: &mut Vec<NamespacedName>,
     ) {
         if let ObjectChange::ReplicaSet(set) = change {
+            self.selectors.update(set, set_selector);
             queue.push(set.latest().key());
         } else if let ObjectChange::Pod(pod) = change
             && replicas::affects_owner(pod)
         {
-            queue_owners(pod, &cache.replica_sets, set_selector, queue);
+            self.selectors.queue_owners(pod, queue);
         }
         ending_hosts::observe(change, cache, "ReplicaSet", queue);
     }
@@ -109,11 +114,12 @@ impl WorkloadController for ReplicationManager {
         queue: &mut Vec<NamespacedName>,
     ) {
         if let ObjectChange::ReplicationController(owner) = change {
+            self.selectors.update(owner, map_selector);
             queue.push(owner.latest().key());
         } else if let ObjectChange::Pod(pod) = change
             && replicas::affects_owner(pod)
         {
-            queue_owners(pod, &cache.replication_controllers, map_selector, queue);
+            self.selectors.queue_owners(pod, queue);
         }
         ending_hosts::observe(change, cache, "ReplicationController", queue);
     }
@@ -182,8 +188,7 @@ fn map_selector(owner: &ReplicationController) -> LabelSelector {
 
 impl ReplicatedPods<'_> {
     fn reconcile(&self, owner: &impl ApiObject, context: &SyncContext<'_>) -> WritePlan {
-        let matches = |pod: &Pod| matches_labels(&self.selector, pod.labels());
-        let owned = match replicas::claim(owner, &context.cache.pods, context, matches) {
+        let owned = match replicas::claim(owner, &self.selector, &context.cache.pods, context) {
             Ok(owned) => owned,
             Err(plan) => return plan,
         };

@@ -8,8 +8,10 @@ pub(crate) mod testing;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use manifests::bundle::TransactionVerb;
+use manifests::selector::matches_labels;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -181,6 +183,17 @@ pub(crate) fn affects_owner(change: &ObjectVersions<Pod>) -> bool {
 /// server rejects that plan, the owner goes on with the children that it has.
 pub(crate) fn claim<'a, K: ApiObject>(
     owner: &impl ApiObject,
+    selector: &LabelSelector,
+    store: &'a KindStore<K>,
+    context: &SyncContext<'_>,
+) -> Result<Vec<&'a K>, WritePlan> {
+    claim_if(owner, selector, store, context, |_| true)
+}
+
+/// Like [`claim`], for an owner that chooses its children by more than their labels.
+pub(crate) fn claim_if<'a, K: ApiObject>(
+    owner: &impl ApiObject,
+    selector: &LabelSelector,
     store: &'a KindStore<K>,
     context: &SyncContext<'_>,
     is_child: impl Fn(&K) -> bool,
@@ -190,9 +203,10 @@ pub(crate) fn claim<'a, K: ApiObject>(
         .is_some_and(|failure| failure.verb == TransactionVerb::Patch)
     {
         let children = store.controlled_by(owner.namespace(), owner.uid());
+        let children = children.filter(|child| matches_labels(selector, child.labels()));
         return Ok(children.filter(|child| is_child(child)).collect());
     }
-    ownership::claim_if(owner, store, is_child)
+    ownership::claim_if(owner, selector, store, is_child)
 }
 
 /// Writes the fields in which a status differs from the cached one.

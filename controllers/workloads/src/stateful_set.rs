@@ -15,7 +15,6 @@ use k8s_openapi::api::apps::v1::{
 };
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::selector::matches_labels;
 use manifests::workload::{POD_INDEX_LABEL, POD_NAME_LABEL, set_ordinal};
 use serde_json::json;
 
@@ -23,7 +22,7 @@ use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::history::{self, HistoryOwnerSpec, REVISION_LABEL, RevisionHistory};
 use crate::object::{ApiObject, NamespacedName};
-use crate::ownership::queue_owners;
+use crate::ownership::OwnerSelectors;
 use crate::plan::WritePlan;
 use crate::replicas::{
     self, PercentRounding, PodAvailability, PodBatch, ReplacementBackoff, nonzero,
@@ -36,6 +35,7 @@ const REPLACEMENT_DELAY_MAX: SignedDuration = SignedDuration::from_secs(10);
 /// The controller of StatefulSets.
 #[derive(Debug, Default)]
 pub(crate) struct StatefulSetController {
+    selectors: OwnerSelectors<StatefulSet>,
     backoffs: BTreeMap<NamespacedName, ReplacementBackoff>,
 }
 
@@ -64,9 +64,10 @@ impl WorkloadController for StatefulSetController {
         queue: &mut Vec<NamespacedName>,
     ) {
         if let ObjectChange::StatefulSet(set) = change {
+            self.selectors.update(set, selector);
             queue.push(set.latest().key());
         } else if let ObjectChange::ControllerRevision(revision) = change {
-            queue_owners(revision, &cache.stateful_sets, selector, queue);
+            self.selectors.queue_owners(revision, queue);
         } else if let ObjectChange::Pod(pod) = change
             && replicas::affects_owner(pod)
         {
@@ -121,11 +122,9 @@ impl<'a> StatefulSetSync<'a> {
         context: &'a SyncContext<'a>,
     ) -> Result<(Self, WritePlan), WritePlan> {
         let selector = &selector(set);
-        let is_member = |pod: &Pod| {
-            split_name(pod.name()).is_some_and(|(name, _)| name == set.name())
-                && matches_labels(selector, pod.labels())
-        };
-        let owned = replicas::claim(set, &context.cache.pods, context, is_member)?;
+        let is_member =
+            |pod: &Pod| split_name(pod.name()).is_some_and(|(name, _)| name == set.name());
+        let owned = replicas::claim_if(set, selector, &context.cache.pods, context, is_member)?;
         let status = set.status.as_ref();
         let source = HistoryOwnerSpec {
             selector,

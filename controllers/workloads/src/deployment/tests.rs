@@ -45,7 +45,7 @@ fn replica_set(revision: usize, text: &str) -> Value {
 }
 
 fn fixture(fields: &Value, sets: &str) -> ControllerFixture<DeploymentController> {
-    let mut fixture = ControllerFixture::new(DeploymentController);
+    let mut fixture = ControllerFixture::new(DeploymentController::default());
     fixture.put("deployments", deployment(fields));
     for (index, text) in sets.split_whitespace().enumerate() {
         fixture.put("replicasets", replica_set(index + 1, text));

@@ -45,10 +45,10 @@ impl WorkloadController for EndpointsController {
     fn observe(
         &mut self,
         change: &ObjectChange,
-        cache: &WorkloadCache,
+        _cache: &WorkloadCache,
         queue: &mut Vec<NamespacedName>,
     ) {
-        self.index.observe(change, cache, queue);
+        self.index.observe(change, queue);
         if let ObjectChange::Endpoints(endpoints) = change {
             queue.push(endpoints.latest().key());
         } else if let ObjectChange::Service(service) = change

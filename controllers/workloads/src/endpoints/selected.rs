@@ -10,6 +10,7 @@ use manifests::kinds::agent::ZONE_LABEL;
 use manifests::kinds::agent_group::is_borrowed;
 use manifests::kinds::{Agent, AgentPhase};
 use manifests::lifecycle::{AGENT_STOPPED, TaskState};
+use manifests::selector::selector_of;
 
 use crate::cache::WorkloadCache;
 use crate::endpoint_task::EndpointTask;
@@ -73,12 +74,13 @@ pub(super) fn endpoints(service: &Service, cache: &WorkloadCache) -> EndpointGro
         let endpoint = to_endpoint(target, publishes_all, cache);
         groups.entry(ports).or_default().push(endpoint);
     };
-    for pod in cache.pods.with_labels(service.namespace(), labels) {
+    let selector = selector_of(Some(labels));
+    for pod in cache.pods.selected(service.namespace(), &selector) {
         if let Some(target) = pod_target(pod, service.name(), cache) {
             add(target, &|port| pod_port(pod, port, cache));
         }
     }
-    for task in cache.tasks.with_labels(service.namespace(), labels) {
+    for task in cache.tasks.selected(service.namespace(), &selector) {
         if let Some(target) = task_target(task, cache) {
             add(target, &|port| task_port(task, port));
         }

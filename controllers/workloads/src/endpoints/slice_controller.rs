@@ -31,10 +31,10 @@ impl WorkloadController for SliceController {
     fn observe(
         &mut self,
         change: &ObjectChange,
-        cache: &WorkloadCache,
+        _cache: &WorkloadCache,
         queue: &mut Vec<NamespacedName>,
     ) {
-        self.index.observe(change, cache, queue);
+        self.index.observe(change, queue);
         slices::observe(change, MANAGER, queue);
     }
 

@@ -26,7 +26,7 @@ impl JobFixture {
         spec["template"]["metadata"] = json!({ "labels": { "job": "j" } });
         spec["template"]["spec"]["containers"] = json!([{ "name": "c" }]);
         Self {
-            inner: ControllerFixture::new(JobController),
+            inner: ControllerFixture::new(JobController::default()),
             job: json!({ "metadata": { "name": "j" }, "spec": spec }),
             pods: BTreeMap::new(),
         }

@@ -81,11 +81,36 @@ fn only_changes_that_can_matter_queue_a_policy() {
 }
 
 #[test]
+fn a_policy_is_queued_by_its_own_peers_and_their_namespaces() {
+    let web = json!({"podSelector": {"matchLabels": {"app": "web"}}});
+    let other = json!({"namespaceSelector": {"matchLabels": {"team": "other"}}});
+    let namespace =
+        |name: &str, team: &str| json!({"metadata": {"name": name, "labels": {"team": team}}});
+    let table = [
+        (&web, "tasks", task("default", "web", 6, "Running"), true),
+        (&web, "tasks", task("default", "db", 1, "Running"), true),
+        (&web, "tasks", task("default", "db", 6, "Running"), false),
+        (&web, "tasks", task("other", "web", 6, "Running"), false),
+        (&other, "tasks", task("other", "db", 6, "Running"), true),
+        (&other, "tasks", task("default", "db", 6, "Running"), false),
+        (&other, "namespaces", namespace("third", "other"), true),
+        (&other, "namespaces", namespace("other", "third"), true),
+        (&other, "namespaces", namespace("third", "third"), false),
+    ];
+    for (peer, plural, object, is_queued) in table {
+        let mut fixture = with_policy(&json!({"ingress": [{"from": [peer]}]}));
+        fixture.put(plural, object.clone());
+        assert_eq!(fixture.queued.contains("p"), is_queued, "{peer} {object}");
+    }
+}
+
+#[test]
 fn a_selected_task_on_the_hosts_network_is_reported_once() {
     let mut fixture = with_policy(&json!({"podSelector": {}}));
     let status = json!({"state": "Running"});
     let on_host = json!({"metadata": {"name": "h"}, "spec": {"agent": "a1"}, "status": status});
     fixture.put("tasks", on_host);
+    assert!(fixture.queued.contains("p"));
     let plan = fixture.reconcile("p");
     assert_eq!(plan.events[0].reason, "NotEnforced");
     assert!(plan.events[0].message.contains("1 of the Pods and Tasks"));

@@ -9,7 +9,7 @@ use crate::fixture::ControllerFixture;
 use crate::replicas::testing::{owner, pod, put_pods, rejected, status, writes};
 
 fn fixture(spec: &Value, pods: &str) -> ControllerFixture<ReplicaSetController> {
-    let mut fixture = ControllerFixture::new(ReplicaSetController);
+    let mut fixture = ControllerFixture::new(ReplicaSetController::default());
     fixture.put("replicasets", owner(spec));
     put_pods(&mut fixture, "ReplicaSet", pods);
     fixture
@@ -147,7 +147,7 @@ fn only_changes_that_count_wake_the_owner() {
 
 #[test]
 fn a_replication_controller_has_a_plain_selector_and_status() {
-    let mut fixture = ControllerFixture::new(ReplicationManager);
+    let mut fixture = ControllerFixture::new(ReplicationManager::default());
     fixture.put(
         "replicationcontrollers",
         owner(&json!({"replicas": 2, "selector": {"app": "web"}})),
