@@ -3,8 +3,13 @@
 //! The allocator counts a budget's tasks. A Pod that was just evicted is missing from that count
 //! until its owner has replaced it, and `maxUnavailable` would allow one eviction too many.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use client::index::{IndexTerm, RelationIndex, SelectorIndex};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::selector::matches_labels;
 use manifests::wire::DESIRED_REPLICAS;
 use serde_json::json;
@@ -17,7 +22,18 @@ use crate::plan::WritePlan;
 
 /// Reconciles the annotation of the budget with the key's name.
 #[derive(Debug, Default)]
-pub(crate) struct BudgetScaleController;
+pub(crate) struct BudgetScaleController {
+    budgets: SelectorIndex<NamespacedName>,
+    /// The workloads by the labels of their templates. The key is `KIND/NAME`.
+    workloads: RelationIndex<String, Arc<WantedPods>>,
+}
+
+/// The number and the labels of the Pods that a workload wants.
+#[derive(Debug, PartialEq)]
+struct WantedPods {
+    replicas: i32,
+    labels: BTreeMap<String, String>,
+}
 
 impl WorkloadController for BudgetScaleController {
     fn name(&self) -> &'static str {
@@ -27,36 +43,42 @@ impl WorkloadController for BudgetScaleController {
     fn observe(
         &mut self,
         change: &ObjectChange,
-        cache: &WorkloadCache,
+        _cache: &WorkloadCache,
         queue: &mut Vec<NamespacedName>,
     ) {
-        fn rescaled<K: ApiObject>(owner: &ObjectVersions<K>) -> Option<&str> {
-            let is_changed = owner.differs(|it| (it.meta().generation, it.controller()));
-            is_changed.then(|| owner.latest().namespace())
-        }
-        let namespace = if let ObjectChange::Deployment(owner) = change {
-            rescaled(owner)
+        if let ObjectChange::Deployment(owner) = change {
+            self.observe_workload(owner, queue, |it| {
+                let spec = it.spec.as_ref()?;
+                WantedPods::new(spec.replicas?, &spec.template)
+            });
         } else if let ObjectChange::ReplicaSet(owner) = change {
-            rescaled(owner)
+            self.observe_workload(owner, queue, |it| {
+                let is_counted = it.controller().is_none_or(|own| own.kind != "Deployment");
+                let spec = it.spec.as_ref().filter(|_| is_counted)?;
+                WantedPods::new(spec.replicas?, spec.template.as_ref()?)
+            });
         } else if let ObjectChange::StatefulSet(owner) = change {
-            rescaled(owner)
+            self.observe_workload(owner, queue, |it| {
+                let spec = it.spec.as_ref()?;
+                WantedPods::new(spec.replicas?, &spec.template)
+            });
         } else if let ObjectChange::ReplicationController(owner) = change {
-            rescaled(owner)
+            self.observe_workload(owner, queue, |it| {
+                let spec = it.spec.as_ref()?;
+                WantedPods::new(spec.replicas?, spec.template.as_ref()?)
+            });
         } else if let ObjectChange::PodDisruptionBudget(budget) = change {
-            return queue.push(budget.latest().key());
-        } else {
-            None
-        };
-        let budgets = namespace
-            .into_iter()
-            .flat_map(|it| cache.budgets.in_namespace(it));
-        queue.extend(budgets.map(ApiObject::key));
+            let key = budget.latest().key();
+            let selector = budget.new.as_deref().and_then(selector_of_budget);
+            self.budgets.set(&key, &key.namespace, selector.cloned());
+            queue.push(key);
+        }
     }
 
     fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
         let mut plan = WritePlan::default();
         if let Some(budget) = context.cache.budgets.get(key) {
-            let wanted = desired_replicas(budget, context.cache);
+            let wanted = self.desired_replicas(budget);
             let wanted = (wanted > 0).then(|| wanted.to_string());
             if budget.annotation(DESIRED_REPLICAS) != wanted.as_deref() {
                 plan.patch(
@@ -69,40 +91,56 @@ impl WorkloadController for BudgetScaleController {
     }
 }
 
-/// Sums the replicas of the workloads whose template the budget selects.
-fn desired_replicas(budget: &PodDisruptionBudget, cache: &WorkloadCache) -> i32 {
-    let Some(selector) = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else {
-        return 0;
-    };
-    let namespace = budget.namespace();
-    let count = |replicas: Option<i32>, template: &PodTemplateSpec| {
-        replicas.filter(|_| {
-            let labels = template.metadata.as_ref().and_then(|it| it.labels.as_ref());
-            labels.is_some_and(|labels| matches_labels(selector, labels))
-        })
-    };
-    let deployments = cache.deployments.in_namespace(namespace);
-    let deployments = deployments
-        .flat_map(|it| &it.spec)
-        .map(|it| count(it.replicas, &it.template));
-    let stateful = cache.stateful_sets.in_namespace(namespace);
-    let stateful = stateful
-        .flat_map(|it| &it.spec)
-        .map(|it| count(it.replicas, &it.template));
-    let sets = cache.replica_sets.in_namespace(namespace);
-    let sets = sets.filter(|set| {
-        set.controller()
-            .is_none_or(|owner| owner.kind != "Deployment")
-    });
-    let sets = sets
-        .flat_map(|it| &it.spec)
-        .map(|it| count(it.replicas, it.template.as_ref()?));
-    let legacy = cache.replication_controllers.in_namespace(namespace);
-    let legacy = legacy
-        .flat_map(|it| &it.spec)
-        .map(|it| count(it.replicas, it.template.as_ref()?));
-    let all = deployments.chain(stateful).chain(sets).chain(legacy);
-    all.flatten().fold(0, i32::saturating_add)
+impl BudgetScaleController {
+    /// Indexes a workload, and queues the budgets that select its old or its new template.
+    fn observe_workload<K: ApiObject>(
+        &mut self,
+        change: &ObjectVersions<K>,
+        queue: &mut Vec<NamespacedName>,
+        wanted: impl Fn(&K) -> Option<WantedPods>,
+    ) {
+        let old = change.old.as_deref().and_then(&wanted);
+        let new = change.new.as_deref().and_then(&wanted);
+        if old == new {
+            return;
+        }
+        let namespace = change.latest().namespace();
+        let key = format!("{}/{}", K::kind(&()), change.latest().name());
+        if let Some(old) = old {
+            queue.extend(self.budgets.selecting(namespace, &old.labels));
+            let terms = IndexTerm::of_labels(namespace, &old.labels);
+            self.workloads.remove(&terms, &key);
+        }
+        if let Some(new) = new {
+            queue.extend(self.budgets.selecting(namespace, &new.labels));
+            let terms = IndexTerm::of_labels(namespace, &new.labels);
+            self.workloads.insert(terms, &key, &Arc::new(new));
+        }
+    }
+
+    /// Sums the replicas of the workloads whose template the budget selects.
+    fn desired_replicas(&self, budget: &PodDisruptionBudget) -> i32 {
+        let Some(selector) = selector_of_budget(budget) else {
+            return 0;
+        };
+        let candidates = self.workloads.candidates(budget.namespace(), selector);
+        candidates
+            .into_values()
+            .filter(|wanted| matches_labels(selector, &wanted.labels))
+            .map(|wanted| wanted.replicas)
+            .fold(0, i32::saturating_add)
+    }
+}
+
+impl WantedPods {
+    fn new(replicas: i32, template: &PodTemplateSpec) -> Option<Self> {
+        let labels = template.metadata.as_ref()?.labels.clone()?;
+        Some(Self { replicas, labels })
+    }
+}
+
+fn selector_of_budget(budget: &PodDisruptionBudget) -> Option<&LabelSelector> {
+    budget.spec.as_ref()?.selector.as_ref()
 }
 
 #[cfg(test)]
@@ -112,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_deployment_counts_once_and_other_templates_do_not() {
-        let mut fixture = ControllerFixture::new(BudgetScaleController);
+        let mut fixture = ControllerFixture::new(BudgetScaleController::default());
         let selector = json!({ "matchLabels": { "app": "web" } });
         let budget = json!({ "metadata": { "name": "b" }, "spec": { "selector": selector } });
         fixture.put("poddisruptionbudgets", budget);
@@ -133,5 +171,28 @@ mod tests {
             plan.operations[0].body["metadata"]["annotations"][DESIRED_REPLICAS],
             "3"
         );
+    }
+
+    #[test]
+    fn a_workload_queues_the_budgets_of_its_old_and_new_template() {
+        let mut fixture = ControllerFixture::new(BudgetScaleController::default());
+        for app in ["a", "b", "c"] {
+            let spec = json!({ "selector": { "matchLabels": { "app": app } } });
+            let budget = json!({ "metadata": { "name": app }, "spec": spec });
+            fixture.put("poddisruptionbudgets", budget);
+        }
+        for (app, expected) in [("a", "a"), ("a", ""), ("b", "ab")] {
+            fixture.queued.clear();
+            let template = json!({ "metadata": { "labels": { "app": app } } });
+            let spec = json!({ "replicas": 3, "template": template });
+            let deployment = json!({ "metadata": { "name": "d" }, "spec": spec });
+            fixture.put("deployments", deployment);
+            let queued: String = fixture.queued.iter().map(String::as_str).collect();
+            assert_eq!(queued, expected);
+        }
+        assert!(fixture.reconcile("a").is_empty());
+        assert!(!fixture.reconcile("b").is_empty());
+        fixture.remove("deployments", "d");
+        assert!(fixture.reconcile("b").is_empty());
     }
 }

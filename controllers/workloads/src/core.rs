@@ -49,7 +49,7 @@ fn other_controllers() -> Vec<Box<dyn WorkloadController>> {
         Box::new(crate::node_pods::NodePodsController::default()),
         Box::new(crate::finished_pods::FinishedPodCollector::default()),
         Box::new(crate::ephemeral_claims::EphemeralClaimController),
-        Box::new(crate::budget_scale::BudgetScaleController),
+        Box::<crate::budget_scale::BudgetScaleController>::default(),
         // Services.
         Box::new(crate::endpoints::SliceController::default()),
         Box::new(crate::endpoints::EndpointsController::default()),
