@@ -4,8 +4,10 @@
 mod rule;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::lifecycle::TaskState;
 use manifests::wire::{DESIRED_CUSTOM_REPLICAS, DESIRED_REPLICAS};
 
@@ -13,8 +15,8 @@ use crate::model::{CachedTask, ObjectKey, ObjectName, RawObject};
 use crate::object_cache::{AssumedEvictions, ObjectCache};
 use rule::BudgetRule;
 
-/// A snapshot of all disruption budgets. Build a new one for each pass. Building it scans the tasks
-/// of each namespace that has budgets, so it costs nothing if there are no budgets.
+/// A snapshot of all disruption budgets. Build a new one for each pass. Building it reads the tasks
+/// of each budget, so it costs nothing if there are no budgets.
 #[derive(Debug, Default)]
 pub(crate) struct DisruptionBudgets {
     by_namespace: BTreeMap<ObjectName, Vec<DisruptionBudget>>,
@@ -30,22 +32,30 @@ pub(crate) struct DisruptionBudget {
     pub expected: i32,
     /// Number of tasks that are running, ready and not being stopped.
     pub healthy: i32,
-    /// The lowest value of `expected`. It covers Pods that their owner has not replaced yet.
-    owners_want: i32,
 }
 
 impl DisruptionBudget {
-    fn new(budget: &RawObject<PodDisruptionBudget>) -> Self {
+    /// Counts the tasks of one budget.
+    #[must_use]
+    pub(crate) fn count(budget: &RawObject<PodDisruptionBudget>, cache: &ObjectCache) -> Self {
+        let rule = BudgetRule::from_spec(budget.object.spec.as_ref());
+        let mut expected = 0;
+        let mut healthy = 0;
+        let tasks = candidates(budget, cache).into_iter();
+        for task in tasks.filter(|task| rule.selects(&task.labels)) {
+            expected += i32::from(is_expected(task));
+            healthy += i32::from(is_healthy(task, &cache.stopping));
+        }
         let annotations = budget.object.metadata.annotations.as_ref();
         let wanted = [DESIRED_REPLICAS, DESIRED_CUSTOM_REPLICAS]
             .into_iter()
             .filter_map(|key| annotations?.get(key)?.parse().ok());
         Self {
             key: budget.key.clone(),
-            rule: BudgetRule::from_spec(budget.object.spec.as_ref()),
-            expected: 0,
-            healthy: 0,
-            owners_want: wanted.fold(0, i32::saturating_add),
+            rule,
+            // The owners' number covers the Pods that they have not replaced yet.
+            expected: wanted.fold(0, i32::saturating_add).max(expected),
+            healthy,
         }
     }
 
@@ -81,36 +91,12 @@ impl DisruptionBudgets {
             let in_namespace = by_namespace
                 .entry(budget.key.namespace.clone())
                 .or_default();
-            in_namespace.push(DisruptionBudget::new(budget));
-        }
-        for (namespace, budgets) in &mut by_namespace {
-            let first = ObjectKey {
-                namespace: namespace.clone(),
-                name: "".into(),
-            };
-            let tasks = cache.tasks.iter_from(&first);
-            for task in tasks.take_while(|task| task.key.namespace == *namespace) {
-                let (counts, healthy) = (is_expected(task), is_healthy(task, &stopping));
-                for budget in budgets.iter_mut().filter(|b| b.rule.selects(&task.labels)) {
-                    budget.expected += i32::from(counts);
-                    budget.healthy += i32::from(healthy);
-                }
-            }
-            for budget in budgets {
-                budget.expected = budget.expected.max(budget.owners_want);
-            }
+            in_namespace.push(DisruptionBudget::count(budget, cache));
         }
         Self {
             by_namespace,
             stopping,
         }
-    }
-
-    /// Returns the budget with this key.
-    #[must_use]
-    pub(crate) fn get(&self, key: &ObjectKey) -> Option<&DisruptionBudget> {
-        let mut budgets = self.by_namespace.get(&key.namespace)?.iter();
-        budgets.find(|budget| budget.key == *key)
     }
 
     /// Checks whether all of these tasks may be evicted at the same time.
@@ -153,11 +139,38 @@ impl DisruptionBudgets {
     }
 }
 
-/// Whether the budget's selector matches the task.
+/// Returns the budget's selector. Without one, it selects no task.
 #[must_use]
-pub(crate) fn selects_task(budget: &PodDisruptionBudget, task: &CachedTask) -> bool {
-    let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    crate::select::matches_labels(selector, &task.labels)
+pub(crate) fn budget_selector(budget: &RawObject<PodDisruptionBudget>) -> Option<&LabelSelector> {
+    budget.object.spec.as_ref()?.selector.as_ref()
+}
+
+/// Returns the tasks that have the rarest of the budget's `matchLabels`, or else those of its
+/// namespace.
+fn candidates<'a>(
+    budget: &RawObject<PodDisruptionBudget>,
+    cache: &'a ObjectCache,
+) -> Vec<&'a Arc<CachedTask>> {
+    let Some(selector) = budget_selector(budget) else {
+        return Vec::new();
+    };
+    let namespace = &budget.key.namespace;
+    let labels: Vec<_> = selector.match_labels.iter().flatten().collect();
+    let with_label = |at: usize| {
+        cache
+            .tasks
+            .with_label(namespace, labels[at].0, labels[at].1)
+    };
+    // The lists are read in turns until one ends, so a label that all tasks share is not read whole.
+    let mut lists: Vec<_> = (0..labels.len()).map(with_label).collect();
+    let mut turns = (0..labels.len()).cycle();
+    if let Some(rarest) = turns.find(|at| lists[*at].next().is_none()) {
+        return with_label(rarest).collect();
+    }
+    let first = budget.key.sibling("");
+    let tasks = cache.tasks.iter_from(&first);
+    let own = tasks.take_while(|task| task.key.namespace == *namespace);
+    own.collect()
 }
 
 /// Whether the task should be running: it has not terminated permanently and is not being killed or

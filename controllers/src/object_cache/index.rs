@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::hash::Hash;
 use std::sync::Arc;
 
+use client::index::SelectorIndex;
 use foldhash::HashMap;
 use k8s_openapi::api::core::v1::Toleration;
 
@@ -17,6 +18,7 @@ pub(super) struct CacheIndex {
     active: HashMap<ObjectName, BTreeSet<ObjectKey>>,
     members: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     pub(super) claim_users: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
+    pub(super) service_selectors: SelectorIndex<ObjectKey>,
     nested: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// The tasks that are being killed, deleted or evicted, and are still charged.
     stopping: BTreeSet<ObjectKey>,

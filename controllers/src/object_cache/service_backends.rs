@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
+use manifests::selector::selector_of;
 
 use super::{CacheChange, ObjectCache};
 use crate::model::{CachedTask, ObjectKey, RawObject, TaskShape};
@@ -11,6 +12,15 @@ use crate::model::{CachedTask, ObjectKey, RawObject, TaskShape};
 impl ObjectCache {
     /// Completes the tasks among these changes, and adds a change for each task that they affect.
     pub(super) fn mark_service_backends(&mut self, changes: &mut Vec<CacheChange>) {
+        for change in changes.iter() {
+            if let CacheChange::Service(delta) = change {
+                let key = &delta.latest().key;
+                let labels = delta.new.as_deref().and_then(selector);
+                let wanted = labels.map(|labels| selector_of(Some(labels)));
+                let index = &mut self.index.service_selectors;
+                index.set(key, &key.namespace, wanted);
+            }
+        }
         if !self.agent_groups.iter().any(|it| it.object.spec.borrowed) {
             return;
         }
@@ -55,13 +65,9 @@ impl ObjectCache {
 
     /// Returns the task with a corrected shape, or `None` if its shape is correct.
     fn marked(&mut self, task: &CachedTask) -> Option<CachedTask> {
-        let has_label = |(key, value)| task.labels.get::<String>(key) == Some(value);
-        let is_selected = self
-            .services
-            .iter_from(&task.key.sibling(""))
-            .take_while(|service| service.key.namespace == task.key.namespace)
-            .filter_map(|service| selector(service))
-            .any(|labels| labels.iter().all(has_label));
+        let index = &self.index.service_selectors;
+        let services = index.selecting(&task.key.namespace, &task.labels);
+        let is_selected = !services.is_empty();
         let rules = task.shape.rules.as_ref();
         if is_selected == rules.is_some_and(|rules| rules.is_behind_service) {
             return None;

@@ -1,13 +1,14 @@
 //! Maintains the status of PodDisruptionBudgets: expected tasks, healthy tasks and allowed
 //! disruptions.
 
+use client::index::SelectorIndex;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::{Value, json};
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
-use crate::budgets::{DisruptionBudget, DisruptionBudgets, selects_task};
+use crate::budgets::{DisruptionBudget, budget_selector};
 use crate::effect::WriteOutcome;
-use crate::model::{CachedTask, ObjectKey, ObjectRef, RawObject};
+use crate::model::{ObjectKey, ObjectRef, RawObject};
 use crate::object_cache::{CacheChange, ObjectCache};
 use crate::ops;
 
@@ -19,6 +20,7 @@ const RECOUNT_INTERVAL_MS: u64 = 500;
 #[derive(Debug, Default)]
 pub(super) struct BudgetReconciler {
     work_queue: WorkQueue<ObjectKey>,
+    selectors: SelectorIndex<ObjectKey>,
     /// Whether any budget is marked for a recount.
     dirty: bool,
     next_ms: u64,
@@ -29,29 +31,20 @@ impl BudgetReconciler {
         self.work_queue.mark(budget.clone());
         self.dirty = true;
     }
-
-    /// Marks every budget whose selector matches the task, so that it is recounted.
-    fn mark_selecting(&mut self, task: &CachedTask, cache: &ObjectCache) {
-        let first = task.key.sibling("");
-        let budgets = cache.budgets.iter_from(&first);
-        for budget in budgets.take_while(|b| b.key.namespace == task.key.namespace) {
-            if selects_task(&budget.object, task) {
-                self.mark(&budget.key);
-            }
-        }
-    }
 }
 
 impl Reconciler for BudgetReconciler {
-    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
         if let CacheChange::Budget(delta) = change {
-            self.mark(&delta.latest().key);
-        }
-        if let CacheChange::Task(delta) = change
-            && !cache.budgets.is_empty()
-        {
+            let key = &delta.latest().key;
+            let selector = delta.new.as_deref().and_then(budget_selector);
+            self.selectors.set(key, &key.namespace, selector.cloned());
+            self.mark(key);
+        } else if let CacheChange::Task(delta) = change {
             for task in delta.versions() {
-                self.mark_selecting(task, cache);
+                for budget in self.selectors.selecting(&task.key.namespace, &task.labels) {
+                    self.mark(&budget);
+                }
             }
         }
     }
@@ -66,13 +59,12 @@ impl Reconciler for BudgetReconciler {
         self.dirty = false;
         if !marked.is_empty() {
             self.next_ms = now_ms + RECOUNT_INTERVAL_MS;
-            let budgets = DisruptionBudgets::from_cache(cluster.cache);
             for key in marked {
-                let stored = cluster.cache.budgets.get(&key);
-                let counted = stored.zip(budgets.get(&key));
-                let status = counted
-                    .and_then(|(of, now)| changed_status(of, now, now_ms).map(|new| (of, new)));
-                if let Some((of, status)) = status {
+                let Some(of) = cluster.cache.budgets.get(&key) else {
+                    continue;
+                };
+                let counted = DisruptionBudget::count(of, cluster.cache);
+                if let Some(status) = changed_status(of, &counted, now_ms) {
                     result.writes.push(ReconcileWrite::status(&**of, &status));
                     self.work_queue.write_started(key);
                 }
