@@ -20,7 +20,7 @@ use registry::staged_txn::StagedTxn;
 use registry::verbs::scale;
 use registry::write::WriteContext;
 use serde_json::{Value, json};
-use store::StoreView;
+use store::{KvItem, StoreView};
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request, names_of};
 use crate::leader_api::LeaderApi;
@@ -86,14 +86,21 @@ fn changes(
     namespace: &str,
 ) -> Vec<(String, Option<String>)> {
     let prefix = keys::object(BUDGETS.0, BUDGETS.1, Some(namespace), "");
-    let budgets = view
-        .prefix(&prefix)
-        .filter_map(|it| object::decode_as(&it.value));
-    let budgets: Vec<PodDisruptionBudget> = budgets.collect();
-    if budgets.is_empty() {
+    if view.keys(&prefix).next().is_none() {
         return Vec::new();
     }
     let scales = scales(view, registry, namespace);
+    // Most namespaces have no custom owners. Then only a budget that has the annotation can be out of
+    // date, and a search of its text is much cheaper than decoding it.
+    let is_annotated = |budget: &KvItem| {
+        let text = std::str::from_utf8(object::stored_json(budget));
+        text.is_ok_and(|text| text.contains(DESIRED_CUSTOM_REPLICAS))
+    };
+    let budgets: Vec<PodDisruptionBudget> = view
+        .prefix(&prefix)
+        .filter(|it| !scales.is_empty() || is_annotated(it))
+        .filter_map(|it| object::decode_as(&it.value))
+        .collect();
     let prefix = keys::object("", "pods", Some(namespace), "");
     let pods = view.prefix(&prefix).take_while(|_| !scales.is_empty());
     let pods: Vec<ObjectMeta> = pods
