@@ -177,6 +177,7 @@ impl ChangeHistory {
         StoreView {
             slots,
             revision: revision.min(later.revision),
+            ..StoreView::default()
         }
     }
 

@@ -34,6 +34,7 @@ mod state;
 mod values;
 
 mod history;
+mod recent_keys;
 mod snapshot;
 
 mod divergence;

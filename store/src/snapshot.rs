@@ -7,6 +7,7 @@ use bytes::Bytes;
 use imbl::OrdSet;
 
 use crate::item::{KvItem, Revision};
+use crate::recent_keys::RecentKeys;
 use crate::slot::{ItemSlot, ReadAheadWindow};
 
 /// Everything the store held at one revision. Cloning copies a pointer.
@@ -19,12 +20,20 @@ use crate::slot::{ItemSlot, ReadAheadWindow};
 pub struct StoreView {
     pub(crate) slots: OrdSet<ItemSlot>,
     pub(crate) revision: Revision,
+    pub(crate) recent_keys: RecentKeys,
 }
 
 impl StoreView {
     /// The revision this view shows.
     pub fn revision(&self) -> Revision {
         self.revision
+    }
+
+    /// The key of each change after an earlier revision, the newest first. Returns `None` if the view does not
+    /// know them all: it keeps only the latest, and none from before a restart.
+    pub fn changed_since(&self, revision: Revision) -> Option<impl Iterator<Item = &[u8]>> {
+        let count = self.revision.checked_sub(revision)?;
+        self.recent_keys.last(count.try_into().ok()?)
     }
 
     /// The item under the key.

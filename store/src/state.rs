@@ -8,6 +8,7 @@ use crate::dedupe::{Dedupe, DedupeRecord, RememberedOutcome};
 use crate::digest;
 use crate::history::HistoryRecord;
 use crate::item::{KvItem, NodeId, Revision};
+use crate::recent_keys::RecentKeys;
 use crate::slot::{ItemRevisions, ItemSlot, ResidentValue};
 use crate::snapshot::StoreView;
 use crate::txn::{Txn, TxnGuard, TxnOp, TxnOutcome};
@@ -166,6 +167,7 @@ impl KvState {
 
     pub(crate) fn restore_counters(&mut self, counters: Counters) {
         self.view.revision = counters.revision;
+        self.view.recent_keys = RecentKeys::default();
         self.next_node = counters.next_node;
         self.dedupe.restore_newest_ms(counters.newest_ms);
     }
@@ -279,6 +281,7 @@ impl KvState {
             None => 0,
         };
         self.view.revision = revision;
+        self.view.recent_keys.push(key);
         records.push(HistoryRecord {
             revision,
             stamp_ms,
@@ -301,6 +304,7 @@ impl KvState {
         };
         let old_len = self.retire_slot(&old)?;
         self.view.revision += 1;
+        self.view.recent_keys.push(key);
         let revision = self.view.revision;
         records.push(HistoryRecord {
             revision,

@@ -1,6 +1,7 @@
 //! Caches values that are computed from stored objects: the served kinds, the rules that roles grant, the
 //! compiled webhooks and policies, the revocations. Each value is a function of the objects under one prefix.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
@@ -24,6 +25,20 @@ pub trait Derive: Sized {
 
     /// Computes the value from all parts, which come in key order.
     fn whole(parts: &[(KeyRevision, Arc<Self::Part>)]) -> Self;
+
+    /// Returns the value after these changes, if that is cheaper than [`Self::whole`].
+    fn updated(&self, _changes: &[PartChange<Self::Part>]) -> Option<Self> {
+        None
+    }
+}
+
+/// The parts of one object before and after a change.
+#[derive(Debug)]
+pub struct PartChange<P> {
+    /// `None` if the object is new.
+    pub old: Option<Arc<P>>,
+    /// `None` if it was removed.
+    pub new: Option<Arc<P>>,
 }
 
 /// Caches the value for the newest view that has been queried.
@@ -33,7 +48,9 @@ pub struct Derived<T: Derive> {
 }
 
 struct DerivedSnapshot<T: Derive> {
-    /// Revision of the newest view that is known to have these parts.
+    /// Revision of the oldest view that is known to have these parts.
+    first_revision: Revision,
+    /// Revision of the newest one.
     revision: AtomicU64,
     parts: Vec<(KeyRevision, Arc<T::Part>)>,
     value: Arc<T>,
@@ -55,6 +72,12 @@ impl<T: Derive> Derived<T> {
         if let Some(value) = latest
             .as_ref()
             .and_then(|latest| latest.at(view, &self.prefix))
+        {
+            return value;
+        }
+        if let Some(value) = latest
+            .as_mut()
+            .and_then(|it| it.advance(view, &self.prefix))
         {
             return value;
         }
@@ -96,6 +119,7 @@ impl<T: Derive> DerivedSnapshot<T> {
         });
         let parts: Vec<_> = parts.collect();
         Self {
+            first_revision: view.revision(),
             revision: AtomicU64::new(view.revision()),
             value: Arc::new(T::whole(&parts)),
             parts,
@@ -104,7 +128,7 @@ impl<T: Derive> DerivedSnapshot<T> {
 
     fn at(&self, view: &StoreView, prefix: &[u8]) -> Option<Arc<T>> {
         let revision = view.revision();
-        if self.revision() != revision {
+        if !(self.first_revision..=self.revision()).contains(&revision) {
             if !self.is_current(view, prefix) {
                 return None;
             }
@@ -113,8 +137,37 @@ impl<T: Derive> DerivedSnapshot<T> {
         Some(Arc::clone(&self.value))
     }
 
-    /// True if the view has the same objects. Most writes change none of them, so nothing is allocated.
+    /// Applies the changes up to a newer view. Returns `None` if the view does not know them.
+    fn advance(&mut self, view: &StoreView, prefix: &[u8]) -> Option<Arc<T>> {
+        let changed = view.changed_since(self.revision())?;
+        let changed = BTreeSet::from_iter(changed.filter(|key| key.starts_with(prefix)));
+        let mut changes = Vec::new();
+        for key in changed {
+            let found = self
+                .parts
+                .binary_search_by(|((known, _), _)| known[..].cmp(key));
+            let (Ok(place) | Err(place)) = found;
+            let old = found.ok().map(|_| self.parts.remove(place).1);
+            let new = view.get(key).map(|item| {
+                let part = Arc::new(T::part(&item));
+                let key_revision = (Bytes::copy_from_slice(key), item.mod_revision);
+                self.parts.insert(place, (key_revision, Arc::clone(&part)));
+                part
+            });
+            changes.push(PartChange { old, new });
+        }
+        let updated = self.value.updated(&changes);
+        self.value = Arc::new(updated.unwrap_or_else(|| T::whole(&self.parts)));
+        self.first_revision = view.revision();
+        self.revision = view.revision().into();
+        Some(Arc::clone(&self.value))
+    }
+
+    /// True if the view has the same objects. Most writes change none of them.
     fn is_current(&self, view: &StoreView, prefix: &[u8]) -> bool {
+        if let Some(mut changed) = view.changed_since(self.revision()) {
+            return !changed.any(|key| key.starts_with(prefix));
+        }
         let mut key_revisions = self.parts.iter().map(|(key_revision, _)| key_revision);
         let same = view
             .keys(prefix)

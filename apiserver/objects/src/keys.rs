@@ -27,7 +27,10 @@ pub struct ObjectKeyParts<'a> {
 /// The key of one object.
 #[must_use]
 pub fn object(group: &str, plural: &str, namespace: Option<&str>, name: &str) -> Bytes {
-    format!("{}{name}", namespace_prefix(group, plural, namespace)).into()
+    let namespace = namespace.unwrap_or(NO_NAMESPACE);
+    ["", group_segment(group), plural, namespace, name]
+        .join("/")
+        .into()
 }
 
 /// Returns the key of an object of this resource.
@@ -167,7 +170,7 @@ pub fn list_prefix(resource_: &ResourceDescriptor, namespace: Option<&str>) -> B
     let stored = resource_.stored();
     let (group, plural) = (&stored.group, &stored.plural);
     match namespace.filter(|_| resource_.namespaced) {
-        Some(namespace) => namespace_prefix(group, plural, Some(namespace)).into(),
+        Some(namespace) => object(group, plural, Some(namespace), ""),
         None => resource_prefix(group, plural),
     }
 }
@@ -189,14 +192,6 @@ pub fn parse(key: &[u8]) -> Option<ObjectKeyParts<'_>> {
 
 fn group_segment(group: &str) -> &str {
     if group.is_empty() { CORE } else { group }
-}
-
-fn namespace_prefix(group: &str, plural: &str, namespace: Option<&str>) -> String {
-    format!(
-        "/{}/{plural}/{}/",
-        group_segment(group),
-        namespace.unwrap_or(NO_NAMESPACE)
-    )
 }
 
 #[cfg(test)]

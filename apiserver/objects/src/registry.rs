@@ -13,7 +13,6 @@ pub(crate) mod view;
 
 pub(crate) mod lazy_schema;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::Resource;
@@ -298,13 +297,12 @@ impl ResourceDescriptor {
     }
 }
 
-type GroupVersionPlural = (String, String, String);
-
 /// All served resources, in discovery order.
 #[derive(Clone, Debug, Default)]
 pub struct ResourceRegistry {
     ordered: Vec<Arc<ResourceDescriptor>>,
-    index: BTreeMap<GroupVersionPlural, usize>,
+    /// The same by group and plural. The versions of a resource keep their order.
+    sorted: Vec<Arc<ResourceDescriptor>>,
     hash: u64,
 }
 
@@ -312,15 +310,11 @@ impl ResourceRegistry {
     /// Creates a registry of these resources. `hash` must change whenever they do.
     #[must_use]
     pub fn new(ordered: Vec<Arc<ResourceDescriptor>>, hash: u64) -> Self {
-        let key = |d: &ResourceDescriptor| (d.group.clone(), d.version.clone(), d.plural.clone());
-        let index = ordered
-            .iter()
-            .enumerate()
-            .map(|(n, d)| (key(d), n))
-            .collect();
+        let mut sorted = ordered.clone();
+        sorted.sort_by(|a, b| (&a.group, &a.plural).cmp(&(&b.group, &b.plural)));
         Self {
             ordered,
-            index,
+            sorted,
             hash,
         }
     }
@@ -333,8 +327,21 @@ impl ResourceRegistry {
         version: &str,
         plural: &str,
     ) -> Option<Arc<ResourceDescriptor>> {
-        let key = (group.to_owned(), version.to_owned(), plural.to_owned());
-        self.index.get(&key).map(|&n| Arc::clone(&self.ordered[n]))
+        let mut versions = self.versions(group, plural);
+        versions.find(|it| it.version == version).cloned()
+    }
+
+    fn versions(
+        &self,
+        group: &str,
+        plural: &str,
+    ) -> impl Iterator<Item = &Arc<ResourceDescriptor>> {
+        let first = self
+            .sorted
+            .partition_point(|it| (&*it.group, &*it.plural) < (group, plural));
+        self.sorted[first..]
+            .iter()
+            .take_while(move |it| it.group == group && it.plural == plural)
     }
 
     /// Returns the resource of this kind, in any version if `version` is `None`.
@@ -354,10 +361,7 @@ impl ResourceRegistry {
     /// Returns the resource with this plural in any version, for example to resolve a store key.
     #[must_use]
     pub fn by_plural(&self, group: &str, plural: &str) -> Option<Arc<ResourceDescriptor>> {
-        self.ordered
-            .iter()
-            .find(|d| d.group == group && d.plural == plural)
-            .cloned()
+        self.versions(group, plural).next().cloned()
     }
 
     /// Iterates over all resources in discovery order.

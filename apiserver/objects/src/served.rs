@@ -35,12 +35,15 @@ impl Derive for ResourceRegistry {
     fn whole(definitions: &[(KeyRevision, Arc<ServedVersions>)]) -> Self {
         let versions = definitions.iter().flat_map(|(_, versions)| &**versions);
         let stored: ServedVersions = versions.cloned().collect();
-        let name = |d: &ResourceDescriptor| (d.group.clone(), d.plural.clone());
-        let present: BTreeSet<(String, String)> = stored.iter().map(|d| name(d)).collect();
+        let is_ours = |it: &ResourceDescriptor| it.group == manifests::kinds::GROUP;
+        let present = stored.iter().filter(|it| is_ours(it));
+        let present: BTreeSet<&str> = present.map(|it| it.plural.as_str()).collect();
         // Stoa's own kinds are served even before their CRDs are stored.
-        let missing = stoa_kinds().iter().filter(|d| !present.contains(&name(d)));
-        let mut defined: ServedVersions = missing.cloned().chain(stored).collect();
-        defined.sort_by_key(|d| (d.group != manifests::kinds::GROUP, d.group.clone()));
+        let missing = stoa_kinds()
+            .iter()
+            .filter(|it| !present.contains(&*it.plural));
+        let mut defined: ServedVersions = missing.chain(&stored).cloned().collect();
+        defined.sort_by(|a, b| (!is_ours(a), &a.group).cmp(&(!is_ours(b), &b.group)));
         let mut hasher = DefaultHasher::new();
         for (mark, _) in definitions {
             mark.hash(&mut hasher);

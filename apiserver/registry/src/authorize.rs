@@ -233,7 +233,7 @@ impl Authorizer {
     pub fn rules(&self, user: &User, namespace: &str) -> Vec<Arc<[PolicyRule]>> {
         let roles = self.roles();
         let held = roles.grants(user, namespace);
-        held.map(|held| Arc::clone(&held.rules)).collect()
+        held.map(|held| Arc::clone(held.rules)).collect()
     }
 
     /// Returns true if hard-wired rules apply to this user.

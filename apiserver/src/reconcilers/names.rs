@@ -14,7 +14,8 @@ use store::StoreView;
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::leader_api::LeaderApi;
 
-/// All names are reconciled together, because any definition may wait for any name.
+/// Its key is the name of a new definition, which frees no name. Any other change has the empty key, which
+/// stands for all definitions.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DefinitionNamingReconciler;
 
@@ -25,22 +26,23 @@ impl StoreReconciler for DefinitionNamingReconciler {
 
     fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
         let resource = (change.parts.group, change.parts.plural);
-        (resource == (CRD_GROUP, CRD_PLURAL)).then_some("".into())
+        let name = if change.is_new { change.parts.name } else { "" };
+        (resource == (CRD_GROUP, CRD_PLURAL)).then_some(name.into())
     }
 
     fn all_keys(&self, _: &StoreView) -> Vec<String> {
         vec![String::new()]
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, _: &'a str) -> ReconcileFuture<'a> {
-        assign_free_name(engine).boxed()
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, name: &'a str) -> ReconcileFuture<'a> {
+        assign_free_name(engine, name).boxed()
     }
 }
 
 /// Gives one free name to one definition.
-async fn assign_free_name(engine: &dyn LeaderApi) -> Result<(), StatusError> {
+async fn assign_free_name(engine: &dyn LeaderApi, name: &str) -> Result<(), StatusError> {
     let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
-        naming::assign_free_names(staged, context);
+        naming::assign_free_names(staged, context, name);
         Ok(Vec::new())
     };
     engine

@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use objects::status::StatusError;
-use objects::{keys, metadata, object};
-use registry::rbac::parse::aggregation_selectors;
+use objects::{keys, object};
 use registry::rbac::{GROUP, PolicyRule, RbacIndex};
 use registry::staged_txn::StagedTxn;
 use registry::verbs::fields;
@@ -76,16 +75,11 @@ async fn aggregate(engine: &dyn LeaderApi) -> Result<(), StatusError> {
 
 /// Returns the aggregated roles whose stored rules are out of date, each with its new rules.
 fn stale_roles(view: &StoreView, rules: &Arc<RbacIndex>) -> Vec<(KvItem, Value)> {
-    let prefix = keys::resource_prefix(GROUP, ROLES);
-    let changed = view.prefix(&prefix).filter_map(|item| {
-        let object = object::decode(&item);
-        let wanted = rules.cluster_role(metadata::text(&object, "name"))?;
-        if aggregation_selectors(&object).is_empty()
-            || PolicyRule::from_role(&object)[..] == wanted[..]
-        {
-            return None;
-        }
-        Some((item, json!(wanted[..])))
+    let changed = rules.aggregated_roles().filter_map(|name| {
+        let item = view.get(&keys::object(GROUP, ROLES, None, name))?;
+        let wanted = rules.cluster_role(name)?;
+        let is_stale = PolicyRule::from_role(&object::decode(&item))[..] != wanted[..];
+        is_stale.then(|| (item, json!(wanted[..])))
     });
     changed.collect()
 }

@@ -64,9 +64,9 @@ fn claim(staged: &mut StagedTxn, CrdSpec { group, names, .. }: &CrdSpec) {
     }
 }
 
-/// Establishes one definition whose names have become free, if there is one.
-pub fn assign_free_names(staged: &mut StagedTxn, context: &WriteContext<'_>) {
-    let prefix = keys::resource_prefix(CRD_GROUP, CRD_PLURAL);
+/// Establishes one definition whose names have become free, among those whose own name starts with `start`.
+pub fn assign_free_names(staged: &mut StagedTxn, context: &WriteContext<'_>, start: &str) {
+    let prefix = keys::object(CRD_GROUP, CRD_PLURAL, None, start);
     let found = staged.view().prefix(&prefix).find_map(|item| {
         let stored: StoredCrdStatus = object::decode_as(&item.value)?;
         let status: CrdStatus = partial::read(&stored.status);

@@ -46,7 +46,7 @@ fn aggregate(role: &RbacRole, roles: &BTreeMap<&str, &RbacRole>) -> Arc<[PolicyR
         .collect()
 }
 
-fn selects(role: &RbacRole, other: &RbacRole) -> bool {
+pub(super) fn selects(role: &RbacRole, other: &RbacRole) -> bool {
     let mut selectors = role.selectors.iter().flatten();
     selectors.any(|selector| matches_json_labels(selector, other.labels.as_ref()))
 }

@@ -1,112 +1,175 @@
 //! All roles and bindings, indexed by user and group, so that a decision takes few look-ups.
 
-use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use imbl::{HashMap, OrdMap};
 use objects::user::{RequestAttributes, User};
 
 use super::aggregate;
 use super::parse::{RbacBinding, RbacObject, RbacRole, RbacSubject};
 use super::rule::PolicyRule;
 
-/// All roles and bindings of one view.
-#[derive(Debug, Default)]
+/// Values by namespace. The cluster's are under an empty name.
+type ByScope<V> = OrdMap<String, V>;
+
+/// All roles and bindings of one view. Clones share their maps, so a change costs little.
+#[derive(Clone, Debug, Default)]
 pub struct RbacIndex {
-    cluster: ScopeGrants,
-    namespaces: HashMap<String, ScopeGrants>,
-    cluster_roles: BTreeMap<String, Arc<[PolicyRule]>>,
+    /// The bindings of each user, sorted by name.
+    users: HashMap<String, ByScope<Vec<Arc<SubjectBinding>>>>,
+    groups: HashMap<String, ByScope<Vec<Arc<SubjectBinding>>>>,
+    /// The effective rules by [`role_key`].
+    roles: HashMap<String, Arc<[PolicyRule]>>,
+    aggregated: Arc<[RbacRole]>,
+    no_rules: Arc<[PolicyRule]>,
 }
 
-/// The grants in one namespace, or in the whole cluster.
-#[derive(Debug, Default)]
-struct ScopeGrants {
-    users: HashMap<String, Vec<BindingGrant>>,
-    groups: HashMap<String, Vec<BindingGrant>>,
+/// One subject of a binding.
+#[derive(Debug)]
+struct SubjectBinding {
+    name: String,
+    role_key: String,
+    reason: Arc<str>,
+    missing_role_text: Arc<str>,
 }
 
 /// The rules that one binding grants.
-#[derive(Clone, Debug)]
-pub struct BindingGrant {
+#[derive(Clone, Copy, Debug)]
+pub struct BindingGrant<'a> {
     /// The rules.
-    pub rules: Arc<[PolicyRule]>,
+    pub rules: &'a Arc<[PolicyRule]>,
     /// The binding as Kubernetes describes it: `ClusterRoleBinding "b" of ClusterRole "r" to User
     /// "u"`.
-    pub description: Arc<str>,
+    pub description: &'a Arc<str>,
     /// True if the role does not exist. Then `rules` is empty, and `description` says so.
     pub is_role_missing: bool,
+}
+
+/// A namespace has no slash, so the keys of a Role and a ClusterRole differ.
+fn role_key(namespace: Option<&str>, name: &str) -> String {
+    [namespace.unwrap_or_default(), name].join("/")
 }
 
 impl RbacIndex {
     /// Combines roles and bindings. A binding to a missing role grants nothing.
     #[must_use]
     pub fn from_objects(objects: &[Arc<RbacObject>]) -> Self {
-        let roles = objects.iter().filter_map(|object| match &**object {
-            RbacObject::Role(role) => Some(role),
-            RbacObject::Binding(_) => None,
-        });
-        let (cluster, local): (Vec<&RbacRole>, Vec<&RbacRole>) =
-            roles.partition(|role| role.namespace.is_none());
-        let cluster_roles = aggregate::effective_rules(cluster.into_iter());
-        let local: HashMap<(Option<&str>, &str), &Arc<[PolicyRule]>> = local
-            .into_iter()
-            .map(|role| ((role.namespace.as_deref(), role.name.as_str()), &role.rules))
-            .collect();
-        let mut rules = Self::default();
-        for object in objects {
-            let RbacObject::Binding(binding) = &**object else {
-                continue;
-            };
-            let role = binding.role.as_str();
-            let granted = match binding.is_cluster_role {
-                true => cluster_roles.get(role),
-                false => local.get(&(binding.namespace.as_deref(), role)).copied(),
-            };
-            rules.bind(binding, granted);
+        let mut index = Self::default();
+        objects.iter().for_each(|object| index.insert(object));
+        let cluster_roles = objects.iter().filter_map(|object| object.as_cluster_role());
+        for (name, rules) in aggregate::effective_rules(cluster_roles.clone()) {
+            index.roles.insert(role_key(None, name), rules);
         }
-        rules.cluster_roles = cluster_roles
-            .into_iter()
-            .map(|(name, rules)| (name.to_owned(), rules))
-            .collect();
-        rules
+        let aggregated = cluster_roles.filter(|role| !role.selectors.is_empty());
+        index.aggregated = aggregated.cloned().collect();
+        index
     }
 
-    fn bind(&mut self, binding: &RbacBinding, granted: Option<&Arc<[PolicyRule]>>) {
-        let bound = match &binding.namespace {
-            None => &mut self.cluster,
-            Some(namespace) => self.namespaces.entry(namespace.clone()).or_default(),
+    /// Whether the object is an aggregated role or a part of one. [`Self::insert`] and [`Self::remove`] must
+    /// not get such an object.
+    pub(super) fn is_in_aggregation(&self, object: &RbacObject) -> bool {
+        object.as_cluster_role().is_some_and(|role| {
+            let mut aggregated = self.aggregated.iter();
+            !role.selectors.is_empty() || aggregated.any(|it| aggregate::selects(it, role))
+        })
+    }
+
+    pub(super) fn insert(&mut self, object: &RbacObject) {
+        let binding = match object {
+            RbacObject::Binding(binding) => binding,
+            RbacObject::Role(role) => {
+                let key = role_key(role.namespace.as_deref(), &role.name);
+                self.roles.insert(key, Arc::clone(&role.rules));
+                return;
+            }
         };
+        let namespace = binding
+            .namespace
+            .as_deref()
+            .filter(|_| !binding.is_cluster_role);
         for subject in &binding.subjects {
-            let by_name = match subject.is_group {
-                true => &mut bound.groups,
-                false => &mut bound.users,
+            // A ClusterRoleBinding that names a Role must not get the ClusterRole of that name.
+            let is_valid = binding.is_cluster_role || namespace.is_some();
+            let entry = SubjectBinding {
+                name: binding.name.clone(),
+                role_key: if is_valid {
+                    role_key(namespace, &binding.role)
+                } else {
+                    String::new()
+                },
+                reason: reason(binding, subject).into(),
+                missing_role_text: missing_role_text(binding).into(),
             };
-            let by = match granted {
-                Some(_) => reason(binding, subject),
-                None => missing_role_text(binding),
-            };
-            let held = BindingGrant {
-                rules: granted.cloned().unwrap_or_default(),
-                description: by.into(),
-                is_role_missing: granted.is_none(),
-            };
-            by_name.entry(subject.name.clone()).or_default().push(held);
+            self.edit_bindings(binding, subject, |all| {
+                let place = all.partition_point(|other| other.name <= entry.name);
+                all.insert(place, Arc::new(entry));
+            });
+        }
+    }
+
+    pub(super) fn remove(&mut self, object: &RbacObject) {
+        match object {
+            RbacObject::Role(role) => {
+                self.roles
+                    .remove(&role_key(role.namespace.as_deref(), &role.name));
+            }
+            RbacObject::Binding(binding) => {
+                for subject in &binding.subjects {
+                    self.edit_bindings(binding, subject, |all| {
+                        all.retain(|it| it.name != binding.name)
+                    });
+                }
+            }
+        }
+    }
+
+    /// Changes the bindings of a subject in the scope of `binding`.
+    fn edit_bindings(
+        &mut self,
+        binding: &RbacBinding,
+        subject: &RbacSubject,
+        edit: impl FnOnce(&mut Vec<Arc<SubjectBinding>>),
+    ) {
+        let subjects = match subject.is_group {
+            true => &mut self.groups,
+            false => &mut self.users,
+        };
+        let scope = binding.namespace.clone().unwrap_or_default();
+        let mut scopes = subjects.remove(&subject.name).unwrap_or_default();
+        let mut bindings = scopes.remove(&scope).unwrap_or_default();
+        edit(&mut bindings);
+        if !bindings.is_empty() {
+            scopes.insert(scope, bindings);
+        }
+        if !scopes.is_empty() {
+            subjects.insert(subject.name.clone(), scopes);
         }
     }
 
     /// The grants of a user in a namespace. With an empty namespace: in the whole cluster.
-    pub fn grants<'r, 'u>(
-        &'r self,
-        user: &'u User,
+    pub fn grants<'a>(
+        &'a self,
+        user: &User,
         namespace: &str,
-    ) -> impl Iterator<Item = &'r BindingGrant> + use<'r, 'u> {
+    ) -> impl Iterator<Item = BindingGrant<'a>> {
         let local = Some(namespace).filter(|namespace| !namespace.is_empty());
-        let local = local.and_then(|namespace| self.namespaces.get(namespace));
-        let scopes = std::iter::once(&self.cluster).chain(local);
-        scopes.flat_map(move |bound| {
-            let groups = user.groups.iter();
-            let of_groups = groups.filter_map(move |own| bound.groups.get(own));
-            let own = bound.users.get(&user.name);
-            own.into_iter().chain(of_groups).flatten()
+        let bindings = std::iter::once("").chain(local).flat_map(move |scope| {
+            let of_groups = user
+                .groups
+                .iter()
+                .filter_map(move |own| self.groups.get(own));
+            let subjects = self.users.get(&user.name).into_iter().chain(of_groups);
+            subjects
+                .filter_map(move |scopes| scopes.get(scope))
+                .flatten()
+        });
+        bindings.map(move |binding| {
+            let rules = self.roles.get(&binding.role_key);
+            BindingGrant {
+                rules: rules.unwrap_or(&self.no_rules),
+                description: rules.map_or(&binding.missing_role_text, |_| &binding.reason),
+                is_role_missing: rules.is_none(),
+            }
         })
     }
 
@@ -115,7 +178,7 @@ impl RbacIndex {
     pub fn allow(&self, user: &User, attrs: &RequestAttributes) -> Option<&Arc<str>> {
         self.grants(user, &attrs.namespace)
             .find(|held| held.rules.iter().any(|rule| rule.allows(attrs)))
-            .map(|held| &held.description)
+            .map(|held| held.description)
     }
 
     /// Returns the binding that allows this non-resource request, or `None` if none does.
@@ -123,7 +186,7 @@ impl RbacIndex {
     pub(crate) fn allow_path(&self, user: &User, verb: &str, path: &str) -> Option<&Arc<str>> {
         self.grants(user, "")
             .find(|held| held.rules.iter().any(|rule| rule.allows_path(verb, path)))
-            .map(|held| &held.description)
+            .map(|held| held.description)
     }
 
     /// Returns a "not found" message for each missing role that the user is bound to.
@@ -132,13 +195,18 @@ impl RbacIndex {
         let held = self
             .grants(user, namespace)
             .filter(|held| held.is_role_missing);
-        held.map(|held| Arc::clone(&held.description)).collect()
+        held.map(|held| Arc::clone(held.description)).collect()
     }
 
     /// The effective rules of a ClusterRole.
     #[must_use]
     pub fn cluster_role(&self, name: &str) -> Option<&Arc<[PolicyRule]>> {
-        self.cluster_roles.get(name)
+        self.roles.get(&role_key(None, name))
+    }
+
+    /// The names of the aggregated ClusterRoles.
+    pub fn aggregated_roles(&self) -> impl Iterator<Item = &str> {
+        self.aggregated.iter().map(|role| role.name.as_str())
     }
 }
 

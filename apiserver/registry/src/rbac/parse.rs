@@ -62,6 +62,13 @@ pub struct RbacSubject {
 }
 
 impl RbacObject {
+    pub(super) const fn as_cluster_role(&self) -> Option<&RbacRole> {
+        match self {
+            Self::Role(role) if role.namespace.is_none() => Some(role),
+            Self::Role(_) | Self::Binding(_) => None,
+        }
+    }
+
     /// Parses an object of the group; none for other kinds.
     #[must_use]
     pub fn parse(parts: &ObjectKeyParts<'_>, object: &Value) -> Option<Self> {
