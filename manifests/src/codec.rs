@@ -6,6 +6,7 @@
 //! `codec/instances.rs` has those of the types that several crates decode.
 
 pub mod instances;
+mod text;
 mod tree;
 
 use std::cell::OnceCell;
@@ -14,6 +15,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Error, Result, Value};
 
+pub use text::{JsonFields, JsonItems, is_one_value, join_fields};
 use tree::TreeReader;
 
 /// Decodes JSON text.

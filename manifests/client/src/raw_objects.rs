@@ -7,10 +7,8 @@ use std::io::BufRead;
 
 use bytes::Bytes;
 use kube::core::{ListMeta, Status};
-use manifests::codec;
+use manifests::codec::{self, JsonFields};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
-use serde_json::Deserializer;
 use serde_json::value::RawValue;
 
 use crate::error::{ApiRequestError, FailureStatus};
@@ -30,14 +28,6 @@ struct RawWatchEvent<'a> {
     r#type: &'a str,
     #[serde(borrow)]
     object: &'a RawValue,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct RawMetadata<'a> {
-    resource_version: Option<String>,
-    #[serde(borrow)]
-    managed_fields: Option<&'a RawValue>,
 }
 
 /// Splits the body of a watch into lines. Only a line that spans chunks is copied.
@@ -120,8 +110,19 @@ fn strip_envelope(line: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Returns `object`, which is a part of `buffer`, without managedFields, and its resourceVersion.
 fn trim_object(buffer: &Bytes, object: &[u8]) -> (Bytes, String) {
-    let metadata = read_metadata(object).unwrap_or_default();
-    let fields = metadata.managed_fields.map(RawValue::get);
+    // Servers write the metadata before spec and status, which are then not read.
+    let json = str::from_utf8(object).unwrap_or_default();
+    let metadata = JsonFields::of(json)
+        .value_of("metadata")
+        .unwrap_or_default();
+    let (mut fields, mut version) = (None, None);
+    for (name, text) in JsonFields::of(metadata) {
+        match name {
+            "managedFields" => fields = Some(text),
+            "resourceVersion" => version = codec::from_str(text).ok(),
+            _ => {}
+        }
+    }
     let text = match fields.filter(|fields| !fields.contains("f:loadBalancer\"")) {
         Some(fields) => {
             let (before, rest) = object.split_at(fields.as_ptr().addr() - object.as_ptr().addr());
@@ -129,26 +130,7 @@ fn trim_object(buffer: &Bytes, object: &[u8]) -> (Bytes, String) {
         }
         None => buffer.slice_ref(object),
     };
-    (text, metadata.resource_version.unwrap_or_default())
-}
-
-/// Reads an object only to the end of its metadata, which servers write before spec and status.
-fn read_metadata(object: &[u8]) -> Option<RawMetadata<'_>> {
-    let (mut rest, mut separator) = (object, b'{');
-    while read_after::<&str>(separator, &mut rest)? != "metadata" {
-        read_after::<IgnoredAny>(b':', &mut rest)?;
-        separator = b',';
-    }
-    read_after(b':', &mut rest)
-}
-
-/// Takes a separator and one JSON value from the start of `rest`.
-fn read_after<'a, T: Deserialize<'a>>(separator: u8, rest: &mut &'a [u8]) -> Option<T> {
-    let text = rest.trim_ascii_start().strip_prefix(&[separator])?;
-    let mut values = Deserializer::from_slice(text).into_iter();
-    let value = values.next()?.ok()?;
-    *rest = &text[values.byte_offset()..];
-    Some(value)
+    (text, version.unwrap_or_default())
 }
 
 #[cfg(test)]

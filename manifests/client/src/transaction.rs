@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use manifests::bundle::TransactionResult;
+use manifests::codec::{self, JsonFields, JsonItems};
 use serde::Deserialize;
 
 use crate::error::{ApiRequestError, FailureStatus};
@@ -26,9 +27,36 @@ pub enum TransactionOutcome<R = TransactionResult> {
 }
 
 /// A `TransactionResult` of which only the identity of each object is decoded.
-#[derive(Debug, Deserialize)]
-pub struct WrittenObjects {
-    results: Vec<Option<WrittenObject>>,
+#[derive(Debug)]
+pub struct WrittenObjects(Vec<WrittenObject>);
+
+/// What a client takes from the response to a transaction.
+pub trait TransactionResponseBody: Sized {
+    /// Decodes the body.
+    ///
+    /// # Errors
+    /// It is not a `TransactionResult`.
+    fn decode(json: &str) -> serde_json::Result<Self>;
+}
+
+impl TransactionResponseBody for TransactionResult {
+    fn decode(json: &str) -> serde_json::Result<Self> {
+        codec::from_str(json)
+    }
+}
+
+impl TransactionResponseBody for WrittenObjects {
+    fn decode(json: &str) -> serde_json::Result<Self> {
+        let results = JsonFields::of(json).value_of("results");
+        let mut items = JsonItems::of(results.unwrap_or_default());
+        let all: serde_json::Result<_> = items.by_ref().map(WrittenObject::decode).collect();
+        match items.is_complete() {
+            true => all.map(Self),
+            false => Err(serde::de::Error::custom(
+                "the response has no list of results",
+            )),
+        }
+    }
 }
 
 /// The result of one operation. Fields that it lacks are empty, such as the name in the Status of a
@@ -60,14 +88,24 @@ impl WrittenObjects {
     /// Returns the results in the order of the operations.
     #[must_use]
     pub fn into_vec(self) -> Vec<WrittenObject> {
-        self.results
-            .into_iter()
-            .map(Option::unwrap_or_default)
-            .collect()
+        self.0
     }
 }
 
 impl WrittenObject {
+    /// Reads no further than it needs. The kind and the metadata come before the large fields.
+    fn decode(json: &str) -> serde_json::Result<Self> {
+        let mut object = Self::default();
+        let wanted = JsonFields::of(json).filter(|(name, _)| matches!(*name, "kind" | "metadata"));
+        for (name, text) in wanted.take(2) {
+            match name {
+                "kind" => object.kind = codec::from_str(text)?,
+                _ => object.metadata = codec::from_str(text)?,
+            }
+        }
+        Ok(object)
+    }
+
     /// Returns the resourceVersion after the write, if the result has one.
     #[must_use]
     pub fn version(&self) -> Option<u64> {

@@ -1,5 +1,6 @@
 //! Requests to subresources of Stoa's API that `kube` has no method for.
 
+use client::transaction::WrittenObjects;
 use client::{Backoff, TransactionOutcome};
 use http::Request;
 use kube::{Client, Error};
@@ -29,7 +30,8 @@ impl Dequeue {
     fn patch(&self) -> Value {
         let first = format!("/status/{}/0", self.list);
         let steps = self.values.iter().flat_map(|value| {
-            let test = json!({"op": "test", "path": format!("{first}/{}", self.field), "value": value});
+            let test =
+                json!({"op": "test", "path": format!("{first}/{}", self.field), "value": value});
             [test, json!({"op": "remove", "path": first})]
         });
         steps.collect()
@@ -116,7 +118,9 @@ impl SubresourceClient {
         let transaction = Transaction::new(Vec::new(), removals.iter().map(operation).collect());
         let (path, backoff) = (client::transaction::PATH, Backoff::constant(0));
         let outcome =
-            client::submit_as::<IgnoredAny>(&self.client, path, transaction, backoff, |_| false);
+            client::submit_as::<WrittenObjects>(&self.client, path, transaction, backoff, |_| {
+                false
+            });
         matches!(outcome.await, TransactionOutcome::Applied(_))
     }
 

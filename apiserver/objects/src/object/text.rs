@@ -1,35 +1,28 @@
 //! `ObjectText`: a stored object that is split into fields, but not parsed. A write that changes a
 //! few fields parses and encodes only those, and copies the text of the others.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
-use manifests::codec;
+use k8s_openapi::api::core::v1::PodStatus;
+use manifests::codec::{self, JsonFields};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use store::KvItem;
 
 use super::sorted::write_sorted;
-use super::{HEADER_BYTES, LAYOUT_VERSION, finish, parts, write_json, write_prefix};
+use super::{HEADER_BYTES, LAYOUT_VERSION, finish, parts, write_json};
 
-/// The text of each field of a JSON object.
-type FieldTexts<'a> = BTreeMap<&'a str, &'a RawValue>;
+/// The name and the text of each field of a JSON object, in sorted order.
+type FieldTexts<'a> = Vec<(&'a str, &'a str)>;
 
 /// A stored object with a spec and a status.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Debug)]
 pub struct ObjectText<'a> {
-    kind: &'a str,
-    api_version: &'a str,
-    #[serde(borrow)]
+    /// The text before the fields of the metadata.
+    prefix: &'a str,
     metadata: FieldTexts<'a>,
-    #[serde(borrow)]
     spec: FieldTexts<'a>,
-    #[serde(borrow, default)]
-    status: Option<&'a RawValue>,
-    #[serde(skip)]
+    status: Option<&'a str>,
     stored_bytes: usize,
 }
 
@@ -47,18 +40,43 @@ impl<'a> ObjectText<'a> {
     /// type, metadata, spec and status.
     #[must_use]
     pub fn split(item: &'a KvItem) -> Option<Self> {
-        let (json, ..) = parts(&item.value)?;
-        let text = codec::from_slice(json).ok()?;
+        let (json, start, end) = parts(&item.value)?;
+        let json = str::from_utf8(json).ok()?;
+        let metadata = JsonFields::of(json.get(start.checked_sub(1)?..=end)?).into_vec()?;
+        let rest = json.get(end..)?.strip_prefix("},\"spec\":")?;
+        let (spec, rest) = JsonFields::of(rest).split_off()?;
+        let status = match rest.strip_suffix('}')? {
+            "" => None,
+            rest => Some(
+                rest.strip_prefix(",\"status\":")
+                    .filter(|it| codec::is_one_value(it))?,
+            ),
+        };
         Some(Self {
+            prefix: json.get(..start)?,
+            metadata,
+            spec,
+            status,
             stored_bytes: item.value.len(),
-            ..text
         })
     }
 
     /// Returns the text of a field of the metadata, which is empty if the field is absent.
     #[must_use]
     pub fn metadata_text(&self, field: &str) -> &'a str {
-        self.metadata.get(field).map_or("", |text| text.get())
+        text_of(&self.metadata, field).unwrap_or_default()
+    }
+
+    /// Like [`Self::metadata_text`], for a field of the spec.
+    #[must_use]
+    pub fn spec_text(&self, field: &str) -> &'a str {
+        text_of(&self.spec, field).unwrap_or_default()
+    }
+
+    /// Returns the text of the status, which is empty if there is none.
+    #[must_use]
+    pub fn status_text(&self) -> &'a str {
+        self.status.unwrap_or_default()
     }
 
     /// Deserialises the metadata without `managedFields`. It has no resourceVersion.
@@ -80,7 +98,7 @@ impl<'a> ObjectText<'a> {
     /// Returns true if the spec has this field.
     #[must_use]
     pub fn has_spec_field(&self, field: &str) -> bool {
-        self.spec.contains_key(field)
+        text_of(&self.spec, field).is_some()
     }
 
     /// Deserialises the status, if there is one.
@@ -88,8 +106,7 @@ impl<'a> ObjectText<'a> {
     /// # Errors
     /// The status does not match `T`.
     pub fn status<T: DeserializeOwned>(&self) -> serde_json::Result<Option<T>> {
-        let status = self.status.map(|text| codec::from_str(text.get()));
-        status.transpose()
+        self.status.map(codec::from_str).transpose()
     }
 
     /// Returns an object that has only these fields, the resourceVersion and the status.
@@ -119,6 +136,27 @@ impl<'a> ObjectText<'a> {
         self.encode_with(changed, fields, status)
     }
 
+    /// Like [`Self::encode`], but keeps the status.
+    #[must_use]
+    pub fn encode_fields(&self, changed: &Value, fields: FieldNames<'_>) -> Bytes {
+        let status = self
+            .status
+            .map(|text| |out: &mut Vec<u8>| out.extend_from_slice(text.as_bytes()));
+        self.encode_with(changed, fields, status)
+    }
+
+    /// Like [`Self::encode`], with the status of a Pod. Its type writes the fields in sorted order itself.
+    #[must_use]
+    pub fn encode_with_pod_status(
+        &self,
+        changed: &Value,
+        fields: FieldNames<'_>,
+        status: Option<&PodStatus>,
+    ) -> Bytes {
+        let status = status.map(|status| |out: &mut _| write_json(out, status));
+        self.encode_with(changed, fields, status)
+    }
+
     /// Like [`Self::encode`], with a typed status.
     #[must_use]
     pub fn encode_with_status(
@@ -140,7 +178,7 @@ impl<'a> ObjectText<'a> {
         // A binding or a status report adds a few hundred bytes.
         let mut out = Vec::with_capacity(self.stored_bytes + 512);
         out.resize(HEADER_BYTES, LAYOUT_VERSION);
-        write_prefix(&mut out, self.kind, self.api_version);
+        out.extend_from_slice(self.prefix.as_bytes());
         let start = out.len();
         write_fields(
             &mut out,
@@ -160,20 +198,20 @@ impl<'a> ObjectText<'a> {
     }
 }
 
-/// Returns the JSON of an object that has the fields that are not omitted. No name needs escaping,
-/// because one that is escaped cannot be borrowed.
+fn text_of<'a>(texts: &FieldTexts<'a>, name: &str) -> Option<&'a str> {
+    let found = texts.iter().find(|(own, _)| *own == name);
+    found.map(|(_, text)| *text)
+}
+
+/// Returns the JSON of an object that has the fields that are not omitted.
 fn join_fields(texts: &FieldTexts<'_>, omitted: &[&str]) -> String {
     let kept = texts.iter().filter(|(name, _)| !omitted.contains(name));
-    let words = kept.flat_map(|(name, text)| [",\"", name, "\":", text.get()]);
-    let mut json = String::with_capacity(words.clone().map(str::len).sum::<usize>() + 2);
-    json.extend(words);
-    json.replace_range(..json.len().min(1), "{");
-    json + "}"
+    codec::join_fields(kept.copied())
 }
 
 fn parse_fields(texts: &FieldTexts<'_>, names: &[&str]) -> Map<String, Value> {
     let parse = |name: &&str| {
-        let value = codec::from_str(texts.get(name)?.get()).ok()?;
+        let value = codec::from_str(text_of(texts, name)?).ok()?;
         Some(((*name).to_owned(), value))
     };
     names.iter().filter_map(parse).collect()
@@ -187,15 +225,16 @@ fn write_fields(out: &mut Vec<u8>, texts: &FieldTexts<'_>, changed: &Value, name
         if out.len() > start {
             out.push(b',');
         }
-        write_json(out, name);
-        out.push(b':');
+        out.push(b'"');
+        out.extend_from_slice(name.as_bytes());
+        out.extend_from_slice(b"\":");
     };
     let kept = texts.iter().filter(|(name, _)| !names.contains(name));
     let mut kept = kept.peekable();
     for next in names.iter().map(Some).chain([None]) {
-        while let Some((name, text)) = kept.next_if(|(it, _)| next.is_none_or(|next| *it < next)) {
+        while let Some((name, text)) = kept.next_if(|(it, _)| next.is_none_or(|next| it < next)) {
             write_name(out, name);
-            out.extend_from_slice(text.get().as_bytes());
+            out.extend_from_slice(text.as_bytes());
         }
         if let Some((name, value)) = next.and_then(|name| Some((name, changed.get(name)?))) {
             write_name(out, name);

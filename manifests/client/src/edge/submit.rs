@@ -4,16 +4,16 @@ use bytes::Bytes;
 use http::{Request, header};
 use kube::client::Body;
 use manifests::bundle::Transaction;
-use manifests::codec;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::ambient::new_uuid;
 use super::exchange::{open, read_body};
 use crate::backoff::Backoff;
 use crate::error::{ApiRequestError, FailureStatus, error_chain};
-use crate::transaction::{TransactionAttempts, TransactionOutcome, UnresolvedTransaction};
+use crate::transaction::{
+    TransactionAttempts, TransactionOutcome, TransactionResponseBody, UnresolvedTransaction,
+};
 
 /// Posts a transaction to `path` (`transaction::PATH`, with an optional query) until a server
 /// applies or rejects it, or `should_retry` returns false. All attempts share one request id, so it
@@ -29,7 +29,7 @@ pub async fn submit(
 }
 
 /// Like [`submit`], but decodes the result as `R`, such as `transaction::WrittenObjects`.
-pub async fn submit_as<R: DeserializeOwned>(
+pub async fn submit_as<R: TransactionResponseBody>(
     client: &kube::Client,
     path: &str,
     mut transaction: Transaction<impl Serialize>,
@@ -64,7 +64,7 @@ pub async fn submit_as<R: DeserializeOwned>(
     }
 }
 
-async fn post<R: DeserializeOwned>(
+async fn post<R: TransactionResponseBody>(
     client: &kube::Client,
     path: &str,
     body: Bytes,
@@ -74,7 +74,8 @@ async fn post<R: DeserializeOwned>(
         .body(Body::from(body))
         .map_err(kube::Error::HttpError)?;
     let response = read_body(open(client, request).await?).await?;
-    Ok(codec::from_slice(&response).map_err(kube::Error::SerdeError)?)
+    let json = str::from_utf8(&response).map_err(serde::de::Error::custom);
+    Ok(json.and_then(R::decode).map_err(kube::Error::SerdeError)?)
 }
 
 #[cfg(test)]
