@@ -1,17 +1,21 @@
 //! An object on its way to the store: its JSON, and its typed form once a step has needed it.
 
+pub mod pod_template;
+
 use std::any::Any;
 use std::ops::Deref;
 use std::sync::OnceLock;
 
 use k8s_openapi::Resource;
 use manifests::codec;
-use manifests::kinds::TaskSpec;
+use manifests::kinds::{TaskSpec, TaskStatus};
 use objects::metadata;
 use objects::status::StatusError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+
+use self::pod_template::PodCopy;
 
 /// A type of k8s-openapi.
 pub(crate) trait TypedObject:
@@ -34,6 +38,12 @@ pub(crate) struct DecodedForms {
     typed: OnceLock<Box<dyn Any + Send + Sync>>,
     /// For a Pod that is created or resized, the spec of its Task that admission has checked.
     pub(crate) task_spec: Option<Box<TaskSpec>>,
+    /// For a new Pod that has the template of others in its transaction.
+    pub(crate) pod_copy: Option<PodCopy>,
+    /// For a Pod of which only the start of its deletion is written.
+    pub(crate) starts_deletion: bool,
+    /// For a Task that is bound or reported: its spec, at least without the large fields, and its status.
+    pub(crate) run: Option<Box<(TaskSpec, TaskStatus)>>,
 }
 
 impl From<Value> for DraftObject {
@@ -83,8 +93,8 @@ impl DraftObject {
         &mut self.json
     }
 
-    /// Returns the JSON for a change of `managedFields` or `generation`. No rule reads these in the
-    /// typed form, so it is kept.
+    /// Returns the JSON for a change of `managedFields`, `generation`, or the identity of a copied Pod. No
+    /// later rule reads these in the typed form, so it is kept.
     pub(crate) fn bookkeeping_mut(&mut self) -> &mut Value {
         &mut self.json
     }

@@ -358,7 +358,7 @@ fn revision_of(object: &Value) -> u64 {
     version.parse().unwrap_or(0)
 }
 
-fn staged_item(key: &Bytes, value: Bytes, mod_revision: u64) -> KvItem {
+pub(crate) fn staged_item(key: &Bytes, value: Bytes, mod_revision: u64) -> KvItem {
     KvItem {
         key: key.clone(),
         value,

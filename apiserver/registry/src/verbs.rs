@@ -13,6 +13,8 @@ pub(crate) mod update;
 
 pub mod patch;
 
+mod pod_copy;
+
 mod pod_binding;
 
 mod task_status;
@@ -52,6 +54,7 @@ use objects::body::BodyMediaType;
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
 use serde_json::Value;
+use store::KvItem;
 
 use crate::plugins::{author, workload};
 use crate::staged_txn::StagedTxn;
@@ -77,6 +80,8 @@ pub enum ResultBody {
     Stored(Bytes),
     /// This value, with the revision that wrote or removed the key.
     Versioned(Bytes, Value),
+    /// Likewise, for an object in its stored form.
+    Removed(KvItem),
     /// This value.
     Value(Value),
 }
@@ -118,6 +123,13 @@ fn authorize_and_plan(
         }
         false => write,
     };
+    // The author is still that of the template.
+    let template = context.pod_template.take();
+    if let Some(template) = template.filter(|_| pod_copy::is_candidate(write, context))
+        && let Some(result) = pod_copy::try_create(staged, write, context, template)
+    {
+        return result;
+    }
     context.on_behalf_of = author::member_author(staged, write, context.user);
     workload::act_for_author(staged, write, context)?;
     let result = dispatch(staged, write, context)?;

@@ -21,6 +21,7 @@ use serde_json::Value;
 use crate::admission::snapshot::AdmissionSnapshot;
 use crate::admission::webhook_calls::AdmissionContext;
 use crate::authorize::{self, Authorizer};
+use crate::draft::pod_template::AdmittedPodTemplate;
 use crate::event_fields::EventFields;
 use crate::ids::IdSequence;
 use crate::staged_txn::StagedTxn;
@@ -166,6 +167,10 @@ pub struct WriteContext<'a> {
     pub queued_count: i64,
     /// The gangs of the tasks that this request has launched so far, each with one of its offers.
     pub launched_gangs: BTreeMap<LaunchedGang, String>,
+    /// Whether the request has several writes, so that later Pods may be copies of earlier ones.
+    pub is_batch: bool,
+    /// The Pod that the previous write has created.
+    pub pod_template: Option<AdmittedPodTemplate>,
     /// The attribute names of all agents, read at most once. `None` if there are too many agents.
     pub agent_attributes: OnceLock<Option<BTreeSet<String>>>,
     /// The served resources.
@@ -201,6 +206,8 @@ impl<'a> WriteContext<'a> {
             adopted_uid: None,
             queued_count: 0,
             launched_gangs: BTreeMap::new(),
+            is_batch: false,
+            pod_template: None,
             agent_attributes: OnceLock::new(),
             registry,
             is_redefined: false,

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use manifests::kinds::API_VERSION;
 use objects::object::{ResponseObject, VERSION_BYTES_MAX};
 use objects::registry::ResourceDescriptor;
-use objects::{metadata, order};
+use objects::{metadata, object, order};
 use registry::read::ListPage;
 use registry::staged_txn::{PreparedCommit, StagedTxn};
 use registry::vault::Vault;
 use registry::verbs::{PlannedResult, ResultBody};
 use serde_json::{Value, json};
-use store::{StoreView, TxnOp};
+use store::{KvItem, StoreView, TxnOp};
 
 use crate::call::EngineReply;
 use crate::render;
@@ -45,6 +45,7 @@ pub(crate) fn dry_run_results(staged: &StagedTxn, results: Vec<PlannedResult>) -
     let finals = results.into_iter().map(|result| {
         let object = match result.body {
             ResultBody::Stored(key) => staged.preview(&key),
+            ResultBody::Removed(item) => ResponseObject::Value(object::decode(&item)),
             ResultBody::Versioned(_, value) | ResultBody::Value(value) => {
                 ResponseObject::Value(value)
             }
@@ -81,6 +82,13 @@ pub(crate) fn committed_results(
                 let at = commit.revision(key, revisions);
                 ResponseObject::Value(with_resource_version(value.clone(), at))
             }
+            ResultBody::Removed(item) => match commit.revision(&item.key, revisions) {
+                Some(mod_revision) => ResponseObject::Stored(KvItem {
+                    mod_revision,
+                    ..item.clone()
+                }),
+                None => ResponseObject::Value(object::decode(item)),
+            },
             ResultBody::Value(value) => ResponseObject::Value(value.clone()),
         };
         finish(result, form)
@@ -107,6 +115,7 @@ pub(crate) fn earlier_attempt_results(
                 }
                 Some(_) | None => ResponseObject::Value(Value::Null),
             },
+            ResultBody::Removed(item) => ResponseObject::Value(object::decode(item)),
             ResultBody::Versioned(_, value) | ResultBody::Value(value) => {
                 ResponseObject::Value(value.clone())
             }

@@ -45,7 +45,13 @@ static TOKEN_VOLUME: LazyLock<Volume> = LazyLock::new(|| {
 pub(crate) fn mutate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let (staged, namespace) = (&*request.staged, request.namespace());
     let result = request.object.edit(|pod: &mut Pod| {
-        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        // The Pods of a workload get the same volume, so that their specs are equal.
+        let mut owners = pod.metadata.owner_references.iter().flatten();
+        let controller = owners.find(|owner| owner.controller == Some(true));
+        let uid = controller
+            .map(|owner| &owner.uid)
+            .or(pod.metadata.uid.as_ref());
+        let uid = uid.map_or("", String::as_str);
         let spec = pod.spec.get_or_insert_default();
         limit_defaults(staged, namespace, spec);
         pod::default_tolerations(spec);
@@ -185,6 +191,13 @@ fn service_account(
     Ok(())
 }
 
+/// A user can write any text as the uid of an owner, and the name must stay valid.
+fn token_volume_name(uid: &str) -> String {
+    let digits = uid.chars().filter(|it| matches!(it, '0'..='9' | 'a'..='z'));
+    let suffix: String = digits.chain(std::iter::repeat('0')).take(5).collect();
+    [TOKEN_VOLUME_PREFIX, &suffix].concat()
+}
+
 fn mount_token(spec: &mut PodSpec, uid: &str) {
     let existing = spec
         .volumes
@@ -192,9 +205,7 @@ fn mount_token(spec: &mut PodSpec, uid: &str) {
         .flatten()
         .find(|volume| volume.name.starts_with(TOKEN_VOLUME_PREFIX));
     let existing = existing.map(|volume| volume.name.clone());
-    let name = existing
-        .clone()
-        .unwrap_or_else(|| format!("{TOKEN_VOLUME_PREFIX}{uid:.5}"));
+    let name = existing.clone().unwrap_or_else(|| token_volume_name(uid));
     let mut is_used = false;
     for container in pod::containers_mut(spec) {
         let mounts = container.volume_mounts.get_or_insert_default();

@@ -133,12 +133,17 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[VOLUMES], Object, storage::check_volume_size).reads(&[LIMIT_RANGES]),
     step(ANY, All, dynamic::validate)
         .reads(DYNAMIC)
-        .when(is_subject_to_policies),
+        .when(is_subject_to_policies)
+        .also_for_copies(),
     step(RBAC, All, escalation::check),
     step(&[SECRETS], Create, login::warn_of_deletion).reads(&[ACCOUNTS]),
     step(&[RESERVATIONS], Object, resource_quota::check_reservation).reads(&[QUOTAS, RESERVATIONS]),
-    step(ANY, Object, resource_quota::charge).reads(&[QUOTAS]),
-    step(&[PODS], All, resource_quota::charge_pod_task).reads(&[QUOTAS, TASKS]),
+    step(ANY, Object, resource_quota::charge)
+        .reads(&[QUOTAS])
+        .also_for_copies(),
+    step(&[PODS], All, resource_quota::charge_pod_task)
+        .reads(&[QUOTAS, TASKS])
+        .also_for_copies(),
 ];
 
 /// The part of [`CHAIN`] that runs again if a policy or webhook changes the object.
@@ -233,6 +238,14 @@ pub(super) fn run(
     Ok((request.object, request.warnings))
 }
 
+/// Like [`run`], for a Pod that differs from an admitted one only in its identity (`pod_copy.rs`).
+pub(super) fn run_for_copy(
+    mut request: AdmissionAttributes<'_>,
+) -> Result<(DraftObject, Vec<String>), StatusError> {
+    run_steps(CHAIN.iter().filter(|step| step.sees_copies), &mut request)?;
+    Ok((request.object, request.warnings))
+}
+
 /// Returns the group and plural of each resource that the server reads to admit an object of this
 /// one. The parameters of policies and the objects that a quota counts are not among them.
 #[must_use]
@@ -267,8 +280,14 @@ pub(super) fn has_dynamic(write: &ObjectWrite, context: &WriteContext<'_>) -> bo
     dynamic::sources_for(write, context).is_some()
 }
 
-fn run_steps(
-    steps: &[AdmissionStep],
+/// Returns true if a mutating webhook or policy may apply to the write.
+pub(super) fn may_mutate_dynamically(write: &ObjectWrite, context: &WriteContext<'_>) -> bool {
+    let sources = dynamic::sources_for(write, context);
+    sources.is_some_and(|(it, _)| !it.mutating.is_empty() || !it.mutating_policies.is_empty())
+}
+
+fn run_steps<'a>(
+    steps: impl IntoIterator<Item = &'a AdmissionStep>,
     request: &mut AdmissionAttributes<'_>,
 ) -> Result<(), StatusError> {
     let resource = request.write.resource.id();

@@ -6,8 +6,9 @@ use objects::status::{GroupResource, StatusCause, StatusError};
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::{PlannedResult, fields, validation, versions};
+use super::{PlannedResult, fields, pod_copy, validation, versions};
 use crate::draft::DraftObject;
+use crate::draft::pod_template::AdmittedPodTemplate;
 use crate::kinds::{self, ObjectChange};
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
@@ -27,7 +28,15 @@ pub(crate) fn run(
     context: &mut WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
     let (object, warnings) = prepare(staged, write, context)?;
+    // The warnings of a copy would have to be derived again.
+    let may_be_copied =
+        context.is_batch && warnings.is_empty() && pod_copy::is_candidate(write, context);
+    let template = may_be_copied
+        .then(|| AdmittedPodTemplate::new(write, &object))
+        .flatten();
     let key = store(staged, write, object, context)?;
+    staged.decoded_mut(&key).pod_copy = template.as_ref().map(AdmittedPodTemplate::link);
+    context.pod_template = template;
     Ok(PlannedResult::stored(write, 201, key, warnings))
 }
 

@@ -115,7 +115,9 @@ pub(super) fn mark_or_remove(
     (strategy.on_delete)(&mut deletion, &mut object);
     if !strategy.is_released(&object) {
         if object != *old {
+            let is_only_write = !staged.is_written(&key);
             versions::put(staged, write, context, &key, object)?;
+            staged.decoded_mut(&key).starts_deletion = is_first && is_only_write;
         }
         return Ok(PlannedResult::stored(write, 200, key, Vec::new()));
     }

@@ -28,9 +28,9 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use manifests::codec;
 use manifests::kinds::GROUP;
+use objects::keys;
 use objects::status::StatusError;
 use objects::user::RequestAttributes;
-use objects::{keys, object};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -92,7 +92,7 @@ pub fn complete(
         if let ResultBody::Stored(key) = &result.body
             && let Some(last) = removed.get(key)
         {
-            result.body = ResultBody::Versioned(key.clone(), object::decode(last));
+            result.body = ResultBody::Removed(last.clone());
         }
     }
     Ok(results)

@@ -83,8 +83,13 @@ pub(super) fn try_patch(
 
     fields::on_update(write, &old, new.json_mut(), None, context);
     validation::check(resource, &new, Some(&old)).ok()?;
-    decode_status(&new)?;
+    let status = decode_status(&new)?;
     staged.put_encoded(&key, text.encode(&new, parsed));
+    // The Pod follows when the plan is completed.
+    if text.has_spec_field("pod") {
+        let spec = text.spec(&UNREAD_TASK_FIELDS).ok();
+        staged.decoded_mut(&key).run = spec.map(|spec| Box::new((spec, status)));
+    }
     Some(PlannedResult::stored(write, 200, key, Vec::new()))
 }
 

@@ -300,6 +300,7 @@ pub fn run(
         check_guard(staged, check, context)
             .map_err(|failure| failure.with_path_prefix(&format!("guards[{n}]")))?;
     }
+    context.is_batch = plan.writes.len() > 1;
     let mut undecided = None;
     let mut results = Vec::with_capacity(plan.writes.len());
     let mut follows_configuration = false;

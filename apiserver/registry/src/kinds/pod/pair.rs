@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
+use manifests::codec::{self, JsonFields};
 use manifests::kinds::{GROUP, Task, TaskSpec};
+use manifests::lifecycle::TaskState;
+use objects::object::ObjectText;
 use objects::{keys, metadata, object};
 use serde_json::Value;
 
@@ -72,15 +75,29 @@ pub(crate) fn remaining_grace_s(object: &Value) -> i64 {
         .unwrap_or(0)
 }
 
+/// Returns `None` if the Pod has no Task.
+fn is_task_active(staged: &mut StagedTxn, pod: &Value) -> Option<bool> {
+    let key = task_key(
+        metadata::text(pod, "namespace"),
+        metadata::text(pod, "name"),
+    );
+    let stored = staged.read_encoded(&key)?;
+    let text = ObjectText::split(&stored)?;
+    let uid = JsonFields::of(text.spec_text("pod")).value_of("uid")?;
+    let state = JsonFields::of(text.status_text()).value_of("state")?;
+    let is_own = codec::from_str::<&str>(uid).ok()? == metadata::text(pod, "uid");
+    is_own.then_some(codec::from_str::<TaskState>(state).ok()?.is_active())
+}
+
 /// Sets the grace period of a Pod that is being deleted. A Pod that runs nowhere needs none, and a
 /// later deletion can only shorten it.
 pub(super) fn set_grace(deletion: &mut ObjectDeletion<'_>, pod: &mut Value) {
     let (old, now) = (deletion.old, deletion.now);
-    let status = read_task(deletion.staged, old).and_then(|task| task.status);
+    let is_active = is_task_active(deletion.staged, old).unwrap_or(false);
     let own_s = old["spec"]["terminationGracePeriodSeconds"].as_i64();
     let running = metadata::is_deleting(old).then(|| remaining_grace_s(old));
     let grace_s = match deletion.grace_s.or(running).or(own_s) {
-        _ if !status.is_some_and(|status| status.state.is_active()) => 0,
+        _ if !is_active => 0,
         Some(..0) => 1,
         wanted => wanted.unwrap_or(0).min(i32::MAX.into()),
     };

@@ -115,7 +115,7 @@ fn default_spread(metadata: &ObjectMeta, spec: &PodSpec) -> Vec<TopologySpreadCo
     Vec::from_iter((is_replica || is_weightless).then_some(spread))
 }
 
-fn seconds(count: i64) -> Span {
+pub(crate) fn seconds(count: i64) -> Span {
     Span::from_secs(count.clamp(0, i32::MAX.into()).unsigned_abs())
 }
 
@@ -243,11 +243,12 @@ fn replaced_by(metadata: &ObjectMeta) -> Option<String> {
 
 fn hostname(pod: &Pod, spec: &PodSpec) -> String {
     let name = spec.hostname.as_ref().or(pod.metadata.name.as_ref());
-    let cut: String = name
-        .into_iter()
-        .flat_map(|name| name.chars())
-        .take(HOSTNAME_MAX)
-        .collect();
+    hostname_of(name.map_or("", String::as_str))
+}
+
+/// Shortens a name to a valid hostname.
+pub(crate) fn hostname_of(name: &str) -> String {
+    let cut: String = name.chars().take(HOSTNAME_MAX).collect();
     cut.trim_end_matches(['-', '.']).to_owned()
 }
 

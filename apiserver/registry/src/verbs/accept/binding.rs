@@ -2,6 +2,7 @@
 //! needs no offer, because it does the agents' resource accounting itself, and its epoch fences the
 //! write.
 
+use bytes::Bytes;
 use manifests::kinds::{RunTerms, TaskSpec};
 use manifests::ports;
 use manifests::resources::Ranges;
@@ -16,6 +17,7 @@ use super::bind::check_pending;
 use super::conflict;
 use super::placement::{TaskPlacement, status_before};
 use crate::staged_txn::StagedTxn;
+use crate::task_fields::decode_status;
 use crate::verbs::PlannedResult;
 use crate::verbs::paired::claim_binding::bind_claims;
 use crate::write::{ObjectWrite, WriteContext};
@@ -129,12 +131,29 @@ pub(crate) fn bind(
     };
     let bound = placement.bind(task, &spec, &before, context.now);
     staged.put_encoded(&key, text.encode(&bound, FIELDS));
-    // Its claims change with it, and they need the whole task.
-    let mut volumes = spec.volumes.iter();
-    if volumes.any(|it| it.persistent_volume_claim.is_some()) {
-        let mut bound = Value::clone(&*staged.read(&key).ok_or_else(missing)?);
-        bind_claims(staged, context, &mut bound)?;
-        staged.put(&key, bound);
-    }
+    complete(staged, context, &key, (spec, &bound))?;
     Ok(PlannedResult::stored(write, 200, key, Vec::new()))
+}
+
+/// Binds the claims of a bound task, or else keeps what has been decoded for its Pod.
+fn complete(
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
+    key: &Bytes,
+    (mut spec, bound): (TaskSpec, &Value),
+) -> Result<(), StatusError> {
+    if spec
+        .volumes
+        .iter()
+        .any(|it| it.persistent_volume_claim.is_some())
+    {
+        // They need the whole task.
+        let mut whole = Value::clone(&staged.read(key).expect("the binding has staged it"));
+        bind_claims(staged, context, &mut whole)?;
+        staged.put(key, whole);
+    } else if spec.pod.is_some() {
+        spec.agent = bound["spec"]["agent"].as_str().map(str::to_owned);
+        staged.decoded_mut(key).run = decode_status(bound).map(|status| Box::new((spec, status)));
+    }
+    Ok(())
 }

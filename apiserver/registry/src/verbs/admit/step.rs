@@ -32,6 +32,7 @@ pub(super) struct AdmissionStep {
     reads_for: ResourceFilter,
     /// Whether the order of a file must be kept between its objects and those that it reads.
     pub(super) depends_on_order: bool,
+    pub(super) sees_copies: bool,
 }
 
 pub(super) const fn step(
@@ -46,6 +47,7 @@ pub(super) const fn step(
         reads: &[],
         reads_for: |_| true,
         depends_on_order: true,
+        sees_copies: false,
     }
 }
 
@@ -66,6 +68,15 @@ impl AdmissionStep {
     /// Declares that the plugin reads them only when it admits some of its resources.
     pub(super) const fn when(self, reads_for: ResourceFilter) -> Self {
         Self { reads_for, ..self }
+    }
+
+    /// Declares that the result for a Pod depends on its name or index, or on how many there are. The other
+    /// plugins see only the first Pod of a template in a transaction.
+    pub(super) const fn also_for_copies(self) -> Self {
+        Self {
+            sees_copies: true,
+            ..self
+        }
     }
 
     pub(super) fn admits(&self, resource: (&str, &str)) -> bool {

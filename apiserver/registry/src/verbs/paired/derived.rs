@@ -49,7 +49,7 @@ pub fn mark_stored(staged: &mut StagedTxn, key: &Bytes) -> Option<()> {
     Some(())
 }
 
-pub(super) fn mark_task(task: &mut ObjectMeta, pod_uid: &str) {
+pub(crate) fn mark_task(task: &mut ObjectMeta, pod_uid: &str) {
     let name = task.name.clone().unwrap_or_default();
     derived::mark(task, "Pod", &name, pod_uid);
 }

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
+use manifests::codec;
 use manifests::derived::{NO_BACKUP_LABEL, exclude_from_backup};
-use manifests::kinds::{Agent, GROUP, Task, TaskSpec, TaskStatus};
+use manifests::kinds::{Agent, GROUP, KillPolicy, Task, TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
 use objects::keys;
 use objects::object::{self, FieldNames, ObjectText};
@@ -70,9 +71,21 @@ pub fn sync(
         }
         return Ok(());
     };
+    let copy = staged.decoded_mut(&pod_key).pod_copy.take();
+    if let Some(copy) = &copy
+        && copy
+            .complete(staged, context, (&pod_key, &task_key))
+            .is_some()
+    {
+        return Ok(());
+    }
     let text = ObjectText::split(&stored).ok_or_else(|| undecodable("it has no spec"))?;
     let is_task_written = staged.is_written(&task_key);
-    let follows_task = is_task_written && !staged.is_written(&pod_key);
+    let is_new_pair = copy.is_some() && staged.read_encoded(&task_key).is_none();
+    let follows_task = match staged.decoded_mut(&pod_key).starts_deletion {
+        true => kill_bound_task(staged, &text, &task_key).is_some(),
+        false => is_task_written && !staged.is_written(&pod_key),
+    };
     let followed = follows_task.then(|| follow_bound_task(staged, context, &text, &task_key));
     let (mut pod, state) = match followed.flatten() {
         Some(followed) => followed,
@@ -85,6 +98,9 @@ pub fn sync(
     let value = encode(&text, &pod);
     if value != stored.value || staged.is_written(&pod_key) {
         staged.put_encoded(&pod_key, value);
+    }
+    if let Some(copy) = copy.filter(|_| is_new_pair) {
+        copy.share(staged, (&pod_key, &task_key));
     }
     if is_stopped && pod.metadata.finalizers.as_ref().is_none_or(Vec::is_empty) {
         // Watchers learn from this status how the containers ended.
@@ -107,20 +123,52 @@ fn follow_bound_task(
     task_key: &Bytes,
 ) -> Option<(Box<Pod>, TaskState)> {
     let stored = staged.read_encoded(task_key)?;
-    let text = ObjectText::split(&stored).filter(|text| text.has_spec_field("agent"))?;
-    let mut run: TaskStatus = text.status().ok()??;
-    let spec: TaskSpec = text.spec(&UNREAD_TASK_FIELDS).ok()?;
+    let (spec, mut run) = match staged.decoded_mut(task_key).run.take() {
+        Some(decoded) => *decoded,
+        None => decode_run(&ObjectText::split(&stored)?)?,
+    };
+    let agent = spec.agent.clone()?;
     let mut pod = decode(pod, &UNREAD_POD_FIELDS).ok()?;
     let is_evicted = lifecycle::is_evicted(&run) && pod.metadata.deletion_timestamp.is_none();
     if is_evicted || pod.metadata.uid.as_ref() != Some(&spec.pod.as_ref()?.uid) {
         return None;
     }
-    pod.spec.as_mut()?.node_name = Some(spec.agent.clone()?);
+    pod.spec.as_mut()?.node_name = Some(agent);
     if update_status(staged, &mut pod, (&spec, &mut run), context) {
+        let text = ObjectText::split(&stored)?;
         let value = text.encode_with_status(&Value::Null, FieldNames::default(), Some(&run));
         staged.put_encoded(task_key, value);
     }
     Some((pod, run.state))
+}
+
+fn decode_run(task: &ObjectText<'_>) -> Option<(TaskSpec, TaskStatus)> {
+    Some((task.spec(&UNREAD_TASK_FIELDS).ok()?, task.status().ok()??))
+}
+
+/// Passes the start of a Pod's deletion on to its Task, as [`sync_both`] would. Returns `None` if the Task is
+/// not bound, or is killed already.
+fn kill_bound_task(staged: &mut StagedTxn, pod: &ObjectText<'_>, task_key: &Bytes) -> Option<()> {
+    const FIELDS: FieldNames<'_> = FieldNames {
+        metadata: &["generation"],
+        spec: &["killPolicy", "killed"],
+    };
+    let stored = staged.read_encoded(task_key)?;
+    let text = ObjectText::split(&stored)?;
+    let (spec, run) = decode_run(&text)?;
+    let uid: &str = codec::from_str(pod.metadata_text("uid")).ok()?;
+    if spec.agent.is_none() || spec.killed || spec.pod.as_ref()?.uid != uid {
+        return None;
+    }
+    let grace_s = codec::from_str(pod.metadata_text("deletionGracePeriodSeconds")).ok()?;
+    let generation: i64 = codec::from_str(text.metadata_text("generation")).ok()?;
+    let policy = KillPolicy {
+        grace_period: Some(task::seconds(grace_s)),
+    };
+    let changed = json!({"metadata": {"generation": generation + 1}, "spec": {"killPolicy": policy, "killed": true}});
+    staged.put_encoded(task_key, text.encode_fields(&changed, FIELDS));
+    staged.decoded_mut(task_key).run = Some(Box::new((spec, run)));
+    Some(())
 }
 
 /// Creates or updates the Task. Returns the updated Pod, and the state of its Task.
@@ -195,7 +243,7 @@ fn encode(text: &ObjectText<'_>, pod: &Pod) -> Bytes {
     if let Some(node) = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) {
         changed["spec"]["nodeName"] = node.into();
     }
-    text.encode_with_status(&changed, SYNCED_FIELDS, pod.status.as_ref())
+    text.encode_with_pod_status(&changed, SYNCED_FIELDS, pod.status.as_ref())
 }
 
 /// Moves the pending Task of a Pod that names a scheduler to another framework, if that scheduler's
@@ -346,16 +394,22 @@ fn new_task(
     };
     spec.killed |= pod.status.as_ref().is_some_and(status::has_ended);
     spec.framework = pod_framework::choose(staged, context, pod)?;
-    let queued_at = context.now + SignedDuration::from_micros(context.queued_count);
-    context.queued_count += 1;
+    let queued_at = next_queue_time(context);
     let mut metadata = new_metadata(context, Some(namespace), name);
     exclude_from_backup(&mut metadata);
     Ok(Task {
         metadata,
         spec,
         status: Some(TaskStatus {
-            queued_at: Some(MicroTime(queued_at)),
+            queued_at: Some(queued_at),
             ..TaskStatus::default()
         }),
     })
+}
+
+/// Returns the time that places a new Pod behind the earlier ones of its request.
+pub(crate) fn next_queue_time(context: &mut WriteContext<'_>) -> MicroTime {
+    let at = context.now + SignedDuration::from_micros(context.queued_count);
+    context.queued_count += 1;
+    MicroTime(at)
 }

@@ -318,6 +318,54 @@ proptest! {
             }
         }
     }
+
+    #[test]
+    fn a_deletion_reaches_the_task_as_if_both_were_decoded_whole(
+        changes in pod_changes(),
+        reports in prop::collection::vec(pod_reports(), 0..3),
+        grace_s in prop::option::of(0..3_i64),
+    ) {
+        let verbs: [Verb; 2] = [crate::verbs::run, |staged, write, context| {
+            let result = crate::verbs::run(staged, write, context);
+            staged.decoded_mut(&pod_key()).starts_deletion = false;
+            result
+        }];
+        let [fast, whole] = verbs.map(|verb| {
+            let mut store = store_with_pod(&changes, false);
+            for report in &reports {
+                commit(&mut store, write("status", report.clone()), GENERAL_PATH);
+            }
+            let options = crate::write::Options { grace_period_seconds: grace_s, ..Default::default() };
+            let pods = REGISTRY.by_plural("", "pods").unwrap();
+            let deletion = ObjectWrite::deletion(&pods, Some("n"), "t");
+            commit(&mut store, ObjectWrite { action: WriteAction::Delete(options), ..deletion }, verb)
+        });
+        prop_assert_eq!(fast, whole);
+    }
+}
+
+#[test]
+fn a_write_trims_the_updates_that_the_framework_has_acknowledged() {
+    for (all, oldest, left) in [(0, 0, 4), (0, 1, 3), (1, 1, 2)] {
+        let mut store = store_with(&[mesos_task()]);
+        let mut staged = StagedTxn::new(store.view().clone());
+        let status = json!({"acknowledged": {"all": all, "oldest": oldest}});
+        let key = objects::keys::object(GROUP, "frameworks", Some("n"), "f");
+        staged.put(&key, json!({"metadata": {"name": "f"}, "status": status}));
+        store.apply(0, &staged.commit(0, 0).unwrap().txn);
+        // The second write must keep the update of the first.
+        let writes =
+            ["Running", "Finished"].map(|it| write("status", json!({"status": {"state": it}})));
+        for verb in [FAST_PATH, GENERAL_PATH] {
+            let mut store = store.clone();
+            store.apply(
+                0,
+                &plan(&store, &User::controllers(), &writes, verb).unwrap().0,
+            );
+            let task = object::decode(&store.view().get(&writes[0].key()).unwrap());
+            assert_eq!(task["status"]["updates"].as_array().unwrap().len(), left);
+        }
+    }
 }
 
 proptest! {
