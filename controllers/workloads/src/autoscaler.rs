@@ -17,6 +17,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::bundle::TransactionOperation;
 
+use crate::cached_pod::CachedPod;
 use crate::object::ApiObject;
 use crate::plan::WritePlan;
 pub use behavior::ScaleHistory;
@@ -33,7 +34,7 @@ pub struct ScaleTarget {
     /// `spec.replicas` of its scale.
     pub replicas: i32,
     /// The Pods that its selector matches.
-    pub pods: Result<Vec<Pod>, ScalingProblem>,
+    pub pods: Result<Vec<CachedPod>, ScalingProblem>,
     /// What the adapters report for the custom and external metrics, by their index in the spec.
     pub(crate) custom: BTreeMap<usize, Result<Vec<CustomMetricValue>, String>>,
 }
@@ -41,10 +42,10 @@ pub struct ScaleTarget {
 impl ScaleTarget {
     /// Returns a target without custom or external metrics.
     #[must_use]
-    pub const fn new(replicas: i32, pods: Vec<Pod>) -> Self {
+    pub fn new(replicas: i32, pods: Vec<Pod>) -> Self {
         Self {
             replicas,
-            pods: Ok(pods),
+            pods: Ok(pods.into_iter().map(CachedPod::from).collect()),
             custom: BTreeMap::new(),
         }
     }

@@ -8,7 +8,7 @@ use k8s_openapi::api::apps::v1::{
 };
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{
-    Endpoints, Namespace, Node, PersistentVolumeClaim, Pod, ReplicationController, Service,
+    Endpoints, Namespace, Node, PersistentVolumeClaim, ReplicationController, Service,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
@@ -19,7 +19,9 @@ use manifests::codec;
 use manifests::kinds::peer_set::PeerSet;
 use manifests::kinds::recovery::RecoveryState;
 use manifests::kinds::{Agent, AgentGroup, Framework, ResourcePool};
+use serde::de::DeserializeOwned;
 
+use crate::cached_pod::{CachedPod as Pod, SharedPodSpecs};
 use crate::endpoint_task::EndpointTask;
 use crate::kind_store::{KindStore, ObjectVersions};
 use crate::object::{ApiObject, NamespacedName};
@@ -32,13 +34,29 @@ pub struct WatchedKind {
     /// Returns the URL path of its objects in all namespaces.
     pub path: fn() -> String,
     /// Decodes one object from JSON.
-    pub decode: fn(&str) -> serde_json::Result<CachedObject>,
+    pub decode: fn(&str, &mut SharedPodSpecs) -> serde_json::Result<CachedObject>,
+}
+
+/// How the cache decodes a kind.
+trait FromWatchText: Sized {
+    fn decode(json: &str, specs: &mut SharedPodSpecs) -> serde_json::Result<Self>;
+}
+
+impl<K: DeserializeOwned> FromWatchText for K {
+    fn decode(json: &str, _: &mut SharedPodSpecs) -> serde_json::Result<Self> {
+        codec::from_str(json)
+    }
+}
+
+impl FromWatchText for Pod {
+    fn decode(json: &str, specs: &mut SharedPodSpecs) -> serde_json::Result<Self> {
+        Self::decode(json, specs)
+    }
 }
 
 macro_rules! watched_kinds {
     ($($field:ident: $kind:ident = $plural:literal,)*) => {
-        /// The cached objects. They have few `managedFields`, Pods lack what [`trim_pod`] removes,
-        /// and claims have only their metadata.
+        /// The cached objects. They have few `managedFields`, and claims have only their metadata.
         #[derive(Debug, Default)]
         pub(crate) struct WorkloadCache {
             $(pub $field: KindStore<$kind>,)*
@@ -59,8 +77,8 @@ macro_rules! watched_kinds {
         pub const WATCHED_KINDS: &[WatchedKind] = &[$(WatchedKind {
             plural: $plural,
             path: || $kind::url_path(&(), None),
-            decode: |json| {
-                let mut object: $kind = codec::from_str(json)?;
+            decode: |json, specs| {
+                let mut object = <$kind as FromWatchText>::decode(json, specs)?;
                 keep_address_managers(object.meta_mut());
                 Ok(CachedObject::new(TypedObject::$kind(Arc::new(object)), json))
             },
@@ -145,9 +163,7 @@ pub struct CachedObject(TypedObject);
 
 impl CachedObject {
     fn new(mut object: TypedObject, json: &str) -> Self {
-        if let TypedObject::Pod(pod) = &mut object {
-            trim_pod(Arc::make_mut(pod));
-        } else if let TypedObject::PersistentVolumeClaim(claim) = &mut object {
+        if let TypedObject::PersistentVolumeClaim(claim) = &mut object {
             let claim = Arc::make_mut(claim);
             (claim.spec, claim.status) = (None, None);
         } else if let TypedObject::EndpointTask(task) = &mut object
@@ -169,21 +185,4 @@ fn keep_address_managers(metadata: &mut ObjectMeta) {
             .map(|_| entry)
     });
     metadata.managed_fields = Some(Vec::from_iter(managers)).filter(|all| !all.is_empty());
-}
-
-/// Removes the large parts of a Pod that no controller reads. A cached Pod may be patched, but never
-/// written back.
-fn trim_pod(pod: &mut Pod) {
-    let Some(spec) = &mut pod.spec else { return };
-    if let Some(volumes) = &mut spec.volumes {
-        volumes.retain(|volume| volume.ephemeral.is_some());
-        volumes.shrink_to_fit();
-    }
-    // A container takes over a kilobyte, and a decoded list has space for four.
-    spec.containers.shrink_to_fit();
-    let init = spec.init_containers.iter_mut().flatten();
-    for container in spec.containers.iter_mut().chain(init) {
-        (container.command, container.args) = (None, None);
-        (container.env, container.volume_mounts) = (None, None);
-    }
 }

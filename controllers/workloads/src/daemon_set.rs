@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec, DaemonSetStatus};
-use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use crate::cache::{ObjectChange, WorkloadCache};
+use crate::cached_pod::CachedPod;
 use crate::controller::{SyncContext, WorkloadController};
 use crate::history::{self, HistoryOwnerSpec, REVISION_LABEL, RevisionHistory};
 use crate::object::{ApiObject, NamespacedName};
@@ -45,7 +46,7 @@ struct DaemonSetSync<'a> {
     history: RevisionHistory<'a>,
     /// The template with a daemon's tolerations and labels.
     template: PodTemplateSpec,
-    pods: Vec<&'a Pod>,
+    pods: Vec<&'a CachedPod>,
     availability: PodAvailability,
 }
 
@@ -182,8 +183,8 @@ impl<'a> DaemonSetSync<'a> {
 
     /// Returns the nodes with their Pods, and the Pods that wait for a node that is gone. The Pod
     /// garbage collector deletes those that were bound to it.
-    fn nodes(&self) -> (Vec<DaemonNode<'a>>, Vec<&'a Pod>) {
-        let mut by_node = BTreeMap::<_, Vec<&Pod>>::new();
+    fn nodes(&self) -> (Vec<DaemonNode<'a>>, Vec<&'a CachedPod>) {
+        let mut by_node = BTreeMap::<_, Vec<&CachedPod>>::new();
         for pod in self
             .pods
             .iter()
@@ -218,7 +219,7 @@ impl<'a> DaemonSetSync<'a> {
         )
     }
 
-    fn describe(&self, pod: &'a Pod) -> DaemonPod<'a> {
+    fn describe(&self, pod: &'a CachedPod) -> DaemonPod<'a> {
         // The generation identifies the template even if somebody has replaced its revision.
         let generation = self.set.annotation(GENERATION_ANNOTATION);
         DaemonPod {

@@ -2,9 +2,10 @@
 //!
 //! The Pod owns the claim, so the garbage collector deletes it after the Pod.
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaimTemplate, Pod};
+use k8s_openapi::api::core::v1::PersistentVolumeClaimTemplate;
 
 use crate::cache::{ObjectChange, WorkloadCache};
+use crate::cached_pod::CachedPod;
 use crate::controller::{SyncContext, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
@@ -25,7 +26,7 @@ impl WorkloadController for EphemeralClaimController {
         cache: &WorkloadCache,
         queue: &mut Vec<NamespacedName>,
     ) {
-        let needs_claims = |pod: &&Pod| templates(pod).next().is_some();
+        let needs_claims = |pod: &&CachedPod| templates(pod).next().is_some();
         if let ObjectChange::Pod(pod) = change
             && pod.old.is_none()
         {
@@ -50,7 +51,7 @@ impl WorkloadController for EphemeralClaimController {
             let problem = match (context.cache.claims.get(&key), context.failure) {
                 (Some(claim), _) => {
                     // The claim of an earlier Pod of this name is about to be collected.
-                    let is_foreign = claim.controller_key::<Pod>() != Some(pod.key());
+                    let is_foreign = claim.controller_key::<CachedPod>() != Some(pod.key());
                     is_foreign.then(|| {
                         format!("claim {name} was not created for this Pod; delete it or rename the volume")
                     })
@@ -77,7 +78,7 @@ impl WorkloadController for EphemeralClaimController {
 }
 
 /// Returns the name and the template of each ephemeral volume, if the Pod has yet to start.
-fn templates(pod: &Pod) -> impl Iterator<Item = (&str, &PersistentVolumeClaimTemplate)> {
+fn templates(pod: &CachedPod) -> impl Iterator<Item = (&str, &PersistentVolumeClaimTemplate)> {
     let spec = pod.spec.iter().filter(|_| pods::is_pending(pod));
     spec.flat_map(|spec| spec.volumes.iter().flatten())
         .filter_map(|volume| {

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
 
 use crate::cache::{ObjectChange, WorkloadCache};
+use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
@@ -34,7 +34,7 @@ impl WorkloadController for FinishedPodCollector {
         let ObjectChange::Pod(pod) = change else {
             return;
         };
-        let entry = |pod: &Pod| {
+        let entry = |pod: &CachedPod| {
             (pods::is_finished(pod) && !pod.is_terminating()).then(|| (pod.created(), pod.key()))
         };
         if let Some(old) = pod.old.as_deref().and_then(entry) {

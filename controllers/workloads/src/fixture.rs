@@ -37,7 +37,7 @@ pub(crate) fn decode(plural: &str, mut object: Value) -> CachedObject {
         metadata.entry("namespace").or_insert(json!("default"));
     }
     let kind = WATCHED_KINDS.iter().find(|kind| kind.plural == plural);
-    (kind.unwrap().decode)(&object.to_string()).unwrap()
+    (kind.unwrap().decode)(&object.to_string(), &mut Default::default()).unwrap()
 }
 
 impl<C: WorkloadController> ControllerFixture<C> {

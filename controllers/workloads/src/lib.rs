@@ -20,6 +20,8 @@ mod kind_store;
 
 mod endpoint_task;
 
+mod cached_pod;
+
 mod cache;
 
 mod plan;
@@ -83,5 +85,6 @@ mod fixture;
 
 pub use autoscaler::{PodMetrics, ScaleDecision, ScaleHistory, ScaleTarget};
 pub use cache::{CachedObject, WATCHED_KINDS, WatchedKind};
+pub use cached_pod::{CachedPod, SharedPodSpecs};
 pub use core::{WorkloadCore, WorkloadStep};
 pub use edge::{WorkloadsError, run};

@@ -11,12 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod, PodCondition, Taint};
+use k8s_openapi::api::core::v1::{ContainerPort, Node, PodCondition, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::selector::{tolerates, toleration_seconds};
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
+use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext, SyncLane, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
@@ -81,7 +82,7 @@ impl WorkloadController for NodePodsController {
     fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
         let (cache, now, mut plan) = (context.cache, context.now, WritePlan::default());
         let keys = self.pods_by_node.get(&key.name).into_iter().flatten();
-        let mut on_node: Vec<&Pod> = keys.filter_map(|key| cache.pods.get(key)).collect();
+        let mut on_node: Vec<&CachedPod> = keys.filter_map(|key| cache.pods.get(key)).collect();
         if cache.nodes.get(key).is_none()
             && group_of(&key.name).is_some_and(|group| cache.agent_groups.get(&group).is_some())
         {
@@ -128,7 +129,7 @@ fn group_of(node: &str) -> Option<NamespacedName> {
 }
 
 /// Whether the Pod was meant to end, has done so by itself, and is not being deleted.
-fn has_completed(pod: &Pod) -> bool {
+fn has_completed(pod: &CachedPod) -> bool {
     let policy = pod
         .spec
         .as_ref()
@@ -139,7 +140,7 @@ fn has_completed(pod: &Pod) -> bool {
         && pods::condition(pod, "DisruptionTarget").is_none()
 }
 
-fn last_change(pod: &Pod) -> Option<Timestamp> {
+fn last_change(pod: &CachedPod) -> Option<Timestamp> {
     let ready = pods::condition(pod, "Ready").and_then(|it| it.last_transition_time.as_ref());
     ready
         .or(pod.metadata.creation_timestamp.as_ref())
@@ -161,7 +162,7 @@ fn taints(node: &Node) -> impl Iterator<Item = &Taint> {
 }
 
 /// Returns when a Pod stops tolerating a `NoExecute` taint, or `None` if it never does.
-fn tolerated_until(pod: &Pod, taint: &Taint, now: Timestamp) -> Option<Timestamp> {
+fn tolerated_until(pod: &CachedPod, taint: &Taint, now: Timestamp) -> Option<Timestamp> {
     let all = pod
         .spec
         .as_ref()?
@@ -176,7 +177,7 @@ fn tolerated_until(pod: &Pod, taint: &Taint, now: Timestamp) -> Option<Timestamp
     since.checked_add(SignedDuration::from_secs(seconds)).ok()
 }
 
-fn evict(plan: &mut WritePlan, node: &Node, on_node: &[&Pod], now: Timestamp) {
+fn evict(plan: &mut WritePlan, node: &Node, on_node: &[&CachedPod], now: Timestamp) {
     for pod in on_node.iter().filter(|pod| pods::is_active(pod)) {
         let evicting = taints(node).filter(|taint| taint.effect == "NoExecute");
         match evicting
@@ -202,7 +203,7 @@ fn evict(plan: &mut WritePlan, node: &Node, on_node: &[&Pod], now: Timestamp) {
 }
 
 /// Removes Pods without waiting for their agent.
-fn remove(plan: &mut WritePlan, doomed: &[&Pod], why: &str, now: Timestamp) {
+fn remove(plan: &mut WritePlan, doomed: &[&CachedPod], why: &str, now: Timestamp) {
     // A Pod with a grace period of 0 waits only for its finalizers.
     let doomed = doomed
         .iter()
@@ -220,7 +221,7 @@ fn remove(plan: &mut WritePlan, doomed: &[&Pod], why: &str, now: Timestamp) {
 }
 
 /// Returns the Pod's conditions with `DisruptionTarget`.
-fn disrupted(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Vec<PodCondition> {
+fn disrupted(pod: &CachedPod, reason: &str, message: &str, now: Timestamp) -> Vec<PodCondition> {
     let stored = pod
         .status
         .iter()
@@ -237,23 +238,23 @@ fn disrupted(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Vec<PodC
     others.cloned().chain([added]).collect()
 }
 
-fn host_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
+fn host_ports(pod: &CachedPod) -> impl Iterator<Item = &ContainerPort> {
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     let ports = containers.flat_map(|container| container.ports.iter().flatten());
     ports.filter(|port| port.host_port.is_some_and(|number| number > 0))
 }
 
-fn is_placed(pod: &Pod) -> bool {
+fn is_placed(pod: &CachedPod) -> bool {
     pods::condition(pod, "PodScheduled").is_some_and(|it| it.status == "True")
 }
 
 /// Whether a Pod names its node and host ports, and has not been placed.
-fn awaits_ports(pod: &Pod) -> bool {
+fn awaits_ports(pod: &CachedPod) -> bool {
     pods::is_active(pod) && !is_placed(pod) && host_ports(pod).next().is_some()
 }
 
 /// Fails a Pod whose host port another Pod has, as a kubelet does, so that its owner replaces it.
-fn reject_port_conflicts(plan: &mut WritePlan, on_node: &[&Pod]) {
+fn reject_port_conflicts(plan: &mut WritePlan, on_node: &[&CachedPod]) {
     let running = on_node
         .iter()
         .filter(|pod| pods::is_active(pod) && is_placed(pod));
@@ -264,7 +265,7 @@ fn reject_port_conflicts(plan: &mut WritePlan, on_node: &[&Pod]) {
         .map(identity)
         .collect();
     // A ReplicaSet replaces a failed Pod at once, which would never end.
-    let is_replaced = |pod: &Pod| {
+    let is_replaced = |pod: &CachedPod| {
         pod.controller()
             .is_some_and(|it| it.kind.starts_with("Replica"))
     };

@@ -10,7 +10,7 @@ mod tests;
 
 use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
-use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, ReplicationController};
+use k8s_openapi::api::core::v1::{PodTemplateSpec, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
 use manifests::codec;
 use manifests::restore::RECOUNT_ANNOTATION;
@@ -18,6 +18,7 @@ use manifests::selector::selector_of;
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
+use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
 use crate::ownership::OwnerSelectors;
@@ -165,11 +166,11 @@ fn recount(set: &ReplicaSet, context: &SyncContext<'_>) -> WritePlan {
 
 /// Deletes the least useful Pods until `wanted` are left, and returns the deleted ones.
 fn shrink<'a>(
-    pods: &mut Vec<&'a Pod>,
+    pods: &mut Vec<&'a CachedPod>,
     wanted: usize,
     batch: &mut PodBatch<'_, impl ApiObject>,
     availability: PodAvailability,
-) -> Vec<&'a Pod> {
+) -> Vec<&'a CachedPod> {
     deletion_order::sort(pods, availability);
     let surplus = wanted..pods.len();
     surplus
@@ -203,7 +204,7 @@ impl ReplicatedPods<'_> {
         let mut created = 0;
         let mut leaving = ending_hosts::take_leaving(&mut active, owner, context.cache);
         let ends_max = wanted + EARLY_ENDS_EXTRA;
-        let age = |pod: &Pod| context.now.duration_since(pod.created());
+        let age = |pod: &CachedPod| context.now.duration_since(pod.created());
         ended.sort_by_key(|pod| age(pod));
         let exceeds = |count: usize, window| ended.get(count).is_some_and(|pod| age(pod) < window);
         if active.len() > wanted {
@@ -234,7 +235,8 @@ impl ReplicatedPods<'_> {
             batch.delete(pod);
         }
 
-        let count = |test: &dyn Fn(&Pod) -> bool| active.iter().filter(|pod| test(pod)).count();
+        let count =
+            |test: &dyn Fn(&CachedPod) -> bool| active.iter().filter(|pod| test(pod)).count();
         let mut status = ReplicaSetStatus {
             observed_generation: owner.meta().generation,
             replicas: nonzero(active.len() + created).unwrap_or(0),
@@ -253,7 +255,7 @@ impl ReplicatedPods<'_> {
         plan
     }
 
-    fn is_fully_labeled(&self, pod: &Pod) -> bool {
+    fn is_fully_labeled(&self, pod: &CachedPod) -> bool {
         let mut labels = self
             .template
             .metadata

@@ -15,6 +15,7 @@ use manifests::selector::matches_labels;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext};
 use crate::kind_store::{KindStore, ObjectVersions};
 use crate::object::{ApiObject, NamespacedName};
@@ -55,18 +56,18 @@ impl PodAvailability {
         Self { min_ready, now }
     }
 
-    pub(crate) fn is_available(self, pod: &Pod) -> bool {
+    pub(crate) fn is_available(self, pod: &CachedPod) -> bool {
         is_ready(pod) && self.pending_until(pod).is_none()
     }
 
     /// Requeues the plan's key for when the next Pod becomes available, which no write announces.
-    pub(crate) fn requeue(self, plan: &mut WritePlan, pods: &[&Pod]) {
+    pub(crate) fn requeue(self, plan: &mut WritePlan, pods: &[&CachedPod]) {
         if let Some(at) = pods.iter().filter_map(|pod| self.pending_until(pod)).min() {
             plan.requeue(at);
         }
     }
 
-    fn pending_until(self, pod: &Pod) -> Option<Timestamp> {
+    fn pending_until(self, pod: &CachedPod) -> Option<Timestamp> {
         if self.min_ready.is_zero() {
             return None;
         }
@@ -119,7 +120,7 @@ impl<'a, O: ApiObject> PodBatch<'a, O> {
     }
 
     /// Deletes a Pod. Returns false if it must wait for a later plan.
-    pub(crate) fn delete(&mut self, pod: &Pod) -> bool {
+    pub(crate) fn delete(&mut self, pod: &CachedPod) -> bool {
         if self.deletes_left == 0 || self.is_rejected(TransactionVerb::Delete, "FailedDelete") {
             self.deletes_left = 0;
             return false;
@@ -162,12 +163,12 @@ impl<'a, O: ApiObject> PodBatch<'a, O> {
 }
 
 /// Whether the Pod is active and ready.
-pub(crate) fn is_ready(pod: &Pod) -> bool {
+pub(crate) fn is_ready(pod: &CachedPod) -> bool {
     pods::is_active(pod) && pods::ready_since(pod).is_some()
 }
 
 /// Whether an owner must look at this change. Most changes of a starting Pod do not matter to it.
-pub(crate) fn affects_owner(change: &ObjectVersions<Pod>) -> bool {
+pub(crate) fn affects_owner(change: &ObjectVersions<CachedPod>) -> bool {
     change.differs(|pod| {
         let state = (
             pod.is_terminating(),

@@ -19,6 +19,7 @@ use manifests::workload::{POD_INDEX_LABEL, POD_NAME_LABEL, set_ordinal};
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
+use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::history::{self, HistoryOwnerSpec, REVISION_LABEL, RevisionHistory};
 use crate::object::{ApiObject, NamespacedName};
@@ -44,7 +45,7 @@ struct StatefulSetSync<'a> {
     set: &'a StatefulSet,
     spec: &'a StatefulSetSpec,
     context: &'a SyncContext<'a>,
-    pods: BTreeMap<i64, &'a Pod>,
+    pods: BTreeMap<i64, &'a CachedPod>,
     ordinals: Range<i64>,
     availability: PodAvailability,
     history: RevisionHistory<'a>,
@@ -123,7 +124,7 @@ impl<'a> StatefulSetSync<'a> {
     ) -> Result<(Self, WritePlan), WritePlan> {
         let selector = &selector(set);
         let is_member =
-            |pod: &Pod| split_name(pod.name()).is_some_and(|(name, _)| name == set.name());
+            |pod: &CachedPod| split_name(pod.name()).is_some_and(|(name, _)| name == set.name());
         let owned = replicas::claim_if(set, selector, &context.cache.pods, context, is_member)?;
         let status = set.status.as_ref();
         let source = HistoryOwnerSpec {
@@ -212,7 +213,7 @@ impl<'a> StatefulSetSync<'a> {
     }
 
     /// Returns the Pods outside the range of ordinals, lowest first.
-    fn condemned(&self) -> impl DoubleEndedIterator<Item = &'a Pod> {
+    fn condemned(&self) -> impl DoubleEndedIterator<Item = &'a CachedPod> {
         let outside = self
             .pods
             .iter()
@@ -335,7 +336,8 @@ impl<'a> StatefulSetSync<'a> {
 
     /// Gives adopted Pods the labels by which Services select single members.
     fn restore_labels(&self, plan: &mut WritePlan) {
-        let lacks_name = |(_, pod): &(&i64, &&Pod)| pod.label(POD_NAME_LABEL) != Some(pod.name());
+        let lacks_name =
+            |(_, pod): &(&i64, &&CachedPod)| pod.label(POD_NAME_LABEL) != Some(pod.name());
         for (ordinal, pod) in self.pods.iter().filter(lacks_name).take(BATCH_MAX) {
             let labels =
                 json!({ POD_NAME_LABEL: pod.name(), POD_INDEX_LABEL: ordinal.to_string() });
@@ -361,7 +363,7 @@ impl<'a> StatefulSetSync<'a> {
     }
 
     fn status(&self) -> StatefulSetStatus {
-        let count = |test: &dyn Fn(&Pod) -> bool| {
+        let count = |test: &dyn Fn(&CachedPod) -> bool| {
             nonzero(self.pods.values().filter(|pod| test(pod)).count())
         };
         let count_of = |revision| {

@@ -35,7 +35,7 @@ pub use container::recent_restart;
 pub use dependency::UnmetDependency;
 pub use level::{Health, HealthLevel};
 pub use reservation::of_reservation;
-pub use run::{of_pod, of_task};
+pub use run::{of_pod, of_pod_status, of_task};
 
 /// The condition of a workload that is False while one of its Pods has a problem, and absent
 /// otherwise. Its reason is that of the worst Pod.

@@ -1,7 +1,7 @@
 //! The health of a Pod and of a Task. Both are as healthy as their worst container.
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::explain::Cause;
 use manifests::kinds::{Task, TaskStatus};
@@ -14,7 +14,13 @@ use crate::level::{Health, HealthLevel};
 /// Returns the health of a Pod.
 #[must_use]
 pub fn of_pod(pod: &Pod, now: Timestamp) -> Health {
-    let Some(status) = &pod.status else {
+    of_pod_status(&pod.metadata, pod.status.as_ref(), now)
+}
+
+/// Like [`of_pod`], with the parts that it reads.
+#[must_use]
+pub fn of_pod_status(metadata: &ObjectMeta, status: Option<&PodStatus>, now: Timestamp) -> Health {
+    let Some(status) = status else {
         return HealthLevel::Progressing.into();
     };
     let init = status.init_container_statuses.iter().flatten();
@@ -27,7 +33,7 @@ pub fn of_pod(pod: &Pod, now: Timestamp) -> Health {
             .find(|one| one.type_ == kind)
     };
     let reason = |kind| condition(kind).and_then(|one| one.reason.as_deref());
-    if let Some(health) = terminating(&pod.metadata, now) {
+    if let Some(health) = terminating(metadata, now) {
         return health;
     }
     let own = match (status.phase.as_deref(), reason("PodScheduled")) {
@@ -43,7 +49,7 @@ pub fn of_pod(pod: &Pod, now: Timestamp) -> Health {
             let since = status
                 .start_time
                 .as_ref()
-                .or(pod.metadata.creation_timestamp.as_ref());
+                .or(metadata.creation_timestamp.as_ref());
             Health::after_grace("NotReady", since.map(|at| at.0), now)
         }
     };

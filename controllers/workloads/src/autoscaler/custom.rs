@@ -137,7 +137,8 @@ mod tests {
         let status =
             json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
         let pods = ["a", "b"]
-            .map(|name| from_value(json!({"metadata": {"name": name}, "status": status})).unwrap());
+            .map(|name| json!({"metadata": {"name": name}, "status": status}).to_string())
+            .map(|json| crate::CachedPod::decode(&json, &mut Default::default()).unwrap());
         let inputs = MetricInputs {
             replicas: 2,
             pods: &pods,

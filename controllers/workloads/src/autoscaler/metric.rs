@@ -7,13 +7,14 @@ use k8s_openapi::api::autoscaling::v2::{
     ContainerResourceMetricStatus, HPAScalingRules, HorizontalPodAutoscalerBehavior, MetricSpec,
     MetricStatus, MetricTarget, MetricValueStatus, ResourceMetricStatus,
 };
-use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
+use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::resources::Milli;
 use serde::Deserialize;
 
 use super::ScalingProblem;
+use crate::cached_pod::CachedPod;
 use crate::object::ApiObject;
 use crate::pods;
 
@@ -42,7 +43,7 @@ struct ContainerMetrics {
 /// What all metrics of one autoscaler are computed from.
 pub(super) struct MetricInputs<'a> {
     pub replicas: i32,
-    pub pods: &'a [Pod],
+    pub pods: &'a [CachedPod],
     pub metrics: &'a Result<Vec<PodMetrics>, String>,
     pub behavior: Option<&'a HorizontalPodAutoscalerBehavior>,
     pub now: Timestamp,
@@ -229,7 +230,7 @@ impl MetricInputs<'_> {
     }
 
     /// Whether the Pod's CPU usage may be that of its start.
-    fn is_starting(&self, pod: &Pod) -> bool {
+    fn is_starting(&self, pod: &CachedPod) -> bool {
         let started = pod.status.as_ref().and_then(|it| it.start_time.as_ref());
         let Some((started, ready)) = started.zip(pods::condition(pod, "Ready")) else {
             return true;
@@ -253,7 +254,7 @@ impl ResourceMetric<'_> {
         amounts.reduce(|sum, amount| Some(sum? + amount?))?
     }
 
-    fn total_of(&self, pod: &Pod, used: i128) -> Result<UsageTotal, String> {
+    fn total_of(&self, pod: &CachedPod, used: i128) -> Result<UsageTotal, String> {
         let value = self.target.average_value.as_ref().and_then(thousandths);
         let (requested, target) = match self.target.average_utilization {
             Some(percent) if value.is_none() => {
@@ -271,7 +272,7 @@ impl ResourceMetric<'_> {
     }
 
     /// Returns the request of the Pod as a whole, or else the sum over its containers and sidecars.
-    fn request(&self, pod: &Pod) -> Result<i128, String> {
+    fn request(&self, pod: &CachedPod) -> Result<i128, String> {
         let amount = |resources: &Option<ResourceRequirements>| {
             thousandths(resources.as_ref()?.requests.as_ref()?.get(self.resource)?)
         };

@@ -36,7 +36,7 @@ fn target(usage: &[i64]) -> ScaleTarget {
                 "conditions": [{ "type": "Ready", "status": ready, "reason": reason }],
             },
         });
-        serde_json::from_value(pod).unwrap()
+        CachedPod::decode(&pod.to_string(), &mut Default::default()).unwrap()
     };
     ScaleTarget {
         replicas: usage.len().try_into().unwrap(),

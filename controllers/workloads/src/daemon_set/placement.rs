@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{
 use manifests::selector::{required_node_terms, tolerates};
 use manifests::workload::selects_node;
 
+use crate::cached_pod::CachedPod;
 use crate::pods;
 
 const NAME_FIELD: &str = "metadata.name";
@@ -70,7 +71,7 @@ pub(super) fn pinned(mut pod: Pod, node: &str) -> Pod {
 }
 
 /// Returns the node that a Pod is bound or pinned to.
-pub(super) fn target_node(pod: &Pod) -> Option<&str> {
+pub(super) fn target_node(pod: &CachedPod) -> Option<&str> {
     pods::node_name(pod).or_else(|| {
         let terms = required_node_terms(pod.spec.as_ref()?.affinity.as_ref()?)?;
         let mut fields = terms.iter().flat_map(|term| &term.match_fields).flatten();

@@ -1,9 +1,9 @@
 //! Which nodes get a daemon next, and which daemons are deleted.
 
 use k8s_openapi::api::apps::v1::DaemonSetSpec;
-use k8s_openapi::api::core::v1::Pod;
 
 use super::placement::DaemonFit;
+use crate::cached_pod::CachedPod;
 use crate::object::ApiObject;
 use crate::pods;
 use crate::replicas::{self, PercentRounding, resolve};
@@ -19,7 +19,7 @@ pub(super) struct DaemonNode<'a> {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DaemonPod<'a> {
-    pub pod: &'a Pod,
+    pub pod: &'a CachedPod,
     pub is_updated: bool,
     pub is_available: bool,
 }
@@ -38,7 +38,7 @@ pub(super) enum DaemonStrategy {
 pub(super) struct DaemonChanges<'a> {
     /// The names of nodes.
     pub creations: Vec<&'a str>,
-    pub deletions: Vec<&'a Pod>,
+    pub deletions: Vec<&'a CachedPod>,
 }
 
 impl<'a> DaemonNode<'a> {

@@ -28,6 +28,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::service::now;
 use crate::autoscaler::{PodMetrics, ScaleDecision, ScaleHistory, ScaleTarget, ScalingProblem};
+use crate::cached_pod::CachedPod;
 use crate::object::ApiObject;
 use crate::recorder::WorkloadRecorder;
 
@@ -252,13 +253,14 @@ impl AutoscalerClient {
         &self,
         namespace: &str,
         selector: Option<&str>,
-    ) -> Result<Vec<Pod>, ScalingProblem> {
+    ) -> Result<Vec<CachedPod>, ScalingProblem> {
         let missing = "the scale of the target has no status.selector";
         let selector = selector.filter(|selector| !selector.is_empty());
         let selector = selector.ok_or(("InvalidSelector", missing.to_owned()))?;
         let api: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
         let pods = api.list(&ListParams::default().labels(selector)).await;
-        Ok(pods.map_err(|it| ("InvalidSelector", describe(it)))?.items)
+        let pods = pods.map_err(|it| ("InvalidSelector", describe(it)))?;
+        Ok(pods.into_iter().map(CachedPod::from).collect())
     }
 
     async fn submit(&self, operations: Vec<TransactionOperation>) -> Result<(), String> {

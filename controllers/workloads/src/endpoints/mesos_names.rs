@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::SignedDuration;
-use k8s_openapi::api::core::v1::{Pod, ServicePort};
+use k8s_openapi::api::core::v1::ServicePort;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::lifecycle::TaskState;
 use manifests::mesos_dns::{DOMAIN, NAME_LABEL, task_name};
@@ -15,6 +15,7 @@ use manifests::names;
 use super::selected::{self, EndpointGroups, ResolvedPort};
 use super::slices::{self, MANAGER_LABEL, SERVICE_LABEL};
 use crate::cache::{ObjectChange, WorkloadCache};
+use crate::cached_pod::CachedPod;
 use crate::controller::{SyncContext, WorkloadController};
 use crate::endpoint_task::EndpointTask;
 use crate::object::{ApiObject, NamespacedName};
@@ -162,13 +163,13 @@ fn name_of(task: &EndpointTask, cache: &WorkloadCache) -> Option<NamespacedName>
     Some(task.key().sibling(&format!("{name}.{DOMAIN}")))
 }
 
-fn name_of_pod(pod: &Pod) -> Option<NamespacedName> {
+fn name_of_pod(pod: &CachedPod) -> Option<NamespacedName> {
     let label = pod.label(NAME_LABEL)?;
     let (task, framework) = label.split_once('.')?;
     (task_name(task, framework)? == label).then(|| pod.key().sibling(&format!("{label}.{DOMAIN}")))
 }
 
-fn pod_ports(pod: &Pod, cache: &WorkloadCache) -> Vec<ResolvedPort> {
+fn pod_ports(pod: &CachedPod, cache: &WorkloadCache) -> Vec<ResolvedPort> {
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     let declared = containers.flat_map(|container| container.ports.iter().flatten());
     slice_ports(declared.filter_map(|own| {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use k8s_openapi::api::core::v1::{ContainerPort, ObjectReference, Pod, Service, ServicePort};
+use k8s_openapi::api::core::v1::{ContainerPort, ObjectReference, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use manifests::kinds::agent::ZONE_LABEL;
@@ -13,6 +13,7 @@ use manifests::lifecycle::{AGENT_STOPPED, TaskState};
 use manifests::selector::selector_of;
 
 use crate::cache::WorkloadCache;
+use crate::cached_pod::CachedPod;
 use crate::endpoint_task::EndpointTask;
 use crate::object::{ApiObject, NamespacedName};
 use crate::pods;
@@ -111,12 +112,12 @@ pub(super) fn to_endpoint(
 }
 
 pub(super) fn pod_target<'a>(
-    pod: &'a Pod,
+    pod: &'a CachedPod,
     service: &str,
     cache: &WorkloadCache,
 ) -> Option<SelectedTarget<'a>> {
     let spec = pod.spec.as_ref().filter(|_| !pods::is_finished(pod))?;
-    if spec
+    if pod
         .node_name
         .as_ref()
         .is_some_and(|node| is_at_lender(cache, node))
@@ -129,7 +130,7 @@ pub(super) fn pod_target<'a>(
         // A Pod on the host's network has no address if its agent advertises a host name.
         None => {
             pods::ready_since(pod)?;
-            agent_address(agent(cache, spec.node_name.as_deref()?)?)?
+            agent_address(agent(cache, pod.node_name.as_deref()?)?)?
         }
     };
     let (is_serving, is_terminating) = pod_state(pod);
@@ -139,8 +140,8 @@ pub(super) fn pod_target<'a>(
             ..pod.reference()
         },
         address,
-        node: spec.node_name.as_deref(),
-        hostname: spec.hostname.clone().filter(|_| is_in_domain),
+        node: pod.node_name.as_deref(),
+        hostname: pod.hostname.clone().filter(|_| is_in_domain),
         is_serving,
         is_terminating,
     })
@@ -148,7 +149,7 @@ pub(super) fn pod_target<'a>(
 
 /// Returns whether a Pod is serving, and whether it is terminating. A Pod that stops with its node
 /// is not deleted, but leaves its Services in the same way.
-pub(super) fn pod_state(pod: &Pod) -> (bool, bool) {
+pub(super) fn pod_state(pod: &CachedPod) -> (bool, bool) {
     let ready = pods::condition(pod, "Ready");
     if ready.is_some_and(|ready| ready.reason.as_deref() == Some(AGENT_STOPPED)) {
         let containers = pods::condition(pod, "ContainersReady");
@@ -228,7 +229,7 @@ fn is_target(declared: &ContainerPort, port: &ServicePort) -> bool {
 
 /// Returns the number of a Service's port on a Pod. On the host's network the allocator may have
 /// chosen another number than the declared one, which only the Pod's Task shows.
-pub(super) fn pod_port(pod: &Pod, port: &ServicePort, cache: &WorkloadCache) -> Option<i32> {
+pub(super) fn pod_port(pod: &CachedPod, port: &ServicePort, cache: &WorkloadCache) -> Option<i32> {
     let spec = pod.spec.as_ref()?;
     let init = spec.init_containers.iter().flatten();
     let sidecars = init.filter(|container| container.restart_policy.is_some());

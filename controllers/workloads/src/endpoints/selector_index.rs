@@ -1,11 +1,11 @@
 //! `ServiceSelectorIndex`: finds the Services whose endpoints a change affects, without a scan.
 
 use client::index::SelectorIndex;
-use k8s_openapi::api::core::v1::Pod;
 use manifests::selector::selector_of;
 
 use super::selected::{pod_state, selector};
 use crate::cache::ObjectChange;
+use crate::cached_pod::CachedPod;
 use crate::object::{ApiObject, NamespacedName};
 use crate::pods;
 
@@ -46,7 +46,7 @@ impl ServiceSelectorIndex {
 }
 
 /// Returns the parts of a Pod that can change and that its endpoints show.
-fn endpoint_facts(pod: &Pod) -> impl PartialEq {
+fn endpoint_facts(pod: &CachedPod) -> impl PartialEq {
     let address = pod.status.as_ref().map(|status| &status.pod_ip);
     let state = (pods::is_finished(pod), pod_state(pod));
     (pod.labels(), address, state)

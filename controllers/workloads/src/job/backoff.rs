@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
 
 use super::after_seconds;
 use super::indexes::annotated_number;
 use super::progress::JobProgress;
+use crate::cached_pod::CachedPod;
 use crate::object::ApiObject;
 use crate::pods;
 
@@ -38,12 +38,12 @@ pub(super) fn job_backoff_end(progress: &JobProgress<'_>) -> Option<Timestamp> {
 }
 
 /// Returns when the index of a failed Pod may run again.
-pub(super) fn index_backoff_end(failed: &Pod) -> Timestamp {
+pub(super) fn index_backoff_end(failed: &CachedPod) -> Timestamp {
     backoff_end(finished_at(failed), earlier_failures(failed) + 1)
 }
 
 /// Returns how often the Pod's index had failed before, including ignored failures.
-pub(super) fn earlier_failures(pod: &Pod) -> i64 {
+pub(super) fn earlier_failures(pod: &CachedPod) -> i64 {
     let counts = [FAILURES_KEY, IGNORED_KEY].map(|key| annotated_number(pod, key));
     counts.into_iter().flatten().map(i64::from).sum()
 }
@@ -53,7 +53,7 @@ fn backoff_end(failed_at: Timestamp, failures: i64) -> Timestamp {
 }
 
 /// Returns when the last container ended, or else when the Pod stopped being ready.
-fn finished_at(pod: &Pod) -> Timestamp {
+fn finished_at(pod: &CachedPod) -> Timestamp {
     let statuses = pod.status.iter().flat_map(|status| {
         let all = [&status.container_statuses, &status.init_container_statuses];
         all.into_iter().flatten().flatten()

@@ -1,9 +1,9 @@
 //! `podFailurePolicy`: what the failure of one Pod means for its Job.
 
 use k8s_openapi::api::batch::v1::{JobSpec, PodFailurePolicyRule};
-use k8s_openapi::api::core::v1::Pod;
 
 use crate::cache::WorkloadCache;
+use crate::cached_pod::CachedPod;
 use crate::object::{ApiObject, NamespacedName};
 use crate::pods;
 
@@ -18,7 +18,7 @@ pub(super) enum FailureAction {
 }
 
 /// Whether the Pod was disrupted, and its pool or an ancestor has `ignoreDisruptions`.
-pub(super) fn is_ignored_disruption(cache: &WorkloadCache, pod: &Pod) -> bool {
+pub(super) fn is_ignored_disruption(cache: &WorkloadCache, pod: &CachedPod) -> bool {
     let pool = || {
         pods::condition(pod, "DisruptionTarget").filter(|it| it.status == "True")?;
         let framework = &cache.tasks.get(&pod.key())?.spec.framework;
@@ -31,7 +31,7 @@ pub(super) fn is_ignored_disruption(cache: &WorkloadCache, pod: &Pod) -> bool {
 }
 
 /// Returns the action of the first rule that matches.
-pub(super) fn matching_action(spec: &JobSpec, pod: &Pod) -> Option<FailureAction> {
+pub(super) fn matching_action(spec: &JobSpec, pod: &CachedPod) -> Option<FailureAction> {
     let rules = spec.pod_failure_policy.iter().flat_map(|it| &it.rules);
     rules.enumerate().find_map(|(index, rule)| {
         let cause = match_exit_code(rule, pod).or_else(|| match_condition(rule, pod))?;
@@ -46,7 +46,7 @@ pub(super) fn matching_action(spec: &JobSpec, pod: &Pod) -> Option<FailureAction
     })
 }
 
-fn match_exit_code(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
+fn match_exit_code(rule: &PodFailurePolicyRule, pod: &CachedPod) -> Option<String> {
     let (wanted, status) = (rule.on_exit_codes.as_ref()?, pod.status.as_ref()?);
     let containers = [&status.container_statuses, &status.init_container_statuses];
     containers.into_iter().flatten().flatten().find_map(|one| {
@@ -62,7 +62,7 @@ fn match_exit_code(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     })
 }
 
-fn match_condition(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
+fn match_condition(rule: &PodFailurePolicyRule, pod: &CachedPod) -> Option<String> {
     let pattern = rule.on_pod_conditions.iter().flatten().find(|pattern| {
         let status = pattern.status.as_deref().unwrap_or("True");
         pods::condition(pod, &pattern.type_).is_some_and(|found| found.status == status)

@@ -1,11 +1,11 @@
 //! The rules for a Job whose Pods are a gang: they are created, placed and replaced together.
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
 use manifests::kinds::PodGang;
 
 use super::after_seconds;
 use super::progress::{JobProgress, is_placed};
+use crate::cached_pod::CachedPod;
 use crate::object::ApiObject;
 
 /// How long after its grace period a Pod that still runs delays the next gang. An agent that can be
@@ -37,7 +37,7 @@ impl JobProgress<'_> {
 
     /// Returns an uncounted Pod whose failure ends the gang. The plan that counts it must remove the
     /// finalizer from all other Pods, so that none of them counts later.
-    pub(super) fn gang_failure(&self) -> Option<&Pod> {
+    pub(super) fn gang_failure(&self) -> Option<&CachedPod> {
         let first = self.failures.first().filter(|_| self.fails_as_gang());
         first.map(|(pod, _)| *pod)
     }
@@ -46,7 +46,7 @@ impl JobProgress<'_> {
     /// changed. They must not keep a part of the quota meanwhile.
     pub(super) fn is_incomplete_gang(&self) -> bool {
         let size = self.wanted().to_string();
-        let has_size = |pod: &&Pod| pod.annotation(PodGang::SIZE_ANNOTATION) == Some(&size);
+        let has_size = |pod: &&CachedPod| pod.annotation(PodGang::SIZE_ANNOTATION) == Some(&size);
         self.is_waiting_gang()
             && (self.active.len() != self.wanted() || !self.active.iter().all(has_size))
     }

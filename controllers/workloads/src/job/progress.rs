@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
-use k8s_openapi::api::core::v1::Pod;
 use manifests::kinds::PodGang;
 
 use super::backoff::{FAILURES_KEY, earlier_failures};
@@ -11,6 +10,7 @@ use super::failure_policy::{FailureAction, is_ignored_disruption, matching_actio
 use super::indexes::{INDEX_KEY, IndexSet, annotated_number};
 use super::tracking::is_tracked;
 use crate::cache::WorkloadCache;
+use crate::cached_pod::CachedPod;
 use crate::object::ApiObject;
 use crate::pods;
 
@@ -18,31 +18,31 @@ use crate::pods;
 pub(super) struct JobProgress<'a> {
     pub spec: &'a JobSpec,
     pub is_gang: bool,
-    pub all: &'a [&'a Pod],
-    pub active: Vec<&'a Pod>,
+    pub all: &'a [&'a CachedPod],
+    pub active: Vec<&'a CachedPod>,
     /// The Pods that are being deleted and may still run.
-    pub terminating: Vec<&'a Pod>,
+    pub terminating: Vec<&'a CachedPod>,
     /// The uncounted Pods that have failed, each with what its failure means.
-    pub failures: Vec<(&'a Pod, FailureAction)>,
+    pub failures: Vec<(&'a CachedPod, FailureAction)>,
     pub succeeded: i32,
     pub failed: i32,
     pub succeeded_indexes: IndexSet,
     pub failed_indexes: IndexSet,
     /// With `backoffLimitPerIndex`, the last failed Pod of each index that waits for another Pod.
     /// It keeps its finalizer, because its annotations are the only record of the index's failures.
-    pub retried: BTreeMap<i32, &'a Pod>,
+    pub retried: BTreeMap<i32, &'a CachedPod>,
     /// The uids of the uncounted Pods whose disruption their pool ignores.
     disrupted: BTreeSet<&'a str>,
 }
 
 /// Whether the Pod has been given to an agent. `spec.nodeName` alone may be only a request.
-pub(super) fn is_placed(pod: &Pod) -> bool {
+pub(super) fn is_placed(pod: &CachedPod) -> bool {
     let status = pod.status.as_ref();
     status.is_some_and(|status| status.start_time.is_some())
 }
 
 /// Whether the Pod runs no more. One that is deleted before it is placed stays `Pending`.
-fn has_stopped(pod: &Pod) -> bool {
+fn has_stopped(pod: &CachedPod) -> bool {
     pods::is_finished(pod) || (pod.is_terminating() && !is_placed(pod))
 }
 
@@ -51,10 +51,10 @@ impl<'a> JobProgress<'a> {
         job: &Job,
         spec: &'a JobSpec,
         status: &JobStatus,
-        all: &'a [&'a Pod],
+        all: &'a [&'a CachedPod],
         cache: &WorkloadCache,
     ) -> Self {
-        let select = |wanted: fn(&Pod) -> bool| -> Vec<&'a Pod> {
+        let select = |wanted: fn(&CachedPod) -> bool| -> Vec<&'a CachedPod> {
             all.iter().copied().filter(|pod| wanted(pod)).collect()
         };
         let completions = spec.completions.unwrap_or(0);
@@ -84,7 +84,7 @@ impl<'a> JobProgress<'a> {
         progress
     }
 
-    fn add_uncounted(&mut self, tracked: &[&'a Pod]) {
+    fn add_uncounted(&mut self, tracked: &[&'a CachedPod]) {
         let mut indexes = Vec::new();
         for &pod in tracked {
             if pods::phase(pod) == "Succeeded" {
@@ -106,7 +106,7 @@ impl<'a> JobProgress<'a> {
     }
 
     /// Returns what the Pod's failure means. The disruption of a gang's Pod makes the others fail too.
-    pub(super) fn failure_action(&self, pod: &Pod) -> FailureAction {
+    pub(super) fn failure_action(&self, pod: &CachedPod) -> FailureAction {
         let is_disrupted = self.disrupted.contains(pod.uid())
             || self.fails_as_gang() && !self.disrupted.is_empty();
         matching_action(self.spec, pod).unwrap_or(match is_disrupted {
@@ -150,18 +150,18 @@ impl<'a> JobProgress<'a> {
     }
 
     /// Returns the Pod's index, if the Job has that index.
-    pub(super) fn index(&self, pod: &Pod) -> Option<i32> {
+    pub(super) fn index(&self, pod: &CachedPod) -> Option<i32> {
         let index = annotated_number(pod, INDEX_KEY)?;
         (self.is_indexed() && index < self.spec.completions?).then_some(index)
     }
 
     /// False for a Pod of an Indexed Job without a valid index. Such a Pod is never counted.
-    pub(super) fn is_in_range(&self, pod: &Pod) -> bool {
+    pub(super) fn is_in_range(&self, pod: &CachedPod) -> bool {
         !self.is_indexed() || self.index(pod).is_some()
     }
 
     /// Returns the indexes that have succeeded or failed, or that one of these Pods has.
-    pub(super) fn ended_or_used_by(&self, pods: &[&Pod]) -> IndexSet {
+    pub(super) fn ended_or_used_by(&self, pods: &[&CachedPod]) -> IndexSet {
         let ended = self.succeeded_indexes.union(&self.failed_indexes);
         ended.with(pods.iter().filter_map(|pod| self.index(pod)))
     }
@@ -172,7 +172,7 @@ impl<'a> JobProgress<'a> {
             || self.spec.pod_replacement_policy.as_deref() == Some("Failed")
     }
 
-    pub(super) fn has_failed(&self, pod: &Pod) -> bool {
+    pub(super) fn has_failed(&self, pod: &CachedPod) -> bool {
         let is_given_up = pod.is_terminating() && !self.awaits_termination();
         pods::phase(pod) != "Succeeded" && (has_stopped(pod) || is_given_up)
     }

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::bundle::TransactionVerb;
 
@@ -18,6 +17,7 @@ use super::new_pods::new_pod;
 use super::progress::{JobProgress, is_placed};
 use super::tracking::{is_tracked, set_tracked};
 use super::true_condition;
+use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext};
 use crate::object::ApiObject;
 use crate::plan::WritePlan;
@@ -33,14 +33,14 @@ struct JobSync<'a> {
     plan: WritePlan,
     status: JobStatus,
     /// The active Pods that the plan deletes.
-    deleted: Vec<&'a Pod>,
+    deleted: Vec<&'a CachedPod>,
     created: usize,
 }
 
 pub(super) fn reconcile(
     job: &Job,
     spec: &JobSpec,
-    pods: &[&Pod],
+    pods: &[&CachedPod],
     context: &SyncContext<'_>,
 ) -> WritePlan {
     let status = job.status.clone().unwrap_or_default();
@@ -81,7 +81,7 @@ fn nonzero(count: i32) -> Option<i32> {
 }
 
 /// Describes how a restarted container has failed, which is lost when its Pod is deleted.
-fn last_failure(pod: &Pod) -> Option<String> {
+fn last_failure(pod: &CachedPod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let lists = [&status.init_container_statuses, &status.container_statuses];
     lists.into_iter().flatten().flatten().find_map(|one| {
@@ -193,7 +193,7 @@ impl<'a> JobSync<'a> {
     }
 
     /// Returns the active Pods that are not wanted. Those that have come furthest are kept.
-    fn surplus(&self) -> Vec<&'a Pod> {
+    fn surplus(&self) -> Vec<&'a CachedPod> {
         let progress = self.progress;
         let mut pods = progress.active.clone();
         if progress.gang_failure().is_some() || progress.is_incomplete_gang() {
@@ -221,7 +221,7 @@ impl<'a> JobSync<'a> {
     }
 
     /// Returns one entry for each Pod whose backoff is over, with its index if the Job has indexes.
-    fn due_indexes(&mut self, present: &[&Pod], count: usize) -> Vec<Option<i32>> {
+    fn due_indexes(&mut self, present: &[&CachedPod], count: usize) -> Vec<Option<i32>> {
         let progress = self.progress;
         let is_per_index = progress.spec.backoff_limit_per_index.is_some();
         if !is_per_index && !self.is_due(job_backoff_end(progress)) {
@@ -279,7 +279,7 @@ impl<'a> JobSync<'a> {
         uncounted
     }
 
-    fn count(&mut self, pod: &Pod, job_fails: bool) {
+    fn count(&mut self, pod: &CachedPod, job_fails: bool) {
         let progress = self.progress;
         let counter = if pods::phase(pod) == "Succeeded" {
             &mut self.status.succeeded
@@ -297,7 +297,7 @@ impl<'a> JobSync<'a> {
     /// Records the Pods and indexes as they are after the plan.
     fn record_pods(&mut self) {
         let (progress, status) = (self.progress, &mut self.status);
-        let ready = |pods: &[&Pod]| {
+        let ready = |pods: &[&CachedPod]| {
             let ready = pods.iter().filter(|pod| pods::ready_since(pod).is_some());
             ready.count()
         };

@@ -1,11 +1,11 @@
 //! The tracking finalizer, and its removal from Pods that no Job will count.
 
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
 use manifests::bundle::{TransactionGuard, TransactionTarget};
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
+use crate::cached_pod::CachedPod;
 use crate::controller::{SyncContext, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
@@ -13,13 +13,13 @@ use crate::plan::WritePlan;
 pub(super) const FINALIZER: &str = manifests::workload::JOB_FINALIZER;
 
 /// Whether the Pod has yet to be counted.
-pub(super) fn is_tracked(pod: &Pod) -> bool {
-    let mut finalizers = pod.metadata.finalizers.iter().flatten();
+pub(super) fn is_tracked(pod: &impl ApiObject) -> bool {
+    let mut finalizers = pod.meta().finalizers.iter().flatten();
     finalizers.any(|finalizer| finalizer == FINALIZER)
 }
 
 /// Adds or removes the finalizer.
-pub(super) fn set_tracked(plan: &mut WritePlan, pod: &Pod, wanted: bool) {
+pub(super) fn set_tracked(plan: &mut WritePlan, pod: &CachedPod, wanted: bool) {
     if is_tracked(pod) != wanted {
         let mut finalizers = pod.metadata.finalizers.clone().unwrap_or_default();
         finalizers.retain(|finalizer| finalizer != FINALIZER);
@@ -52,14 +52,14 @@ impl WorkloadController for UntrackedPodController {
         {
             let job = change.latest();
             let pods = cache.pods.controlled_by(job.namespace(), job.uid());
-            queue.extend(pods.filter(|pod| is_tracked(pod)).map(ApiObject::key));
+            queue.extend(pods.filter(|pod| is_tracked(*pod)).map(ApiObject::key));
         }
     }
 
     fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
         let mut plan = WritePlan::default();
         let pod = context.cache.pods.get(key);
-        let Some(pod) = pod.filter(|pod| is_tracked(pod) && context.failure.is_none()) else {
+        let Some(pod) = pod.filter(|pod| is_tracked(*pod) && context.failure.is_none()) else {
             return plan;
         };
         if let Some(owner) = pod.controller() {

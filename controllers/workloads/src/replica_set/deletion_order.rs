@@ -3,8 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::Pod;
-
+use crate::cached_pod::CachedPod;
 use crate::object::ApiObject;
 use crate::pods;
 use crate::replicas::{self, PodAvailability};
@@ -15,8 +14,8 @@ const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 ///
 /// No available Pod is deleted before an unavailable one, whatever its cost, so that a Deployment
 /// knows what a smaller size leaves available.
-pub(super) fn sort(all: &mut [&Pod], availability: PodAvailability) {
-    let usefulness = |pod: &Pod| {
+pub(super) fn sort(all: &mut [&CachedPod], availability: PodAvailability) {
+    let usefulness = |pod: &CachedPod| {
         let cost: Option<i32> = pod
             .annotation(DELETION_COST)
             .and_then(|text| text.parse().ok());
@@ -52,7 +51,7 @@ pub(super) fn sort(all: &mut [&Pod], availability: PodAvailability) {
     }
 }
 
-fn restarts(pod: &Pod) -> Option<i32> {
+fn restarts(pod: &CachedPod) -> Option<i32> {
     let containers = pod.status.as_ref()?.container_statuses.iter().flatten();
     containers.map(|container| container.restart_count).max()
 }

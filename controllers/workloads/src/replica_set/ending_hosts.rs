@@ -1,10 +1,10 @@
 //! A Pod whose host has been given notice gets its replacement first, and is deleted once that is
 //! available.
 
-use k8s_openapi::api::core::v1::Pod;
 use manifests::kinds::Agent;
 
 use crate::cache::{ObjectChange, WorkloadCache};
+use crate::cached_pod::CachedPod;
 use crate::object::{ApiObject, NamespacedName};
 use crate::pods;
 
@@ -39,14 +39,14 @@ pub(super) fn observe(
 
 /// Removes the Pods on ending hosts from `active`, and returns them.
 pub(super) fn take_leaving<'a>(
-    active: &mut Vec<&'a Pod>,
+    active: &mut Vec<&'a CachedPod>,
     owner: &impl ApiObject,
     cache: &WorkloadCache,
-) -> Vec<&'a Pod> {
+) -> Vec<&'a CachedPod> {
     if forbids_overlap(owner, cache) {
         return Vec::new();
     }
-    let is_leaving = |pod: &mut &Pod| {
+    let is_leaving = |pod: &mut &CachedPod| {
         let key = pods::node_name(pod).map(|name| NamespacedName::new("", name));
         key.is_some_and(|key| cache.agents.get(&key).is_some_and(is_ending))
     };

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
 
+use crate::cached_pod::CachedPod;
 use crate::object::ApiObject;
 
 const FIRST_DELAY: SignedDuration = SignedDuration::from_secs(1);
@@ -28,7 +28,7 @@ impl ReplacementBackoff {
     pub(crate) fn delete_at(
         &mut self,
         place: &str,
-        pod: &Pod,
+        pod: &CachedPod,
         delay_max: SignedDuration,
         now: Timestamp,
     ) -> Timestamp {

@@ -3,7 +3,6 @@
 
 use health::{Health, PODS_HEALTHY};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::codec;
 use manifests::condition::{self, Condition};
@@ -11,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
+use crate::cached_pod::CachedPod;
 use crate::plan::WritePlan;
 use crate::pods;
 
@@ -18,12 +18,12 @@ use crate::pods;
 pub(crate) fn report_pod_health<C: Serialize + DeserializeOwned>(
     plan: &mut WritePlan,
     conditions: &mut Option<Vec<C>>,
-    all: &[&Pod],
+    all: &[&CachedPod],
     now: Timestamp,
 ) {
     let active = all.iter().filter(|pod| pods::is_active(pod));
     let worst = active
-        .map(|pod| health::of_pod(pod, now))
+        .map(|pod| health::of_pod_status(&pod.metadata, pod.status.as_ref(), now))
         .reduce(Health::or_worse);
     if let Some(at) = worst.as_ref().and_then(|health| health.until) {
         plan.requeue(at);
@@ -52,8 +52,8 @@ fn unhealthy(health: Health, now: Timestamp) -> Condition {
 }
 
 /// Returns the reason of a problem that a write has caused. The requeue finds those that time causes.
-pub(super) fn written_problem(pod: &Pod) -> String {
-    health::of_pod(pod, Timestamp::MIN).reason
+pub(super) fn written_problem(pod: &CachedPod) -> String {
+    health::of_pod_status(&pod.metadata, pod.status.as_ref(), Timestamp::MIN).reason
 }
 
 #[cfg(test)]
@@ -71,7 +71,7 @@ mod tests {
         });
         let ready = json!({"type": "Ready", "status": "True"});
         let pod = json!({"status": {"conditions": [ready], "containerStatuses": [container]}});
-        let pod: Pod = codec::from_value(&pod).unwrap();
+        let pod = CachedPod::decode(&pod.to_string(), &mut Default::default()).unwrap();
         let (mut plan, mut conditions) = (WritePlan::default(), None::<Vec<ReplicaSetCondition>>);
         report_pod_health(&mut plan, &mut conditions, &[&pod], at(11));
         let first = conditions.clone().unwrap();

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use manifests::bundle::TransactionVerb;
 use manifests::storage::STATEFUL_SET_ANNOTATION;
@@ -14,6 +14,7 @@ use manifests::workload::claim_name;
 use serde_json::json;
 
 use super::StatefulSetSync;
+use crate::cached_pod::CachedPod;
 use crate::claims;
 use crate::controller::BATCH_MAX;
 use crate::object::{ApiObject, NamespacedName};
@@ -92,7 +93,7 @@ impl<'a> StatefulSetSync<'a> {
 
     /// Creates the claims that were deleted while their Pod was pending, or that are newer than the
     /// snapshot from which the cluster was restored.
-    pub(super) fn restore_claims(&self, batch: &mut PodBatch<'_, StatefulSet>, pod: &Pod) {
+    pub(super) fn restore_claims(&self, batch: &mut PodBatch<'_, StatefulSet>, pod: &CachedPod) {
         let missing = self.missing_claims(pod.name());
         if !missing.is_empty() && batch.take_creates(missing.len()) {
             missing.iter().for_each(|claim| batch.add("claim", claim));
@@ -167,7 +168,7 @@ impl<'a> StatefulSetSync<'a> {
     }
 
     /// Returns the owner of a claim. `condemned` is its Pod, if that is outside the range of ordinals.
-    fn claim_owner(&self, condemned: Option<&Pod>) -> Option<OwnerReference> {
+    fn claim_owner(&self, condemned: Option<&CachedPod>) -> Option<OwnerReference> {
         let policy = self
             .spec
             .persistent_volume_claim_retention_policy

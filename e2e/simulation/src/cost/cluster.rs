@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use apiserver::{MemoryApiServer, MemoryReconcilers};
 use bytes::Bytes;
-use client::transaction::{WrittenObject, WrittenObjects};
+use client::transaction::{TransactionResponseBody, WrittenObject, WrittenObjects};
 use client::{FailureStatus, ListWatchUpdate};
 use controllers::core::{ControllerCore, CoreSettings};
 use controllers::effect::{BatchResponse, Effect, WriteRejection};
@@ -18,7 +18,7 @@ use objects::user::{AGENTS, User};
 use objects::{keys, object};
 use serde::Serialize;
 use store::{KeyChange, KvItem};
-use workloads::{WATCHED_KINDS, WorkloadCore};
+use workloads::{SharedPodSpecs, WATCHED_KINDS, WorkloadCore};
 
 use super::agents::{AGENT_COUNT, ModelledAgents, SeenTask, agent_name};
 use super::framework::ModelledFramework;
@@ -48,6 +48,7 @@ pub(super) struct MeasuredCluster {
     reconcilers: MemoryReconcilers,
     controllers: ControllerCore,
     workloads: WorkloadCore,
+    pod_specs: SharedPodSpecs,
     /// The changes that the watches have yet to deliver.
     changes: VecDeque<KeyChange>,
     request_count: u64,
@@ -75,6 +76,7 @@ impl MeasuredCluster {
                 offer_timeout_ms: 3_600_000,
             }),
             workloads: WorkloadCore::new(EPOCH, 1),
+            pod_specs: SharedPodSpecs::default(),
             changes: VecDeque::new(),
             request_count: 0,
             now_ms: START_MS,
@@ -211,7 +213,7 @@ impl MeasuredCluster {
         let served = self.api.serve(user, body.into(), timestamp(self.now_ms));
         let (response, changes) = served.map_err(|error| failure_status(&error))?;
         self.changes.extend(changes);
-        let written: WrittenObjects = codec::from_slice(&response).expect(VALID);
+        let written = WrittenObjects::decode(str::from_utf8(&response).expect(VALID)).expect(VALID);
         Ok(written.into_vec())
     }
 
@@ -263,7 +265,9 @@ impl MeasuredCluster {
     fn update_workloads(&mut self, plural: &str, update: ListWatchUpdate<Bytes>) {
         let kind = WATCHED_KINDS.iter().find(|kind| kind.plural == plural);
         let kind = kind.expect("the callers name a watched kind");
-        let update = update.try_map(|json| (kind.decode)(str::from_utf8(&json).expect(VALID)));
+        let update = update.try_map(|json| {
+            (kind.decode)(str::from_utf8(&json).expect(VALID), &mut self.pod_specs)
+        });
         self.workloads.on_watch(kind.plural, update.expect(VALID));
     }
 
