@@ -9,15 +9,15 @@ use std::process::{Command, ExitCode};
 use harness::{TestError, TestResult, error};
 use simulation::cost::{LifeMeasurement, MeasuredLife};
 
-/// Each life with its name, and its allocations when they were last recorded. Lower a figure in the
+/// Each life with its name, and its allocations when they were last recorded. Lower a count in the
 /// commit that improves it.
 const LIVES: [(&str, MeasuredLife, u64); 3] = [
-    ("pod", MeasuredLife::Pod, 100_000),
-    ("task", MeasuredLife::Task, 100_000),
-    ("mesos-task", MeasuredLife::MesosTask, 100_000),
+    ("pod", MeasuredLife::Pod, 4_545),
+    ("task", MeasuredLife::Task, 2_776),
+    ("mesos-task", MeasuredLife::MesosTask, 4_468),
 ];
 
-/// By how much the allocations may exceed their recorded figure.
+/// By how much the allocations may exceed their recorded count.
 const TOLERANCE_PERCENT: u64 = 10;
 
 /// The number of lives that are averaged.

@@ -13,6 +13,7 @@ mod campaign;
 mod changes;
 mod claims;
 mod console_sign_in;
+mod cost;
 mod csi;
 mod deleting;
 mod doctor;
