@@ -1,6 +1,7 @@
 """What the measurement scripts share: a cluster in a temporary directory, and its processes."""
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -53,6 +54,10 @@ def cpu_ticks() -> tuple[int, int]:
     """Returns the host's busy time and all its time."""
     ticks = [int(word) for word in Path("/proc/stat").read_text().split()[1:9]]
     return sum(ticks) - ticks[3] - ticks[4], sum(ticks)
+
+
+def anonymous_kb(pid: int) -> int:
+    return int(re.findall(r"RssAnon:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0])
 
 
 def container(image: str, *command: str) -> Json:

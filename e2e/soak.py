@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
 """Runs Jobs, rollouts, claims and a Mesos framework without pause on three servers and two agents. Needs root.
 
-    e2e/soak.py STOA [MINUTES]
-
 The time, 60 minutes by default, is divided into six periods, and each has another leader. Memory, descriptors, files
-and rates in the last period must be within 10 % of those in the third. The exit code is 3 if they are not, and 1 if a
-workload has failed.
+and rates in the last period must be within 10 % of those in the third. With --one-leader there are five periods, of
+100 minutes together, and memory in the last must be within 2 % of that in the fourth. The exit code is 3 if a result
+is not, and 1 if a workload has failed.
 """
+import argparse
 import http.client
 import itertools
 import json
@@ -21,11 +21,11 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_EXCEPTION, Future, ThreadPoolExecutor, wait
-from pathlib import Path
+from dataclasses import dataclass
 
-from local_cluster import Cluster, Json, container, job, local_cluster
+from local_cluster import Cluster, Json, anonymous_kb, container, job, local_cluster
 
-PERIODS, SAMPLE_S, TOLERANCE = 6, 20, 0.1
+SAMPLE_S = 20
 JOB_PODS, REPLICAS, MESOS_TASKS = 20, 4, 4
 MESOS_TASK_SIZE = {"cpus": 0.01, "mem": 32}
 WAIT = "--timeout=5m"
@@ -33,6 +33,19 @@ TRANSFER_TIMEOUT_S = 120
 
 # Yields the number of operations that it has completed since it last yielded.
 Workload = Callable[[Cluster, str], Iterator[int]]
+
+
+@dataclass(frozen=True)
+class Schedule:
+    minutes: float
+    leaders: list[str]  # of each period
+    reference_period: int  # counted from 0
+    checked: str  # the suffix of the names of the results that must stay within the tolerance
+    tolerance: float
+
+
+CHANGING_LEADER = Schedule(60, ["s1", "s2", "s3"] * 2, reference_period=2, checked="", tolerance=0.1)
+ONE_LEADER = Schedule(100, ["s1"] * 5, reference_period=3, checked="anonymous KB", tolerance=0.02)
 
 
 def jobs(cluster: Cluster, image: str) -> Iterator[int]:
@@ -119,8 +132,7 @@ def sample(cluster: Cluster) -> Counter[str]:
     usage, data = Counter[str](), cluster.directory / "stoa-data"
     for role, prefix in (("server", "s"), ("agent", "a")):
         for pid in subprocess.check_output(["pgrep", "-f", f" {role} .*--data-dir {data}/"], text=True).split():
-            anonymous_kb = re.findall(r"RssAnon:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]
-            usage[f"{role}s: anonymous KB"] += int(anonymous_kb)
+            usage[f"{role}s: anonymous KB"] += anonymous_kb(int(pid))
             usage[f"{role}s: descriptors"] += len(os.listdir(f"/proc/{pid}/fd"))
         trees = (os.walk(directory) for directory in data.glob(f"{prefix}[0-9]"))
         usage[f"{role}s: files"] = sum(1 + len(files) for _, _, files in itertools.chain(*trees))
@@ -152,7 +164,7 @@ def transfer_leadership(cluster: Cluster, server: str) -> None:
                 raise
 
 
-def soak(cluster: Cluster, period_s: float) -> list[dict[str, float]]:
+def soak(cluster: Cluster, leaders: list[str], period_s: float) -> list[dict[str, float]]:
     image, stop, periods = cluster.build_image(), threading.Event(), []
     done = Counter({f"{workload.__name__} a minute": 0 for workload in WORKLOADS})
 
@@ -166,8 +178,8 @@ def soak(cluster: Cluster, period_s: float) -> list[dict[str, float]]:
     with ThreadPoolExecutor(len(WORKLOADS)) as threads:
         workloads = [threads.submit(run, workload) for workload in WORKLOADS]
         try:
-            for period in range(PERIODS):
-                transfer_leadership(cluster, f"s{period % 3 + 1}")
+            for period, leader in enumerate(leaders):
+                transfer_leadership(cluster, leader)
                 periods.append(measure_period(cluster, period_s, done, workloads))
                 results = ", ".join(f"{name} {value:.0f}" for name, value in periods[-1].items())
                 print(f"period {period + 1}: {results}", flush=True)
@@ -179,15 +191,22 @@ def soak(cluster: Cluster, period_s: float) -> list[dict[str, float]]:
 
 
 def main() -> None:
-    if len(sys.argv) not in (2, 3):
-        sys.exit(__doc__)
-    minutes = float(sys.argv[2]) if sys.argv[2:] else 60
-    with local_cluster(sys.argv[1], "--replicas=3", "--agents=2") as cluster:
-        periods = soak(cluster, minutes * 60 / PERIODS)
-    changes = {name: last / periods[2][name] - 1 if periods[2][name] else math.inf for name, last in periods[-1].items()}
-    for name, change in changes.items():
-        print(f"{name}: {periods[2][name]:.0f} to {periods[-1][name]:.0f}, {change:+.1%}")
-    sys.exit(3 if any(abs(change) > TOLERANCE for change in changes.values()) else 0)
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("stoa")
+    parser.add_argument("minutes", type=float, nargs="?")
+    parser.add_argument("--one-leader", action="store_true")
+    args = parser.parse_args()
+    schedule = ONE_LEADER if args.one_leader else CHANGING_LEADER
+    period_s = (args.minutes or schedule.minutes) * 60 / len(schedule.leaders)
+    with local_cluster(args.stoa, "--replicas=3", "--agents=2") as cluster:
+        periods = soak(cluster, schedule.leaders, period_s)
+    reference, code = periods[schedule.reference_period], 0
+    for name, last in periods[-1].items():
+        change = last / reference[name] - 1 if reference[name] else math.inf
+        print(f"{name}: {reference[name]:.0f} to {last:.0f}, {change:+.1%}")
+        if name.endswith(schedule.checked) and abs(change) > schedule.tolerance:
+            code = 3
+    sys.exit(code)
 
 
 if __name__ == "__main__":
