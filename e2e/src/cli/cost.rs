@@ -92,3 +92,18 @@ fn count_instructions(name: &str, directory: &Path) -> TestResult<u64> {
     let total = totals.next().and_then(|total| total.parse().ok());
     total.ok_or_else(|| TestError::new(format!("{} has no total", profile.display())))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[ignore = "system tier: large input"]
+    fn the_allocations_of_a_life_stay_near_their_recorded_count() {
+        let args = Args {
+            only: None,
+            callgrind: None,
+        };
+        assert_eq!(run(&args).unwrap(), ExitCode::SUCCESS);
+    }
+}

@@ -13,7 +13,6 @@ mod campaign;
 mod changes;
 mod claims;
 mod console_sign_in;
-mod cost;
 mod csi;
 mod deleting;
 mod doctor;
