@@ -10,8 +10,8 @@ import { heading } from "./locators.js";
 /** @typedef {import("playwright-core").Page} Page */
 
 /** No wait measures speed, so each allows for a busy host. */
-const TIMEOUT_MS = 45_000;
-const TEST_TIMEOUT_MS = 300_000;
+const TIMEOUT_MS = 90_000;
+const TEST_TIMEOUT_MS = 600_000;
 
 /** @param {string[]} flags of `stoa up` */
 export async function startFixture(...flags) {

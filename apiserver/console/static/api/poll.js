@@ -9,6 +9,9 @@ const GAP_MS = 200;
 /** A slow request is sent less often: it takes at most a tenth of the time. */
 const IDLE_FACTOR = 9;
 
+/** It is slow if this many in a row were. A single one may have waited for an election. */
+const SLOW_REQUESTS = 3;
+
 /** A request that fails may have waited for a server that is back now. */
 const FAILURE_GAP_MAX_MS = 30_000;
 
@@ -23,6 +26,7 @@ export function poll(signal, load, intervalMs = INTERVAL_MS) {
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   let timer;
   let [notBefore, isLoading, isStale] = [0, false, false];
+  let durations = Array.from({ length: SLOW_REQUESTS }, () => 0);
 
   async function run() {
     if (document.hidden) return;
@@ -31,7 +35,8 @@ export function poll(signal, load, intervalMs = INTERVAL_MS) {
     const isLoaded = await load();
     if (signal.aborted) return;
     const end = performance.now();
-    const gap = Math.max(GAP_MS, IDLE_FACTOR * (end - start));
+    durations = [...durations.slice(1), end - start];
+    const gap = Math.max(GAP_MS, IDLE_FACTOR * Math.min(...durations));
     notBefore = end + (isLoaded ? gap : Math.min(gap, FAILURE_GAP_MAX_MS));
     isLoading = false;
     schedule(isStale ? 0 : intervalMs);
