@@ -182,9 +182,11 @@ impl Explainer {
             self.forget(&task.key);
             return;
         }
-        // A new pending task affects only the other members of its group.
+        // A new or changed pending task affects only the other members of its group.
         let is_new = !self.tasks.contains_key(&task.key) || is_new_attempt(delta);
-        self.changes += u64::from(is_new && task.group.is_some());
+        let is_changed = request_changed(delta);
+        let has_group = delta.versions().any(|it| it.group.is_some());
+        self.changes += u64::from((is_new || is_changed) && has_group);
         if is_new {
             self.forget(&task.key);
             let wait = PendingTaskState {
@@ -196,7 +198,7 @@ impl Explainer {
             };
             self.tasks.insert(task.key.clone(), wait);
             self.schedule_visit(&task.key, now_ms + INITIAL_DELAY_MS);
-        } else if request_changed(delta) {
+        } else if is_changed {
             self.schedule_visit(&task.key, now_ms);
         }
     }
@@ -429,11 +431,12 @@ fn is_new_attempt(delta: &ObjectDelta<CachedTask>) -> bool {
     both.is_some_and(|(old, new)| old.meta.uid != new.meta.uid || old.attempt != new.attempt)
 }
 
-/// Whether the task's request, expected duration or earliest start time changed.
+/// Whether the task's request, gang, expected duration or earliest start time changed.
 fn request_changed(delta: &ObjectDelta<CachedTask>) -> bool {
     let both = delta.old.as_ref().zip(delta.new.as_ref());
     both.is_some_and(|(old, new)| {
         old.shape.id != new.shape.id
+            || (&old.group, old.gang_size()) != (&new.group, new.gang_size())
             || old.expected_ms != new.expected_ms
             || old.run_ms() != new.run_ms()
             || old.priority != new.priority

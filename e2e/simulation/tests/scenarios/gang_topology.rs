@@ -244,6 +244,20 @@ fn add_pod(simulation: &mut ControllerSimulation, name: &str, owner: &str) {
 }
 
 #[test]
+fn the_explanation_follows_the_size_of_a_pod_group() {
+    let mut simulation = ControllerSimulation::default();
+    play(&mut simulation, ZONES);
+    add_pod(&mut simulation, "j-1", "none");
+    let key = controllers::model::ObjectKey::new("default", "j-1");
+    for (size, expected) in [(0, "does not exist"), (5, "1 of the 5"), (3, "1 of the 3")] {
+        let patch = json!({"spec": {"pod": {"gang": {"size": size}}}});
+        simulation.server.patch("tasks", &key, &patch).unwrap();
+        let why = play(&mut simulation, "pass 5000\nshow why");
+        assert!(why.contains(expected), "{why}");
+    }
+}
+
+#[test]
 fn a_pod_group_moves_only_if_its_pods_are_replaced() {
     for (owner, ignores_disruptions, moves) in [
         ("MPIJob", false, true),
