@@ -131,6 +131,7 @@ impl Allocator {
             self.offers.next_ms(),
             self.filters.next_ms(),
             self.daemon_holds.next_ms(),
+            self.pending_bindings.next_ms(),
             self.starvation.next_ms(),
             self.external_state.next_ms(),
             backoff_end,

@@ -15,6 +15,8 @@ impl ControllerCore {
             self.allocator.freed = true;
             self.explainer.invalidate();
         }
+        let writes = self.allocator.resend_bindings(&self.cache);
+        self.push(writes);
         self.requeue_unbound(now_ms);
         self.queue.unpark_due(&self.cache, now_ms);
         let writes = self.allocator.expire(now_ms);

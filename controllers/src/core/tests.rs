@@ -4,6 +4,7 @@ use manifests::resources::DISK;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::effect::WriteRejection;
 use crate::model::ObjectKey;
 use crate::object_cache::RESOURCE_TYPES;
 
@@ -117,6 +118,34 @@ fn a_new_volume_takes_disk_when_its_task_is_placed() {
     let mut agents = ["x", "y", "z"].map(|task| fixture.placement(task).unwrap_or_default());
     agents.sort();
     assert_eq!(agents, ["", "a1", "a2"]);
+}
+
+#[test]
+fn a_binding_that_conflicts_again_waits_for_the_watch() {
+    let mut fixture = CoreFixture::new();
+    fixture.task("t", &[], None);
+    assert!(fixture.placement("t").is_some());
+    let keys = [ObjectKey::new("n", "t")];
+    let conflict = Err(WriteRejection {
+        code: 409,
+        ..WriteRejection::default()
+    });
+    let resends = |core: &mut ControllerCore| core.allocator.resend_bindings(&core.cache).len();
+    let reject = |core: &mut ControllerCore| {
+        core.allocator.on_bind_result(&core.cache, &keys, &conflict);
+        resends(core)
+    };
+    assert_eq!(reject(&mut fixture.core), 1);
+    assert_eq!(reject(&mut fixture.core), 0);
+    fixture.task("t", &[], None);
+    assert_eq!(resends(&mut fixture.core), 1);
+
+    // The wait and the number of resends are limited.
+    assert_eq!(reject(&mut fixture.core), 0);
+    fixture.core.handle(Event::Tick, 2_000);
+    assert_eq!(resends(&mut fixture.core), 1);
+    assert_eq!(reject(&mut fixture.core), 0);
+    assert!(fixture.core.allocator.pending_bindings.is_empty());
 }
 
 #[test]

@@ -16,8 +16,7 @@ impl ControllerCore {
                 self.allocator.dirty = true;
             }
             WriteTag::Bind(keys) => {
-                let again = self.allocator.on_bind_result(&self.cache, keys, &result);
-                self.push(again);
+                self.allocator.on_bind_result(&self.cache, keys, &result);
                 self.allocator.dirty |= result.is_err();
             }
             WriteTag::Rescind(key) => {

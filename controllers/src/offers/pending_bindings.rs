@@ -21,6 +21,10 @@ use crate::operation::{BindingBody, WriteOperation};
 /// How often a binding is sent again after a conflict, before its capacity goes to other tasks.
 const RESENDS_MAX: u32 = 3;
 
+/// How long a binding that keeps conflicting waits for the watch to show what has changed. A rejection
+/// needs no log entry, so all resends could otherwise fail before that.
+const CONFLICT_WAIT_MS: u64 = 1_000;
+
 /// A binding that the watch has not confirmed yet.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PendingBinding {
@@ -40,6 +44,8 @@ pub struct PendingBinding {
     has_address: bool,
     /// How often the binding was sent again after a conflict.
     resends: u32,
+    /// The task's resourceVersion that the last write named.
+    sent_version: u64,
     /// The task's resourceVersion after the binding, once the server has responded.
     version: Option<u64>,
 }
@@ -55,6 +61,7 @@ impl PendingBinding {
             shape_id: task.shape.id,
             has_address: task.has_address(),
             resends: 0,
+            sent_version: task.meta.version,
             version: None,
         }
     }
@@ -74,6 +81,8 @@ impl PendingBinding {
 #[derive(Debug, Default)]
 pub struct PendingBindings {
     entries: BTreeMap<ObjectKey, PendingBinding>,
+    /// The tasks of each write that has conflicted, and when to send it again at the latest.
+    conflicts: Vec<(Vec<ObjectKey>, u64)>,
 }
 
 impl PendingBindings {
@@ -110,6 +119,19 @@ impl PendingBindings {
     /// Returns the agent of each pending binding.
     pub(crate) fn agents(&self) -> impl Iterator<Item = &ObjectName> {
         self.entries.values().map(|binding| &binding.target.agent)
+    }
+
+    /// Keeps the capacity of a write that has conflicted, until [`Allocator::resend_bindings`] decides.
+    pub(super) fn record_conflict(&mut self, keys: &[ObjectKey], now_ms: u64) {
+        let first = keys.first().and_then(|key| self.get(key));
+        let waits = first.is_some_and(|it| (1..RESENDS_MAX).contains(&it.resends));
+        let wait_ms = if waits { CONFLICT_WAIT_MS } else { 0 };
+        self.conflicts.push((keys.to_vec(), now_ms + wait_ms));
+    }
+
+    /// Returns when the next write is sent again.
+    pub(super) fn next_ms(&self) -> Option<u64> {
+        self.conflicts.iter().map(|(_, due_ms)| *due_ms).min()
     }
 
     /// Returns the number of pending bindings.
@@ -210,20 +232,46 @@ impl Allocator {
         }
     }
 
+    /// Returns the conflicted writes that are due, and gives up those that cannot be repeated.
+    pub(crate) fn resend_bindings(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
+        let PendingBindings { entries, conflicts } = &mut self.pending_bindings;
+        let has_changed = |key: &ObjectKey| {
+            let known = entries.get(key).zip(cache.tasks.get(key));
+            known.is_none_or(|(binding, task)| binding.sent_version != task.meta.version)
+        };
+        let due = conflicts.extract_if(.., |(keys, due_ms)| {
+            *due_ms <= self.now_ms || keys.iter().any(has_changed)
+        });
+        let mut writes = Vec::new();
+        for (keys, _) in Vec::from_iter(due) {
+            match self.resend_binding(cache, &keys) {
+                Some(write) => writes.push(write),
+                None => self.abandon_bindings(&keys),
+            }
+        }
+        writes
+    }
+
+    /// Releases the capacity of rejected bindings, and requeues their tasks.
+    pub(super) fn abandon_bindings(&mut self, keys: &[ObjectKey]) {
+        for key in keys {
+            if self.forget_binding(key).is_some() {
+                self.to_requeue.push(key.clone());
+            }
+        }
+    }
+
     /// Returns the write that repeats a binding after a conflict, if the tasks still request the
     /// same. The usual conflict is with a write of `status.waiting`. Giving up the capacity for
     /// that would let a later task start first.
-    pub(super) fn resend_binding(
-        &mut self,
-        cache: &ObjectCache,
-        keys: &[ObjectKey],
-    ) -> Option<QueuedWrite> {
+    fn resend_binding(&mut self, cache: &ObjectCache, keys: &[ObjectKey]) -> Option<QueuedWrite> {
         let unchanged = keys.iter().map(|key| {
             let (pending, task) = (
                 self.pending_bindings.entries.get_mut(key)?,
                 cache.tasks.get(key)?,
             );
             pending.resends += 1;
+            pending.sent_version = task.meta.version;
             let is_valid = task.is_pending()
                 && task.shape.id == pending.shape_id
                 && self.ledger.account(&pending.target.agent).is_open();

@@ -43,38 +43,30 @@ impl Allocator {
         }
     }
 
-    /// Handles the result of binding tasks. Returns the write if it is to be sent again.
+    /// Handles the result of binding tasks.
     pub fn on_bind_result(
         &mut self,
         cache: &ObjectCache,
         keys: &[ObjectKey],
         result: &WriteOutcome,
-    ) -> Option<QueuedWrite> {
-        if result
-            .as_ref()
-            .is_err_and(|rejection| rejection.code == 409)
-            && let Some(write) = self.resend_binding(cache, keys)
-        {
-            return Some(write);
-        }
-        for (index, key) in keys.iter().enumerate() {
-            match result.as_ref().map(|objects| objects.get(index)) {
-                Ok(Some(object)) => {
+    ) {
+        match result {
+            // The watch will report the outcome of a task that is missing here.
+            Ok(objects) => {
+                for (key, object) in keys.iter().zip(objects) {
                     self.confirm_binding(key, object.version().unwrap_or(0));
                     // The watch event may have arrived before the response.
                     self.resolve_binding(key, cache.tasks.get(key).map(|task| &**task));
                 }
-                // The watch will report the outcome.
-                Ok(None) => {}
-                Err(rejection) => {
-                    tracing::debug!(task = %key, message = rejection.message, "binding rejected");
-                    if self.forget_binding(key).is_some() {
-                        self.to_requeue.push(key.clone());
-                    }
+            }
+            Err(rejection) => {
+                tracing::debug!(tasks = ?keys, message = rejection.message, "binding rejected");
+                match rejection.code {
+                    409 => self.pending_bindings.record_conflict(keys, self.now_ms),
+                    _ => self.abandon_bindings(keys),
                 }
             }
         }
-        None
     }
 
     /// Handles the result of rescinding an offer. The result is ignored if the watch has meanwhile
