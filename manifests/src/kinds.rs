@@ -69,7 +69,7 @@ pub use framework::{
 pub use group::{
     Author, GroupMember, GroupPlacement, MemberStatus, TaskGroup, TaskGroupSpec, TaskGroupStatus,
 };
-pub use mesos::{AcknowledgedUpdates, Connection, Letter, MesosTask};
+pub use mesos::{Connection, Letter, MesosTask};
 pub use mesos_container::{
     MEMORY_UNLIMITED_BYTES, MesosCheck, MesosContainer, MesosHostEntry, MesosRlimit,
     MesosRlimitResource, MesosSecretVariable, MesosTerminal,

@@ -21,8 +21,10 @@ pub(crate) mod session;
 
 pub(crate) mod submission;
 
-/// Returns the resourceVersion of a task.
+/// Returns the resourceVersion of a task. No acknowledged revision covers a task without one.
 pub(crate) fn revision_of(task: &manifests::kinds::Task) -> u64 {
     let version = task.metadata.resource_version.as_deref();
-    version.and_then(|text| text.parse().ok()).unwrap_or(0)
+    version
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(u64::MAX)
 }

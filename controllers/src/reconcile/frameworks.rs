@@ -161,8 +161,8 @@ impl FrameworkReconciler {
         if new.has_ended() && old.is_none_or(|old| !old.has_ended()) {
             self.ended.insert(key.clone());
         }
-        let acknowledged = new.status.acknowledged.unwrap_or_default();
-        let settled = self.history.take_acknowledged(key, acknowledged.all);
+        let acknowledged = new.status.acknowledged_revision.unwrap_or_default();
+        let settled = self.history.take_acknowledged(key, acknowledged);
         for task in settled.iter().filter_map(|key| cache.tasks.get(key)) {
             self.mark_task(cache, task);
         }
@@ -191,8 +191,8 @@ impl FrameworkReconciler {
     fn mark_task(&mut self, cache: &ObjectCache, task: &CachedTask) {
         let is_over = framework_has_ended(cache, task);
         let framework = cache.frameworks.get(&task.framework);
-        let acknowledged = framework.and_then(|it| it.status.acknowledged);
-        let is_acknowledged = acknowledged.is_some_and(|it| task.meta.version <= it.all);
+        let acknowledged = framework.and_then(|it| it.status.acknowledged_revision);
+        let is_acknowledged = acknowledged.is_some_and(|it| task.meta.version <= it);
         if let Some(oldest) = self.history.insert(task, is_over || is_acknowledged) {
             self.tasks.mark(oldest);
         }

@@ -181,9 +181,10 @@ pub struct FrameworkStatus {
     /// For a Mesos framework: the state of its connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<Connection>,
-    /// For a Mesos framework: which of the `status.updates` of its tasks it has acknowledged.
+    /// For a Mesos framework: it has acknowledged the `status.updates` of each task whose resourceVersion
+    /// is at most this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub acknowledged: Option<super::AcknowledgedUpdates>,
+    pub acknowledged_revision: Option<u64>,
     /// For a Mesos framework: the results of its offer operations (`OperationStatus`) that it has not
     /// acknowledged yet, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

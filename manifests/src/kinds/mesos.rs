@@ -102,27 +102,3 @@ pub struct Connection {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flushed_stream: Option<String>,
 }
-
-/// The status updates that a Mesos framework has acknowledged, although its tasks still have them. They
-/// are removed from a task when it is written for another reason.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct AcknowledgedUpdates {
-    /// All updates of a task whose resourceVersion is at most this.
-    #[serde(default)]
-    pub all: u64,
-    /// The oldest update of a task whose resourceVersion is at most this.
-    #[serde(default)]
-    pub oldest: u64,
-}
-
-impl AcknowledgedUpdates {
-    /// Returns how many of the `stored` updates of a task with this resourceVersion are acknowledged.
-    #[must_use]
-    pub fn count(self, revision: u64, stored: usize) -> usize {
-        if (1..=self.all).contains(&revision) {
-            stored
-        } else {
-            stored.min((1..=self.oldest).contains(&revision).into())
-        }
-    }
-}

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use client::Api;
 use client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector};
 use kube::Client;
-use manifests::kinds::{AcknowledgedUpdates, Framework, Offer, Task};
+use manifests::kinds::{Framework, Offer, Task};
 use mesos::message::FrameworkInfo;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use mesos_listener::RecordSender;
@@ -95,7 +95,7 @@ pub(super) struct FrameworkStreamParams {
     pub(super) format: MesosWireFormat,
     pub(super) info: FrameworkInfo,
     pub(super) legacy_pools: LegacyPools,
-    pub(super) acknowledged: AcknowledgedUpdates,
+    pub(super) acknowledged: u64,
 }
 
 impl FrameworkStream {
@@ -160,7 +160,7 @@ impl FrameworkStream {
                 task,
                 list: "outbox",
                 field: "id",
-                values: vec![message_id],
+                value: message_id,
                 _pending: self.pending_removals.token(),
             }),
             SessionEffect::Kill(task) => SessionWrite::Kill(task),

@@ -5,7 +5,7 @@ use client::{Backoff, TransactionOutcome};
 use http::Request;
 use kube::{Client, Error};
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::{API_VERSION, AcknowledgedUpdates, Framework, Offer, Refusal};
+use manifests::kinds::{API_VERSION, Framework, Offer, Refusal};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
@@ -14,14 +14,14 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 const JSON: &str = "application/json";
 const JSON_PATCH: &str = "application/json-patch+json";
 
-/// The removal of the first items of `list` in a task's status, provided that their `field`
-/// still has these values.
+/// The removal of the first item of `list` in a task's status, provided that the item's `field`
+/// still equals `value`.
 #[derive(Debug)]
 pub(crate) struct Dequeue {
     pub(crate) task: String,
     pub(crate) list: &'static str,
     pub(crate) field: &'static str,
-    pub(crate) values: Vec<String>,
+    pub(crate) value: String,
     /// Dropped once the removal has been stored, or has failed.
     pub(crate) _pending: TaskTrackerToken,
 }
@@ -29,12 +29,10 @@ pub(crate) struct Dequeue {
 impl Dequeue {
     fn patch(&self) -> Value {
         let first = format!("/status/{}/0", self.list);
-        let steps = self.values.iter().flat_map(|value| {
-            let test =
-                json!({"op": "test", "path": format!("{first}/{}", self.field), "value": value});
-            [test, json!({"op": "remove", "path": first})]
-        });
-        steps.collect()
+        json!([
+            {"op": "test", "path": format!("{first}/{}", self.field), "value": self.value},
+            {"op": "remove", "path": first},
+        ])
     }
 }
 
@@ -80,11 +78,11 @@ impl SubresourceClient {
         &self,
         framework: &str,
         stream: &str,
-        revisions: AcknowledgedUpdates,
+        revision: u64,
     ) -> Result<Framework, Error> {
         let patch = json!([
             {"op": "test", "path": "/status/connection/stream", "value": stream},
-            {"op": "add", "path": "/status/acknowledged", "value": revisions},
+            {"op": "add", "path": "/status/acknowledgedRevision", "value": revision},
         ]);
         let path = format!("frameworks/{framework}/status");
         self.send("PATCH", &path, JSON_PATCH, &patch).await

@@ -11,9 +11,7 @@ use client::Api;
 use http::{Response, StatusCode};
 use kube::api::PostParams;
 use kube::core::ObjectMeta;
-use manifests::kinds::{
-    AcknowledgedUpdates, Connection, Framework, ResourcePool, ResourcePoolSpec,
-};
+use manifests::kinds::{Connection, Framework, ResourcePool, ResourcePoolSpec};
 use mesos::message::{FrameworkInfo, MesosId, SubscribeCall};
 use mesos::names;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
@@ -130,14 +128,14 @@ pub(super) fn authorize(caller: &MesosCaller, framework: &str) -> Result<(), Str
 }
 
 /// Creates or updates the Framework and records its new stream. Returns the name of the Framework,
-/// its previous connection, and what it has acknowledged.
+/// its previous connection, and its acknowledged revision.
 async fn register(
     context: &MasterContext,
     caller: &MesosCaller,
     info: &mut FrameworkInfo,
     body: &SubscribeCall,
     stream: &str,
-) -> Result<(String, Option<Connection>, AcknowledgedUpdates), SubscribeError> {
+) -> Result<(String, Option<Connection>, u64), SubscribeError> {
     let options =
         OfferOptions::from_call(body, &context.legacy_pools).map_err(SubscribeError::Rejected)?;
     let frameworks: Api<Framework> = Api::namespaced(caller.client.clone(), &caller.namespace);

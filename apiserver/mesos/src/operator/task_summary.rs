@@ -148,7 +148,7 @@ impl MesosTaskSummary {
             timestamp_s: mesos_status.timestamp.unwrap_or_default(),
             updates_revision: match status.updates.is_empty() {
                 true => 0,
-                false => revision_of(task).max(1),
+                false => revision_of(task),
             },
             status: Value::from(mesos_status).to_string().into(),
             details: details.to_string().into(),

@@ -92,10 +92,13 @@ impl<'a> SnapshotTotals<'a> {
                 totals.settled.insert(framework_key, u64::MAX);
                 continue;
             }
-            let acknowledged = framework.status.as_ref().and_then(|it| it.acknowledged);
+            let acknowledged = framework
+                .status
+                .as_ref()
+                .and_then(|it| it.acknowledged_revision);
             totals
                 .settled
-                .extend(acknowledged.map(|it| (framework_key, it.all)));
+                .extend(acknowledged.map(|it| (framework_key, it)));
             for pool in std::iter::once(&framework.spec.pool).chain(&framework.spec.pools) {
                 let id = mesos_framework_id(key, framework);
                 totals.pools.entry(pool).or_default().framework_ids.push(id);

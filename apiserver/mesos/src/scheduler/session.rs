@@ -13,7 +13,7 @@ mod task_changes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::{AcknowledgedUpdates, Framework, Offer, OfferPhase};
+use manifests::kinds::{Framework, Offer, OfferPhase};
 use manifests::lifecycle::TaskState;
 use mesos::message::{FrameworkInfo, MesosTaskStatus};
 use mesos::status::FrameworkCapabilities;
@@ -128,8 +128,8 @@ struct SessionTask {
     status: MesosTaskStatus,
     /// The task's resourceVersion.
     revision: u64,
-    /// The uuids of the task's oldest updates, which the framework has acknowledged.
-    acknowledged: Vec<String>,
+    /// The uuid of the task's oldest update, if the framework has acknowledged it.
+    acknowledged: Option<String>,
     /// Whether an executor of the framework runs the task.
     has_executor: bool,
     /// The task's other status updates.
@@ -186,9 +186,9 @@ impl SchedulerSession {
         }
     }
 
-    /// Sets what earlier streams have recorded in the Framework.
+    /// Sets the revision that earlier streams have recorded in the Framework.
     #[must_use]
-    pub(crate) fn with_acknowledged(mut self, stored: AcknowledgedUpdates) -> Self {
+    pub(crate) fn with_acknowledged(mut self, stored: u64) -> Self {
         self.acknowledgements.stored = stored;
         self
     }
@@ -345,7 +345,6 @@ impl SchedulerSession {
                 .clone()
                 .map(SessionEffect::MarkConnected),
         );
-        effects.extend(self.acknowledgements.retry());
         effects.extend(self.send_operation_results(now_ms));
         effects.extend(due.iter().filter_map(|name| self.next_update(name, now_ms)));
         effects

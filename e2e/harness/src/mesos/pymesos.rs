@@ -172,11 +172,11 @@ async fn wait_for_teardown(up: &UpCluster) -> TestResult<String> {
         let active = tasks.iter().filter(|t| !objects::state(t).is_terminal());
         let active = active.count();
         error::ensure(active == 0, || format!("{active} tasks are still running"))?;
-        let acknowledged = status.acknowledged.unwrap_or_default();
+        let acknowledged = status.acknowledged_revision.unwrap_or_default();
         let open = tasks.iter().filter_map(|task| {
-            let revision = task.metadata.resource_version.as_ref()?.parse().ok()?;
+            let revision: u64 = task.metadata.resource_version.as_ref()?.parse().ok()?;
             let stored = task.status.as_ref()?.updates.len();
-            Some(stored - acknowledged.count(revision, stored))
+            (revision > acknowledged).then_some(stored)
         });
         let waiting: usize = open.sum();
         error::ensure(waiting == 0, || {

@@ -55,8 +55,7 @@ impl ModelledFramework {
             }]);
         }
         if let Some(revision) = self.unacknowledged.take() {
-            let patch =
-                json!({ "status": { "acknowledged": { "all": revision, "oldest": revision } } });
+            let patch = json!({ "status": { "acknowledgedRevision": revision } });
             all.push(vec![status_patch(
                 ("stoa.dev/v1", "frameworks", NAME),
                 patch,

@@ -11,6 +11,9 @@ use crate::edge::subresources::{Dequeue, SubresourceClient};
 /// other writers of the Framework conflict.
 const INTERVAL: Duration = Duration::from_millis(50);
 
+/// Interval at which acknowledgements are looked at while some are not stored.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 /// How long a new stream waits until the acknowledgements of the previous one are stored.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -18,18 +21,22 @@ impl FrameworkStream {
     /// Runs forever.
     pub(super) async fn store_acknowledgements(&self, client: &SubresourceClient) {
         loop {
-            self.has_acknowledgements.notified().await;
             let writes = self.lock_session().take_acknowledgement_writes(now_ms());
-            self.queue_removals(writes.removals);
-            let Some(revisions) = writes.revisions else {
+            let Some(writes) = writes else {
+                self.has_acknowledgements.notified().await;
                 continue;
             };
-            let written = client.record_acknowledged(&self.framework, &self.stream, revisions);
+            self.queue_removals(writes.removals);
+            let Some(revision) = writes.revision else {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            let written = client.record_acknowledged(&self.framework, &self.stream, revision);
             let written = written.await.inspect_err(|error| {
                 tracing::debug!(%error, self.framework, "cannot record acknowledgements together");
             });
-            let stored = written.ok().and_then(|it| it.status?.acknowledged);
-            self.update_session(|session| session.on_revisions_written(stored, now_ms()));
+            let stored = written.ok().and_then(|it| it.status?.acknowledged_revision);
+            self.lock_session().on_revision_written(stored);
             tokio::time::sleep(INTERVAL).await;
         }
     }
@@ -46,13 +53,13 @@ impl FrameworkStream {
         _ = tokio::time::timeout(FLUSH_TIMEOUT, self.pending_removals.wait()).await;
     }
 
-    fn queue_removals(&self, removals: Vec<(String, Vec<String>)>) {
-        for (task, uuids) in removals {
+    fn queue_removals(&self, removals: Vec<(String, String)>) {
+        for (task, uuid) in removals {
             self.queue_write(SessionWrite::Dequeue(Dequeue {
                 task,
                 list: "updates",
                 field: "uuid",
-                values: uuids,
+                value: uuid,
                 _pending: self.pending_removals.token(),
             }));
         }

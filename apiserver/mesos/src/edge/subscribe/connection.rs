@@ -6,7 +6,7 @@ use client::Api;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{GetParams, Patch, PatchParams, PostParams};
-use manifests::kinds::{AcknowledgedUpdates, Connection, Framework};
+use manifests::kinds::{Connection, Framework};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -24,14 +24,14 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which the new server reads its own copy of the Framework meanwhile.
 const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Records the framework's new stream. Returns what earlier streams have recorded, which they cannot change
+/// Records the framework's new stream. Returns the revision that earlier streams have recorded, which they cannot change
 /// after this write.
 pub(super) async fn record_connection(
     context: &MasterContext,
     namespace: &str,
     framework: &str,
     stream: &str,
-) -> kube::Result<AcknowledgedUpdates> {
+) -> kube::Result<u64> {
     let frameworks: Api<Framework> = Api::namespaced(context.client.clone(), namespace);
     let patch = Patch::Merge(json!({"status": {"connection": {
         "stream": stream, "server": context.server, "connected": true,
@@ -42,7 +42,7 @@ pub(super) async fn record_connection(
     let written = frameworks.patch_status(framework, &params, &patch).await?;
     Ok(written
         .status
-        .and_then(|it| it.acknowledged)
+        .and_then(|it| it.acknowledged_revision)
         .unwrap_or_default())
 }
 

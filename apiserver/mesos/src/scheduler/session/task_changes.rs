@@ -7,7 +7,6 @@ use manifests::kinds::{Letter, Task};
 use manifests::lifecycle::TaskState;
 use mesos::message::MesosTaskStatus;
 use mesos::status;
-use serde_json::Value;
 
 use super::{
     GROUP_LABEL, RESEND_INITIAL_MS, RESEND_MAX_MS, SchedulerSession, SentUpdate, SessionEffect,
@@ -107,14 +106,13 @@ impl SchedulerSession {
         known.has_executor = task.spec.executor.is_some();
         state.newest = state.newest.max(known.revision);
         let stored = task.status.as_ref().map_or(&[][..], |it| &it.updates);
-        let uuid = |update: &Value| update["uuid"].as_str().unwrap_or_default().to_owned();
-        let remembered = stored
-            .iter()
-            .take_while(|it| known.acknowledged.contains(&uuid(it)));
-        let recorded = state.stored.count(known.revision, stored.len());
-        let (acknowledged, open) = stored.split_at(remembered.count().max(recorded));
-        known.acknowledged = acknowledged.iter().map(uuid).collect();
-        known.updates = open.iter().cloned().map(MesosTaskStatus::from).collect();
+        known.updates = stored.iter().cloned().map(MesosTaskStatus::from).collect();
+        let oldest = known.updates.first().and_then(|update| update.uuid.clone());
+        let is_acknowledged = known.revision <= state.stored || known.acknowledged == oldest;
+        known.acknowledged = oldest.filter(|_| is_acknowledged);
+        if known.acknowledged.is_some() {
+            known.updates.remove(0);
+        }
         state.insert(name, known, now_ms)
     }
 
@@ -148,13 +146,13 @@ impl SchedulerSession {
     }
 
     /// Sends the task's oldest unacknowledged status update. Does nothing if that update was
-    /// already sent and its resend is not due yet, or the previous acknowledgement is not stored.
+    /// already sent and its resend is not due yet, or the previous one is not removed yet.
     pub(super) fn next_update(&mut self, name: &str, now_ms: u64) -> Option<SessionEffect> {
         if self.holds_updates {
             return None;
         }
         let task = self.tasks.get_mut(name);
-        let task = task.filter(|it| it.is_covered_by(self.acknowledgements.stored))?;
+        let task = task.filter(|it| it.acknowledged.is_none())?;
         let update = task.updates.first()?;
         let uuid = update.uuid.clone().unwrap_or_default();
         let backoff_ms = match &task.last_sent {

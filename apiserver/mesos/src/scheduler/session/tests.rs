@@ -153,7 +153,7 @@ fn updates_with_unsupported_states_are_acknowledged_automatically() {
     let mut session = session();
     let out = session.on_task(&task("Killing", &[("TASK_KILLING", A)]), 0);
     assert_eq!(out, [SessionEffect::StoreAcknowledgements]);
-    let removal = ("f.t".to_owned(), vec![A.to_owned()]);
+    let removal = ("f.t".to_owned(), A.to_owned());
     assert_eq!(session.take_final_removals(), [removal]);
 }
 

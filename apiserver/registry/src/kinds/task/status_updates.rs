@@ -7,7 +7,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use manifests::codec;
-use manifests::kinds::{AcknowledgedUpdates, GROUP, MesosTask, TaskStatus};
+use manifests::kinds::{GROUP, MesosTask, TaskStatus};
 use manifests::lifecycle::TaskState;
 use mesos::{check_status, launch, network_status, status};
 use objects::{keys, metadata, object};
@@ -120,8 +120,9 @@ struct WithStatus<S> {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct AcknowledgingFramework {
-    acknowledged: AcknowledgedUpdates,
+    acknowledged_revision: u64,
 }
 
 #[derive(Deserialize)]
@@ -134,7 +135,7 @@ struct QueuedUpdate {
     uuid: String,
 }
 
-/// Reads the stored task, because the revisions say nothing about what this transaction has added. The
+/// Reads the stored task, because the revision says nothing about what this transaction has added. The
 /// Framework needs no guard: what it has acknowledged stays so.
 fn acknowledged_uuids(
     staged: &StagedTxn,
@@ -143,13 +144,10 @@ fn acknowledged_uuids(
 ) -> Option<Vec<QueuedUpdate>> {
     let framework = keys::object(GROUP, "frameworks", keys::parse(key)?.namespace, framework);
     let framework: WithStatus<AcknowledgingFramework> = staged.peek(&framework)?;
-    let revisions = framework.status.acknowledged;
     let stored = staged.view().get(key);
-    let stored = stored.filter(|it| revisions.count(it.mod_revision, 1) > 0)?;
+    let stored = stored.filter(|it| it.mod_revision <= framework.status.acknowledged_revision)?;
     let task: WithStatus<QueuedUpdates> = object::decode_as(&stored.value)?;
-    let mut updates = task.status.updates;
-    updates.truncate(revisions.count(stored.mod_revision, updates.len()));
-    Some(updates)
+    Some(task.status.updates)
 }
 
 /// Returns the fields of the status that an acknowledgement leaves unchanged.

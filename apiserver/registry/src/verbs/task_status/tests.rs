@@ -346,10 +346,10 @@ proptest! {
 
 #[test]
 fn a_write_trims_the_updates_that_the_framework_has_acknowledged() {
-    for (all, oldest, left) in [(0, 0, 4), (0, 1, 3), (1, 1, 2)] {
+    for (revision, left) in [(0, 4), (1, 2)] {
         let mut store = store_with(&[mesos_task()]);
         let mut staged = StagedTxn::new(store.view().clone());
-        let status = json!({"acknowledged": {"all": all, "oldest": oldest}});
+        let status = json!({"acknowledgedRevision": revision});
         let key = objects::keys::object(GROUP, "frameworks", Some("n"), "f");
         staged.put(&key, json!({"metadata": {"name": "f"}, "status": status}));
         store.apply(0, &staged.commit(0, 0).unwrap().txn);

@@ -100,7 +100,7 @@ fn removal(task: &str, uuid: &str) -> Dequeue {
         task: task.to_owned(),
         list: "updates",
         field: "uuid",
-        values: vec![uuid.to_owned()],
+        value: uuid.to_owned(),
         _pending: TaskTracker::new().token(),
     }
 }

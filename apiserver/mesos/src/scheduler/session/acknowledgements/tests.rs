@@ -15,7 +15,7 @@ struct AcknowledgementModel {
     tasks: BTreeMap<String, (u64, Vec<u32>, u32)>,
     /// The tasks that get no more reports.
     finished: BTreeSet<String>,
-    recorded: AcknowledgedUpdates,
+    recorded: u64,
     watch: VecDeque<Task>,
     session: SchedulerSession,
     /// The updates that the framework has yet to acknowledge.
@@ -34,7 +34,7 @@ impl AcknowledgementModel {
             revision: 0,
             tasks: BTreeMap::new(),
             finished: BTreeSet::new(),
-            recorded: AcknowledgedUpdates::default(),
+            recorded: 0,
             watch: VecDeque::new(),
             session: SchedulerSession::new("s", &FrameworkInfo::default()),
             received: Vec::new(),
@@ -84,7 +84,9 @@ impl AcknowledgementModel {
             self.tasks
                 .entry(name.to_owned())
                 .or_insert((0, Vec::new(), 1));
-        queued.drain(..self.recorded.count(*revision, queued.len()));
+        if *revision <= self.recorded {
+            queued.clear();
+        }
         queued.extend(*next..*next + count);
         *next += count;
         self.publish(name);
@@ -136,21 +138,23 @@ impl AcknowledgementModel {
 
     fn store(&mut self, is_kept: bool) {
         let writes = self.session.take_acknowledgement_writes(self.now_ms);
+        let writes = writes.unwrap_or_default();
         self.remove(writes.removals);
-        if let Some(revisions) = writes.revisions {
-            let stored = is_kept.then_some(revisions);
+        if let Some(revision) = writes.revision {
+            let stored = is_kept.then_some(revision);
             self.recorded = stored.unwrap_or(self.recorded);
-            let effects = self.session.on_revisions_written(stored, self.now_ms);
-            self.receive(effects);
+            self.session.on_revision_written(stored);
         }
     }
 
-    fn remove(&mut self, removals: Vec<(String, Vec<String>)>) {
-        for (name, uuids) in removals {
+    fn remove(&mut self, removals: Vec<(String, String)>) {
+        for (name, uuid) in removals {
             let queued = &mut self.tasks.get_mut(&name).unwrap().1;
-            let stored = Vec::from_iter(queued.iter().map(|number| format!("{name}:{number}")));
-            if stored.starts_with(&uuids) {
-                queued.drain(..uuids.len());
+            if queued
+                .first()
+                .is_some_and(|number| uuid == format!("{name}:{number}"))
+            {
+                queued.remove(0);
                 self.removal_count += 1;
                 self.publish(&name);
             }
@@ -158,11 +162,11 @@ impl AcknowledgementModel {
     }
 
     /// Lets the framework acknowledge everything in order, and checks that it has got every update.
-    fn finish(&mut self, are_revisions_kept: bool, round_ms: u64) {
+    fn finish(&mut self, is_revision_kept: bool, round_ms: u64) {
         for _ in 0..100 {
             while self.deliver() {}
             (0..self.received.len()).for_each(|_| self.acknowledge(0));
-            self.store(are_revisions_kept);
+            self.store(is_revision_kept);
             self.now_ms += round_ms;
         }
         for (name, (revision, queued, next)) in &self.tasks {
@@ -171,7 +175,7 @@ impl AcknowledgementModel {
                 next - 1,
                 "{name}"
             );
-            assert_eq!(self.recorded.count(*revision, queued.len()), queued.len());
+            assert!(queued.len() <= usize::from(*revision <= self.recorded));
         }
     }
 }
@@ -179,8 +183,8 @@ impl AcknowledgementModel {
 #[test]
 fn acknowledgements_in_order_rewrite_no_task() {
     let mut model = AcknowledgementModel::new();
-    for (name, count) in [("a", 1), ("b", 2), ("c", 2)] {
-        model.report(name, count, count == 2);
+    for name in ["a", "b", "c"] {
+        model.report(name, 1, false);
     }
     model.finish(true, 50);
     model.report("a", 1, true);
@@ -199,10 +203,14 @@ fn an_ignored_update_delays_no_other_task() {
     model.store(true);
     model.deliver();
     assert_eq!(model.received[1], ("b".to_owned(), 2));
+    model.acknowledge(1);
+    model.now_ms += REORDER_DELAY_MS;
+    model.store(true);
+    assert!(model.tasks["b"].1.is_empty());
 }
 
 #[test]
-fn updates_are_removed_from_their_tasks_if_an_older_release_drops_the_revisions() {
+fn updates_are_removed_from_their_tasks_if_an_older_release_drops_the_revision() {
     let mut model = AcknowledgementModel::new();
     model.report("a", 3, true);
     model.finish(false, 500);
@@ -236,6 +244,10 @@ fn no_update_is_lost_or_reordered_at_a_change_of_server() {
                 }
                 19 if seed.is_multiple_of(2) => {
                     model.has_crashed = true;
+                    // A server of 0.2.0 does not know the revision.
+                    if draw(2) == 0 {
+                        model.recorded = 0;
+                    }
                     model.subscribe();
                 }
                 _ => model.store(draw(5) > 0),
