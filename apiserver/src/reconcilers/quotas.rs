@@ -31,14 +31,19 @@ impl StoreReconciler for QuotaReconciler {
         "quotas"
     }
 
+    /// Returns a namespace, or `namespace/name` for a new quota, which has been charged to the others.
     fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
+        let parts = change.parts;
+        if change.is_new && (parts.group, parts.plural) == ("", QUOTAS) {
+            return Some(format!("{}/{}", parts.namespace?, parts.name).into());
+        }
         let counts = change.is_new
             || change.is_removed
             || matches!(
-                change.parts.plural,
+                parts.plural,
                 "tasks" | "services" | quota::CLAIMS | quota::VOLUMES | QUOTAS
             );
-        change.parts.namespace.filter(|_| counts).map(Cow::from)
+        parts.namespace.filter(|_| counts).map(Cow::from)
     }
 
     fn all_keys(&self, view: &StoreView) -> Vec<String> {
@@ -49,12 +54,12 @@ impl StoreReconciler for QuotaReconciler {
             .collect()
     }
 
-    fn reconcile<'a>(
-        &'a self,
-        engine: &'a dyn LeaderApi,
-        namespace: &'a str,
-    ) -> ReconcileFuture<'a> {
-        self.recount(engine, namespace).boxed()
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, key: &'a str) -> ReconcileFuture<'a> {
+        let (namespace, only) = match key.split_once('/') {
+            Some((namespace, name)) => (namespace, Some(name)),
+            None => (key, None),
+        };
+        self.recount(engine, namespace, only).boxed()
     }
 
     fn interval(&self) -> Duration {
@@ -67,7 +72,12 @@ impl QuotaReconciler {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn recount(&self, engine: &dyn LeaderApi, namespace: &str) -> Result<(), StatusError> {
+    async fn recount(
+        &self,
+        engine: &dyn LeaderApi,
+        namespace: &str,
+        only: Option<&str>,
+    ) -> Result<(), StatusError> {
         if !quota::has_quota(&engine.local_view(), namespace) {
             self.caches().remove(namespace);
             return Ok(());
@@ -77,7 +87,7 @@ impl QuotaReconciler {
         let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
             let mut caches = self.caches();
             let cache = caches.entry(namespace.to_owned()).or_default();
-            quota::recount(staged, namespace, cache);
+            quota::recount(staged, namespace, only, cache);
             Ok(Vec::new())
         };
         engine

@@ -10,6 +10,8 @@ pub(crate) mod reservations;
 
 pub(crate) mod scopes;
 
+mod usage_by_key;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -23,6 +25,7 @@ use objects::{keys, metadata, object, partial, partial_structs};
 use scopes::QuotaScopes;
 use serde_json::{Map, Value, json};
 use store::{KvItem, StoreView};
+use usage_by_key::UsageByKey;
 
 use super::limits::Amounts;
 use crate::staged_txn::StagedTxn;
@@ -117,9 +120,14 @@ pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result
         return Ok(());
     }
     let prefix = keys::object("", QUOTAS, Some(change.namespace), "");
+    // Any other object counts only towards an entry that names its resource.
+    let may_count = |item: &KvItem| {
+        can_grow || String::from_utf8_lossy(object::stored_json(item)).contains(change.plural)
+    };
     let quotas: Vec<(Bytes, Value)> = staged
         .list(&prefix)
         .into_iter()
+        .filter(may_count)
         .map(|item| (item.key.clone(), object::decode(&item)))
         .collect();
     if quotas.is_empty() {
@@ -259,9 +267,6 @@ pub struct QuotaUsageCache {
     volumes: UsageByKey<ClaimQuotaUsage>,
 }
 
-/// The usage of each object, with the revision at which it was read.
-type UsageByKey<T> = BTreeMap<Bytes, (u64, T)>;
-
 /// The status of a quota for the objects in a view.
 #[must_use]
 pub(crate) fn status(
@@ -278,18 +283,18 @@ pub(crate) fn status(
         .collect();
     if measures.iter().any(|(_, measure)| measure.is_of_tasks()) {
         let prefix = keys::object(GROUP, "tasks", Some(namespace), "");
-        refresh(&mut cache.tasks, view, &prefix, |item| {
-            stored_usage(view, item)
-        });
+        cache
+            .tasks
+            .refresh(view, &prefix, |item| stored_usage(view, item));
     }
     if measures.iter().any(|(_, measure)| measure.is_of_claims()) {
         let prefix = keys::object("", CLAIMS, Some(namespace), "");
         let read = |item: &KvItem| ClaimQuotaUsage::from_claim(&object::decode(item));
-        refresh(&mut cache.claims, view, &prefix, read);
+        cache.claims.refresh(view, &prefix, read);
         if counts_volumes(namespace) {
             let prefix = keys::object(GROUP, VOLUMES, Some(namespace), "");
             let read = |item: &KvItem| ClaimQuotaUsage::from_volume(&object::decode(item));
-            refresh(&mut cache.volumes, view, &prefix, read);
+            cache.volumes.refresh(view, &prefix, read);
         }
     }
     let (scopes, mut used) = (QuotaScopes::of(&spec), Map::new());
@@ -303,18 +308,15 @@ pub(crate) fn status(
             }
             QuotaMeasure::ClaimsOfClass(_) | QuotaMeasure::Storage(_) => {
                 let claims = cache.claims.values().chain(cache.volumes.values());
-                sum(claims.map(|(_, usage)| measure.usage_of_claim(usage)))
+                sum(claims.map(|usage| measure.usage_of_claim(usage)))
             }
             QuotaMeasure::Tasks
             | QuotaMeasure::Pods
             | QuotaMeasure::Requests(_)
             | QuotaMeasure::Limits(_)
             | QuotaMeasure::Unsupported => {
-                let tasks = cache
-                    .tasks
-                    .values()
-                    .filter(|(_, usage)| scopes.cover(usage));
-                sum(tasks.map(|(_, usage)| measure.usage_of(GROUP, "tasks", Some(usage))))
+                let tasks = cache.tasks.values().filter(|usage| scopes.cover(usage));
+                sum(tasks.map(|usage| measure.usage_of(GROUP, "tasks", Some(usage))))
             }
         };
         used.insert(name.clone(), measure.format(name, amount).into());
@@ -333,22 +335,6 @@ fn sum(amounts: impl Iterator<Item = Milli>) -> Milli {
     })
 }
 
-fn refresh<T>(
-    cached: &mut UsageByKey<T>,
-    view: &StoreView,
-    prefix: &[u8],
-    read: impl Fn(&KvItem) -> T,
-) {
-    let mut before = std::mem::take(cached);
-    for item in view.prefix(prefix) {
-        let known = before
-            .remove(&item.key)
-            .filter(|known| known.0 == item.mod_revision);
-        let known = known.unwrap_or_else(|| (item.mod_revision, read(&item)));
-        cached.insert(item.key, known);
-    }
-}
-
 fn stored_usage(view: &StoreView, item: &KvItem) -> TaskQuotaUsage {
     let task = object::decode(item);
     let mut usage = TaskQuotaUsage::from_task(&task);
@@ -362,11 +348,23 @@ fn stored_usage(view: &StoreView, item: &KvItem) -> TaskQuotaUsage {
     usage
 }
 
-/// Recounts the quotas of a namespace. Every charged creation modifies its quota, so if the quota
+/// Recounts the quotas of a namespace, or `only` one of them. Every charged creation modifies its quota, so if the quota
 /// is unchanged since the view was taken, the count has missed no creation.
-pub fn recount(staged: &mut StagedTxn, namespace: &str, cache: &mut QuotaUsageCache) {
-    let prefix = keys::object("", QUOTAS, Some(namespace), "");
-    let found: Vec<Bytes> = staged.view().keys(&prefix).map(|(key, _)| key).collect();
+pub fn recount(
+    staged: &mut StagedTxn,
+    namespace: &str,
+    only: Option<&str>,
+    cache: &mut QuotaUsageCache,
+) {
+    let key_of = |name| keys::object("", QUOTAS, Some(namespace), name);
+    let found = match only {
+        Some(name) => vec![key_of(name)],
+        None => staged
+            .view()
+            .keys(&key_of(""))
+            .map(|(key, _)| key)
+            .collect(),
+    };
     for key in found {
         let Some(quota) = staged.read(&key) else {
             continue;
