@@ -25,10 +25,13 @@ mod agent_fit;
 
 mod obstacle;
 
+mod pass_scope;
+
 use std::sync::Arc;
 
 use manifests::kinds::ReservationStatus;
 
+use self::pass_scope::PassScope;
 use super::pending_evictions::{PendingEvictions, restarts_elsewhere};
 use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue};
 use crate::budgets::DisruptionBudgets;
@@ -58,6 +61,7 @@ const ADVANCE_DELAY_MS: u64 = 500;
 #[derive(Debug, Default)]
 pub(super) struct ReservationReconciler {
     work_queue: WorkQueue<()>,
+    scope: PassScope,
     /// The current time in whole seconds, and the number of reconcile passes in that second.
     passes: (u64, usize),
     /// The ledger's stamp at the last reconcile pass. While the stamp is unchanged, no capacity has
@@ -100,6 +104,9 @@ impl Reconciler for ReservationReconciler {
             || self.has_advance && matches!(change, CacheChange::AgentGroup(_))
         {
             self.work_queue.mark(());
+            self.scope.observe(change);
+        } else if matches!(change, CacheChange::Pool(_)) {
+            self.scope = PassScope::All;
         }
     }
 
@@ -125,6 +132,9 @@ impl Reconciler for ReservationReconciler {
         // Clear an expired timer. The next pass sets it again, but that pass may first have to wait
         // for the response to a write.
         let due = self.next_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
+        if due || self.has_advance {
+            self.scope = PassScope::All;
+        }
         if due || waiting && resume_ms.is_none() {
             self.work_queue.mark(());
         }
@@ -136,7 +146,10 @@ impl Reconciler for ReservationReconciler {
                 .filter_map(|reservation| expiry::next_ms(reservation, now_ms))
                 .min();
             self.forget_assumed(cache, cluster.ledger);
-            let changed = reconcile_all(&cluster, &mut result, now_ms);
+            let changed = reconcile_all(&cluster, &self.scope, &mut result, now_ms);
+            if result.writes.is_empty() {
+                self.scope.clear();
+            }
             result
                 .writes
                 .iter()
@@ -303,15 +316,17 @@ impl ReservationReconciler {
 /// agents change, if any, with its new status.
 fn reconcile_all<'a>(
     cluster: &ReconcileContext<'a>,
+    scope: &PassScope,
     result: &mut ReconcileResult,
     now_ms: u64,
 ) -> Option<(&'a Arc<CachedReservation>, ReservationStatus)> {
-    let cache = cluster.cache;
+    let reservations = cluster.cache.reservations.iter();
+    let mut all = Vec::from_iter(reservations.filter(|it| scope.includes(it)));
     // If several reservations together exceed a limit, shrink only the one that changed last.
     // Terminating reservations are candidates too, because a finalizer may delay their removal.
-    let excessive = cache
-        .reservations
+    let excessive = all
         .iter()
+        .copied()
         .filter(|reservation| choice::holds_too_much(cluster, reservation, now_ms));
     if let Some(reservation) = excessive.max_by_key(|reservation| reservation.meta.version) {
         let status = choice::compute_status(cluster, reservation, now_ms);
@@ -321,7 +336,7 @@ fn reconcile_all<'a>(
             return Some((reservation, status));
         }
     }
-    let mut all = Vec::from_iter(cache.reservations.iter().filter(|r| !r.meta.deleting));
+    all.retain(|it| !it.meta.deleting);
     // Of those with a start, the older gets its agents first.
     all.sort_by_key(|it| it.starts_ms.map(|_| it.meta.created_ms));
     for reservation in all {
