@@ -3,7 +3,7 @@
 
 mod adapters;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use client::Api;
@@ -15,7 +15,7 @@ use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
-use kube::api::{DynamicObject, ListParams};
+use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::core::GroupVersionKind;
 use manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
@@ -45,8 +45,33 @@ const CONCURRENCY: usize = 32;
 /// Attempts of one write. The next evaluation repeats what has failed.
 const RESPONSES_MAX: u32 = 3;
 
-/// The histories of one namespace's autoscalers, by uid.
-type ScaleHistories = BTreeMap<String, ScaleHistory>;
+/// What is remembered about the autoscalers of one namespace.
+#[derive(Default)]
+struct NamespaceAutoscalers {
+    /// By uid.
+    histories: BTreeMap<String, ScaleHistory>,
+    /// The Pods that they have selected, since all were last evaluated.
+    selected_pods: BTreeSet<String>,
+}
+
+/// The namespaces to evaluate, each with the names of its changed autoscalers, or `None` for all.
+type DueAutoscalers = BTreeMap<String, Option<BTreeSet<String>>>;
+
+/// Autoscalers, and the target of each with its address.
+#[derive(Default)]
+struct TargetedAutoscalers {
+    autoscalers: Vec<HorizontalPodAutoscaler>,
+    addresses: Vec<Option<TransactionTarget>>,
+    targets: Vec<Result<ScaleTarget, String>>,
+}
+
+impl TargetedAutoscalers {
+    fn pod_names(&self) -> impl Iterator<Item = &str> {
+        let targets = self.targets.iter().flatten();
+        let pods = targets.flat_map(|target| target.pods.iter().flatten());
+        pods.map(ApiObject::name)
+    }
+}
 
 #[derive(Deserialize)]
 struct PodMetricsList {
@@ -88,7 +113,7 @@ pub(super) async fn run(client: Client, epoch: u64) {
             };
             let due = lock().take_due(is_periodic);
             if is_periodic {
-                histories.retain(|namespace, _| due.contains(namespace));
+                histories.retain(|namespace, _| due.contains_key(namespace));
             }
             api.evaluate_all(due, &mut histories, &mut recorder).await;
         }
@@ -99,30 +124,31 @@ pub(super) async fn run(client: Client, epoch: u64) {
     }
 }
 
-/// The specs of the autoscalers that exist, and the namespaces in which one is new or has changed.
+/// The specs of the autoscalers that exist, and those that are new or have changed.
 #[derive(Default)]
 struct KnownAutoscalers {
     all: Reflector<HorizontalPodAutoscalerSpec>,
-    changed: BTreeSet<String>,
+    changed: DueAutoscalers,
 }
 
 impl KnownAutoscalers {
     fn observe(&mut self, update: &ListWatchUpdate<HorizontalPodAutoscaler>) {
         for (key, _) in self.all.apply(update, |new| Some(new.spec.clone())) {
             if self.all.records().contains_key(&key) {
-                self.changed.insert(key.0);
+                let names = self.changed.entry(key.0).or_default();
+                names.get_or_insert_default().insert(key.1);
             }
         }
     }
 
-    fn take_due(&mut self, is_periodic: bool) -> BTreeSet<String> {
+    fn take_due(&mut self, is_periodic: bool) -> DueAutoscalers {
         let changed = std::mem::take(&mut self.changed);
         match is_periodic {
             true => self
                 .all
                 .records()
                 .keys()
-                .map(|(namespace, _)| namespace.clone())
+                .map(|(namespace, _)| (namespace.clone(), None))
                 .collect(),
             false => changed,
         }
@@ -132,15 +158,15 @@ impl KnownAutoscalers {
 impl AutoscalerClient {
     async fn evaluate_all(
         &self,
-        namespaces: BTreeSet<String>,
-        histories: &mut BTreeMap<String, ScaleHistories>,
+        due: DueAutoscalers,
+        histories: &mut BTreeMap<String, NamespaceAutoscalers>,
         recorder: &mut WorkloadRecorder,
     ) {
         let mut evaluations = Vec::new();
-        for namespace in namespaces {
+        for (namespace, changed) in due {
             let mut own = histories.remove(&namespace).unwrap_or_default();
             evaluations.push(async move {
-                let events = self.evaluate_namespace(&namespace, &mut own).await;
+                let events = self.evaluate_namespace(&namespace, changed, &mut own).await;
                 (namespace, own, events)
             });
         }
@@ -158,26 +184,28 @@ impl AutoscalerClient {
     async fn evaluate_namespace(
         &self,
         namespace: &str,
-        histories: &mut ScaleHistories,
+        changed: Option<BTreeSet<String>>,
+        known: &mut NamespaceAutoscalers,
     ) -> Vec<EventReport> {
         let metrics = self.read_metrics(namespace).await;
-        let api: Api<HorizontalPodAutoscaler> = Api::namespaced(self.client.clone(), namespace);
-        let Ok(autoscalers) = api.list(&ListParams::default()).await else {
+        let Ok(due) = Box::pin(self.read_due(namespace, changed, known)).await else {
             return Vec::new();
         };
-        let autoscalers = autoscalers.items;
-        let uids: BTreeSet<&str> = autoscalers.iter().map(ApiObject::uid).collect();
-        histories.retain(|uid, _| uids.contains(uid.as_str()));
-        let (mut addresses, mut targets) = (Vec::new(), Vec::new());
-        for autoscaler in &autoscalers {
-            let found = Box::pin(self.read_target(autoscaler)).await;
-            addresses.push(found.as_ref().ok().map(|(address, _)| address.clone()));
-            targets.push(found.map(|(_, target)| target));
-        }
+        known
+            .selected_pods
+            .extend(due.pod_names().map(str::to_owned));
+        let TargetedAutoscalers {
+            autoscalers,
+            addresses,
+            mut targets,
+        } = due;
         crate::autoscaler::reject_shared_pods(&autoscalers, &mut targets);
         let mut events = Vec::new();
         for ((autoscaler, target), address) in autoscalers.iter().zip(targets).zip(addresses) {
-            let history = histories.entry(autoscaler.uid().to_owned()).or_default();
+            let history = known
+                .histories
+                .entry(autoscaler.uid().to_owned())
+                .or_default();
             let mut decision = ScaleDecision::new(autoscaler, &target, &metrics, history, now());
             if let Some((replicas, target)) = decision.new_replicas().zip(address) {
                 let scale = TransactionOperation {
@@ -199,6 +227,48 @@ impl AutoscalerClient {
         events
     }
 
+    /// Reads the changed autoscalers, or all if another one may select the same Pods.
+    async fn read_due(
+        &self,
+        namespace: &str,
+        changed: Option<BTreeSet<String>>,
+        known: &mut NamespaceAutoscalers,
+    ) -> kube::Result<TargetedAutoscalers> {
+        let api: Api<HorizontalPodAutoscaler> = Api::namespaced(self.client.clone(), namespace);
+        // A new leader does not know yet what the others select.
+        if let Some(names) = changed.filter(|_| !known.histories.is_empty()) {
+            let mut autoscalers = Vec::new();
+            for name in names {
+                autoscalers.extend(api.get_opt(&name).await?);
+            }
+            let found = self.read_targets(autoscalers).await;
+            if !found
+                .pod_names()
+                .any(|pod| known.selected_pods.contains(pod))
+            {
+                return Ok(found);
+            }
+        }
+        let autoscalers = api.list(&ListParams::default()).await?.items;
+        let uids: BTreeSet<&str> = autoscalers.iter().map(ApiObject::uid).collect();
+        known.histories.retain(|uid, _| uids.contains(uid.as_str()));
+        known.selected_pods.clear();
+        Ok(self.read_targets(autoscalers).await)
+    }
+
+    async fn read_targets(&self, autoscalers: Vec<HorizontalPodAutoscaler>) -> TargetedAutoscalers {
+        let mut all = TargetedAutoscalers::default();
+        let mut resources = HashMap::new();
+        for autoscaler in autoscalers {
+            let found = Box::pin(self.read_target(&autoscaler, &mut resources)).await;
+            all.addresses
+                .push(found.as_ref().ok().map(|(address, _)| address.clone()));
+            all.targets.push(found.map(|(_, target)| target));
+            all.autoscalers.push(autoscaler);
+        }
+        all
+    }
+
     async fn read_metrics(&self, namespace: &str) -> Result<Vec<PodMetrics>, String> {
         let path = format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods");
         let request = http::Request::get(path).body(Vec::new());
@@ -209,9 +279,11 @@ impl AutoscalerClient {
         Ok(list.map_err(describe)?.items)
     }
 
+    /// `resources` caches the discovery of kinds.
     async fn read_target(
         &self,
         autoscaler: &HorizontalPodAutoscaler,
+        resources: &mut HashMap<GroupVersionKind, ApiResource>,
     ) -> Result<(TransactionTarget, ScaleTarget), String> {
         let (reference, namespace) = (&autoscaler.spec.scale_target_ref, autoscaler.namespace());
         let api_version = reference.api_version.as_deref().unwrap_or("v1");
@@ -224,14 +296,17 @@ impl AutoscalerClient {
             }
         }
         let kind = GroupVersionKind::gvk(group, version, &reference.kind);
-        let discovered = kube::discovery::pinned_kind(&self.client, &kind).await;
-        let (resource, _) = discovered.map_err(describe)?;
+        if !resources.contains_key(&kind) {
+            let discovered = kube::discovery::pinned_kind(&self.client, &kind).await;
+            resources.insert(kind.clone(), discovered.map_err(describe)?.0);
+        }
+        let resource = &resources[&kind];
         let api =
-            kube::Api::<DynamicObject>::namespaced_with(self.client.clone(), namespace, &resource);
+            kube::Api::<DynamicObject>::namespaced_with(self.client.clone(), namespace, resource);
         let scale: Scale = api.get_scale(&reference.name).await.map_err(describe)?;
         let address = TransactionTarget {
             api_version: api_version.to_owned(),
-            resource: resource.plural,
+            resource: resource.plural.clone(),
             namespace: Some(namespace.to_owned()),
             name: reference.name.clone(),
         };
