@@ -1,7 +1,7 @@
 //! `TaskShape`: the parts of a task that placement depends on. Equivalent tasks share one instance.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use k8s_openapi::api::core::v1::{
     Affinity, NodeSelectorTerm, PodAffinityTerm, Toleration, TopologySpreadConstraint,
@@ -201,13 +201,19 @@ impl TaskShape {
     }
 }
 
-/// Interns the shapes of all tasks.
+/// How many sets of labels are remembered. The tasks of one template arrive close together.
+const RECENT_LABELS_MAX: usize = 256;
+
+/// Interns the shapes and the labels of all tasks.
 #[derive(Debug, Default)]
 pub struct ShapeInterner {
     interned: BTreeMap<String, Arc<TaskShape>>,
     /// How many shapes were in use when the others were last dropped.
     used: usize,
     last_id: u64,
+    /// The shape that was interned last. Comparing with it is much cheaper than a lookup.
+    last: Weak<TaskShape>,
+    recent_labels: BTreeSet<Arc<BTreeMap<String, String>>>,
     /// Label keys that appear in the anti-affinity selector of some task.
     anti_affinity_keys: BTreeSet<String>,
 }
@@ -249,6 +255,25 @@ impl ShapeInterner {
 
     /// Returns the shared instance that is equal to `shape`.
     pub(crate) fn intern(&mut self, shape: &TaskShape) -> Arc<TaskShape> {
+        let last = self.last.upgrade().filter(|last| last.is_equivalent(shape));
+        let shared = last.unwrap_or_else(|| self.find_or_insert(shape));
+        self.last = Arc::downgrade(&shared);
+        shared
+    }
+
+    /// Replaces the labels with the equal ones of a recent task.
+    pub(super) fn share_labels(&mut self, labels: &mut Arc<BTreeMap<String, String>>) {
+        if let Some(known) = self.recent_labels.get(&**labels) {
+            *labels = Arc::clone(known);
+            return;
+        }
+        if self.recent_labels.len() == RECENT_LABELS_MAX {
+            self.recent_labels.clear();
+        }
+        self.recent_labels.insert(Arc::clone(labels));
+    }
+
+    fn find_or_insert(&mut self, shape: &TaskShape) -> Arc<TaskShape> {
         let TaskShape {
             resources,
             ports,

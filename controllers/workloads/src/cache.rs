@@ -21,7 +21,7 @@ use manifests::kinds::recovery::RecoveryState;
 use manifests::kinds::{Agent, AgentGroup, Framework, ResourcePool};
 use serde::de::DeserializeOwned;
 
-use crate::cached_pod::{CachedPod as Pod, SharedPodSpecs};
+use crate::cached_pod::{CachedPod as Pod, SharedPodParts};
 use crate::endpoint_task::EndpointTask;
 use crate::kind_store::{KindStore, ObjectVersions};
 use crate::object::{ApiObject, NamespacedName};
@@ -34,23 +34,23 @@ pub struct WatchedKind {
     /// Returns the URL path of its objects in all namespaces.
     pub path: fn() -> String,
     /// Decodes one object from JSON.
-    pub decode: fn(&str, &mut SharedPodSpecs) -> serde_json::Result<CachedObject>,
+    pub decode: fn(&str, &mut SharedPodParts) -> serde_json::Result<CachedObject>,
 }
 
 /// How the cache decodes a kind.
 trait FromWatchText: Sized {
-    fn decode(json: &str, specs: &mut SharedPodSpecs) -> serde_json::Result<Self>;
+    fn decode(json: &str, parts: &mut SharedPodParts) -> serde_json::Result<Self>;
 }
 
 impl<K: DeserializeOwned> FromWatchText for K {
-    fn decode(json: &str, _: &mut SharedPodSpecs) -> serde_json::Result<Self> {
+    fn decode(json: &str, _: &mut SharedPodParts) -> serde_json::Result<Self> {
         codec::from_str(json)
     }
 }
 
 impl FromWatchText for Pod {
-    fn decode(json: &str, specs: &mut SharedPodSpecs) -> serde_json::Result<Self> {
-        Self::decode(json, specs)
+    fn decode(json: &str, parts: &mut SharedPodParts) -> serde_json::Result<Self> {
+        Self::decode(json, parts)
     }
 }
 
@@ -77,8 +77,8 @@ macro_rules! watched_kinds {
         pub const WATCHED_KINDS: &[WatchedKind] = &[$(WatchedKind {
             plural: $plural,
             path: || $kind::url_path(&(), None),
-            decode: |json, specs| {
-                let mut object = <$kind as FromWatchText>::decode(json, specs)?;
+            decode: |json, parts| {
+                let mut object = <$kind as FromWatchText>::decode(json, parts)?;
                 keep_address_managers(object.meta_mut());
                 Ok(CachedObject::new(TypedObject::$kind(Arc::new(object)), json))
             },

@@ -1,4 +1,4 @@
-//! `CachedPod`: a Pod in the cache. The Pods of one template share one decoded spec.
+//! `CachedPod`: a Pod in the cache. The Pods of one template share their decoded spec and labels.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,13 +11,20 @@ use kube::core::ObjectMeta;
 use manifests::codec::{self, JsonFields};
 use serde::de::Error as _;
 
-/// The size of the texts at which [`SharedPodSpecs`] starts again. It is that of about a thousand templates.
-const TEXT_BYTES_MAX: usize = 2 << 20;
+use crate::object::ApiObject;
+
+/// The size of the texts at which [`DecodedTexts`] starts again. It is that of a few hundred templates.
+const TEXT_BYTES_MAX: usize = 512 << 10;
+
+/// Even a short text takes this much once it is decoded.
+const ENTRY_BYTES_MIN: usize = 1 << 10;
 
 /// A Pod without the large parts that no controller reads. It may be patched, but never written back.
 #[derive(Clone, Debug, Default)]
 pub struct CachedPod {
+    /// It lacks the labels.
     pub(crate) metadata: ObjectMeta,
+    labels: Arc<BTreeMap<String, String>>,
     /// It lacks `nodeName` and `hostname`.
     pub(crate) spec: Option<Arc<PodSpec>>,
     pub(crate) node_name: Option<String>,
@@ -25,26 +32,36 @@ pub struct CachedPod {
     pub(crate) status: Option<PodStatus>,
 }
 
-/// The specs that have been decoded lately, by their text.
+/// The parts that the Pods of one template share.
 #[derive(Debug, Default)]
-pub struct SharedPodSpecs {
-    by_text: BTreeMap<String, Arc<PodSpec>>,
+pub struct SharedPodParts {
+    specs: DecodedTexts<PodSpec>,
+    labels: DecodedTexts<BTreeMap<String, String>>,
+}
+
+/// The values that have been decoded lately, by their text.
+#[derive(Debug, Default)]
+struct DecodedTexts<T> {
+    by_text: BTreeMap<String, Arc<T>>,
     text_bytes: usize,
 }
 
-impl SharedPodSpecs {
-    fn decode(&mut self, text: String) -> serde_json::Result<Arc<PodSpec>> {
-        if let Some(known) = self.by_text.get(&text) {
+impl<T: Default> DecodedTexts<T> {
+    fn get(
+        &mut self,
+        text: &str,
+        decode: impl FnOnce() -> serde_json::Result<T>,
+    ) -> serde_json::Result<Arc<T>> {
+        if let Some(known) = self.by_text.get(text) {
             return Ok(Arc::clone(known));
         }
-        let spec = Arc::new(trimmed(codec::from_str(&text)?));
+        let value = Arc::new(decode()?);
         if self.text_bytes > TEXT_BYTES_MAX {
             *self = Self::default();
         }
-        // A decoded spec takes about twice as much as this.
-        self.text_bytes += text.capacity();
-        self.by_text.insert(text, Arc::clone(&spec));
-        Ok(spec)
+        self.text_bytes += text.len().max(ENTRY_BYTES_MIN);
+        self.by_text.insert(text.to_owned(), Arc::clone(&value));
+        Ok(value)
     }
 }
 
@@ -64,12 +81,12 @@ fn trimmed(mut spec: PodSpec) -> PodSpec {
 }
 
 impl CachedPod {
-    pub(crate) fn decode(json: &str, specs: &mut SharedPodSpecs) -> serde_json::Result<Self> {
+    pub(crate) fn decode(json: &str, parts: &mut SharedPodParts) -> serde_json::Result<Self> {
         let mut pod = Self::default();
         for (name, text) in split(json)? {
             match name {
-                "metadata" => pod.metadata = codec::from_str(text)?,
-                "spec" => pod.decode_spec(text, specs)?,
+                "metadata" => pod.decode_metadata(text, parts)?,
+                "spec" => pod.decode_spec(text, parts)?,
                 "status" => pod.status = Some(codec::from_str(text)?),
                 _ => {}
             }
@@ -87,7 +104,25 @@ impl CachedPod {
         Ok(pod)
     }
 
-    fn decode_spec(&mut self, json: &str, specs: &mut SharedPodSpecs) -> serde_json::Result<()> {
+    fn decode_metadata(
+        &mut self,
+        json: &str,
+        parts: &mut SharedPodParts,
+    ) -> serde_json::Result<()> {
+        let mut own = Vec::new();
+        for (name, text) in split(json)? {
+            match name {
+                "labels" if text != "null" => {
+                    self.labels = parts.labels.get(text, || codec::from_str(text))?
+                }
+                _ => own.push((name, text)),
+            }
+        }
+        self.metadata = codec::from_str(&codec::join_fields(own))?;
+        Ok(())
+    }
+
+    fn decode_spec(&mut self, json: &str, parts: &mut SharedPodParts) -> serde_json::Result<()> {
         let mut shared = Vec::new();
         for (name, text) in split(json)? {
             match name {
@@ -96,7 +131,12 @@ impl CachedPod {
                 _ => shared.push((name, text)),
             }
         }
-        self.spec = Some(specs.decode(codec::join_fields(shared))?);
+        let text = codec::join_fields(shared);
+        self.spec = Some(
+            parts
+                .specs
+                .get(&text, || codec::from_str(&text).map(trimmed))?,
+        );
         Ok(())
     }
 }
@@ -107,6 +147,7 @@ impl From<Pod> for CachedPod {
             node_name: pod.spec.as_mut().and_then(|it| it.node_name.take()),
             hostname: pod.spec.as_mut().and_then(|it| it.hostname.take()),
             spec: pod.spec.map(trimmed).map(Arc::new),
+            labels: pod.metadata.labels.take().unwrap_or_default().into(),
             metadata: pod.metadata,
             status: pod.status,
         }
@@ -115,7 +156,15 @@ impl From<Pod> for CachedPod {
 
 fn split(json: &str) -> serde_json::Result<Vec<(&str, &str)>> {
     let fields = JsonFields::of(json).into_vec();
-    fields.ok_or_else(|| serde_json::Error::custom("a Pod and its spec must be objects"))
+    fields.ok_or_else(|| {
+        serde_json::Error::custom("a Pod, its metadata and its spec must be objects")
+    })
+}
+
+impl ApiObject for CachedPod {
+    fn labels(&self) -> &BTreeMap<String, String> {
+        &self.labels
+    }
 }
 
 impl Resource for CachedPod {
@@ -154,8 +203,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn pods_share_equal_labels() {
+        let mut parts = SharedPodParts::default();
+        let [first, second, other] = ["x", "x", "y"].map(|app| {
+            let pod = json!({ "metadata": { "name": "p", "labels": { "app": app } } });
+            CachedPod::decode(&pod.to_string(), &mut parts).unwrap()
+        });
+        assert!(Arc::ptr_eq(&first.labels, &second.labels));
+        assert_eq!((other.name(), other.label("app")), ("p", Some("y")));
+    }
+
+    #[test]
     fn pods_share_a_spec_only_if_it_differs_in_node_and_hostname() {
-        let mut specs = SharedPodSpecs::default();
+        let mut specs = SharedPodParts::default();
         let mut decode = |host: &str, subdomain: &str| {
             let spec = json!({ "nodeName": host, "hostname": host, "subdomain": subdomain });
             CachedPod::decode(&json!({ "spec": spec }).to_string(), &mut specs).unwrap()

@@ -36,13 +36,13 @@ impl<K> ObjectVersions<K> {
     }
 }
 
-type ByName<K> = BTreeMap<String, Arc<K>>;
+type ByName<K> = BTreeMap<Arc<str>, Arc<K>>;
 
 /// The objects of one kind. Every query returns them in the order of their names.
 #[derive(Debug)]
 pub(crate) struct KindStore<K> {
     namespaces: BTreeMap<String, ByName<K>>,
-    index: RelationIndex<String, Arc<K>>,
+    index: RelationIndex<Arc<str>, Arc<K>>,
     /// During a list, the cached objects that it has not contained yet.
     unlisted: BTreeSet<NamespacedName>,
 }
@@ -59,7 +59,11 @@ impl<K> Default for KindStore<K> {
 
 impl<K: ApiObject> KindStore<K> {
     pub(crate) fn get(&self, key: &NamespacedName) -> Option<&K> {
-        Some(self.namespaces.get(&key.namespace)?.get(&key.name)?)
+        Some(
+            self.namespaces
+                .get(&key.namespace)?
+                .get(key.name.as_str())?,
+        )
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &K> {
@@ -122,9 +126,10 @@ impl<K: ApiObject> KindStore<K> {
         let key = object.key();
         let mut changes: Vec<_> = self.remove(&key).into_iter().collect();
         let old = changes.pop_if(|removal| removal.latest().uid() == object.uid());
-        self.index.insert(terms(&*object), &key.name, &object);
+        let name = Arc::from(key.name);
+        self.index.insert(terms(&*object), &name, &object);
         let namespace = self.namespaces.entry(key.namespace).or_default();
-        namespace.insert(key.name, Arc::clone(&object));
+        namespace.insert(name, Arc::clone(&object));
         changes.push(ObjectVersions {
             old: old.and_then(|removal| removal.old),
             new: Some(object),
@@ -135,11 +140,11 @@ impl<K: ApiObject> KindStore<K> {
     pub(crate) fn remove(&mut self, key: &NamespacedName) -> Option<ObjectVersions<K>> {
         self.unlisted.remove(key);
         let namespace = self.namespaces.get_mut(&key.namespace)?;
-        let old = namespace.remove(&key.name)?;
+        let (name, old) = namespace.remove_entry(key.name.as_str())?;
         if namespace.is_empty() {
             self.namespaces.remove(&key.namespace);
         }
-        self.index.remove(&terms(&*old), &key.name);
+        self.index.remove(&terms(&*old), &name);
         Some(ObjectVersions {
             old: Some(old),
             new: None,

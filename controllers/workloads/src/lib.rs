@@ -85,6 +85,6 @@ mod fixture;
 
 pub use autoscaler::{PodMetrics, ScaleDecision, ScaleHistory, ScaleTarget};
 pub use cache::{CachedObject, WATCHED_KINDS, WatchedKind};
-pub use cached_pod::{CachedPod, SharedPodSpecs};
+pub use cached_pod::{CachedPod, SharedPodParts};
 pub use core::{WorkloadCore, WorkloadStep};
 pub use edge::{WorkloadsError, run};

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource;
 use manifests::bundle::TransactionTarget;
+use serde::de::DeserializeOwned;
 
 static NO_LABELS: BTreeMap<String, String> = BTreeMap::new();
 
@@ -103,7 +104,8 @@ pub(crate) trait ApiObject: Resource<DynamicType = ()> + Debug + Sized {
     }
 }
 
-impl<K: Resource<DynamicType = ()> + Debug> ApiObject for K {}
+/// A kind that serde decodes has its whole metadata.
+impl<K: Resource<DynamicType = ()> + Debug + DeserializeOwned> ApiObject for K {}
 
 /// Returns a resourceVersion as the store's revision.
 pub(crate) fn parse_revision(version: Option<&str>) -> u64 {

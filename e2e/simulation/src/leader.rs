@@ -11,7 +11,7 @@ use controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
 use manifests::bundle::{Transaction, TransactionGuard};
 use manifests::wire::HeartbeatAges;
 use serde_json::Value;
-use workloads::{SharedPodSpecs, WATCHED_KINDS, WorkloadCore};
+use workloads::{SharedPodParts, WATCHED_KINDS, WorkloadCore};
 
 use crate::server::{SimulatedServer, StoredObject};
 use crate::transport::{
@@ -51,7 +51,7 @@ pub(crate) struct LeaderControllers {
     clock: ClockOffset,
     controllers: ControllerCore,
     workloads: WorkloadCore,
-    pod_specs: SharedPodSpecs,
+    pod_parts: SharedPodParts,
     /// The lower ids are those of the core that a restart has replaced.
     first_workload_id: u64,
     /// When the allocator's core, and that of the workloads, must take a step.
@@ -89,7 +89,7 @@ impl LeaderControllers {
             clock,
             controllers,
             workloads: start_workloads(epoch, network),
-            pod_specs: SharedPodSpecs::default(),
+            pod_parts: SharedPodParts::default(),
             first_workload_id: 0,
             wake_ms: [None; 2],
             next_poll_ms: network.now_ms,
@@ -125,7 +125,7 @@ impl LeaderControllers {
         if let ApiClient::Workloads(_) = client {
             let kind = WATCHED_KINDS.iter().find(|kind| kind.plural == plural);
             let mut decode = |it: &StoredObject| {
-                (kind.expect(VALID).decode)(&it.json, &mut self.pod_specs).expect(VALID)
+                (kind.expect(VALID).decode)(&it.json, &mut self.pod_parts).expect(VALID)
             };
             let update = match update {
                 ListWatchUpdate::Reset => ListWatchUpdate::Reset,

@@ -274,6 +274,7 @@ impl Cacheable for CachedTask {
         if let Some(shape) = Arc::get_mut(&mut self.shape) {
             shapes.attach_labels(shape, &self.key.namespace, &self.labels);
         }
+        shapes.share_labels(&mut self.labels);
         let same = known.filter(|known| known.shape.is_equivalent(&self.shape));
         self.shape = same.map_or_else(
             || shapes.intern(&self.shape),

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::{CachedObject, WATCHED_KINDS, WatchedKind};
-use crate::cached_pod::SharedPodSpecs;
+use crate::cached_pod::SharedPodParts;
 use crate::core::WorkloadCore;
 
 /// Capacity of the loop's channel. When it is full, the watches wait.
@@ -108,14 +108,14 @@ fn is_deposed(status: &FailureStatus) -> bool {
 async fn watch(client: Client, kind: &'static WatchedKind, inbox: mpsc::Sender<LoopInput>) {
     let source = ObjectSource::new(&client, (kind.path)());
     let mut watcher = ListWatcher::new(source, Backoff::exponential(100, 5_000));
-    let mut specs = SharedPodSpecs::default();
+    let mut parts = SharedPodParts::default();
     loop {
         // The watcher has logged a failure, and the next call retries.
         let Ok(update) = watcher.next().await else {
             continue;
         };
         // An object that fails is skipped, so that it does not stop the others.
-        let Ok(update) = update.try_map(|json| decode(kind, &json, &mut specs)) else {
+        let Ok(update) = update.try_map(|json| decode(kind, &json, &mut parts)) else {
             continue;
         };
         let input = LoopInput::Watch(kind.plural, update);
@@ -128,11 +128,11 @@ async fn watch(client: Client, kind: &'static WatchedKind, inbox: mpsc::Sender<L
 fn decode(
     kind: &WatchedKind,
     json: &[u8],
-    specs: &mut SharedPodSpecs,
+    parts: &mut SharedPodParts,
 ) -> serde_json::Result<CachedObject> {
     let json = str::from_utf8(json).map_err(serde::de::Error::custom);
     let log = |error: &_| tracing::error!(kind.plural, %error, "cannot decode an object");
-    json.and_then(|json| (kind.decode)(json, specs))
+    json.and_then(|json| (kind.decode)(json, parts))
         .inspect_err(log)
 }
 

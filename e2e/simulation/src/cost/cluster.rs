@@ -18,7 +18,7 @@ use objects::user::{AGENTS, User};
 use objects::{keys, object};
 use serde::Serialize;
 use store::{KeyChange, KvItem};
-use workloads::{SharedPodSpecs, WATCHED_KINDS, WorkloadCore};
+use workloads::{SharedPodParts, WATCHED_KINDS, WorkloadCore};
 
 use super::agents::{AGENT_COUNT, ModelledAgents, SeenTask, agent_name};
 use super::framework::ModelledFramework;
@@ -48,7 +48,7 @@ pub(super) struct MeasuredCluster {
     reconcilers: MemoryReconcilers,
     controllers: ControllerCore,
     workloads: WorkloadCore,
-    pod_specs: SharedPodSpecs,
+    pod_parts: SharedPodParts,
     /// The changes that the watches have yet to deliver.
     changes: VecDeque<KeyChange>,
     request_count: u64,
@@ -76,7 +76,7 @@ impl MeasuredCluster {
                 offer_timeout_ms: 3_600_000,
             }),
             workloads: WorkloadCore::new(EPOCH, 1),
-            pod_specs: SharedPodSpecs::default(),
+            pod_parts: SharedPodParts::default(),
             changes: VecDeque::new(),
             request_count: 0,
             now_ms: START_MS,
@@ -266,7 +266,7 @@ impl MeasuredCluster {
         let kind = WATCHED_KINDS.iter().find(|kind| kind.plural == plural);
         let kind = kind.expect("the callers name a watched kind");
         let update = update.try_map(|json| {
-            (kind.decode)(str::from_utf8(&json).expect(VALID), &mut self.pod_specs)
+            (kind.decode)(str::from_utf8(&json).expect(VALID), &mut self.pod_parts)
         });
         self.workloads.on_watch(kind.plural, update.expect(VALID));
     }
