@@ -4,12 +4,12 @@
 //!
 //! It rejects nothing. If a step fails, the general path plans the write and reports the error.
 
-use manifests::kinds::GROUP;
+use manifests::kinds::{GROUP, TaskSpec};
 use objects::body::{BodyMediaType, ParsedBody};
 use objects::metadata;
 use objects::object::{FieldNames, ObjectText};
 use objects::params::FieldValidation;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::paired::pod::UNREAD_TASK_FIELDS;
 use super::{PlannedResult, fields, patch, validation};
@@ -63,12 +63,16 @@ pub(super) fn try_patch(
         return Some(PlannedResult::stored(write, 200, key, Vec::new()));
     }
     let mut new = patched(write, media, &old)?;
-    // Only the conditions depend on the whole spec, and a Pod's Task has none of those.
-    let omitted: &[&str] = match text.has_spec_field("pod") {
-        true => &UNREAD_TASK_FIELDS,
-        false => &[],
+    let pod_spec: Option<TaskSpec> = match text.has_spec_field("pod") {
+        true => Some(text.spec(&UNREAD_TASK_FIELDS).ok()?),
+        false => None,
     };
-    (new["kind"], new["spec"]) = ("Task".into(), text.spec(omitted).ok()?);
+    new["kind"] = "Task".into();
+    new["spec"] = match pod_spec.as_ref().filter(|spec| spec.mesos.is_none()) {
+        // Only conditions and Mesos updates depend on the rest, and a Pod's Task has neither.
+        Some(spec) => json!({"agent": spec.agent, "framework": spec.framework, "pod": {}}),
+        None => text.spec(&[]).ok()?,
+    };
     context.check_owner(staged, resource, &new).ok()?;
     let mut new = DraftObject::from(new);
     let change = ObjectChange {
@@ -86,10 +90,7 @@ pub(super) fn try_patch(
     let status = decode_status(&new)?;
     staged.put_encoded(&key, text.encode(&new, parsed));
     // The Pod follows when the plan is completed.
-    if text.has_spec_field("pod") {
-        let spec = text.spec(&UNREAD_TASK_FIELDS).ok();
-        staged.decoded_mut(&key).run = spec.map(|spec| Box::new((spec, status)));
-    }
+    staged.decoded_mut(&key).run = pod_spec.map(|spec| Box::new((spec, status)));
     Some(PlannedResult::stored(write, 200, key, Vec::new()))
 }
 

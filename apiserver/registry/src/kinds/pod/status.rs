@@ -324,11 +324,11 @@ impl ConditionWriter {
             (!has_network).then_some(("", None)),
         );
         let names = uninitialized(status, spec);
-        let message = format!("containers with incomplete status: [{}]", names.join(" "));
+        let message = || format!("containers with incomplete status: [{}]", names.join(" "));
         self.set(
             status,
             "Initialized",
-            (!names.is_empty()).then_some(("ContainersNotInitialized", Some(message))),
+            (!names.is_empty()).then(|| ("ContainersNotInitialized", Some(message()))),
         );
         let containers = unready(status, spec, run);
         let closed = spec
