@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::evaluation::conditions_match;
 use super::inputs::{Inputs, RequestData, params};
 use super::matching::AdmissionRequest;
-use super::policy::{self, AdmissionPolicy, BoundPolicy, PolicyMutation};
+use super::policy::{self, ActivePolicy, BoundPolicy, PolicyMutation};
 use super::versioned::{PatchApplier, VersionedObjects};
 use crate::staged_txn::StagedTxn;
 
@@ -43,7 +43,7 @@ impl From<StatusError> for MutationFailure {
 /// The mutating policies on their way through one request.
 pub(crate) struct PolicyMutator<'a> {
     /// The policies of the cluster.
-    pub policies: &'a [AdmissionPolicy],
+    pub policies: &'a [ActivePolicy],
     /// Used to find equivalent versions of a resource.
     pub registry: &'a ResourceRegistry,
     /// The request, whose object is replaced by the present one.
@@ -53,7 +53,7 @@ pub(crate) struct PolicyMutator<'a> {
 }
 
 /// The policies with `reinvocationPolicy: IfNeeded` that matched, each with the object as it left it.
-pub(crate) type ReinvokedPolicies<'a> = Vec<(&'a AdmissionPolicy, Value)>;
+pub(crate) type ReinvokedPolicies<'a> = Vec<(&'a ActivePolicy, Value)>;
 
 impl<'a> PolicyMutator<'a> {
     /// Applies every policy.
@@ -66,9 +66,9 @@ impl<'a> PolicyMutator<'a> {
         object: &mut Value,
     ) -> Result<ReinvokedPolicies<'a>, StatusError> {
         let mut again = Vec::new();
-        for policy in self.policies {
-            if self.apply_policy(staged, policy, object)? && policy.is_reinvoked {
-                again.push((policy, object.clone()));
+        for active in self.policies {
+            if self.apply_policy(staged, active, object)? && active.policy.is_reinvoked {
+                again.push((active, object.clone()));
             }
         }
         Ok(again)
@@ -96,17 +96,18 @@ impl<'a> PolicyMutator<'a> {
     fn apply_policy(
         &self,
         staged: &mut StagedTxn,
-        policy: &AdmissionPolicy,
+        active: &ActivePolicy,
         object: &mut Value,
     ) -> Result<bool, StatusError> {
         let request = AdmissionRequest {
             object: Some(object),
             ..self.request
         };
-        let found = policy::matching_bindings(staged, policy, self.registry, &request);
+        let found = policy::matching_bindings(staged, active, self.registry, &request);
         let Some((matched, bindings)) = found else {
             return Ok(false);
         };
+        let policy = &*active.policy;
         for binding in &bindings {
             let request = &self.request;
             let bound = BoundPolicy {

@@ -18,10 +18,17 @@ use super::matching::{AdmissionMatcher, AdmissionRequest};
 use super::snapshot::str_field;
 use crate::staged_txn::StagedTxn;
 
-/// A compiled policy with its bindings.
+/// A policy with its bindings, of which it has at least one.
+#[derive(Debug)]
+pub struct ActivePolicy {
+    pub(crate) policy: Arc<AdmissionPolicy>,
+    pub(super) bindings: Vec<Arc<PolicyBinding>>,
+}
+
+/// A compiled policy.
 #[derive(Debug)]
 pub struct AdmissionPolicy {
-    name: String,
+    pub(super) name: String,
     /// Selects the requests that the policy applies to.
     pub matcher: AdmissionMatcher,
     pub(super) conditions: Vec<Compiled>,
@@ -35,7 +42,6 @@ pub struct AdmissionPolicy {
     /// True for `reinvocationPolicy: IfNeeded`.
     pub(super) is_reinvoked: bool,
     pub(super) fails_open: bool,
-    bindings: Vec<PolicyBinding>,
 }
 
 /// An expression that was compiled when the policy was written. If it no longer compiles, the
@@ -66,8 +72,9 @@ pub(super) struct Annotation {
 
 /// A binding of a policy.
 #[derive(Debug)]
-pub(crate) struct PolicyBinding {
+pub struct PolicyBinding {
     name: String,
+    pub(super) policy_name: String,
     matcher: AdmissionMatcher,
     /// `paramRef`, or null.
     pub(super) param_ref: Json,
@@ -115,9 +122,9 @@ pub(super) fn conditions(value: &Json, params: bool) -> Vec<Compiled> {
 }
 
 impl AdmissionPolicy {
-    /// Compiles a policy together with the bindings that refer to it.
+    /// Compiles a policy.
     #[must_use]
-    pub fn compile(object: &Json, bindings: &[Json]) -> Self {
+    pub fn compile(object: &Json) -> Self {
         let spec = &object["spec"];
         let name = metadata::text(object, "name").to_owned();
         let param_kind = spec.get("paramKind").filter(|kind| kind.is_object());
@@ -129,9 +136,6 @@ impl AdmissionPolicy {
             variables: Some(&composed),
             ..Declarations::default()
         };
-        let own = bindings
-            .iter()
-            .filter(|one| str_field(&one["spec"], "policyName") == name);
         Self {
             matcher: AdmissionMatcher::from_json(&spec["matchConstraints"]),
             conditions: conditions(spec, params),
@@ -156,15 +160,8 @@ impl AdmissionPolicy {
                 .collect(),
             is_reinvoked: str_field(spec, "reinvocationPolicy") == "IfNeeded",
             fails_open: str_field(spec, "failurePolicy") == "Ignore",
-            bindings: own.map(PolicyBinding::from_json).collect(),
             name,
         }
-    }
-
-    /// True if the policy has no binding.
-    #[must_use]
-    pub(crate) fn is_unbound(&self) -> bool {
-        self.bindings.is_empty()
     }
 }
 
@@ -226,11 +223,12 @@ impl PolicyMutation {
 }
 
 impl PolicyBinding {
-    fn from_json(object: &Json) -> Self {
+    pub(super) fn from_json(object: &Json) -> Self {
         let PolicyBindingFields { spec } = partial::read(object);
         Self {
             name: metadata::text(object, "name").to_owned(),
             matcher: AdmissionMatcher::from_json(&spec.match_resources),
+            policy_name: spec.policy_name.to_owned(),
             param_ref: spec.param_ref,
             actions: spec.validation_actions,
         }
@@ -243,7 +241,7 @@ impl PolicyBinding {
 /// Returns the first denial.
 pub(crate) fn validate(
     staged: &mut StagedTxn,
-    policies: &[AdmissionPolicy],
+    policies: &[ActivePolicy],
     registry: &ResourceRegistry,
     request: &AdmissionRequest<'_>,
     annotations: &mut AuditAnnotations,
@@ -253,8 +251,9 @@ pub(crate) fn validate(
         warnings: Vec::new(),
         denied: None,
     };
-    for policy in policies {
-        let Some((matched, bindings)) = matching_bindings(staged, policy, registry, request) else {
+    for active in policies {
+        let policy = &*active.policy;
+        let Some((matched, bindings)) = matching_bindings(staged, active, registry, request) else {
             continue;
         };
         let matched = match request.in_version(matched) {
@@ -287,7 +286,7 @@ pub(crate) fn validate(
 /// that match too.
 pub(super) fn matching_bindings<'p>(
     staged: &mut StagedTxn,
-    policy: &'p AdmissionPolicy,
+    ActivePolicy { policy, bindings }: &'p ActivePolicy,
     registry: &ResourceRegistry,
     request: &AdmissionRequest<'_>,
 ) -> Option<(Arc<ResourceDescriptor>, Vec<&'p PolicyBinding>)> {
@@ -295,7 +294,7 @@ pub(super) fn matching_bindings<'p>(
     if !selected(staged, &policy.matcher, request) {
         return None;
     }
-    let bindings = policy.bindings.iter().filter(|binding| {
+    let bindings = bindings.iter().map(Arc::as_ref).filter(|binding| {
         let own = &binding.matcher;
         (own.has_no_rule() || own.resource(request, registry).is_some())
             && selected(staged, own, request)

@@ -14,7 +14,7 @@ use serde_json::Value;
 use store::KvItem;
 
 use super::matching::AdmissionMatcher;
-use super::policy::AdmissionPolicy;
+use super::policy::{ActivePolicy, AdmissionPolicy, PolicyBinding};
 use super::webhooks::AdmissionWebhook;
 use crate::staged_txn::StagedTxn;
 
@@ -26,9 +26,9 @@ pub struct AdmissionSnapshot {
     /// Ordered by the names of their configurations.
     pub validating: Vec<Arc<AdmissionWebhook>>,
     /// Validating policies that have a binding.
-    pub policies: Vec<AdmissionPolicy>,
+    pub policies: Vec<ActivePolicy>,
     /// Mutating policies that have a binding, ordered by name.
-    pub mutating_policies: Vec<AdmissionPolicy>,
+    pub mutating_policies: Vec<ActivePolicy>,
     matched: MatchedResources,
 }
 
@@ -39,46 +39,89 @@ struct MatchedResources {
     named: BTreeMap<String, BTreeSet<String>>,
 }
 
+/// One compiled configuration object.
+#[derive(Debug)]
+pub enum AdmissionPart {
+    /// The webhooks of a configuration.
+    Webhooks(AdmissionPhase, Vec<Arc<AdmissionWebhook>>),
+    /// A policy.
+    Policy(AdmissionPhase, Arc<AdmissionPolicy>),
+    /// The binding of a policy.
+    Binding(AdmissionPhase, Arc<PolicyBinding>),
+}
+
+/// When a webhook or a policy runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AdmissionPhase {
+    /// While the object may still change.
+    Mutating,
+    /// Once it is final.
+    Validating,
+}
+
 impl Derive for AdmissionSnapshot {
-    /// The configuration as it is stored.
-    type Part = Value;
+    type Part = AdmissionPart;
 
     fn prefix() -> Bytes {
         format!("/{GROUP}/").into()
     }
 
-    fn part(item: &KvItem) -> Value {
-        object::decode(item)
+    fn part(item: &KvItem) -> AdmissionPart {
+        let object = object::decode(item);
+        let plural = keys::parse(&item.key).map_or("", |key| key.plural);
+        let phase = match plural {
+            MUTATING | MUTATING_POLICIES | MUTATING_BINDINGS => AdmissionPhase::Mutating,
+            _ => AdmissionPhase::Validating,
+        };
+        match plural {
+            POLICIES | MUTATING_POLICIES => {
+                AdmissionPart::Policy(phase, AdmissionPolicy::compile(&object).into())
+            }
+            BINDINGS | MUTATING_BINDINGS => {
+                AdmissionPart::Binding(phase, PolicyBinding::from_json(&object).into())
+            }
+            MUTATING | VALIDATING => {
+                let hooks = AdmissionWebhook::from_configuration(&object, item.mod_revision);
+                AdmissionPart::Webhooks(phase, hooks.into_iter().map(Arc::new).collect())
+            }
+            _ => AdmissionPart::Webhooks(phase, Vec::new()),
+        }
     }
 
-    fn whole(configurations: &[(KeyRevision, Arc<Value>)]) -> Self {
-        let all = |plural: &'static str| {
-            let own = move |key: &[u8]| keys::parse(key).is_some_and(|key| key.plural == plural);
-            let found = configurations.iter().filter(move |((key, _), _)| own(key));
-            found.map(|((_, revision), object)| (*revision, &**object))
-        };
-        let hooks = |plural| -> Vec<Arc<AdmissionWebhook>> {
-            let hooks = all(plural).flat_map(|(revision, object)| {
-                AdmissionWebhook::from_configuration(object, revision)
+    fn whole(parts: &[(KeyRevision, Arc<AdmissionPart>)]) -> Self {
+        let mut made = Self::default();
+        let mut policies = Vec::new();
+        let mut bindings = BTreeMap::<_, Vec<_>>::new();
+        for (_, part) in parts {
+            match &**part {
+                AdmissionPart::Webhooks(AdmissionPhase::Mutating, hooks) => {
+                    made.mutating.extend_from_slice(hooks)
+                }
+                AdmissionPart::Webhooks(AdmissionPhase::Validating, hooks) => {
+                    made.validating.extend_from_slice(hooks)
+                }
+                AdmissionPart::Policy(phase, policy) => policies.push((*phase, policy)),
+                AdmissionPart::Binding(phase, binding) => {
+                    let own = bindings.entry((*phase, &binding.policy_name)).or_default();
+                    own.push(Arc::clone(binding));
+                }
+            }
+        }
+        for (phase, policy) in policies {
+            let own = bindings.remove(&(phase, &policy.name));
+            let active = own.map(|bindings| ActivePolicy {
+                policy: Arc::clone(policy),
+                bindings,
             });
-            hooks.map(Arc::new).collect()
-        };
-        let bound = |policies, bindings| -> Vec<AdmissionPolicy> {
-            let bindings: Vec<Value> = all(bindings).map(|(_, object)| object.clone()).collect();
-            let policies = all(policies).map(|(_, own)| AdmissionPolicy::compile(own, &bindings));
-            policies.filter(|policy| !policy.is_unbound()).collect()
-        };
-        let mut made = Self {
-            mutating: hooks(MUTATING),
-            validating: hooks(VALIDATING),
-            policies: bound(POLICIES, BINDINGS),
-            mutating_policies: bound(MUTATING_POLICIES, MUTATING_BINDINGS),
-            matched: MatchedResources::default(),
-        };
+            match phase {
+                AdmissionPhase::Mutating => made.mutating_policies.extend(active),
+                AdmissionPhase::Validating => made.policies.extend(active),
+            }
+        }
         let hooks = made.mutating.iter().chain(&made.validating);
         let matchings = hooks.map(|hook| &hook.matcher);
         let policies = made.policies.iter().chain(&made.mutating_policies);
-        for matching in matchings.chain(policies.map(|policy| &policy.matcher)) {
+        for matching in matchings.chain(policies.map(|it| &it.policy.matcher)) {
             made.matched.add(matching);
         }
         made

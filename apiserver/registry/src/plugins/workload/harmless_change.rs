@@ -95,7 +95,8 @@ impl WorkloadChange<'_> {
     fn are_pods_mutated(&self) -> bool {
         self.context.admission.snapshot.is_some_and(|all| {
             let hooks = all.mutating.iter().map(|it| &it.matcher);
-            let mut matchers = hooks.chain(all.mutating_policies.iter().map(|it| &it.matcher));
+            let mut matchers =
+                hooks.chain(all.mutating_policies.iter().map(|it| &it.policy.matcher));
             matchers.any(|it| it.covers("CREATE", ("", "pods"), ""))
         })
     }
