@@ -144,7 +144,7 @@ fn all_reconcilers(ca: CaSet, issuer: Arc<Issuer>) -> Vec<Box<dyn StoreReconcile
             cas: ca.clone(),
             issuer,
         }),
-        Box::new(api_services::ApiServiceReconciler(ca.clone())),
+        Box::new(api_services::ApiServiceReconciler::new(ca.clone())),
         Box::new(certificates::CsrSigner(ca)),
         Box::new(log_tails::LogTailCollector),
     ]

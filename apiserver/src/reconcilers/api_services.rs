@@ -2,6 +2,7 @@
 //! servers.
 
 use std::borrow::Cow;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -31,11 +32,18 @@ pub(super) const AUTHENTICATION_CONFIG_MAP: &str = "extension-apiserver-authenti
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The only key. All servers are checked at once, so that a silent one delays no other.
+/// The key of the periodic check. All servers are checked at once, so that a silent one delays no other.
 const ALL: &str = "all";
 
+/// The key for the APIServices that were written since the last check.
+const CHANGED: &str = "changed";
+
 #[derive(Debug)]
-pub(super) struct ApiServiceReconciler(pub(super) CaSet);
+pub(super) struct ApiServiceReconciler {
+    cas: CaSet,
+    /// The revision of the view of the last check. The periodic one repeats what has failed.
+    checked: AtomicU64,
+}
 
 impl StoreReconciler for ApiServiceReconciler {
     fn name(&self) -> &'static str {
@@ -43,16 +51,19 @@ impl StoreReconciler for ApiServiceReconciler {
     }
 
     fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
-        (change.parts.group == APIService::GROUP).then_some(ALL.into())
+        (change.parts.group == APIService::GROUP).then_some(CHANGED.into())
     }
 
     fn all_keys(&self, _view: &StoreView) -> Vec<String> {
         vec![ALL.to_owned()]
     }
 
-    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, _all: &'a str) -> ReconcileFuture<'a> {
-        let checks = api_services(&engine.local_view())
+    fn reconcile<'a>(&'a self, engine: &'a dyn LeaderApi, key: &'a str) -> ReconcileFuture<'a> {
+        let view = engine.local_view();
+        let checked = self.checked.swap(view.revision(), Ordering::Relaxed);
+        let checks = api_services(&view)
             .into_iter()
+            .filter(|item| key == ALL || item.mod_revision > checked)
             .map(move |item| self.check(engine, object::decode(&item)));
         join_all(checks)
             .map(|results| results.into_iter().collect())
@@ -74,6 +85,13 @@ impl StoreReconciler for ApiServiceReconciler {
 }
 
 impl ApiServiceReconciler {
+    pub(super) fn new(cas: CaSet) -> Self {
+        Self {
+            cas,
+            checked: AtomicU64::new(0),
+        }
+    }
+
     async fn check(&self, engine: &dyn LeaderApi, stored: Value) -> Result<(), StatusError> {
         let mut service: APIService =
             manifests::codec::from_value(&stored).map_err(StatusError::internal)?;
@@ -83,7 +101,7 @@ impl ApiServiceReconciler {
                 Some((&it.group, &it.version)) == spec.group.as_ref().zip(spec.version.as_ref())
             })
         };
-        let (status, reason, message) = match engine.probe_extension(&service, &self.0).await {
+        let (status, reason, message) = match engine.probe_extension(&service, &self.cas).await {
             Some(Ok(())) => ("True", "Passed", "all checks passed".to_owned()),
             Some(Err(problem)) => ("False", "FailedDiscoveryCheck", problem),
             None if is_served() => (
