@@ -176,9 +176,14 @@ impl RunEntry {
         }
         self.grace_ms = observed.grace_ms;
         self.is_foreign = false;
+        // No report depends on the Mesos updates, which would be a third of a retained run.
+        let status = TaskStatus {
+            updates: Vec::new(),
+            ..observed.task.status.clone().unwrap_or_default()
+        };
         self.stored = Some(StoredStatus {
             version: observed.version,
-            status: observed.task.status.clone().unwrap_or_default(),
+            status,
             stop: observed.stop,
             is_pod: observed.task.spec.pod.is_some(),
         });

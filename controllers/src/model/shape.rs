@@ -16,8 +16,9 @@ use super::ObjectName;
 /// Labels of a task.
 type ShapeLabels = BTreeMap<String, String>;
 
-/// Once this many more shapes are interned, the shapes that no task uses are dropped.
-const INTERNED_MAX: usize = 4_096;
+/// The shapes that no task uses are dropped once the number of all has doubled, and grown by this many. Each
+/// claim and each rollout leaves some behind.
+const UNUSED_MIN: usize = 256;
 
 /// Maximum number of anti-affinity label keys to track, so that tasks that keep introducing new
 /// keys cannot exhaust memory.
@@ -293,7 +294,7 @@ impl ShapeInterner {
         if let Some(known) = self.interned.get(&text) {
             return Arc::clone(known);
         }
-        if self.interned.len() >= self.used + INTERNED_MAX {
+        if self.interned.len() >= 2 * self.used + UNUSED_MIN {
             self.interned
                 .retain(|_, known| Arc::strong_count(known) > 1);
             self.used = self.interned.len();
