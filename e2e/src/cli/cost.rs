@@ -12,9 +12,9 @@ use simulation::cost::{LifeMeasurement, MeasuredLife};
 /// Each life with its name, and its allocations when they were last recorded. Lower a count in the
 /// commit that improves it.
 const LIVES: [(&str, MeasuredLife, u64); 3] = [
-    ("pod", MeasuredLife::Pod, 4_545),
-    ("task", MeasuredLife::Task, 2_776),
-    ("mesos-task", MeasuredLife::MesosTask, 4_468),
+    ("pod", MeasuredLife::Pod, 4_441),
+    ("task", MeasuredLife::Task, 2_765),
+    ("mesos-task", MeasuredLife::MesosTask, 4_457),
 ];
 
 /// By how much the allocations may exceed their recorded count.
