@@ -105,6 +105,8 @@ async fn a_taken_port_is_reported_and_a_second_agent_takes_over() {
     cluster.has_event(&taken).await;
     drop(foreign);
     assert_eq!(four_requests(CLUSTER_IP, port).await, "aaaa");
+    // An agent that stops drops the Events that it has not sent yet.
+    cluster.has_event("ProxyListenResolved").await;
     agent("b").await;
     assert_eq!(four_requests(CLUSTER_IP, port).await, "aaaa");
     first.abort();
@@ -114,7 +116,6 @@ async fn a_taken_port_is_reported_and_a_second_agent_takes_over() {
             .is_ok_and(|name| name == "b")
     })
     .await;
-    cluster.has_event("ProxyListenResolved").await;
     assert_eq!(BTreeSet::from_iter(cluster.events()).len(), 2);
 }
 
