@@ -28,4 +28,6 @@ pub(crate) mod outages;
 
 pub(crate) mod controller_health;
 
+pub(crate) mod documents;
+
 pub(crate) mod context;

@@ -5,7 +5,9 @@
 pub mod protobuf;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 
+use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
 use crate::discovery;
@@ -27,35 +29,50 @@ pub fn index(documents: &[OpenApiDocument]) -> Value {
 }
 
 /// One group version's document.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct OpenApiDocument {
     /// `api/v1` or `apis/GROUP/VERSION`.
     pub path: String,
     /// Hexadecimal digest of the text.
     pub hash: String,
     /// JSON.
-    pub text: String,
+    pub text: Bytes,
+    resources: Vec<Arc<ResourceDescriptor>>,
 }
 
-/// All documents.
+/// Returns all documents. Those of `earlier` whose resources have not changed are not built again.
 #[must_use]
-pub fn documents(registry: &ResourceRegistry) -> Vec<OpenApiDocument> {
-    let versions = discovery::group_versions(registry);
-    versions
-        .iter()
-        .map(|(group, version)| document(registry, group, version))
-        .collect()
+pub fn documents(registry: &ResourceRegistry, earlier: &[OpenApiDocument]) -> Vec<OpenApiDocument> {
+    let mut documents = Vec::new();
+    for (group, version) in discovery::group_versions(registry) {
+        let resources = registry
+            .iter()
+            .filter(|it| it.group == group && it.version == version);
+        let resources: Vec<_> = resources.cloned().collect();
+        let unchanged = earlier.iter().find(|it| {
+            let described = it.resources.iter().map(Arc::as_ptr);
+            described.eq(resources.iter().map(Arc::as_ptr))
+        });
+        documents.push(match unchanged {
+            Some(unchanged) => unchanged.clone(),
+            None => document(resources, &group, &version),
+        });
+    }
+    documents
 }
 
-fn document(registry: &ResourceRegistry, group: &str, version: &str) -> OpenApiDocument {
+fn document(
+    resources: Vec<Arc<ResourceDescriptor>>,
+    group: &str,
+    version: &str,
+) -> OpenApiDocument {
     let mut paths = Map::new();
     let mut schemas = Map::new();
     let mut head = object_meta();
     MergeRules::of_object_meta().publish(&mut head);
     schemas.insert(OBJECT_META.into(), head);
     schemas.insert(LIST_META.into(), list_meta());
-    let fits = |d: &&ResourceDescriptor| d.group == group && d.version == version;
-    for resource in registry.iter().map(AsRef::as_ref).filter(fits) {
+    for resource in &resources {
         let reference = json!({"$ref": format!("#/components/schemas/{}", schema_name(resource))});
         paths.extend(paths_of(resource, &reference));
         schemas.insert(schema_name(resource), schema(resource));
@@ -74,7 +91,8 @@ fn document(registry: &ResourceRegistry, group: &str, version: &str) -> OpenApiD
     OpenApiDocument {
         path,
         hash: format!("{:016X}", hasher.finish()),
-        text,
+        text: text.into(),
+        resources,
     }
 }
 
@@ -343,8 +361,6 @@ fn owner_references() -> Value {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
     #[test]
@@ -376,13 +392,13 @@ mod tests {
             ..ResourceDescriptor::default()
         };
         let registry = ResourceRegistry::new(vec![Arc::new(task)], 1);
-        let documents = documents(&registry);
+        let documents = documents(&registry, &[]);
         let url = &index(&documents)["paths"]["apis/stoa.dev/v1"]["serverRelativeURL"];
         assert_eq!(
             *url,
             format!("/openapi/v3/apis/stoa.dev/v1?hash={}", documents[0].hash)
         );
-        let value: Value = serde_json::from_str(&documents[0].text).unwrap();
+        let value: Value = serde_json::from_slice(&documents[0].text).unwrap();
         let patch =
             &value["paths"]["/apis/stoa.dev/v1/namespaces/{namespace}/tasks/{name}"]["patch"];
         assert_eq!(patch["x-kubernetes-group-version-kind"]["kind"], "Task");

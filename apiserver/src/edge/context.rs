@@ -9,10 +9,6 @@ use client::rate_limit::TokenRate;
 use futures::FutureExt;
 use manifests::codec;
 use manifests::wire::HeartbeatAges;
-use objects::discovery;
-use objects::openapi::{self, OpenApiDocument};
-use objects::order;
-use objects::registry::ResourceRegistry;
 use store::{LeaderHandler, ReplicatedStore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -22,6 +18,7 @@ use super::audit::Audit;
 use super::auth::reauthorizer::Reauthorizer;
 use super::auth::token_auth::TokenAuthenticator;
 use super::controller_health::ControllerHealth;
+use super::documents::Documents;
 use super::flow_control::RequestLimiter;
 use super::handlers::console::ConsoleOptions;
 use super::handlers::explanations::{ExplanationRoutes, ExplanationSource};
@@ -162,32 +159,6 @@ pub(crate) struct ApiContext {
     servers: tokio::sync::Mutex<Option<(Instant, Vec<String>)>>,
 }
 
-/// Discovery and OpenAPI documents, cached until the registry changes.
-#[derive(Debug)]
-pub(crate) struct Documents {
-    hash: u64,
-    /// Aggregated discovery of the core group and of all others.
-    pub(crate) core: Bytes,
-    pub(crate) groups: Bytes,
-    registry: Arc<ResourceRegistry>,
-    openapi: OnceLock<Vec<OpenApiDocument>>,
-    /// In JSON and in protobuf. Built on first use, because few clients read it.
-    pub(crate) openapi_v2: [OnceLock<Bytes>; 2],
-}
-
-impl Documents {
-    /// Returns the OpenAPI v3 documents. They have megabytes, so discovery does not wait for them.
-    pub(crate) fn openapi(&self) -> &[OpenApiDocument] {
-        self.openapi
-            .get_or_init(|| openapi::documents(&self.registry))
-    }
-
-    /// The ETag.
-    pub(crate) fn etag(&self) -> String {
-        format!("\"{:016X}\"", self.hash)
-    }
-}
-
 impl ApiContext {
     pub(crate) fn new(
         engine: ApiEngine,
@@ -298,14 +269,7 @@ impl ApiContext {
         {
             return Arc::clone(documents);
         }
-        let made = Arc::new(Documents {
-            hash: registry.hash(),
-            core: order::to_json_line(&discovery::aggregated(&registry, true)),
-            groups: order::to_json_line(&discovery::aggregated(&registry, false)),
-            openapi_v2: Default::default(),
-            openapi: OnceLock::new(),
-            registry,
-        });
+        let made = Arc::new(Documents::new(&registry, cached.as_deref()));
         *cached = Some(Arc::clone(&made));
         made
     }

@@ -413,10 +413,10 @@ async fn handle_non_resource(
                 None => discovery_docs::resources(context, &group, &version),
             }
         }
-        PathTarget::OpenApiV2 => discovery_docs::openapi_v2(context, headers),
-        PathTarget::OpenApi => discovery_docs::openapi_index(context, headers),
+        PathTarget::OpenApiV2 => discovery_docs::openapi_v2(context, headers).await?,
+        PathTarget::OpenApi => discovery_docs::openapi_index(context, headers).await?,
         PathTarget::OpenApiDocument(group, version) => {
-            discovery_docs::openapi(context, &group, &version, query)
+            discovery_docs::openapi(context, &group, &version, query).await?
         }
         PathTarget::Resource(_) | PathTarget::Console(_) | PathTarget::Unknown => {
             response::unknown_path()

@@ -263,8 +263,8 @@ mod tests {
     fn every_published_rule_is_that_of_kubernetes() {
         let registry = ResourceRegistry::new(builtin::descriptors().to_vec(), 1);
         let mut found = BTreeSet::new();
-        for document in openapi::documents(&registry) {
-            let document: Value = serde_json::from_str(&document.text).unwrap();
+        for document in openapi::documents(&registry, &[]) {
+            let document: Value = serde_json::from_slice(&document.text).unwrap();
             for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
                 let kind = name.rsplit('.').next().unwrap();
                 if PUBLISHED.contains(&format!(" {kind} ")) || PUBLISHED.starts_with(kind) {
@@ -302,10 +302,9 @@ mod tests {
             ..(**ours.unwrap()).clone()
         };
         let registry = ResourceRegistry::new(vec![Arc::new(theirs)], 1);
-        let documents = openapi::documents(&registry);
+        let documents = openapi::documents(&registry, &[]);
         assert!(
-            !documents[0]
-                .text
+            !String::from_utf8_lossy(&documents[0].text)
                 .contains("x-kubernetes-patch-merge-key\":\"port")
         );
     }

@@ -100,7 +100,10 @@ pub(crate) fn resources(context: &ApiContext, group: &str, version: &str) -> Res
 }
 
 /// `GET /openapi/v2`: the definitions, in JSON or in protobuf.
-pub(crate) fn openapi_v2(context: &ApiContext, headers: &HeaderMap) -> Response {
+pub(crate) async fn openapi_v2(
+    context: &ApiContext,
+    headers: &HeaderMap,
+) -> Result<Response, StatusError> {
     /// Clients request a media type that contains `@`, which is invalid. They also accept this one,
     /// with a dot.
     const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
@@ -109,51 +112,43 @@ pub(crate) fn openapi_v2(context: &ApiContext, headers: &HeaderMap) -> Response 
         .and_then(|value| value.to_str().ok());
     let is_protobuf = accept.is_some_and(|accept| accept.contains("proto-openapi.spec.v2"));
     let documents = context.documents();
-    let build = || match (
-        objects::openapi::v2_document(&context.engine.registry()),
-        is_protobuf,
-    ) {
-        (document, true) => objects::openapi::protobuf::encode_v2(&document).into(),
-        (document, false) => document.to_string().into(),
+    let (media, document) = match is_protobuf {
+        true => (PROTOBUF, documents.openapi_v2_protobuf.clone()),
+        false => (JSON, documents.openapi_v2_json.clone()),
     };
-    let bytes = documents.openapi_v2[usize::from(is_protobuf)]
-        .get_or_init(build)
-        .clone();
-    let mut response = with_etag(
-        if is_protobuf { PROTOBUF } else { JSON },
-        bytes,
-        &documents.etag(),
-        headers,
-    );
+    let mut response = with_etag(media, document.await?, &documents.etag(), headers);
     response
         .headers_mut()
         .insert(header::VARY, HeaderValue::from_static("Accept"));
-    response
+    Ok(response)
 }
 
 /// `GET /openapi/v3`.
-pub(crate) fn openapi_index(context: &ApiContext, headers: &HeaderMap) -> Response {
+pub(crate) async fn openapi_index(
+    context: &ApiContext,
+    headers: &HeaderMap,
+) -> Result<Response, StatusError> {
     let documents = context.documents();
-    with_etag(
-        JSON,
-        objects::openapi::index(documents.openapi())
-            .to_string()
-            .into(),
-        &documents.etag(),
-        headers,
-    )
+    let all = documents.openapi_v3.clone().await?;
+    let index = objects::openapi::index(&all).to_string();
+    Ok(with_etag(JSON, index.into(), &documents.etag(), headers))
 }
 
 /// `GET /openapi/v3/...?hash=H`. With the current hash the response is immutable; any other hash is
 /// redirected to the current one.
-pub(crate) fn openapi(context: &ApiContext, group: &str, version: &str, query: &str) -> Response {
+pub(crate) async fn openapi(
+    context: &ApiContext,
+    group: &str,
+    version: &str,
+    query: &str,
+) -> Result<Response, StatusError> {
     let path = match group {
         "" => format!("api/{version}"),
         group => format!("apis/{group}/{version}"),
     };
-    let documents = context.documents();
-    let Some(document) = documents.openapi().iter().find(|one| one.path == path) else {
-        return response::unknown_path();
+    let documents = context.documents().openapi_v3.clone().await?;
+    let Some(document) = documents.iter().find(|one| one.path == path) else {
+        return Ok(response::unknown_path());
     };
     let hash = query.split('&').find_map(|pair| pair.strip_prefix("hash="));
     if hash.is_some_and(|hash| hash != document.hash) {
@@ -162,7 +157,7 @@ pub(crate) fn openapi(context: &ApiContext, group: &str, version: &str, query: &
         if let Ok(url) = HeaderValue::from_str(&url) {
             response.headers_mut().insert(header::LOCATION, url);
         }
-        return response;
+        return Ok(response);
     }
     let mut response = response::bytes(200, JSON, document.text.clone());
     let etag = HeaderValue::from_str(&format!("\"{}\"", document.hash));
@@ -175,7 +170,7 @@ pub(crate) fn openapi(context: &ApiContext, group: &str, version: &str, query: &
             .headers_mut()
             .insert(header::CACHE_CONTROL, forever);
     }
-    response
+    Ok(response)
 }
 
 /// The bytes with an ETag, or 304 if the client already has them.
