@@ -189,16 +189,7 @@ impl Ledger {
         key: &ObjectKey,
         charge: Option<VolumeCharge>,
     ) {
-        self.update_account(agent, true, |account| {
-            let owner = ChargeOwner::Volume(key.clone());
-            if let Some(old) = account.volumes.remove(key) {
-                account.release(&owner, &old.source, &old.amount);
-            }
-            if let Some(new) = charge {
-                account.charge(&owner, &new.source, &new.amount);
-                account.volumes.insert(key.clone(), new);
-            }
-        });
+        self.update_account(agent, true, |account| account.set_volume(key, charge));
     }
 
     /// Sets or clears the resources that a reservation holds on the agent. The keys of an agent's

@@ -255,7 +255,7 @@ pub(crate) fn check_suitability(
         .iter()
         .filter_map(|shape| shape.rules.as_deref());
     let mut volumes = rules.flat_map(|rules| &rules.volumes);
-    if let Some(missing) = volumes.find(|key| !account.volumes().any(|here| here == *key)) {
+    if let Some(missing) = volumes.find(|key| !account.has_volume(key)) {
         return Err(PlacementObstacle::MissingVolume(missing.name.clone()));
     }
     let claims = request.shapes.iter().flat_map(|shape| shape.claims());

@@ -1,6 +1,7 @@
 //! `AgentAccount`: the exact resource accounting of one agent.
 
 mod ports;
+mod volumes;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -8,6 +9,8 @@ use std::sync::Arc;
 
 use manifests::resources::{Ranges, Ratio, Resources};
 
+pub(crate) use self::volumes::VolumeCharge;
+use self::volumes::VolumeCharges;
 use super::affinity_index::AffinityIndex;
 use super::load_index::AgentLoad;
 use super::{ResourceSource, SoftHold, TopologyCounts, is_within};
@@ -23,15 +26,6 @@ pub enum ChargeOwner {
     Offer(ObjectKey),
     /// A Volume.
     Volume(ObjectKey),
-}
-
-/// The disk space of a Volume.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct VolumeCharge {
-    pub source: ResourceSource,
-    pub amount: Resources,
-    /// False while the Volume is being deleted.
-    pub is_usable: bool,
 }
 
 /// Calls `each` with the part of `amount` that each source provides: the reservations first, and
@@ -75,8 +69,8 @@ pub struct AgentAccount {
     withheld_ports: Ranges,
     /// The resources that each reservation holds on this agent.
     holds: BTreeMap<ObjectKey, ReservationHold>,
-    /// The Volumes on this agent. Their space is charged like that of tasks.
-    pub(super) volumes: BTreeMap<ObjectKey, VolumeCharge>,
+    /// The Volumes on this agent, if any. Copies of the account share them.
+    volumes: Option<Arc<VolumeCharges>>,
     /// Capacity that only some tasks may take. It is not subtracted from `free`.
     pub(super) soft_holds: Vec<SoftHold>,
     /// What reservations will hold later. It is not subtracted from `free` either.
@@ -113,7 +107,7 @@ impl AgentAccount {
             node_ports: Arc::default(),
             withheld_ports: Ranges::default(),
             holds: BTreeMap::new(),
-            volumes: BTreeMap::new(),
+            volumes: None,
             soft_holds: Vec::new(),
             bookings: Vec::new(),
             addresses: 0,
@@ -145,7 +139,7 @@ impl AgentAccount {
             && self.total.is_zero()
             && self.holds.is_empty()
             && self.bookings.is_empty()
-            && self.volumes.is_empty()
+            && self.volumes.is_none()
             && idle
     }
 
@@ -168,14 +162,7 @@ impl AgentAccount {
         source: &ResourceSource,
         resources: &Resources,
     ) {
-        let sum = match source {
-            None => &mut self.unreserved,
-            Some(reservation) => self
-                .charged_by_reservation
-                .entry(reservation.clone())
-                .or_default(),
-        };
-        *sum = sum.saturating_add(&resources.without_ports());
+        self.charge_scalars(source, resources);
         if !resources.ports().is_empty() {
             let entry = (owner.clone(), source.clone(), resources.ports().clone());
             match self.find_ports(owner, source) {
@@ -189,6 +176,17 @@ impl AgentAccount {
                 Err(at) => self.ports.insert(at, entry),
             }
         }
+    }
+
+    fn charge_scalars(&mut self, source: &ResourceSource, resources: &Resources) {
+        let sum = match source {
+            None => &mut self.unreserved,
+            Some(reservation) => self
+                .charged_by_reservation
+                .entry(reservation.clone())
+                .or_default(),
+        };
+        *sum = sum.saturating_add(&resources.without_ports());
     }
 
     /// Releases a charge.
@@ -222,24 +220,9 @@ impl AgentAccount {
             .binary_search_by(|(known, from, _)| (known, from).cmp(&(owner, source)))
     }
 
-    /// Releases the charges of all tasks and offers.
-    pub(super) fn release_all_but_volumes(&mut self) {
-        (self.unreserved, self.charged_by_reservation, self.ports) = Default::default();
-        self.addresses = 0;
-        for (key, volume) in self.volumes.clone() {
-            self.charge(&ChargeOwner::Volume(key), &volume.source, &volume.amount);
-        }
-    }
-
     /// Returns the number of Pod addresses that tasks have.
     pub(crate) fn used_addresses(&self) -> u32 {
         self.addresses
-    }
-
-    /// Returns the Volumes that tasks can mount.
-    pub(crate) fn volumes(&self) -> impl Iterator<Item = &ObjectKey> {
-        let usable = self.volumes.iter().filter(|(_, volume)| volume.is_usable);
-        usable.map(|(key, _)| key)
     }
 
     /// Whether charges and reservations together exceed the capacity.

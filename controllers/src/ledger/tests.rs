@@ -80,3 +80,37 @@ fn removed_agent_leaves_no_state() {
     assert!(ledger.get("a").is_none() && ledger.total().is_zero());
     assert!(!ledger.account(&name).is_open());
 }
+
+#[test]
+fn an_account_without_its_tasks_keeps_the_charges_of_its_volumes() {
+    let (mut ledger, name) = (Ledger::default(), ObjectName::from("a"));
+    let key = |name: &str| ObjectKey::new("team", name);
+    let reserved = Some(key("reservation"));
+    let steps = [
+        ("one", None, Some("disk=1Gi")),
+        ("two", None, Some("disk=2Gi")),
+        ("three", reserved.clone(), Some("disk=4Gi")),
+        ("one", None, Some("disk=8Gi")),
+        ("two", reserved.clone(), Some("disk=2Gi")),
+        ("three", None, None),
+        ("one", None, None),
+        ("two", None, None),
+    ];
+    for (volume, source, size) in steps {
+        let charge = size.map(|size| VolumeCharge {
+            source,
+            amount: resources(size),
+            is_usable: true,
+        });
+        ledger.set_volume(&name, &key(volume), charge);
+        let account = ledger.account(&name);
+        assert_eq!(account.has_volume(&key(volume)), size.is_some());
+        for source in [&None, &reserved] {
+            assert_eq!(
+                account.with_only([]).charged(source),
+                account.charged(source)
+            );
+        }
+    }
+    assert!(ledger.get("a").is_none());
+}

@@ -21,7 +21,7 @@ pub(super) fn check<'a>(
     let mut taken = BTreeMap::new();
     for ClaimRule { name, location } in claims {
         let is_possible = match location {
-            ClaimLocation::Volume(key) => account.volumes().any(|here| here == key),
+            ClaimLocation::Volume(key) => account.has_volume(key),
             ClaimLocation::OneOf(candidates) => {
                 let mut reached = candidates.iter().filter(is_reached);
                 reached.any(|candidate| *taken.entry(&candidate.name).or_insert(name) == name)
