@@ -13,15 +13,18 @@ use serde_json::Value;
 
 use crate::{TestError, TestResult};
 
-/// A loopback connection succeeds immediately or not at all.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// It includes the TLS handshake, for which a server on a busy host must get CPU time.
+const LOOPBACK_CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A test may have cut off a server on another host, and then tries the next.
+const REMOTE_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Creates a client from a kubeconfig. Retries are disabled, so that tests see every failure.
 ///
 /// # Errors
 /// Fails if the file is missing or invalid.
 pub async fn from_kubeconfig(path: &Path) -> TestResult<Client> {
-    from_parsed(read_kubeconfig(path)?).await
+    from_parsed(read_kubeconfig(path)?, LOOPBACK_CONNECT_TIMEOUT).await
 }
 
 /// Like [`from_kubeconfig`], for the server at this URL.
@@ -31,7 +34,7 @@ pub(crate) async fn at_url(path: &Path, url: &str) -> TestResult<Client> {
     for cluster in clusters.filter_map(|named| named.cluster.as_mut()) {
         cluster.server = Some(url.to_owned());
     }
-    from_parsed(kubeconfig).await
+    from_parsed(kubeconfig, REMOTE_CONNECT_TIMEOUT).await
 }
 
 fn read_kubeconfig(path: &Path) -> TestResult<Kubeconfig> {
@@ -57,7 +60,7 @@ pub async fn with_identity(
             info.client_key = Some(key.display().to_string());
         }
     }
-    from_parsed(kubeconfig).await
+    from_parsed(kubeconfig, LOOPBACK_CONNECT_TIMEOUT).await
 }
 
 /// Creates a client without credentials.
@@ -69,13 +72,13 @@ pub async fn anonymous(kubeconfig: &Path) -> TestResult<Client> {
     for user in &mut kubeconfig.auth_infos {
         user.auth_info = Some(kube::config::AuthInfo::default());
     }
-    from_parsed(kubeconfig).await
+    from_parsed(kubeconfig, LOOPBACK_CONNECT_TIMEOUT).await
 }
 
-async fn from_parsed(kubeconfig: Kubeconfig) -> TestResult<Client> {
+async fn from_parsed(kubeconfig: Kubeconfig, connect_timeout: Duration) -> TestResult<Client> {
     let options = KubeConfigOptions::default();
     let mut config = Config::from_custom_kubeconfig(kubeconfig, &options).await?;
-    config.connect_timeout = Some(CONNECT_TIMEOUT);
+    config.connect_timeout = Some(connect_timeout);
     config.default_retry = false;
     // kube reads HTTPS_PROXY even for a server on loopback.
     config.proxy_url = None;
