@@ -1,4 +1,4 @@
-//! Splits JSON text into the texts of its fields or items, several times faster than serde skips a value.
+//! Splits JSON text into the texts of its fields or items, in about half the instructions of serde with `RawValue`.
 //!
 //! It checks only brackets and quotes, so whatever is used must still be decoded. It never panics.
 
