@@ -172,7 +172,7 @@ impl UpCluster {
     /// # Errors
     /// Fails if it is not running.
     pub(crate) fn kill_agent(&self, name: &str) -> TestResult<()> {
-        let words = format!("agent\0--exit-with-parent\0--kill-tasks-on-exit\0--name\0{name}\0");
+        let words = format!("\0--name\0{name}\0");
         let pids = self.find_processes(&words)?;
         let [pid] = pids[..] else {
             return Err(TestError::new(format!(
