@@ -198,6 +198,9 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     ),
 ];
 
+/// The package without code that gives all tests the same features of each library.
+const TEST_DEPENDENCIES: &str = "e2e/test-dependencies";
+
 /// Libraries that only the listed crates may depend on.
 const OWNED_LIBRARIES: &[(&str, &[&str])] = &[
     ("openraft", &["stoa-store"]),
@@ -273,6 +276,7 @@ fn crates_link_only_what_the_design_allows() {
             }
             if let Some(owners) = owned.get(key.as_str())
                 && !owners.contains(&package.name.as_str())
+                && member != TEST_DEPENDENCIES
             {
                 problems.push(format!(
                     "{} may not link {key}: {owners:?} do",
@@ -293,4 +297,23 @@ fn every_crate_is_in_a_tier() {
     let crates = our_crates().into_values();
     let untested: Vec<_> = crates.filter(|name| !tested.contains(name)).collect();
     report("crates that `default-members` lacks", &untested);
+}
+
+#[test]
+fn all_tests_use_one_build_of_each_library() {
+    let ours = our_crates();
+    let shared = package(TEST_DEPENDENCIES).dependencies;
+    let mut problems = Vec::new();
+    for member in members().iter().filter(|it| *it != TEST_DEPENDENCIES) {
+        let package = package(member);
+        let used = &package.dependencies | &package.dev_dependencies;
+        if !used.is_empty() && !used.contains("test_dependencies") {
+            problems.push(format!("{member} lacks `test_dependencies`"));
+        }
+        let missing = used.difference(&shared);
+        for key in missing.filter(|key| !ours.contains_key(*key)) {
+            problems.push(format!("{TEST_DEPENDENCIES} lacks {key}"));
+        }
+    }
+    report("`cargo test -p` would compile libraries again", &problems);
 }
