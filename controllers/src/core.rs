@@ -13,11 +13,11 @@ mod write_results;
 
 use self::heartbeats::HeartbeatInbox;
 use crate::agent_groups::AgentGroupController;
+use crate::allocator::Allocator;
 use crate::effect::{Effect, EventRecord, QueuedWrite, WriteLane, WriteTag};
 use crate::event::Event;
 use crate::explain::Explainer;
 use crate::object_cache::{ListWatchEvent, ObjectCache, WatchedEvent};
-use crate::offers::Allocator;
 use crate::outbox::WriteOutbox;
 use crate::preempt::Preemptor;
 use crate::queue::SchedulingQueue;

@@ -3,7 +3,7 @@
 //! Each task that one of them wants is a *placeholder* in the scheduling queue. Capacity is held,
 //! reclaimed and explained for placeholders by the code that does so for pending tasks. A
 //! placeholder that fits becomes an offer, or a hold that its reservation then takes
-//! (`offers/placeholders.rs`).
+//! (`allocator/placeholders.rs`).
 //!
 //! `infer.rs` decides what a framework wants, from its spec and its `history.rs`. `reservation.rs`
 //! does so for a reservation.

@@ -58,6 +58,7 @@ use serde_json::json;
 
 pub(crate) use work_queue::WorkQueue;
 
+use crate::allocator::{DeclineFilters, PendingBindings};
 use crate::demand::Demands;
 use crate::effect::{Effect, EventRecord, WriteOutcome};
 use crate::event::Event;
@@ -65,7 +66,6 @@ use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::{Cacheable, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
-use crate::offers::{DeclineFilters, PendingBindings};
 use crate::ops;
 use crate::queue::SchedulingQueue;
 use crate::spending::BidSpending;

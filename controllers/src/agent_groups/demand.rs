@@ -9,11 +9,11 @@ use manifests::kinds::{AgentPhase, GroupPlacement};
 use manifests::resources::{CPUS, MEM, Resources};
 
 use super::notes::WaitingKey;
+use crate::allocator::Allocator;
 use crate::demand::{lacks_agents, next_agent, reservation_hold, reservation_owner};
 use crate::evict::evicted_together;
 use crate::model::{CachedReservation, CachedTask, ObjectKey};
 use crate::object_cache::ObjectCache;
-use crate::offers::Allocator;
 use crate::preempt::Preemptor;
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
 

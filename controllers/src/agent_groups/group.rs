@@ -9,10 +9,10 @@ use manifests::kinds::{AgentGroup, AgentPhase};
 
 use super::ScalingPass;
 use super::failure::{deadline_ms, failure, is_starting};
+use crate::allocator::Allocator;
 use crate::effect::WriteOutcome;
 use crate::model::{CachedAgent, ObjectKey, ObjectName, RawObject};
 use crate::object_cache::{ObjectCache, ObjectDelta};
-use crate::offers::Allocator;
 use crate::ops;
 
 pub(super) type CachedAgentGroup = RawObject<AgentGroup>;

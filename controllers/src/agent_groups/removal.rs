@@ -14,10 +14,10 @@ use serde_json::json;
 use super::group::{GroupView, MemberStage};
 use super::lost_hosts::LostHostPlan;
 use super::{ScalingPass, other_finalizers, template};
+use crate::allocator::Allocator;
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedAgent, ObjectKey, ObjectName, ObjectRef, sum_scalars};
 use crate::object_cache::{ObjectCache, object_ref};
-use crate::offers::Allocator;
 use crate::ops;
 
 /// How long frameworks have to respond to the offers of a new agent, whatever its group's idle time.

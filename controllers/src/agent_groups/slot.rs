@@ -6,10 +6,10 @@ use std::sync::Arc;
 use manifests::resources::Resources;
 
 use super::demand::Sharing;
+use crate::allocator::Allocator;
 use crate::ledger::{AgentAccount, ChargeOwner, Ledger, ResourceSource};
 use crate::model::{CachedAgent, CachedTask};
 use crate::object_cache::ObjectCache;
-use crate::offers::Allocator;
 use crate::placement::{ColocatedRequest, PlacementObstacle, PlacementRequest, check_capacity};
 
 /// Where a slot comes from. A group is given by its index.

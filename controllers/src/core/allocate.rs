@@ -1,10 +1,10 @@
 //! The hot path of a step: demands, nominations, an allocation round, and preemption.
 
 use super::ControllerCore;
+use crate::allocator::Allocator;
 use crate::demand::DemandContext;
 use crate::model::CachedTask;
 use crate::object_cache::{CacheChange, ObjectDelta};
-use crate::offers::Allocator;
 use crate::preempt::{PreemptionContext, Preemptor};
 
 impl ControllerCore {

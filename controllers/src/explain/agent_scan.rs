@@ -9,10 +9,10 @@ use manifests::feasibility::maintenance_conflict;
 use manifests::resources::{Milli, Ratio, ResourceShortfall, Resources};
 
 use super::obstacle_text::describe_obstacle;
+use crate::allocator::Allocator;
 use crate::ledger::{AffinityViolation, AgentAccount};
 use crate::model::{CachedAgent, CachedPool, ObjectName};
 use crate::object_cache::ObjectCache;
-use crate::offers::Allocator;
 use crate::placement::{
     ColocatedRequest, HoldBypass, PlacementObstacle, PlacementRequest, check_fit, check_suitability,
 };

@@ -2,10 +2,10 @@
 
 use manifests::explain::Cause;
 
+use crate::allocator::Allocator;
 use crate::ledger::SoftHoldOwner;
 use crate::model::{CachedAgent, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
-use crate::offers::Allocator;
 use crate::ops;
 use crate::placement::PlacementObstacle;
 use crate::preempt::is_nomination;

@@ -6,11 +6,11 @@ use manifests::condition::Condition;
 use manifests::kinds::Scheduler;
 use serde_json::Value;
 
+use crate::allocator::DeclineFilters;
 use crate::demand::Demands;
 use crate::ledger::Ledger;
 use crate::model::{CachedFramework, ObjectName, OfferRequirements};
 use crate::object_cache::ObjectCache;
-use crate::offers::DeclineFilters;
 use crate::ops;
 use crate::placement::may_offer;
 

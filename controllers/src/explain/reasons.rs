@@ -15,9 +15,9 @@ use super::quota::{
 };
 use super::summary::{never, single_cause, summarise};
 use super::volumes::{explain_volumes, volume_notes};
+use crate::allocator::Allocator;
 use crate::model::{CachedFramework, ObjectKey};
 use crate::object_cache::ObjectCache;
-use crate::offers::Allocator;
 use crate::placement::{ColocatedRequest, HoldBypass, check_suitability};
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
 

@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 
 use super::Explainer;
 use super::summary::summarise;
+use crate::allocator::Allocator;
 use crate::effect::{EventRecord, QueuedWrite};
 use crate::model::ObjectKey;
 use crate::object_cache::{CacheChange, ListWatchEvent, ObjectCache, RESOURCE_TYPES, WatchedEvent};
-use crate::offers::Allocator;
 use crate::preempt::Preemptor;
 use crate::queue::SchedulingQueue;
 

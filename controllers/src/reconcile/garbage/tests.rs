@@ -4,11 +4,11 @@ use kube::core::PartialObjectMeta;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::allocator::DeclineFilters;
 use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::ORPHAN_FINALIZER;
 use crate::object_cache::ListWatchEvent;
-use crate::offers::DeclineFilters;
 
 fn resource_type(kind: &str, plural: &str) -> Arc<ResourceType> {
     Arc::new(ResourceType {

@@ -38,7 +38,7 @@ const TABLES: &[LayerTable] = &[
         "cli/src",
         &[
             &["ambient", "build_info", "exit", "heap", "quote"],
-            &["effect", "final_state", "header", "text_diff"],
+            &["effect", "final_state", "header", "name", "text_diff"],
             &["data_owner", "local_dirs", "systemd"],
             &["config", "kubeconfig", "output", "runtime"],
             &["cluster", "source", "connect", "kinds"],
@@ -163,7 +163,7 @@ const TABLES: &[LayerTable] = &[
             &["soft_holds", "tracked_offers"],
             &["preempt", "defrag"],
             &["demand"],
-            &["offers"],
+            &["allocator"],
             &["agent_groups"],
             &["explain", "reconcile"],
             &["core"],

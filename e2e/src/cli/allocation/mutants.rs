@@ -27,7 +27,7 @@ const MUTANTS: [AllocatorMutant; 10] = [
     ),
     (
         "shares are released twice",
-        "offers.rs",
+        "allocator.rs",
         "self.shares.sub(target, amount);",
         "self.shares.sub(target, amount); self.shares.sub(target, amount);",
     ),
@@ -39,13 +39,13 @@ const MUTANTS: [AllocatorMutant; 10] = [
     ),
     (
         "declined resources are offered again immediately",
-        "offers/filters.rs",
+        "allocator/filters.rs",
         "*until > now_ms && covers(old, resources)",
         "*until < now_ms && covers(old, resources)",
     ),
     (
         "a gang that does not fit keeps its partial placement",
-        "offers/binding.rs",
+        "allocator/binding.rs",
         "for placed in &context.unit.tasks {",
         "for placed in context.unit.tasks.iter().skip(1) {",
     ),
@@ -57,7 +57,7 @@ const MUTANTS: [AllocatorMutant; 10] = [
     ),
     (
         "cordoned agents are used",
-        "offers/observe.rs",
+        "allocator/observe.rs",
         "set_open(agent, is_cordoned == Some(false))",
         "set_open(agent, is_cordoned.is_some())",
     ),

@@ -3,7 +3,7 @@
 //! shows that its tasks are bound to their agent.
 //!
 //! Invariant after every step: on each agent, task charges, offer charges and reservations together
-//! never exceed the agent's capacity. `sim/audit.rs` verifies this from the objects.
+//! never exceed the agent's capacity. The simulation's audit verifies this from the objects.
 //!
 //! Read `round.rs` first, then `pending_bindings.rs` for built-in frameworks, and `lifecycle.rs`
 //! for external ones.
