@@ -45,9 +45,9 @@ use crate::allocator::Allocator;
 use crate::effect::{EventRecord, QueuedWrite, WriteOutcome, WriteTag};
 use crate::model::{CachedAgent, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
-use crate::ops;
 use crate::preempt::Preemptor;
 use crate::queue::SchedulingQueue;
+use crate::txn;
 
 /// Minimum interval between passes.
 const PASS_INTERVAL_MS: u64 = 200;
@@ -383,7 +383,7 @@ fn request_agents(
         let body = json!(agent);
         let about = object_ref(&<CachedAgent as crate::model::Cacheable>::parse(agent, 0));
         let create = TransactionOperation {
-            target: ops::object_target(&about),
+            target: txn::object_target(&about),
             subresource: None,
             verb: TransactionVerb::Create,
             body,

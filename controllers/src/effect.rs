@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::model::CachedTask;
 use crate::model::{ObjectKey, ObjectRef, OwnerRef};
-use crate::operation::WriteOperation;
+use crate::write_operation::WriteOperation;
 
 /// Sequence number of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::model::CachedTask;
 use crate::object_cache::{ObjectCache, sort_pod_group};
-use crate::ops;
+use crate::txn;
 
 /// Why a task is evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,15 +65,15 @@ pub fn evict(
         return Vec::new();
     }
     let eviction = json!({
-        "reason": cause.as_str(), "message": message, "attempt": task.attempt, "at": ops::format_micro_time(now_ms),
+        "reason": cause.as_str(), "message": message, "attempt": task.attempt, "at": txn::format_micro_time(now_ms),
     });
     if task.mesos.is_some() {
-        let spec = json!({ "metadata": ops::task_preconditions(task), "spec": { "killed": true } });
+        let spec = json!({ "metadata": txn::task_preconditions(task), "spec": { "killed": true } });
         let status =
             json!({ "metadata": { "uid": task.meta.uid }, "status": { "eviction": eviction } });
         return vec![
-            ops::patch("tasks", &task.key, spec),
-            ops::patch_status("tasks", &task.key, status),
+            txn::patch("tasks", &task.key, spec),
+            txn::patch_status("tasks", &task.key, status),
         ];
     }
     let mut process = json!({ "digest": EVICTED });
@@ -83,8 +83,8 @@ pub fn evict(
         process["resources"] = json!(task.charged_resources().to_list());
     }
     let status = json!({ "process": process, "eviction": eviction });
-    let body = json!({ "metadata": ops::task_preconditions(task), "status": status });
-    vec![ops::patch_status("tasks", &task.key, body)]
+    let body = json!({ "metadata": txn::task_preconditions(task), "status": status });
+    vec![txn::patch_status("tasks", &task.key, body)]
 }
 
 /// Returns the tasks that are evicted together with this running one: itself, and the other members

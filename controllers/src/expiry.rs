@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Event;
 use manifests::bundle::TransactionOperation;
 
 use crate::model::ObjectKey;
-use crate::ops;
+use crate::txn;
 
 /// How long an event is kept.
 const EVENT_TTL_MS: i64 = 3_600_000;
@@ -63,8 +63,8 @@ pub fn delete_expired(mut events: Vec<EventAge>, now_ms: u64) -> Vec<Transaction
     let count = old.max(events.len().saturating_sub(COUNT_MAX));
     let due = events.iter().take(count);
     due.map(|event| {
-        let target = ops::core_target("events", &event.key);
-        ops::delete_target(target, &event.uid, Some(event.version))
+        let target = txn::core_target("events", &event.key);
+        txn::delete_target(target, &event.uid, Some(event.version))
     })
     .collect()
 }

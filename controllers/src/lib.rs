@@ -25,7 +25,7 @@ pub mod event;
 
 pub mod effect;
 
-pub mod operation;
+pub mod write_operation;
 
 pub mod object_cache;
 
@@ -77,7 +77,7 @@ mod outbox;
 
 mod edge;
 
-pub mod ops;
+pub mod txn;
 
 pub use edge::{Error, Options, Service};
 pub use fairness::Shares;

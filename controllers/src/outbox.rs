@@ -9,7 +9,7 @@ use client::transaction::WrittenObject;
 use crate::effect::{
     BatchId, BatchResponse, Effect, QueuedWrite, WriteLane, WriteOutcome, WriteRejection, WriteTag,
 };
-use crate::operation::WriteOperation;
+use crate::write_operation::WriteOperation;
 
 /// Maximum operations per transaction. The server allows 10,000, but small transactions keep
 /// latency low. Event batches are smaller still, so that they do not delay other writes.

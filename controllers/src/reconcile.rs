@@ -66,10 +66,10 @@ use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::{Cacheable, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
-use crate::ops;
 use crate::queue::SchedulingQueue;
 use crate::spending::BidSpending;
 use crate::tracked_offers::OfferIndex;
+use crate::txn;
 
 /// Returns all reconcilers, in the order in which they run.
 #[must_use]
@@ -176,7 +176,7 @@ impl ReconcileWrite {
     pub(crate) fn status<T: Cacheable>(cached: &T, status: &impl Serialize) -> Self {
         let object = object_ref(cached);
         let body = json!({ "metadata": { "uid": cached.meta().uid }, "status": status });
-        let operations = vec![ops::patch_object_status(&object, body)];
+        let operations = vec![txn::patch_object_status(&object, body)];
         Self { object, operations }
     }
 
@@ -184,8 +184,8 @@ impl ReconcileWrite {
     #[must_use]
     pub(crate) fn status_if_unchanged<T: Cacheable>(cached: &T, status: &impl Serialize) -> Self {
         let object = object_ref(cached);
-        let body = json!({ "metadata": ops::preconditions(cached.meta()), "status": status });
-        let operations = vec![ops::patch_object_status(&object, body)];
+        let body = json!({ "metadata": txn::preconditions(cached.meta()), "status": status });
+        let operations = vec![txn::patch_object_status(&object, body)];
         Self { object, operations }
     }
 }

@@ -15,8 +15,8 @@ use manifests::bundle::TransactionVerb;
 use crate::effect::{EventRecord, QueuedWrite, WriteLane, WriteTag};
 use crate::model::ObjectKey;
 use crate::object_cache::ObjectCache;
-use crate::operation::WriteOperation;
-use crate::ops;
+use crate::txn;
+use crate::write_operation::WriteOperation;
 
 /// The source of the controllers' Events.
 pub(crate) const COMPONENT: &str = "stoa-controllers";
@@ -159,7 +159,7 @@ impl EventBatcher {
             ("Pod", "Scheduled" | "FailedScheduling" | "Preempted") => "default-scheduler",
             _ => COMPONENT,
         };
-        let (source, now) = (event_source(component, None), ops::timestamp(now_ms));
+        let (source, now) = (event_source(component, None), txn::timestamp(now_ms));
         let event = self.recorder.record(report, source, now)?;
         let verb = match event.count > Some(1) {
             true => TransactionVerb::Patch,

@@ -26,7 +26,7 @@ use self::heartbeat_interval::HeartbeatInterval;
 use crate::effect::{QueuedWrite, WriteTag};
 use crate::model::{Cacheable, ObjectKey, ObjectName, RawObject};
 use crate::object_cache::{AgentContact, CacheChange, ObjectCache, object_ref};
-use crate::ops;
+use crate::txn;
 
 /// Two default intervals between an agent's heartbeats.
 const SILENT_AFTER_MS: u64 = 8_000;
@@ -228,9 +228,9 @@ impl RecoveryTracker {
         let operations = match stored(cache) {
             Some(state) if state.object.status.as_ref() == Some(&status) => return None,
             Some(state) => {
-                let status = ops::merge_patch(&state.object.status, &status);
-                let body = json!({ "metadata": ops::preconditions(&state.meta), "status": status });
-                vec![ops::patch_object_status(&object_ref(state), body)]
+                let status = txn::merge_patch(&state.object.status, &status);
+                let body = json!({ "metadata": txn::preconditions(&state.meta), "status": status });
+                vec![txn::patch_object_status(&object_ref(state), body)]
             }
             None => create(&status),
         };
@@ -254,17 +254,17 @@ fn create(status: &RecoveryStatus) -> Vec<TransactionOperation> {
     let body = json!(state);
     let object = object_ref(&RawObject::parse(state, 0));
     let create = TransactionOperation {
-        target: ops::object_target(&object),
+        target: txn::object_target(&object),
         subresource: None,
         verb: TransactionVerb::Create,
         body,
     };
     vec![
         create,
-        ops::patch_object_status(&object, json!({ "status": status })),
+        txn::patch_object_status(&object, json!({ "status": status })),
     ]
 }
 
 fn micro_time(ms: u64) -> MicroTime {
-    MicroTime(ops::timestamp(ms))
+    MicroTime(txn::timestamp(ms))
 }

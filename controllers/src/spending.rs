@@ -11,7 +11,7 @@ use manifests::lifecycle::TaskState;
 
 use crate::model::{CachedTask, ObjectName};
 use crate::object_cache::{CacheChange, ObjectCache};
-use crate::ops;
+use crate::txn;
 
 /// The longest interval between updates while a task is charged.
 const INTERVAL_MS: u64 = 10_000;
@@ -71,7 +71,7 @@ impl BidSpending {
             let Some((budget, stored)) = pool.budget.zip(pool.status.spending.as_ref()) else {
                 continue;
             };
-            let is_current = stored.since >= ops::condition_time(period_start_ms(budget, now_ms));
+            let is_current = stored.since >= txn::condition_time(period_start_ms(budget, now_ms));
             for (namespace, spent) in stored.namespaces.iter().filter(|_| is_current) {
                 let key = (pool.name.clone(), namespace.into());
                 let account = self.accounts.entry(key).or_default();
@@ -120,7 +120,7 @@ impl BidSpending {
             (namespace.to_string(), (account.spent * 1e6).floor() / 1e6)
         });
         Spending {
-            since: ops::condition_time(period_start_ms(budget, now_ms)),
+            since: txn::condition_time(period_start_ms(budget, now_ms)),
             namespaces: amounts.filter(|(_, spent)| *spent > 0.0).collect(),
         }
     }

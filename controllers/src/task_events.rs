@@ -6,7 +6,7 @@ use manifests::lifecycle::TaskState;
 use crate::effect::EventRecord;
 use crate::model::CachedTask;
 use crate::object_cache::ObjectDelta;
-use crate::ops;
+use crate::txn;
 
 /// Returns the Events for a task change. An agent may skip states, so a task that terminated with
 /// an exit code also gets `Started`, even if it was never observed running.
@@ -53,7 +53,7 @@ fn transition_event(before: TaskState, task: &CachedTask) -> Option<EventRecord>
             } else if task.not_before_ms == 0 {
                 format!("run {run} follows")
             } else {
-                let at = ops::format_time(task.not_before_ms);
+                let at = txn::format_time(task.not_before_ms);
                 format!("run {run} starts no earlier than {at}")
             };
             let text = format!("run {} ended as {before}; {next}", run - 1);

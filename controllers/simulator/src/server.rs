@@ -11,7 +11,7 @@ use std::fmt::Display;
 
 use controllers::effect::{BatchResponse, WriteRejection};
 use controllers::model::ObjectKey;
-use controllers::ops;
+use controllers::txn;
 use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::codec;
 use manifests::kinds::group::{MEMBER_SUBRESOURCE, clear_member_spec};
@@ -190,7 +190,7 @@ impl ServerModel {
 
     fn mark_deleted(&mut self, resource: &str, key: &ObjectKey) -> Result<(), WriteRejection> {
         let mut object = self.require(resource, key)?;
-        object["metadata"]["deletionTimestamp"] = ops::format_time(self.now_ms).into();
+        object["metadata"]["deletionTimestamp"] = txn::format_time(self.now_ms).into();
         self.store(resource, key, object)
     }
 
@@ -219,7 +219,7 @@ impl ServerModel {
                 }
                 None => json!({
                     "uid": format!("uid-{revision}"),
-                    "creationTimestamp": ops::format_time(self.now_ms),
+                    "creationTimestamp": txn::format_time(self.now_ms),
                 }),
             };
             merge_patch(metadata, &identity);
@@ -247,7 +247,7 @@ impl ServerModel {
             return object["status"]["queuedAt"].clone();
         }
         self.last_queued_us = (self.last_queued_us + 1).max(self.now_ms.saturating_mul(1_000));
-        let second = ops::format_time(self.last_queued_us / 1_000);
+        let second = txn::format_time(self.last_queued_us / 1_000);
         let fraction = format!(".{:06}Z", self.last_queued_us % 1_000_000);
         second.replace('Z', &fraction).into()
     }

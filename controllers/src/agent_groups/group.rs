@@ -13,7 +13,7 @@ use crate::allocator::Allocator;
 use crate::effect::WriteOutcome;
 use crate::model::{CachedAgent, ObjectKey, ObjectName, RawObject};
 use crate::object_cache::{ObjectCache, ObjectDelta};
-use crate::ops;
+use crate::txn;
 
 pub(super) type CachedAgentGroup = RawObject<AgentGroup>;
 
@@ -188,7 +188,7 @@ impl GroupState {
         let delay_ms = (BACKOFF_MS << before.min(16)).min(BACKOFF_MAX_MS);
         self.backoff = Some(GroupBackoff {
             failures: before.saturating_add(1),
-            until: Some(ops::condition_time(now_ms + delay_ms + 999)),
+            until: Some(txn::condition_time(now_ms + delay_ms + 999)),
             reason: reason.to_owned(),
             message,
         });

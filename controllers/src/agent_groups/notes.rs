@@ -10,8 +10,8 @@ use manifests::kinds::agent_group::HostProvisioning;
 use super::group::{GroupBlocker, GroupView, MemberStage};
 use super::plan::CapacityPlan;
 use crate::model::ObjectKey;
-use crate::ops;
 use crate::queue::TaskClass;
+use crate::txn;
 
 /// The most groups for which an explanation says why they do not suit.
 const UNSUITED_MAX: usize = 3;
@@ -123,7 +123,7 @@ fn describe(view: &GroupView<'_>, added: usize, effect: GroupEffect) -> String {
         (GroupEffect::Blocked, GroupBlocker::Backoff(until_ms)) => {
             format!(
                 "group {name} has lost a host or failed to start one, and tries again at {}",
-                ops::format_time(until_ms)
+                txn::format_time(until_ms)
             )
         }
     }

@@ -18,7 +18,7 @@ use crate::allocator::Allocator;
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedAgent, ObjectKey, ObjectName, ObjectRef, sum_scalars};
 use crate::object_cache::{ObjectCache, object_ref};
-use crate::ops;
+use crate::txn;
 
 /// How long frameworks have to respond to the offers of a new agent, whatever its group's idle time.
 const FIRST_OFFER_MS: u64 = 30_000;
@@ -62,12 +62,12 @@ impl LeavingAgent<'_> {
         pass: &mut ScalingPass,
     ) {
         let (agent, about) = (self.agent, object_ref(self.agent));
-        let mut metadata = ops::preconditions(&agent.meta);
+        let mut metadata = txn::preconditions(&agent.meta);
         metadata["finalizers"] = json!(other_finalizers(&agent.meta.finalizers));
         let is_untouched = agent.provisioning().is_none() && agent.phase == AgentPhase::Registering;
         let release =
-            is_untouched.then(|| ops::patch_object(&about, json!({ "metadata": metadata })));
-        let delete = ops::delete_target(ops::object_target(&about), &agent.meta.uid, None);
+            is_untouched.then(|| txn::patch_object(&about, json!({ "metadata": metadata })));
+        let delete = txn::delete_target(txn::object_target(&about), &agent.meta.uid, None);
         pass.write(
             writing,
             about,

@@ -13,7 +13,7 @@ use super::plan::GroupOutcome;
 use super::template::ARCHITECTURE_LABEL;
 use crate::model::ObjectName;
 use crate::object_cache::object_ref;
-use crate::ops;
+use crate::txn;
 
 /// The stages that `status.stopping` counts.
 const STOPPING: [MemberStage; 3] = [
@@ -41,9 +41,9 @@ pub(super) fn group_write(
     );
     if meta.deleting == has_own && (!meta.deleting || view.state.size() == 0) {
         finalizers.extend((!meta.deleting).then_some(&own));
-        let mut metadata = ops::preconditions(meta);
+        let mut metadata = txn::preconditions(meta);
         metadata["finalizers"] = json!(finalizers);
-        return Some(ops::patch_object(&about, json!({ "metadata": metadata })));
+        return Some(txn::patch_object(&about, json!({ "metadata": metadata })));
     }
     // The provisioners write the leases.
     let stored = AgentGroupStatus {
@@ -53,8 +53,8 @@ pub(super) fn group_write(
     };
     let wanted = status(view, &stored, (outcome, added), mismatched, now_ms);
     let body =
-        || json!({ "metadata": { "uid": meta.uid }, "status": ops::merge_patch(&stored, &wanted) });
-    (wanted != stored).then(|| ops::patch_object_status(&about, body()))
+        || json!({ "metadata": { "uid": meta.uid }, "status": txn::merge_patch(&stored, &wanted) });
+    (wanted != stored).then(|| txn::patch_object_status(&about, body()))
 }
 
 fn status(
@@ -113,7 +113,7 @@ fn status(
             status: if is_true { "True" } else { "False" }.to_owned(),
             reason: Some(reason),
             message: Some(message),
-            last_transition_time: Some(ops::condition_time(now_ms)),
+            last_transition_time: Some(txn::condition_time(now_ms)),
         };
         condition::set(&mut status.conditions, wanted);
     }

@@ -12,9 +12,9 @@ use super::round::AllocationRound;
 use crate::ledger::SoftHoldOwner;
 use crate::model::{CachedFramework, CachedTask, ObjectName, sum_scalars};
 use crate::object_cache::to_millionths;
-use crate::ops;
 use crate::placement::HoldBypass;
 use crate::queue::SchedulingUnit;
+use crate::txn;
 
 /// The number of tasks behind the first of a class that are considered for backfill.
 const DEPTH_MAX: usize = 100;
@@ -58,7 +58,7 @@ impl AllocationRound<'_> {
             let bid_max = self.cache.bid_max(context.pool, &task.key.namespace);
             let terms = RunTerms {
                 run_time: Some(context.run_time).filter(|it| it.is_limited()),
-                backfill_until: backfill_until.map(|ms| MicroTime(ops::timestamp(ms))),
+                backfill_until: backfill_until.map(|ms| MicroTime(txn::timestamp(ms))),
                 price_millionths: bid_max.map(|max| to_millionths(task.bid).min(max)),
             };
             self.allocator.pending_bindings.set_terms(&task.key, terms);

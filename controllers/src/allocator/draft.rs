@@ -13,8 +13,8 @@ use crate::effect::{QueuedWrite, WriteLane, WriteTag};
 use crate::ledger::ChargeTarget;
 use crate::model::{ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
-use crate::operation::WriteOperation;
-use crate::ops;
+use crate::txn;
+use crate::write_operation::WriteOperation;
 
 impl AllocationRound<'_> {
     /// Returns the draft offer for this target, creating it if needed.
@@ -125,7 +125,7 @@ impl Allocator {
             },
             maintenance: agent.and_then(|of| self.next_unavailability(of, now_ms)),
             run_time: Some(cache.run_time_of(&offer.pool)).filter(|it| it.is_limited()),
-            expires_at: Some(MicroTime(ops::timestamp(offer.expires_ms))),
+            expires_at: Some(MicroTime(txn::timestamp(offer.expires_ms))),
         };
         let entry = self.offers.get_mut(key)?;
         let volumes = spec.volumes.iter();

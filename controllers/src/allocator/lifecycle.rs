@@ -10,7 +10,7 @@ use crate::effect::{QueuedWrite, WriteTag};
 use crate::ledger::ChargeTarget;
 use crate::model::{CachedOffer, ObjectKey};
 use crate::object_cache::{ObjectCache, ObjectDelta};
-use crate::ops;
+use crate::txn;
 
 /// Minimum duration of the decline filter for an unused offer. It gives other frameworks a turn,
 /// and keeps a framework that declines everything from causing a busy loop. Mesos's filters also
@@ -264,7 +264,7 @@ impl Allocator {
             .filter(|entry| entry.phase == OfferState::Open)?;
         entry.phase = OfferState::Rescinding;
         let version = Some(entry.version).filter(|version| *version > 0);
-        let operation = ops::delete("offers", key, &entry.uid, version);
+        let operation = txn::delete("offers", key, &entry.uid, version);
         Some(QueuedWrite::background(
             WriteTag::Rescind(key.clone()),
             vec![operation],
@@ -340,6 +340,6 @@ impl Allocator {
 }
 
 fn delete_write(entry: &TrackedOffer) -> QueuedWrite {
-    let operation = ops::delete("offers", &entry.key, &entry.uid, None);
+    let operation = txn::delete("offers", &entry.key, &entry.uid, None);
     QueuedWrite::background(WriteTag::DeleteOffer(entry.key.clone()), vec![operation])
 }

@@ -16,7 +16,7 @@ use crate::effect::{QueuedWrite, WriteLane, WriteTag};
 use crate::ledger::{ChargeOwner, ChargeTarget};
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
-use crate::operation::{BindingBody, WriteOperation};
+use crate::write_operation::{BindingBody, WriteOperation};
 
 /// How often a binding is sent again after a conflict, before its capacity goes to other tasks.
 const RESENDS_MAX: u32 = 3;

@@ -10,7 +10,7 @@ use crate::effect::QueuedWrite;
 use crate::ledger::{Booking, is_within};
 use crate::model::{CachedAgent, CachedReservation, ObjectKey, ObjectName};
 use crate::object_cache::{ObjectCache, ObjectDelta};
-use crate::ops;
+use crate::txn;
 
 impl Allocator {
     /// Handles a change of a reservation.
@@ -116,8 +116,8 @@ impl Allocator {
     ) -> Option<Maintenance> {
         let first = self.ledger.account(&agent.name).bookings().first();
         let booked = first.map(|Booking { period, .. }| Maintenance {
-            from: Some(ops::condition_time(period.start_ms)),
-            until: (period.end_ms < u64::MAX).then(|| ops::condition_time(period.end_ms)),
+            from: Some(txn::condition_time(period.start_ms)),
+            until: (period.end_ms < u64::MAX).then(|| txn::condition_time(period.end_ms)),
         });
         let windows = Maintenance::next_window(&agent.maintenance, now_ms).cloned();
         let all = windows.into_iter().chain(booked);

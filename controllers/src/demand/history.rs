@@ -10,9 +10,9 @@ use manifests::resources::Resources;
 
 use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, sum_scalars};
 use crate::object_cache::{ObjectCache, ObjectDelta, VictimRank};
-use crate::ops;
 use crate::select::shape_allows;
 use crate::tracked_offers::TrackedOffer;
+use crate::txn;
 
 /// Number of declined offers that are remembered.
 const DECLINED_MAX: usize = 8;
@@ -350,7 +350,7 @@ impl OfferHistory {
             .last_offers
             .iter()
             .map(|(at_ms, agent, resources, outcome)| PastOffer {
-                at: ops::condition_time(*at_ms),
+                at: txn::condition_time(*at_ms),
                 agent: agent.to_string(),
                 resources: resources.to_list(),
                 outcome: *outcome,
@@ -363,7 +363,7 @@ impl OfferHistory {
         DemandStatus {
             wasted: self.wasted,
             backoff_until: (now_ms < self.backoff_until_ms)
-                .then(|| ops::condition_time(self.backoff_until_ms)),
+                .then(|| txn::condition_time(self.backoff_until_ms)),
             ..DemandStatus::default()
         }
     }

@@ -13,7 +13,7 @@ use super::fence::Fence;
 use super::send::{Deposed, submit};
 use crate::effect::BatchResponse;
 use crate::expiry::{EventAge, delete_expired};
-use crate::operation::WriteOperation;
+use crate::write_operation::WriteOperation;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 

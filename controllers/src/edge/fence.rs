@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::send::{Deposed, submit};
 use crate::effect::BatchResponse;
-use crate::operation::WriteOperation;
+use crate::write_operation::WriteOperation;
 
 const LEASE_NAME: &str = "stoa-controllers";
 const LEASE_NAMESPACE: &str = "kube-system";

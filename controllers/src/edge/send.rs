@@ -6,7 +6,7 @@ use kube::Client;
 use manifests::bundle::{Transaction, TransactionGuard};
 
 use crate::effect::BatchResponse;
-use crate::operation::WriteOperation;
+use crate::write_operation::WriteOperation;
 
 /// This controller run was superseded: another replica is the leader, or a newer run has started.
 #[derive(Debug, PartialEq, Eq)]

@@ -20,7 +20,7 @@ use crate::effect::{BatchId, Effect};
 use crate::event::Event;
 use crate::model::{Cacheable, OwnerRef};
 use crate::object_cache::{KindVisitor, ListWatchEvent, WatchedEvent, follow_all};
-use crate::operation::WriteOperation;
+use crate::write_operation::WriteOperation;
 
 /// Capacity of the core's event channel, sized for a burst of tasks. When it is full, the watches
 /// block.
@@ -150,7 +150,7 @@ async fn run_once(
     let epoch = options.epoch;
     // Distinguishes the offers and request ids of this controller run from those of other runs.
     let run_id = wall_time().as_nanosecond().unsigned_abs();
-    let now = crate::ops::format_micro_time(clock.now_ms());
+    let now = crate::txn::format_micro_time(clock.now_ms());
     let request_id = request_id(run_id, epoch, BatchId(0));
     let acquired = tokio::select! {
         () = shutdown.cancelled() => return Ok(ControllerExit::Stopped),

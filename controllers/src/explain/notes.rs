@@ -18,10 +18,10 @@ use crate::fairness::Precedence;
 use crate::ledger::{is_within, self_and_ancestors};
 use crate::model::ObjectKey;
 use crate::object_cache::VictimRank;
-use crate::ops;
 use crate::preempt::{NoVictims, borrowed_by, may_preempt};
 use crate::queue::TaskClass;
 use crate::soft_holds::{ForecastInput, StartEstimate};
+use crate::txn;
 
 /// Maximum number of names in a list.
 const NAMES_MAX: usize = 3;
@@ -175,7 +175,7 @@ fn preemption(
         }
         Some(NoVictims::MinimumRunTime(end_ms)) => format!(
             "a task that it could preempt has its pool's minimum run time until {}",
-            ops::format_time(*end_ms)
+            txn::format_time(*end_ms)
         ),
         Some(NoVictims::DidNotFit) => "it did not fit after the last preemption".to_owned(),
         Some(NoVictims::NoneEligible) => {
@@ -318,7 +318,7 @@ fn add_start(
     let describe = |task: &ObjectKey| task.describe("task", request.namespace());
     match input.earliest(work).map(|forecast| forecast.start) {
         Some(StartEstimate::At(at_ms)) => {
-            explanation.earliest_start = (at_ms > view.now_ms).then(|| ops::format_time(at_ms));
+            explanation.earliest_start = (at_ms > view.now_ms).then(|| txn::format_time(at_ms));
         }
         Some(StartEstimate::After(_, task)) => explanation.notes.push(format!(
             "its start time is unknown: {} has no `expectedDuration` or `maxRunTime`, or has overrun",

@@ -6,10 +6,10 @@ use crate::allocator::Allocator;
 use crate::ledger::SoftHoldOwner;
 use crate::model::{CachedAgent, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
-use crate::ops;
 use crate::placement::PlacementObstacle;
 use crate::preempt::is_nomination;
 use crate::soft_holds::StarvedUnit;
+use crate::txn;
 
 /// Returns the obstacle's cause and a phrase about the agent, such as "is cordoned". Resource
 /// shortages are reported separately, aggregated over all agents.
@@ -104,7 +104,7 @@ pub(super) fn describe_starved(starved: Option<&StarvedUnit>, namespace: &str) -
     let backfill = start.map(|ms| {
         format!(
             "; only tasks that end by {} may use it",
-            ops::format_time(ms)
+            txn::format_time(ms)
         )
     });
     format!(
@@ -117,7 +117,7 @@ fn describe_booking(namespace: &str, reservation: &ObjectKey, start_ms: u64) -> 
     format!(
         "keeps capacity for {} from {}; only tasks that end by then, revocable ones and services may use it",
         reservation.describe("reservation", namespace),
-        ops::format_time(start_ms)
+        txn::format_time(start_ms)
     )
 }
 

@@ -11,8 +11,8 @@ use crate::demand::Demands;
 use crate::ledger::Ledger;
 use crate::model::{CachedFramework, ObjectName, OfferRequirements};
 use crate::object_cache::ObjectCache;
-use crate::ops;
 use crate::placement::may_offer;
+use crate::txn;
 
 /// Type of the condition.
 const OFFERED: &str = "Offered";
@@ -52,7 +52,7 @@ pub(crate) fn offered_condition(
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message,
-        last_transition_time: codec::from_value(&Value::String(ops::format_time(now_ms))).ok(),
+        last_transition_time: codec::from_value(&Value::String(txn::format_time(now_ms))).ok(),
     })
 }
 

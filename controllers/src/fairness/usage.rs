@@ -10,7 +10,7 @@ use super::Shares;
 use super::order::ShareBasis;
 use super::sum::ExactSum;
 use crate::model::{CachedPool, ObjectName};
-use crate::ops;
+use crate::txn;
 
 /// The default half-life. A day evens out tasks that run for hours.
 const HALF_LIFE_MS: u64 = 86_400_000;
@@ -98,7 +98,7 @@ impl Shares {
         });
         let has_budget = node.pool.as_ref().is_some_and(|pool| pool.budget.is_some());
         (!usage.averages.is_empty() || !node.subtree.is_empty() || has_budget).then(|| PastUsage {
-            at: MicroTime(ops::timestamp(self.now_ms)),
+            at: MicroTime(txn::timestamp(self.now_ms)),
             resources: resources.collect(),
         })
     }

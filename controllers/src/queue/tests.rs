@@ -33,7 +33,7 @@ impl QueueFixture {
 
     /// Stores an object, created at the current second.
     fn put(&mut self, plural: &str, kind: &str, name: &str, spec: &Value) {
-        let created = crate::ops::format_time(self.now_ms);
+        let created = crate::txn::format_time(self.now_ms);
         self.observe(
             plural,
             &json!({

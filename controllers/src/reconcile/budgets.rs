@@ -10,7 +10,7 @@ use crate::budgets::{DisruptionBudget, budget_selector};
 use crate::effect::WriteOutcome;
 use crate::model::{ObjectKey, ObjectRef, RawObject};
 use crate::object_cache::{CacheChange, ObjectCache};
-use crate::ops;
+use crate::txn;
 
 /// Minimum interval between recounts of the budgets. A delay is safe because the status is
 /// informational: the eviction code computes the budgets itself.
@@ -125,7 +125,7 @@ fn changed_status(
             "status": holds,
             "reason": reason,
             "message": "",
-            "lastTransitionTime": ops::format_time(now_ms),
+            "lastTransitionTime": txn::format_time(now_ms),
             "observedGeneration": generation,
         }],
     }))

@@ -17,7 +17,7 @@ use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQ
 use crate::effect::{EventRecord, WriteOutcome};
 use crate::model::{ObjectKey, ObjectRef, RawObject};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
-use crate::ops;
+use crate::txn;
 
 type CachedClaim = RawObject<PersistentVolumeClaim>;
 
@@ -116,10 +116,10 @@ impl ClaimReconciler {
         if others.len() == claim.meta.finalizers.len() || users().any(|task| task.is_active()) {
             return Vec::new();
         }
-        let mut metadata = ops::preconditions(&claim.meta);
+        let mut metadata = txn::preconditions(&claim.meta);
         metadata["finalizers"] = json!(others);
         let body = json!({ "metadata": metadata });
-        vec![ops::patch_object(&object_ref(claim), body)]
+        vec![txn::patch_object(&object_ref(claim), body)]
     }
 
     /// Binds a claim to an existing PersistentVolume. One that waits for its first task takes only a
@@ -144,12 +144,12 @@ impl ClaimReconciler {
         self.assumed.insert(volume.key.clone(), claim.key.clone());
         let (mut bound_claim, mut bound_volume) = (claim.object.clone(), volume.object.clone());
         storage::bind(&mut bound_claim, &mut bound_volume);
-        let patch = |meta, spec| json!({"metadata": ops::preconditions(meta), "spec": spec});
+        let patch = |meta, spec| json!({"metadata": txn::preconditions(meta), "spec": spec});
         let to_claim = json!({"claimRef": storage::claim_ref(&bound_volume)});
         let to_volume = json!({"volumeName": storage::volume_name(&bound_claim)});
         Some(vec![
-            ops::patch_object(&object_ref(&**volume), patch(&volume.meta, to_claim)),
-            ops::patch_object(&object_ref(claim), patch(&claim.meta, to_volume)),
+            txn::patch_object(&object_ref(&**volume), patch(&volume.meta, to_claim)),
+            txn::patch_object(&object_ref(claim), patch(&claim.meta, to_volume)),
         ])
     }
 }

@@ -23,7 +23,7 @@ use crate::explain::offered_condition;
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
-use crate::ops::{self, merge_patch};
+use crate::txn::{self, merge_patch};
 
 /// Minimum interval between status writes. The counts are informational.
 const WRITE_INTERVAL_MS: u64 = 1_000;
@@ -265,7 +265,7 @@ impl CountsReconciler {
         let since = self
             .task_counts
             .pending_since_ms(&framework.key)
-            .map(ops::condition_time);
+            .map(txn::condition_time);
         let used = self.task_counts.used(&framework.key).to_list();
         let mut status = json!({
             "running": counts.running,
@@ -304,7 +304,7 @@ fn demand_status(
 ) -> Option<DemandStatus> {
     let mut demand = cluster.demands.status(&framework.key, now_ms)?;
     let stored = framework.status.demand.clone().unwrap_or_default();
-    let recent = ops::timestamp(now_ms.saturating_sub(LAST_OFFERS_INTERVAL_MS));
+    let recent = txn::timestamp(now_ms.saturating_sub(LAST_OFFERS_INTERVAL_MS));
     let is_recent = stored
         .last_offers
         .last()
@@ -344,6 +344,6 @@ fn ready_condition(cache: &ObjectCache, framework: &CachedFramework, now_ms: u64
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message,
-        last_transition_time: codec::from_value(&Value::String(ops::format_time(now_ms))).ok(),
+        last_transition_time: codec::from_value(&Value::String(txn::format_time(now_ms))).ok(),
     }
 }

@@ -17,7 +17,7 @@ use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQ
 use crate::effect::WriteOutcome;
 use crate::model::ObjectRef;
 use crate::object_cache::{CacheChange, ObjectCache};
-use crate::ops;
+use crate::txn;
 
 /// Reconciles dependants and their parents.
 #[derive(Debug, Default)]
@@ -126,10 +126,10 @@ impl DependencyReconciler {
         let finalizers: Vec<&str> = others
             .chain(is_wanted.then_some(PARENT_FINALIZER))
             .collect();
-        let mut metadata = ops::preconditions(meta);
+        let mut metadata = txn::preconditions(meta);
         metadata["finalizers"] = json!(finalizers);
         let object = work.object_ref();
-        let operations = vec![ops::patch_object(&object, json!({ "metadata": metadata }))];
+        let operations = vec![txn::patch_object(&object, json!({ "metadata": metadata }))];
         Some(ReconcileWrite { object, operations })
     }
 }

@@ -29,7 +29,7 @@ use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQ
 use crate::effect::{EventRecord, WriteOutcome};
 use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
-use crate::ops;
+use crate::txn;
 
 /// If a timer fires more than this long after it was due, the leader's process or host is assumed
 /// to have been suspended.
@@ -230,7 +230,7 @@ impl FrameworkReconciler {
         let framework = cache.frameworks.get(key).filter(|f| !f.meta.deleting)?;
         if self.displaced.contains(key) {
             let object = object_ref(&**framework);
-            let operations = vec![ops::delete("frameworks", key, &framework.meta.uid, None)];
+            let operations = vec![txn::delete("frameworks", key, &framework.meta.uid, None)];
             return Some(ReconcileWrite { object, operations });
         }
         let decision = decide(
@@ -266,12 +266,12 @@ impl FrameworkReconciler {
                 .state
                 .is_terminal()
                 .then(|| remove_agent_finalizer(task));
-            let delete = ops::delete("tasks", &task.key, &task.meta.uid, None);
+            let delete = txn::delete("tasks", &task.key, &task.meta.uid, None);
             return Some(release.into_iter().chain([delete]).collect());
         }
         let runs = framework_has_ended(cache, task) && !task.killed && !task.state.is_terminal();
         let body = json!({ "metadata": { "uid": task.meta.uid }, "spec": { "killed": true } });
-        runs.then(|| vec![ops::patch("tasks", &task.key, body)])
+        runs.then(|| vec![txn::patch("tasks", &task.key, body)])
     }
 }
 
@@ -321,7 +321,7 @@ mod tests {
             json!({
                 "metadata": { "uid": uid },
                 "spec": { "framework": "f", "mesos": {} },
-                "status": { "state": state, "finishedAt": ops::format_micro_time(1_000 + n) },
+                "status": { "state": state, "finishedAt": txn::format_micro_time(1_000 + n) },
             })
         };
         for (is_new, expected) in [(false, 1), (true, 0)] {

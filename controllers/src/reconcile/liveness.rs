@@ -26,8 +26,8 @@ use crate::effect::{Effect, EventRecord, WriteOutcome};
 use crate::event::Event;
 use crate::model::{CachedAgent, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
-use crate::ops;
 use crate::recovery::{silent_after_ms, withholds_losses};
+use crate::txn;
 
 /// Heartbeat polling interval, well below any sensible agent timeout.
 const POLL_INTERVAL_MS: u64 = 1_000;
@@ -284,7 +284,7 @@ fn phase_write(
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message: None,
-        last_transition_time: codec::from_value(&Value::String(ops::format_time(now_ms))).ok(),
+        last_transition_time: codec::from_value(&Value::String(txn::format_time(now_ms))).ok(),
     };
     // Keep the `Stopped` condition that the agent wrote, until the agent is Ready again.
     if phase == AgentPhase::Ready || !agent.is_stopped() {
@@ -292,7 +292,7 @@ fn phase_write(
     }
     conditions.extend(is_withheld.then(|| withheld_condition(now_ms)));
     let status =
-        json!({ "phase": phase, "since": ops::format_time(now_ms), "conditions": conditions });
+        json!({ "phase": phase, "since": txn::format_time(now_ms), "conditions": conditions });
     ReconcileWrite::status_if_unchanged(agent, &status)
 }
 

@@ -41,8 +41,8 @@ use crate::event::Event;
 use crate::evict::{EvictionCause, evict};
 use crate::model::{CachedAgent, CachedTask, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
-use crate::ops;
 use crate::recovery::silent_after_ms;
+use crate::txn;
 
 /// Retry delay after a write, or when no decision was possible yet.
 const RETRY_DELAY_MS: u64 = 1_000;
@@ -225,8 +225,8 @@ fn give_up(agent: &CachedAgent, unit: &ReplacementUnit<'_>, now_ms: u64) -> Reco
             let message = "Taint manager: deleting due to NoExecute taint";
             return evict(task, EvictionCause::Drained, message, now_ms);
         }
-        let body = json!({ "metadata": ops::task_preconditions(task), "status": lost_status(agent, task, now_ms) });
-        vec![ops::patch_status("tasks", &task.key, body)]
+        let body = json!({ "metadata": txn::task_preconditions(task), "status": lost_status(agent, task, now_ms) });
+        vec![txn::patch_status("tasks", &task.key, body)]
     });
     ReconcileWrite {
         object: unit.object_ref(),
@@ -246,7 +246,7 @@ fn lost_status(agent: &CachedAgent, task: &CachedTask, now_ms: u64) -> Value {
     let message = format!(
         "agent {} has been unreachable since {}; it will stop run {} if it returns",
         agent.name,
-        ops::format_time(agent.since_ms),
+        txn::format_time(agent.since_ms),
         task.attempt.saturating_add(1)
     );
     json!({
@@ -254,7 +254,7 @@ fn lost_status(agent: &CachedAgent, task: &CachedTask, now_ms: u64) -> Value {
         "source": "Controller",
         "reason": AGENT_LOST,
         "message": message,
-        "finishedAt": ops::format_micro_time(now_ms),
-        "conditions": terminal_conditions(state, Some(AGENT_LOST), Some(&message), Some(&ops::condition_time(now_ms))),
+        "finishedAt": txn::format_micro_time(now_ms),
+        "conditions": terminal_conditions(state, Some(AGENT_LOST), Some(&message), Some(&txn::condition_time(now_ms))),
     })
 }

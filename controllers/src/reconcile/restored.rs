@@ -10,8 +10,8 @@ use manifests::wire::HeartbeatAges;
 
 use crate::model::{CachedAgent, ObjectName};
 use crate::object_cache::ObjectCache;
-use crate::ops;
 use crate::recovery::silent_after_ms;
+use crate::txn;
 
 /// Maximum agents named in an explanation.
 const EXAMPLES_MAX: usize = 3;
@@ -53,7 +53,7 @@ impl RestoreGate {
         else {
             return;
         };
-        let now = MicroTime(ops::timestamp(now_ms));
+        let now = MicroTime(txn::timestamp(now_ms));
         let unreported = cache
             .agents
             .iter()
@@ -109,7 +109,7 @@ impl RestoreGate {
         };
         let until = self
             .until_ms
-            .map(|ms| format!(", until {}", ops::format_time(ms)));
+            .map(|ms| format!(", until {}", txn::format_time(ms)));
         let detail = format!(
             "the cluster was restored, and it may already be running on {names}{more}: no report \
              of the runs there yet"
@@ -164,7 +164,7 @@ mod tests {
         }
         cache.recovery.cluster = Some("2".to_owned());
         cache.recovery.restore = Some(RestoreProgress {
-            at: MicroTime(ops::timestamp(0)),
+            at: MicroTime(txn::timestamp(0)),
             first_heartbeat_at: None,
             resumed_at: None,
         });

@@ -26,7 +26,7 @@ use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQ
 use crate::effect::{EventRecord, WriteOutcome};
 use crate::model::{AGENT_FINALIZER, CachedAgent, CachedTask, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
-use crate::ops;
+use crate::txn;
 
 /// Grace period for a task status that an agent reports while it is marked Unreachable. A returning
 /// agent may report its tasks before its heartbeat is observed. The reported status is kept unless
@@ -220,8 +220,8 @@ fn gone_status(agent: &str, now_ms: u64) -> Value {
         "source": "Controller",
         "reason": REASON,
         "message": message,
-        "finishedAt": ops::format_micro_time(now_ms),
-        "conditions": terminal_conditions(state, Some(REASON), Some(&message), Some(&ops::condition_time(now_ms))),
+        "finishedAt": txn::format_micro_time(now_ms),
+        "conditions": terminal_conditions(state, Some(REASON), Some(&message), Some(&txn::condition_time(now_ms))),
     })
 }
 

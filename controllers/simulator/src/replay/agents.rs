@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use controllers::model::{CachedTask, ObjectKey, ObjectName};
 use controllers::object_cache::ObjectCache;
-use controllers::ops;
+use controllers::txn;
 use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
 use manifests::resources::Resources;
 use serde_json::{Value, json};
@@ -113,7 +113,7 @@ impl ReplayAgents {
             let end_ms = *entry.end_ms.get_or_insert(now_ms.saturating_add(ms));
             self.run_ends.insert((end_ms, key.clone()), end);
         }
-        let started = ops::format_micro_time(now_ms);
+        let started = txn::format_micro_time(now_ms);
         Some(json!({ "status": { "state": TaskState::Running, "startedAt": started } }))
     }
 
@@ -133,7 +133,7 @@ impl ReplayAgents {
         } else {
             SPEC_CHANGED
         };
-        let at = ops::format_micro_time(now_ms);
+        let at = txn::format_micro_time(now_ms);
         json!({ "status": { "state": TaskState::Killed, "reason": reason, "finishedAt": at } })
     }
 
@@ -173,7 +173,7 @@ impl ReplayAgents {
                 )
             }
         };
-        status["finishedAt"] = json!(ops::format_micro_time(now_ms));
+        status["finishedAt"] = json!(txn::format_micro_time(now_ms));
         // `killed` prevents a restart, regardless of the restart policy.
         json!({ "spec": { "killed": is_last }, "status": status })
     }

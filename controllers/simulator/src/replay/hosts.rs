@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use controllers::model::ObjectKey;
-use controllers::ops;
+use controllers::txn;
 use manifests::codec;
 use manifests::kinds::agent_group::{HostState, LEASE_MS};
 use manifests::kinds::{Agent, AgentGroup, AgentPhase};
@@ -115,7 +115,7 @@ impl ReplayHosts {
         }
         if self.next_renewal_ms <= now_ms {
             self.next_renewal_ms = now_ms + LEASE_MS;
-            let lease = json!({"status": {"provisioner": {"holder": "simulation", "renewedAt": ops::format_micro_time(now_ms)}}});
+            let lease = json!({"status": {"provisioner": {"holder": "simulation", "renewedAt": txn::format_micro_time(now_ms)}}});
             for name in self.groups.keys() {
                 server
                     .patch("agentgroups", &ObjectKey::new("", name), &lease)

@@ -154,7 +154,7 @@ async fn clock_step_restarts_the_run_with_the_new_time() {
 #[tokio::test]
 async fn a_panic_in_a_background_task_ends_the_term() {
     let (client, _seen) = server();
-    let (clock, now) = (MonotonicClock::start(), crate::ops::format_micro_time(0));
+    let (clock, now) = (MonotonicClock::start(), crate::txn::format_micro_time(0));
     let raised = Fence::acquire(&client, 4, request_id(1, 4, BatchId(0)), &now).await;
     let mut runner = ControllerLoop::start(Options::new(client, 4), clock, 1, raised.ok().unwrap());
     runner.tasks.spawn(async { panic!("a bug in a watch") });

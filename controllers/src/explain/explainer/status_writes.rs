@@ -8,8 +8,8 @@ use crate::effect::{QueuedWrite, WriteTag};
 use crate::explain::reasons;
 use crate::explain::summary::single_cause;
 use crate::model::{CachedTask, ObjectKey};
-use crate::ops;
 use crate::queue::QueuePosition;
+use crate::txn;
 
 /// Maximum number of explanations written per pass. This amounts to 200 writes per second.
 const WRITES_MAX: usize = 50;
@@ -39,7 +39,7 @@ impl Explainer {
             };
             let text = format!(
                 "in backoff: its next run starts no earlier than {}",
-                ops::format_time(at)
+                txn::format_time(at)
             );
             let explanation = single_cause(Cause::Backoff, text, None);
             let task = view.cache.tasks.get(&key);
@@ -116,11 +116,11 @@ impl Explainer {
 }
 
 fn explanation_write(task: &CachedTask, explanation: &Explanation) -> QueuedWrite {
-    let waiting = ops::explanation_patch(explanation);
+    let waiting = txn::explanation_patch(explanation);
     let body =
-        json!({ "metadata": ops::task_preconditions(task), "status": { "waiting": waiting } });
+        json!({ "metadata": txn::task_preconditions(task), "status": { "waiting": waiting } });
     QueuedWrite::background(
         WriteTag::Explain(task.key.clone()),
-        vec![ops::patch_status("tasks", &task.key, body)],
+        vec![txn::patch_status("tasks", &task.key, body)],
     )
 }

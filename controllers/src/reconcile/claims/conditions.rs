@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::CachedClaim;
 use crate::object_cache::object_ref;
-use crate::ops;
+use crate::txn;
 
 /// The condition of a claim whose volume is smaller than it requests.
 const RESIZING: &str = "Resizing";
@@ -44,7 +44,7 @@ pub(super) fn update(
                 type_: kind.to_owned(),
                 status: "True".to_owned(),
                 message,
-                last_transition_time: Some(ops::condition_time(now_ms)),
+                last_transition_time: Some(txn::condition_time(now_ms)),
                 ..PersistentVolumeClaimCondition::default()
             });
         }
@@ -53,6 +53,6 @@ pub(super) fn update(
         return None;
     }
     let status = json!({ "conditions": Some(after).filter(|all| !all.is_empty()) });
-    let body = json!({"metadata": ops::preconditions(&claim.meta), "status": status});
-    Some(ops::patch_object_status(&object_ref(claim), body))
+    let body = json!({"metadata": txn::preconditions(&claim.meta), "status": status});
+    Some(txn::patch_object_status(&object_ref(claim), body))
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{CachedClaim, conditions};
 use crate::model::ObjectKey;
 use crate::object_cache::{ObjectCache, object_ref};
-use crate::ops;
+use crate::txn;
 
 /// Returns the next writes for a bound claim.
 pub(super) fn operations(
@@ -30,19 +30,19 @@ pub(super) fn operations(
     let capacity = storage::capacity(&volume.object);
     if let Some(size) = size.filter(|size| *size > capacity) {
         let spec = json!({"capacity": {STORAGE: size.bytes_text()}});
-        let body = json!({"metadata": ops::preconditions(&volume.meta), "spec": spec});
-        return vec![ops::patch_object(&object_ref(&**volume), body)];
+        let body = json!({"metadata": txn::preconditions(&volume.meta), "spec": spec});
+        return vec![txn::patch_object(&object_ref(&**volume), body)];
     }
     let wanted = storage::requested_size(&claim.object).max(capacity);
     if let Some(data) = data.filter(|data| data.object.requested_size() != wanted) {
         let spec = json!({"size": wanted.bytes_text()});
-        let body = json!({"metadata": ops::preconditions(&data.meta), "spec": spec});
+        let body = json!({"metadata": txn::preconditions(&data.meta), "spec": spec});
         // A quota counts this size, even if the request is lowered while the volume grows.
         let status = json!({"allocatedResources": {STORAGE: wanted.bytes_text()}});
-        let allocated = json!({"metadata": ops::preconditions(&claim.meta), "status": status});
+        let allocated = json!({"metadata": txn::preconditions(&claim.meta), "status": status});
         return vec![
-            ops::patch_object(&object_ref(&**data), body),
-            ops::patch_object_status(&object_ref(claim), allocated),
+            txn::patch_object(&object_ref(&**data), body),
+            txn::patch_object_status(&object_ref(claim), allocated),
         ];
     }
     let problem = status.and_then(|status| status.waiting.clone().or(status.message.clone()));

@@ -10,7 +10,7 @@ use super::{CachedClaim, event};
 use crate::effect::EventRecord;
 use crate::model::ObjectKey;
 use crate::object_cache::{ObjectCache, object_ref};
-use crate::ops;
+use crate::txn;
 
 /// Velero puts it on every object that it restores.
 const VELERO_LABEL: &str = "velero.io/restore-name";
@@ -21,10 +21,10 @@ pub(super) fn record_claim(cache: &ObjectCache, name: &str) -> Option<Vec<Transa
     let data = cache.volumes.get(&ObjectKey::new(VOLUME_NAMESPACE, name));
     let data = data.filter(|data| !data.object.annotations().contains_key(CLAIM_ANNOTATION))?;
     let record = ClaimRecord::missing_annotation(cache.persistent_volume(name)?, &data.object)?;
-    let mut metadata = ops::preconditions(&data.meta);
+    let mut metadata = txn::preconditions(&data.meta);
     metadata["annotations"] = json!({ CLAIM_ANNOTATION: record });
     let body = json!({ "metadata": metadata });
-    Some(vec![ops::patch_object(&object_ref(&**data), body)])
+    Some(vec![txn::patch_object(&object_ref(&**data), body)])
 }
 
 /// Returns the warning for an unbound claim that may have had data.

@@ -9,8 +9,8 @@ use manifests::resources::Resources;
 
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedPool, ObjectName};
-use crate::ops;
 use crate::reconcile::ReconcileContext;
+use crate::txn;
 
 const GUARANTEED: &str = "Guaranteed";
 
@@ -62,7 +62,7 @@ impl UnmetGuarantees {
             status: status.to_owned(),
             reason: Some(reason.to_owned()),
             message,
-            last_transition_time: Some(ops::condition_time(now_ms)),
+            last_transition_time: Some(txn::condition_time(now_ms)),
         })
     }
 }

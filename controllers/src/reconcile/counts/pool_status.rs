@@ -8,8 +8,8 @@ use super::guaranteed::UnmetGuarantees;
 use super::{CountsReconciler, StatusTarget};
 use crate::model::CachedPool;
 use crate::object_cache::ObjectCache;
-use crate::ops::{self, merge_patch};
 use crate::reconcile::{ReconcileContext, ReconcileWrite};
+use crate::txn::{self, merge_patch};
 
 /// A pool's past usage is written with every other change of its status, and by itself at most this
 /// often.
@@ -64,7 +64,7 @@ impl CountsReconciler {
                 } else {
                     USAGE_INTERVAL_MS
                 };
-                usage.at.0 > ops::timestamp(now_ms.saturating_sub(interval_ms))
+                usage.at.0 > txn::timestamp(now_ms.saturating_sub(interval_ms))
             }
             None => !has_accrued,
         };

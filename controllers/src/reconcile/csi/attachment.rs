@@ -11,7 +11,7 @@ use serde_json::json;
 use super::controller_agent;
 use crate::model::{CachedVolume, ObjectKey};
 use crate::object_cache::{ObjectCache, object_ref};
-use crate::ops;
+use crate::txn;
 
 /// On a VolumeAttachment: the size to which its node must enlarge the file system. It only wakes the
 /// node, which watches no other object of the volume.
@@ -48,10 +48,10 @@ pub(super) fn operations(
         .agents
         .get(attachment.spec.node_name.as_str())
         .is_none_or(|agent| agent.is_out_of_service());
-    let mut metadata = ops::preconditions(&cached.meta);
+    let mut metadata = txn::preconditions(&cached.meta);
     if is_orphaned && !cached.meta.deleting {
-        let target = ops::object_target(&object);
-        return Some(vec![ops::delete_target(target, &cached.meta.uid, None)]);
+        let target = txn::object_target(&object);
+        return Some(vec![txn::delete_target(target, &cached.meta.uid, None)]);
     } else if !csi::is_held_by_node(attachment) {
         let current = csi::acting_agent(attachment);
         let required = volume.node_affinity.and_then(|affinity| affinity.required);
@@ -76,7 +76,7 @@ pub(super) fn operations(
         }
         metadata["annotations"] = json!({NODE_EXPANSION_ANNOTATION: bytes});
     }
-    Some(vec![ops::patch_object(
+    Some(vec![txn::patch_object(
         &object,
         json!({ "metadata": metadata }),
     )])

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use super::{controller_agent, is_selected};
 use crate::model::{CachedAgent, CachedVolume, ObjectKey, RawObject};
 use crate::object_cache::{ObjectCache, object_ref};
-use crate::ops;
+use crate::txn;
 
 /// Bounds the size of a Volume for a class that allows many hosts.
 const TOPOLOGIES_MAX: usize = 64;
@@ -90,16 +90,16 @@ pub(super) fn for_claim(cache: &ObjectCache, key: &ObjectKey) -> Option<Vec<Tran
     let mut volume = VolumeObject::new(&volume_key.name, spec);
     volume.metadata.namespace = Some(VOLUME_NAMESPACE.to_owned());
     volume.metadata.annotations = Some([(PROVISIONING_ANNOTATION.into(), key.to_string())].into());
-    Some(vec![ops::create("volumes", &volume_key, json!(volume))])
+    Some(vec![txn::create("volumes", &volume_key, json!(volume))])
 }
 
 fn annotate(
     claim: &RawObject<PersistentVolumeClaim>,
     annotations: Value,
 ) -> Vec<TransactionOperation> {
-    let mut metadata = ops::preconditions(&claim.meta);
+    let mut metadata = txn::preconditions(&claim.meta);
     metadata["annotations"] = annotations;
-    vec![ops::patch_object(
+    vec![txn::patch_object(
         &object_ref(claim),
         json!({ "metadata": metadata }),
     )]
@@ -121,7 +121,7 @@ pub(super) fn for_volume(
         match claim.filter(|claim| is_unbound(claim) && is_own(&claim.object)) {
             // The transaction that binds the claim changes the Volume's version.
             None => {
-                return Some(vec![ops::delete(
+                return Some(vec![txn::delete(
                     "volumes",
                     key,
                     &meta.uid,
@@ -136,8 +136,8 @@ pub(super) fn for_volume(
     let terms = csi::topology_terms(created.map_or(requested, |created| &created.topologies));
     let agent = controller_agent(cache, &spec.driver, terms.as_deref(), &volume.spec.agent);
     let agent = agent.filter(|agent| *agent.name != *volume.spec.agent)?;
-    let body = json!({"metadata": ops::preconditions(meta), "spec": {"agent": &*agent.name}});
-    Some(vec![ops::patch("volumes", key, body)])
+    let body = json!({"metadata": txn::preconditions(meta), "spec": {"agent": &*agent.name}});
+    Some(vec![txn::patch("volumes", key, body)])
 }
 
 fn is_unbound(claim: &RawObject<PersistentVolumeClaim>) -> bool {
@@ -217,7 +217,7 @@ fn bind(
     volume.metadata.annotations =
         Some([(PROVISIONED_BY_ANNOTATION.into(), spec.driver.clone())].into());
     storage::bind(&mut claim.object.clone(), &mut volume);
-    let mut target = ops::core_target("persistentvolumes", &data.key);
+    let mut target = txn::core_target("persistentvolumes", &data.key);
     target.namespace = None;
     let create = TransactionOperation {
         target,
@@ -225,12 +225,12 @@ fn bind(
         verb: TransactionVerb::Create,
         body: json!(volume),
     };
-    let to_volume = json!({"metadata": ops::preconditions(&claim.meta), "spec": {"volumeName": &*data.key.name}});
-    let mut provisioned = ops::preconditions(&data.meta);
+    let to_volume = json!({"metadata": txn::preconditions(&claim.meta), "spec": {"volumeName": &*data.key.name}});
+    let mut provisioned = txn::preconditions(&data.meta);
     provisioned["annotations"] = json!({PROVISIONING_ANNOTATION: null});
     Some(vec![
         create,
-        ops::patch_object(&object_ref(claim), to_volume),
-        ops::patch("volumes", &data.key, json!({ "metadata": provisioned })),
+        txn::patch_object(&object_ref(claim), to_volume),
+        txn::patch("volumes", &data.key, json!({ "metadata": provisioned })),
     ])
 }

@@ -7,8 +7,8 @@ use serde_json::json;
 
 use super::work::{Work, WorkProgress};
 use crate::object_cache::ObjectCache;
-use crate::ops;
 use crate::reconcile::ReconcileWrite;
+use crate::txn;
 
 /// Returns the write that brings a dependant's conditions up to date, if they are not.
 pub(super) fn status_write(
@@ -32,7 +32,7 @@ pub(super) fn status_write(
                 status: if is_met { "True" } else { "False" }.to_owned(),
                 reason: Some(state.reason().to_owned()),
                 message: Some(message),
-                last_transition_time: Some(ops::condition_time(now_ms)),
+                last_transition_time: Some(txn::condition_time(now_ms)),
             };
             condition::set(&mut conditions, wanted);
         }
@@ -47,8 +47,8 @@ pub(super) fn status_write(
         Work::Group(_) | Work::Job(_) => {}
     }
     let object = work.object_ref();
-    let body = json!({ "metadata": ops::preconditions(work.meta()), "status": status });
-    let operations = vec![ops::patch_object_status(&object, body)];
+    let body = json!({ "metadata": txn::preconditions(work.meta()), "status": status });
+    let operations = vec![txn::patch_object_status(&object, body)];
     Some(ReconcileWrite { object, operations })
 }
 
@@ -112,5 +112,5 @@ fn explanation_patch(conditions: &[Condition]) -> serde_json::Value {
         waits_for: Some(remedy.to_owned()),
         ..Explanation::default()
     });
-    explanation.map_or(serde_json::Value::Null, |it| ops::explanation_patch(&it))
+    explanation.map_or(serde_json::Value::Null, |it| txn::explanation_patch(&it))
 }

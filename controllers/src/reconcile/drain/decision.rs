@@ -56,7 +56,7 @@ impl DrainBlocker {
             }
             Self::Unreachable => "cannot be stopped while the agent is unreachable".to_owned(),
             Self::Stopping(Some(at_ms)) if now_ms >= at_ms.saturating_add(SLOW_EVICTION_MS) => {
-                let at = crate::ops::format_time(*at_ms);
+                let at = crate::txn::format_time(*at_ms);
                 format!("was evicted at {at} but is still running")
             }
             Self::Stopping(_) => "is stopping".to_owned(),
@@ -100,7 +100,7 @@ pub(super) fn decide(
         return DrainDecision::Blocked(DrainBlocker::Stopping(evicted_at_ms(task)));
     }
     if let Some(ends_ms) = agent.ends_ms().filter(|_| is_ending) {
-        let at = crate::ops::format_time(ends_ms);
+        let at = crate::txn::format_time(ends_ms);
         return DrainDecision::Evict(format!("the host of agent {} ends at {at}", agent.name));
     }
     if agent.phase == AgentPhase::Unreachable {

@@ -8,7 +8,7 @@ use super::transitions::{active_drain, agent_event};
 use crate::effect::EventRecord;
 use crate::model::{CachedAgent, ObjectKey};
 use crate::object_cache::ObjectCache;
-use crate::ops;
+use crate::txn;
 
 /// Maximum number of tasks named in the condition's message. The rest appear only as a count.
 const EXAMPLES_MAX: usize = 3;
@@ -48,7 +48,7 @@ pub(super) fn updated_conditions(
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(message),
-        last_transition_time: Some(ops::condition_time(now_ms)),
+        last_transition_time: Some(txn::condition_time(now_ms)),
     };
     condition::set(&mut conditions, wanted).then_some(conditions)
 }

@@ -13,8 +13,8 @@ use crate::effect::EventRecord;
 use crate::model::CachedAgent;
 use crate::object_cache::ObjectCache;
 use crate::object_cache::object_ref;
-use crate::ops;
 use crate::reconcile::ReconcileWrite;
+use crate::txn;
 
 /// A change to the agent's spec that the drain reconciler makes.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,7 +40,7 @@ pub(super) fn next_transition(agent: &CachedAgent, now_ms: u64) -> Option<DrainT
     match (&agent.drain, window) {
         // In service → draining, for the duration of the window.
         (None, Some(window)) => Some(DrainTransition::Start(Drain {
-            since: Some(ops::condition_time(now_ms)),
+            since: Some(txn::condition_time(now_ms)),
             deadline: None,
             reason: Some(drain_reason(window)),
             afterwards: Some(if agent.unschedulable {
@@ -52,7 +52,7 @@ pub(super) fn next_transition(agent: &CachedAgent, now_ms: u64) -> Option<DrainT
         (None, None) => None,
         // Requested → draining.
         (Some(drain), _) if drain.since.is_none() => Some(DrainTransition::Start(Drain {
-            since: Some(ops::condition_time(now_ms)),
+            since: Some(txn::condition_time(now_ms)),
             ..drain.clone()
         })),
         // Draining → in service, because the agent was uncordoned.
@@ -153,14 +153,14 @@ impl DrainTransition {
                 for taint in new {
                     taint
                         .time_added
-                        .get_or_insert_with(|| ops::condition_time(now_ms));
+                        .get_or_insert_with(|| txn::condition_time(now_ms));
                 }
                 json!({ "taints": taints })
             }
         };
         let object = object_ref(agent);
-        let body = json!({ "metadata": ops::preconditions(&agent.meta), "spec": spec });
-        let operations = vec![ops::patch_object(&object, body)];
+        let body = json!({ "metadata": txn::preconditions(&agent.meta), "spec": spec });
+        let operations = vec![txn::patch_object(&object, body)];
         ReconcileWrite { object, operations }
     }
 

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use super::servers::ServerLeases;
 use crate::model::CachedFramework;
 use crate::object_cache::AgentContact;
-use crate::ops;
 use crate::reconcile::ReconcileWrite;
+use crate::txn;
 
 /// The condition type that says why a framework terminated.
 pub(super) const ENDED: &str = "Ended";
@@ -160,7 +160,7 @@ pub(super) fn status_write(
     action: FailoverAction,
     now_ms: u64,
 ) -> Option<ReconcileWrite> {
-    let now = ops::format_micro_time(now_ms);
+    let now = txn::format_micro_time(now_ms);
     let status = match action {
         FailoverAction::Wait(_) => return None,
         FailoverAction::Disconnect => json!({ "connection": { "connected": false, "since": now } }),
@@ -192,7 +192,7 @@ fn with_ended_condition(
         status: "True".to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(message),
-        last_transition_time: codec::from_value(&Value::String(ops::format_time(now_ms))).ok(),
+        last_transition_time: codec::from_value(&Value::String(txn::format_time(now_ms))).ok(),
     };
     condition::set(&mut conditions, ended);
     conditions
@@ -220,7 +220,7 @@ mod tests {
 
     /// Builds a connection whose state has not changed for `for_ms`.
     fn connection(connected: bool, for_ms: u64) -> Value {
-        let since = ops::format_micro_time(NOW - for_ms);
+        let since = txn::format_micro_time(NOW - for_ms);
         json!({ "connection": {
             "stream": "s", "server": "s1", "connected": connected, "since": since,
         } })
@@ -236,8 +236,8 @@ mod tests {
 
     #[test]
     fn framework_terminates_after_the_failover_timeout() {
-        let ended = json!({ "endedAt": ops::format_micro_time(NOW) });
-        let ahead = ops::format_micro_time(NOW + 3_600_000);
+        let ended = json!({ "endedAt": txn::format_micro_time(NOW) });
+        let ahead = txn::format_micro_time(NOW + 3_600_000);
         let ahead = json!({ "connection": { "stream": "s", "since": ahead } });
         let undated = json!({ "connection": { "stream": "s" } });
         let blockers = |ms: u64| FailoverAction::Wait(Some(ms));
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn an_outage_does_not_use_up_the_failover_timeout() {
-        let time = |ago_ms: u64| ops::format_micro_time(NOW - ago_ms);
+        let time = |ago_ms: u64| txn::format_micro_time(NOW - ago_ms);
         let outage = json!({ "cause": "NoLeader", "from": time(100_000), "until": time(20_000) });
         let recovery = serde_json::from_value(json!({ "outages": [outage] })).unwrap();
         for (failover, away_ms, left_ms) in [
@@ -350,7 +350,7 @@ mod tests {
     #[test]
     fn the_backoff_of_a_scheduler_grows_through_outages_in_a_row() {
         let reconnect_s = |periods: &[(u64, u64)]| {
-            let time = |second: u64| ops::format_micro_time(second * 1_000);
+            let time = |second: u64| txn::format_micro_time(second * 1_000);
             let outages = periods.iter().map(|(from, until)| {
                 json!({ "cause": "NoLeader", "from": time(*from), "until": time(*until) })
             });

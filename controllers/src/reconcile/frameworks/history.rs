@@ -106,14 +106,14 @@ mod tests {
     use super::*;
     use crate::model::Cacheable;
     use crate::object_cache::{ListWatchEvent, WatchedEvent};
-    use crate::ops;
+    use crate::txn;
 
     fn task(name: &str, at_ms: u64, updates: &Value) -> CachedTask {
         let object = json!({
             "apiVersion": "stoa.dev/v1", "kind": "Task",
             "metadata": { "name": name, "namespace": "n" },
             "spec": { "framework": "f", "mesos": {} },
-            "status": { "state": "Finished", "finishedAt": ops::format_micro_time(at_ms), "updates": updates },
+            "status": { "state": "Finished", "finishedAt": txn::format_micro_time(at_ms), "updates": updates },
         });
         let task: kinds::Task = serde_json::from_value(object).unwrap();
         CachedTask::parse(task, at_ms)
@@ -154,7 +154,7 @@ mod tests {
                     "apiVersion": "stoa.dev/v1", "kind": "Framework",
                     "metadata": { "name": format!("f{n}"), "namespace": namespace },
                     "spec": { "pool": "p", "mesos": mesos },
-                    "status": { "endedAt": ops::format_micro_time(1_000 + n) },
+                    "status": { "endedAt": txn::format_micro_time(1_000 + n) },
                 });
                 let framework = serde_json::from_value(object).unwrap();
                 cache.apply(WatchedEvent::Framework(ListWatchEvent::Item(framework)), 0);

@@ -7,8 +7,8 @@ use manifests::wire::DELETING_CONTROLLER;
 use serde_json::{Value, json};
 
 use crate::model::{CachedMeta, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectRef};
-use crate::ops;
 use crate::recorder::COMPONENT;
+use crate::txn;
 
 /// Returns the operation that deletes a dependent, in the foreground if `foreground` is set. An
 /// orphan or foreground finalizer on the dependent takes precedence in choosing the propagation
@@ -30,7 +30,7 @@ pub(super) fn delete(
     // A claim whose owner reference was removed a moment ago must keep its data. Other kinds change
     // too often for this precondition.
     let version = (object.resource_type.kind == "PersistentVolumeClaim").then_some(meta.version);
-    let mut operation = ops::delete_target(ops::object_target(object), &meta.uid, version);
+    let mut operation = txn::delete_target(txn::object_target(object), &meta.uid, version);
     operation.body["propagationPolicy"] = policy.into();
     operation.body[DELETING_CONTROLLER] = "generic-garbage-collector".into();
     operation
@@ -62,9 +62,9 @@ fn patch_metadata(
     field: &str,
     value: Value,
 ) -> TransactionOperation {
-    let mut metadata = ops::preconditions(meta);
+    let mut metadata = txn::preconditions(meta);
     metadata[field] = value;
-    ops::patch_object(object, json!({ "metadata": metadata }))
+    txn::patch_object(object, json!({ "metadata": metadata }))
 }
 
 /// Builds the write of an Event about an object of any kind. Each object has one such Event, so a
@@ -84,6 +84,6 @@ pub(super) fn event(
         message: message.to_owned(),
     };
     let name = format!("{}.{uid}", resource.plural);
-    let event = report.into_event(name, event_source(COMPONENT, None), ops::timestamp(now_ms));
+    let event = report.into_event(name, event_source(COMPONENT, None), txn::timestamp(now_ms));
     event_operation(TransactionVerb::Apply, &event)
 }

@@ -23,8 +23,8 @@ use super::members::{MemberAction, MemberDiff, MemberPhase};
 use super::writes::record;
 use crate::effect::EventRecord;
 use crate::model::{CachedGroup, CachedTask};
-use crate::ops;
 use crate::reconcile::ReconcileWrite;
+use crate::txn;
 
 /// The condition that says whether the tasks match the spec.
 pub(super) const CREATED: &str = "Created";
@@ -48,7 +48,7 @@ pub(super) fn compute(
         i64::try_from(count).unwrap_or(i64::MAX)
     };
     let phase = phase(&phases, group.has_started());
-    let now = ops::condition_time(now_ms);
+    let now = txn::condition_time(now_ms);
     let mut conditions = group.status.conditions.clone();
     let created = created_condition(group, members, rejection);
     condition::set(&mut conditions, created.into_condition(&now));

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::members::{MemberAction, MemberDiff, MemberPhase};
 use crate::model::{CachedGroup, CachedTask, ObjectKey};
 use crate::object_cache::ObjectCache;
-use crate::ops;
+use crate::txn;
 
 /// One transaction that makes all tasks of a group match its spec.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ pub(super) fn plan(
         let named = members.iter().any(|member| member.key == task.key);
         if !named && !task.meta.deleting {
             let uid = &task.meta.uid;
-            plan.add(task, ops::delete("tasks", &task.key, uid, None));
+            plan.add(task, txn::delete("tasks", &task.key, uid, None));
         }
     }
     let taken = |member: &MemberDiff<'_>| matches!(member.action, MemberAction::AwaitName(_));
@@ -77,8 +77,8 @@ fn record_members(
         MemberAction::Create | MemberAction::Nothing | MemberAction::AwaitName(_) => record(member),
     });
     let status = json!({ "members": records.collect::<Vec<_>>() });
-    let body = json!({ "metadata": ops::preconditions(&group.meta), "status": status });
-    ops::patch_status("taskgroups", &group.key, body)
+    let body = json!({ "metadata": txn::preconditions(&group.meta), "status": status });
+    txn::patch_status("taskgroups", &group.key, body)
 }
 
 fn new_record(member: &MemberDiff<'_>) -> MemberStatus {
@@ -138,7 +138,7 @@ fn create_task(group: &CachedGroup, member: &MemberDiff<'_>) -> TransactionOpera
             body["metadata"]["annotations"][annotation] = attribute.into();
         }
     }
-    ops::create("tasks", key, body)
+    txn::create("tasks", key, body)
 }
 
 /// Returns the operation that makes a member's task match its current entry in the group's spec.
@@ -152,9 +152,9 @@ fn update_task(task: &CachedTask, member: &MemberDiff<'_>) -> TransactionOperati
     } else {
         spec.insert("killed".to_owned(), json!(now));
     }
-    let body = json!({ "metadata": ops::task_preconditions(task), "spec": spec });
+    let body = json!({ "metadata": txn::task_preconditions(task), "spec": spec });
     TransactionOperation {
         subresource: Some(MEMBER_SUBRESOURCE.to_owned()),
-        ..ops::patch("tasks", &task.key, body)
+        ..txn::patch("tasks", &task.key, body)
     }
 }

@@ -125,7 +125,7 @@ fn phase_follows_heartbeats() {
 #[test]
 fn the_timeout_continues_under_a_new_leader() {
     let mut cache = stopped(AgentPhase::Ready, 0);
-    let since = k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime(ops::timestamp(20_000));
+    let since = k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime(txn::timestamp(20_000));
     cache.recovery.silent_since.insert("n1".to_owned(), since);
     let liveness = AgentLivenessReconciler::new(75_000);
     let agent = cache.agents.get("n1").unwrap();
@@ -148,7 +148,7 @@ fn frameworks_are_not_notified_while_agents_return_after_an_outage() {
         let listed = ListWatchEvent::Item(Box::new(agent));
         cache.apply(WatchedEvent::Agent(listed), 0);
     }
-    let at = ops::format_micro_time(0);
+    let at = txn::format_micro_time(0);
     let hold =
         json!({ "cause": "AwaitingAgents", "since": at, "changedAt": at, "missingAgents": 1 });
     cache.recovery.hold = serde_json::from_value(hold).unwrap();

@@ -13,8 +13,8 @@ use manifests::lifecycle::TaskState;
 use super::is_withheld;
 use crate::model::{CachedAgent, CachedTask, ObjectKey, ObjectRef};
 use crate::object_cache::{ObjectCache, object_ref};
-use crate::ops;
 use crate::reconcile::taints;
+use crate::txn;
 
 /// Tasks that are marked lost together: one task, or all members of a colocated group.
 #[derive(Debug)]
@@ -122,11 +122,11 @@ pub(in crate::reconcile) fn unreachable_message(
     agent: &CachedAgent,
     task: &Arc<CachedTask>,
 ) -> String {
-    let (name, since) = (&agent.name, ops::format_time(agent.since_ms));
+    let (name, since) = (&agent.name, txn::format_time(agent.since_ms));
     let at_ms = replacement_ms(cache, agent, &colocated_tasks(cache, task));
     let next = match (
         cache.recovery.held_by(HoldScope::LostHosts),
-        at_ms.map(ops::format_time),
+        at_ms.map(txn::format_time),
     ) {
         _ if task.mesos.is_some() && is_withheld(agent) => {
             "its framework is not notified yet, because the cluster recovers from an outage"

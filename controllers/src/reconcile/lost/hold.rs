@@ -9,9 +9,9 @@ use serde_json::json;
 
 use crate::model::{CachedAgent, ObjectName};
 use crate::object_cache::ObjectCache;
-use crate::ops;
 use crate::reconcile::ReconcileWrite;
 use crate::recovery::withholds_losses;
+use crate::txn;
 
 /// Why the replacement of tasks is deferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl ReplacementDelay {
                 format!(
                     "many hosts were lost, so task replacement is rate-limited: this agent's \
                      tasks are replaced at {}",
-                    ops::format_time(at_ms)
+                    txn::format_time(at_ms)
                 ),
             ),
         };
@@ -62,7 +62,7 @@ impl ReplacementDelay {
             status: "False".to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message),
-            last_transition_time: Some(ops::condition_time(now_ms)),
+            last_transition_time: Some(txn::condition_time(now_ms)),
         })
     }
 }
@@ -74,7 +74,7 @@ pub(in crate::reconcile) fn withheld_condition(now_ms: u64) -> Condition {
         status: "False".to_owned(),
         reason: Some("Recovering".to_owned()),
         message: Some("Mesos frameworks would replace tasks that may still be running".to_owned()),
-        last_transition_time: Some(ops::condition_time(now_ms)),
+        last_transition_time: Some(txn::condition_time(now_ms)),
     }
 }
 

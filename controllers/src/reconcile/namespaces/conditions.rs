@@ -14,8 +14,8 @@ use crate::model::{
     AGENT_FINALIZER, NamespaceContents, PartialObject, RawObject, RemainingObjects,
 };
 use crate::object_cache::ObjectCache;
-use crate::ops;
 use crate::reconcile::ReconcileWrite;
+use crate::txn;
 
 /// The namespace finalizer that these controllers remove themselves. Kubernetes keeps it in
 /// `spec.finalizers`.
@@ -51,7 +51,7 @@ pub(super) fn write(
             status: status.to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message),
-            last_transition_time: Some(ops::condition_time(now_ms)),
+            last_transition_time: Some(txn::condition_time(now_ms)),
         };
         changed |= condition::set(&mut conditions, wanted);
     }

@@ -22,8 +22,8 @@ use super::obstacle::ReservationObstacle;
 use super::report::{AdvanceReport, build_advance_status};
 use crate::model::{CachedReservation, ObjectName};
 use crate::object_cache::ObjectCache;
-use crate::ops;
 use crate::reconcile::ReconcileContext;
+use crate::txn;
 
 /// Returns from when agent groups start the hosts that the reservation lacks, or `None` if there is no
 /// group. A host may take its group's `startTimeout`.
@@ -59,7 +59,7 @@ pub(super) fn compute_status(
         let before = known.iter().find(|it| it.name == *name).cloned();
         before.unwrap_or_else(|| PlannedAgent {
             name: name.clone(),
-            since: ops::condition_time(now_ms),
+            since: txn::condition_time(now_ms),
         })
     });
     let may_fit_later = !is_whole && choice.error.is_none();

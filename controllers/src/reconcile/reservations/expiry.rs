@@ -6,8 +6,8 @@ use super::report::reservation_event;
 use crate::effect::EventRecord;
 use crate::model::CachedReservation;
 use crate::object_cache::object_ref;
-use crate::ops;
 use crate::reconcile::ReconcileWrite;
+use crate::txn;
 
 /// How long before expiry the `Expiring` condition is set.
 const NOTICE_MS: u64 = 600_000;
@@ -29,7 +29,7 @@ pub(super) fn delete_if_expired(
 ) -> Option<(ReconcileWrite, EventRecord)> {
     reservation.expires_ms.filter(|end_ms| *end_ms <= now_ms)?;
     let version = Some(reservation.meta.version);
-    let operation = ops::delete(
+    let operation = txn::delete(
         "reservations",
         &reservation.key,
         &reservation.meta.uid,
@@ -61,8 +61,8 @@ pub(super) fn update_expiring_condition(
         kind: EXPIRING.to_owned(),
         status: "True".to_owned(),
         reason: Some("ExpiresAt".to_owned()),
-        message: Some(format!("is deleted at {}", ops::format_time(end_ms))),
-        last_transition_time: Some(ops::condition_time(now_ms)),
+        message: Some(format!("is deleted at {}", txn::format_time(end_ms))),
+        last_transition_time: Some(txn::condition_time(now_ms)),
     };
     condition::set(conditions, wanted);
 }

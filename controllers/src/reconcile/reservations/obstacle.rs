@@ -4,7 +4,7 @@ use manifests::resources::{ResourceShortfall, amount_text};
 
 use crate::fairness::LimitExceeded;
 use crate::model::{ObjectKey, Period};
-use crate::ops::format_time;
+use crate::txn::format_time;
 
 /// Why an agent cannot hold a reservation.
 #[derive(Clone, Debug, PartialEq, Eq)]

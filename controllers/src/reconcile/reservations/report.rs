@@ -11,8 +11,8 @@ use super::expiry::{EXPIRING, update_expiring_condition};
 use super::obstacle::ReservationObstacle;
 use crate::effect::EventRecord;
 use crate::model::{CachedReservation, ObjectName};
-use crate::ops;
 use crate::reconcile::ReconcileWrite;
+use crate::txn;
 
 /// Maximum number of agents that a status message lists individually. If there are more, they are
 /// grouped by reason.
@@ -90,8 +90,8 @@ pub(super) fn build_advance_status(
             reservation.count,
         );
         let reasons = explain(choice, &reservation.key.namespace);
-        let earliest = report.earliest_ms.map(ops::format_time);
-        let growth = report.growth_ms.map(ops::format_time);
+        let earliest = report.earliest_ms.map(txn::format_time);
+        let growth = report.growth_ms.map(txn::format_time);
         let parts = [
             Some(format!("{found} of {count} agents: {reasons}")),
             earliest.map(|at| format!("it would fit from {at}")),
@@ -119,7 +119,7 @@ pub(super) fn build_advance_status(
     let status = ReservationStatus {
         phase: Some(phase.to_owned()),
         planned: report.planned,
-        earliest_start: report.earliest_ms.map(ops::condition_time),
+        earliest_start: report.earliest_ms.map(txn::condition_time),
         message,
         conditions,
         ..ReservationStatus::default()
@@ -133,7 +133,7 @@ fn new_condition(kind: &str, is_true: bool, reason: &str, now_ms: u64) -> Condit
         status: if is_true { "True" } else { "False" }.to_owned(),
         reason: Some(reason.to_owned()),
         message: None,
-        last_transition_time: Some(ops::condition_time(now_ms)),
+        last_transition_time: Some(txn::condition_time(now_ms)),
     }
 }
 
@@ -287,7 +287,7 @@ pub(super) fn write(reservation: &CachedReservation, status: &ReservationStatus)
         "planned": Some(&status.planned).filter(|all| !all.is_empty()),
         "earliestStart": status.earliest_start,
         "message": status.message,
-        "waiting": ops::merge_patch(&reservation.status.waiting, &status.waiting),
+        "waiting": txn::merge_patch(&reservation.status.waiting, &status.waiting),
         "conditions": status.conditions,
     });
     ReconcileWrite::status_if_unchanged(reservation, &status)

@@ -6,15 +6,15 @@ use manifests::lifecycle::{self, TaskState};
 use serde_json::json;
 
 use crate::model::CachedTask;
-use crate::ops;
+use crate::txn;
 
 /// Resets a pending task's `notBefore` to what its spec allows.
 pub(super) fn shorten(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOperation>> {
     let due_ms = task
         .capped_backoff_end_ms
         .filter(|_| task.state == TaskState::Pending && !task.meta.deleting)?;
-    let until = lifecycle::not_before(due_ms, now_ms).map(ops::format_time);
+    let until = lifecycle::not_before(due_ms, now_ms).map(txn::format_time);
     let body =
-        json!({ "metadata": ops::task_preconditions(task), "status": { "notBefore": until } });
-    Some(vec![ops::patch_status("tasks", &task.key, body)])
+        json!({ "metadata": txn::task_preconditions(task), "status": { "notBefore": until } });
+    Some(vec![txn::patch_status("tasks", &task.key, body)])
 }

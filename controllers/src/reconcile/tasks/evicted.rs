@@ -6,7 +6,7 @@ use manifests::lifecycle::TaskState;
 use serde_json::json;
 
 use crate::model::CachedTask;
-use crate::ops;
+use crate::txn;
 
 /// Copies the eviction reason into the status if an eviction terminated the task permanently.
 pub(super) fn report_eviction(task: &CachedTask) -> Option<Vec<TransactionOperation>> {
@@ -27,6 +27,6 @@ pub(super) fn report_eviction(task: &CachedTask) -> Option<Vec<TransactionOperat
         return None;
     }
     let status = json!({ "reason": eviction.reason, "message": eviction.message });
-    let body = json!({ "metadata": ops::task_preconditions(task), "status": status });
-    Some(vec![ops::patch_status("tasks", &task.key, body)])
+    let body = json!({ "metadata": txn::task_preconditions(task), "status": status });
+    Some(vec![txn::patch_status("tasks", &task.key, body)])
 }

@@ -6,7 +6,7 @@ use manifests::lifecycle::{self, TaskState};
 use serde_json::{Value, json};
 
 use crate::model::{AGENT_FINALIZER, CachedTask};
-use crate::ops;
+use crate::txn;
 
 /// Returns the operations that finalise a deleted or killed task, or `None` if it needs none.
 pub(super) fn finalize(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOperation>> {
@@ -28,9 +28,9 @@ pub(in crate::reconcile) fn remove_agent_finalizer(task: &CachedTask) -> Transac
         .iter()
         .filter(|f| *f != AGENT_FINALIZER)
         .collect();
-    let mut metadata = ops::task_preconditions(task);
+    let mut metadata = txn::task_preconditions(task);
     metadata["finalizers"] = json!(kept);
-    ops::patch("tasks", &task.key, json!({ "metadata": metadata }))
+    txn::patch("tasks", &task.key, json!({ "metadata": metadata }))
 }
 
 /// Returns the write that sets a pending task's state to `Killed`. The task is not bound to an
@@ -43,11 +43,11 @@ fn kill(task: &CachedTask, now_ms: u64) -> TransactionOperation {
         "source": "Controller",
         "reason": reason,
         "message": message,
-        "finishedAt": ops::format_micro_time(now_ms),
+        "finishedAt": txn::format_micro_time(now_ms),
         "notBefore": Value::Null,
         "waiting": Value::Null,
-        "conditions": lifecycle::terminal_conditions(state, Some(reason), Some(message), Some(&ops::condition_time(now_ms))),
+        "conditions": lifecycle::terminal_conditions(state, Some(reason), Some(message), Some(&txn::condition_time(now_ms))),
     });
-    let body = json!({ "metadata": ops::task_preconditions(task), "status": status });
-    ops::patch_status("tasks", &task.key, body)
+    let body = json!({ "metadata": txn::task_preconditions(task), "status": status });
+    txn::patch_status("tasks", &task.key, body)
 }

@@ -5,7 +5,7 @@ use manifests::lifecycle::{self, SPEC_CHANGED, TaskState};
 use serde_json::{Value, json};
 
 use crate::model::{AGENT_FINALIZER, CachedTask};
-use crate::ops;
+use crate::txn;
 
 /// Returns the operations that requeue a terminated task, if it is to be retried.
 ///
@@ -21,10 +21,10 @@ pub(super) fn retry(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOpe
         .iter()
         .filter(|f| *f != AGENT_FINALIZER)
         .collect();
-    let mut metadata = ops::task_preconditions(task);
+    let mut metadata = txn::task_preconditions(task);
     metadata["finalizers"] = json!(finalizers);
     let spec = json!({ "agent": Value::Null, "reservation": Value::Null, "pool": Value::Null });
-    let release = ops::patch(
+    let release = txn::patch(
         "tasks",
         &task.key,
         json!({ "metadata": metadata, "spec": spec }),
@@ -52,7 +52,7 @@ pub(super) fn retry(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOpe
         "reason": reason,
         "message": format!("run {attempt} ended as {}{obstacle}; {follows}", task.state),
         "attempt": attempt,
-        "notBefore": lifecycle::not_before(at, now_ms).map(ops::format_time),
+        "notBefore": lifecycle::not_before(at, now_ms).map(txn::format_time),
         "startedAt": Value::Null,
         "finishedAt": Value::Null,
         "boundAt": Value::Null,
@@ -67,13 +67,13 @@ pub(super) fn retry(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOpe
             "type": "Scheduled",
             "status": "False",
             "reason": reason,
-            "lastTransitionTime": ops::format_time(now_ms),
+            "lastTransitionTime": txn::format_time(now_ms),
         }],
     });
     if let Some(since) = task.retry_base_attempt {
         status["process"] = json!({ "since": since });
     }
     let body = json!({ "metadata": { "uid": task.meta.uid }, "status": status });
-    let again = ops::patch_status("tasks", &task.key, body);
+    let again = txn::patch_status("tasks", &task.key, body);
     Some(vec![release, again])
 }

@@ -15,7 +15,7 @@ const CRATES: [&str; 3] = [
 
 /// A function with one of these deletes an object, ends a task or stops a host.
 const ACTIONS: [&str; 13] = [
-    "ops::delete",
+    "txn::delete",
     ".delete(",
     ".delete_with(",
     ".delete_collection(",

@@ -145,9 +145,9 @@ const TABLES: &[LayerTable] = &[
         "controllers/src",
         &[
             &["model"],
-            &["operation"],
+            &["write_operation"],
             &["effect", "object_cache", "select"],
-            &["event", "ops"],
+            &["event", "txn"],
             &[
                 "ledger",
                 "task_events",

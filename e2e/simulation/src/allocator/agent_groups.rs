@@ -2,7 +2,7 @@
 
 use controllers::effect::WriteRejection;
 use controllers::model::ObjectKey;
-use controllers::ops;
+use controllers::txn;
 use serde_json::{Value, json};
 
 use super::fields::CommandFields;
@@ -63,7 +63,7 @@ impl ProvisionCommand {
     }
 
     pub(super) fn apply(&self, server: &mut ScenarioServer) -> Result<(), WriteRejection> {
-        let lease = json!({"holder": "p", "renewedAt": ops::format_micro_time(server.now_ms)});
+        let lease = json!({"holder": "p", "renewedAt": txn::format_micro_time(server.now_ms)});
         server.patch(
             "agentgroups",
             &ObjectKey::new("", &self.group),

@@ -328,10 +328,10 @@ impl ElasticHistory {
                 let status = &group["status"];
                 let until = status["backoff"]["until"].as_str().map(str::to_owned);
                 status["agents"] != status["ready"]
-                    || until > Some(controllers::ops::format_time(server.now_ms))
+                    || until > Some(controllers::txn::format_time(server.now_ms))
                     || status["reason"] == "NoProvisioner"
             };
-            let now = controllers::ops::format_time(server.now_ms);
+            let now = controllers::txn::format_time(server.now_ms);
             let is_backing_off = |task: &Value| task["status"]["notBefore"].as_str() > Some(&now);
             let is_busy = before != (self.site.counts, server.all("agents").count())
                 || server.all("agentgroups").any(is_changing)

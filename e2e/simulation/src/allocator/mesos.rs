@@ -2,7 +2,7 @@
 
 use controllers::effect::WriteRejection;
 use controllers::model::ObjectKey;
-use controllers::ops;
+use controllers::txn;
 use serde_json::json;
 
 use super::server::ScenarioServer;
@@ -23,7 +23,7 @@ pub enum MesosSimEvent {
 impl MesosSimEvent {
     /// Applies the event to the server.
     pub(super) fn apply(&self, server: &mut ScenarioServer) -> Result<(), WriteRejection> {
-        let now = ops::format_micro_time(server.now_ms);
+        let now = txn::format_micro_time(server.now_ms);
         let (framework, status) = match self {
             Self::Connected(framework, through) => {
                 let stream = format!("{through}-{now}");

@@ -45,7 +45,7 @@ use std::str::FromStr;
 
 use controllers::model::ObjectKey;
 use controllers::object_cache::RESOURCE_TYPES;
-use controllers::ops;
+use controllers::txn;
 use manifests::kinds::agent::DISK_PRESSURE;
 use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
@@ -198,7 +198,7 @@ fn command(
 }
 
 fn restored(cluster: &str) -> ScenarioCommand {
-    let status = json!({ "cluster": cluster, "restore": { "at": ops::format_micro_time(0) } });
+    let status = json!({ "cluster": cluster, "restore": { "at": txn::format_micro_time(0) } });
     let state = json!({
         "apiVersion": "stoa.dev/v1", "kind": "RecoveryState", "metadata": { "name": "cluster" },
         "spec": {}, "status": status,
@@ -284,7 +284,7 @@ fn maintenance_window(text: &str) -> Result<Value, ScenarioProblem> {
 /// Converts Unix seconds to an RFC 3339 time.
 pub(super) fn parse_unix_time(text: &str) -> Result<String, ScenarioProblem> {
     let seconds: u64 = parse_number(text)?;
-    Ok(ops::format_time(seconds.saturating_mul(1_000)))
+    Ok(txn::format_time(seconds.saturating_mul(1_000)))
 }
 
 /// Parses `reserve=eng:cpus:2`.

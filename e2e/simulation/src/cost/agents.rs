@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use controllers::ops::{format_micro_time, format_time};
+use controllers::txn::{format_micro_time, format_time};
 use manifests::bundle::TransactionOperation;
 use manifests::lifecycle::TaskState;
 use serde::Deserialize;

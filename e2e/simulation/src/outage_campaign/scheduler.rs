@@ -1,7 +1,7 @@
 //! A Mesos scheduler with the writes that a server makes for it. Like Marathon, it replaces a task
 //! that is reported as unreachable, and kills the old one.
 
-use controllers::ops::format_micro_time;
+use controllers::txn::format_micro_time;
 use manifests::bundle::{TransactionOperation, TransactionVerb};
 use serde_json::{Value, json};
 

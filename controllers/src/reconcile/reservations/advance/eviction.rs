@@ -12,10 +12,10 @@ use manifests::resources::Resources;
 use super::fit::{BookingFit, holds_and_bookings};
 use crate::evict::{EvictionCause, evicted_together};
 use crate::model::{CachedAgent, CachedReservation, CachedTask, OFFER_LEAD_MS, Period};
-use crate::ops;
 use crate::reconcile::pending_evictions::PendingEvictions;
 use crate::reconcile::reservations::agent_fit::is_foreign;
 use crate::reconcile::{ReconcileContext, ReconcileResult};
+use crate::txn;
 
 /// Evicts and rescinds what is due on the reservation's planned agents. Returns when more is due.
 pub(in crate::reconcile::reservations) fn clear_planned_agents(
@@ -54,7 +54,7 @@ pub(in crate::reconcile::reservations) fn clear_planned_agents(
                 let message = format!(
                     "stopped for {}, which starts at {}",
                     reservation.key.describe("reservation", &task.key.namespace),
-                    ops::format_time(start_ms)
+                    txn::format_time(start_ms)
                 );
                 let (tasks, cause) = (evicted_together(cache, task), EvictionCause::Reserved);
                 evictions.request_eviction(&tasks, cause, &message, now_ms, result);

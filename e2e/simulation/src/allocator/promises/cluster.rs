@@ -338,7 +338,7 @@ impl PromiseCluster {
                 job.run_s
                     .map(|run_s| (key.clone(), (self.now_s + run_s, false))),
             );
-            let now = controllers::ops::format_micro_time(self.sim.now_ms());
+            let now = controllers::txn::format_micro_time(self.sim.now_ms());
             return Some(json!({ "state": "Running", "startedAt": now }));
         }
         if end == Some((self.now_s, true)) {

@@ -33,7 +33,7 @@ impl ControllerSimulation {
                 let mut status = json!({ "status": { "state": state } });
                 if *state == TaskState::Running {
                     status["status"]["startedAt"] =
-                        controllers::ops::format_micro_time(self.now_ms).into();
+                        controllers::txn::format_micro_time(self.now_ms).into();
                 }
                 if *state == TaskState::Killed {
                     // Report the reason as an agent would: either the kill was requested, or the

@@ -204,7 +204,7 @@ impl SimulatedSite {
             _ if self.now_ms < self.lender_cut_until_ms => Err("no response".to_owned()),
             None => Ok(HostStatus::Gone),
             Some(None) => Ok(HostStatus::Running),
-            Some(Some(ms)) => format!("ending {}", controllers::ops::format_time(ms)).parse(),
+            Some(Some(ms)) => format!("ending {}", controllers::txn::format_time(ms)).parse(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Order and placement between two kinds of workload.
 
-use controllers::ops;
+use controllers::txn;
 use serde_json::{Value, json};
 
 use super::PairKind;
@@ -38,7 +38,7 @@ impl AgentBarrier {
     /// Returns the fields of the agent's spec.
     pub(super) fn spec(self, scenario: &PairScenario) -> Value {
         let cluster = &scenario.cluster;
-        let time = |after_s: u64| ops::format_time(cluster.time_ms(cluster.now_s + after_s));
+        let time = |after_s: u64| txn::format_time(cluster.time_ms(cluster.now_s + after_s));
         let window = |from_s| json!({ "maintenance": [{ "from": time(from_s), "until": time(WINDOW_END_S) }] });
         match self {
             Self::Cordon => json!({ "unschedulable": true }),

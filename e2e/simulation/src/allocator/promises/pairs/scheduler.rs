@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use controllers::ops;
+use controllers::txn;
 use manifests::resources::Resources;
 use serde_json::{Value, json};
 
@@ -96,7 +96,7 @@ impl SimScheduler {
             cluster.patch("resourcepools", workload.pool, &json!({ "spec": spec }))?;
         }
         if workload.kind == PairKind::Mesos {
-            let now = ops::format_micro_time(cluster.sim.now_ms());
+            let now = txn::format_micro_time(cluster.sim.now_ms());
             // The server's Lease outlasts the scenario.
             let lease = json!({
                 "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",

@@ -3,7 +3,7 @@
 //! A workload keeps a number of equal *units*. A unit is a Task, a Pod, a gang of two Pods, a
 //! Reservation on one agent, or a task of a framework.
 
-use controllers::ops;
+use controllers::txn;
 use manifests::lifecycle::{EVICTED, KILL_REQUESTED, SPEC_CHANGED};
 use serde_json::{Value, json};
 
@@ -255,14 +255,14 @@ impl PairWorkload {
                 .or(object["status"]["agents"][0].as_str());
             agents.push(agent.unwrap_or_default().to_owned());
             if self.kind != PairKind::Reservation {
-                let now = ops::format_micro_time(cluster.sim.now_ms());
+                let now = txn::format_micro_time(cluster.sim.now_ms());
                 cluster.patch(
                     "tasks",
                     name,
                     &json!({ "status": { "state": "Running", "startedAt": now } }),
                 )?;
             } else if let Some(until_s) = until_s {
-                let until = ops::format_time(cluster.time_ms(until_s));
+                let until = txn::format_time(cluster.time_ms(until_s));
                 cluster.patch(
                     "reservations",
                     name,

@@ -1,6 +1,6 @@
 //! Reservations with a start, among two kinds of workload.
 
-use controllers::ops;
+use controllers::txn;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -102,7 +102,7 @@ fn request(
     start_s: u64,
 ) -> PromiseResult<Value> {
     let [start, end] =
-        [start_s, start_s + 60].map(|s| ops::format_time(scenario.cluster.time_ms(s)));
+        [start_s, start_s + 60].map(|s| txn::format_time(scenario.cluster.time_ms(s)));
     let spec = json!({
         "pool": BOOKED, "count": wanted.count, "exclusive": wanted.is_exclusive,
         "resources": { "cpus": wanted.cpus.to_string() }, "startsAt": start, "expiresAt": end,
