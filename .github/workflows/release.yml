@@ -33,7 +33,7 @@ jobs:
           DEBFULLNAME: ${{ vars.DEBFULLNAME }}
           DEBEMAIL: ${{ vars.DEBEMAIL }}
       - run: sudo cli/package/check
-      - run: sudo e2e/smoke.sh target/dist/stoa
+      - run: sudo e2e/trials/smoke.sh target/dist/stoa
       - uses: actions/upload-artifact@v4
         with:
           name: package-${{ matrix.runner }}

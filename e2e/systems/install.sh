@@ -2,7 +2,7 @@
 # Installs one package for `stoa-e2e systems` in the working directory: a distribution in `dist`, or an OCI layout in
 # `image`. The images are made of busybox and this host's files, so that the tests need no registry.
 set -euo pipefail
-image_sh=$(dirname "$0")/../image.sh
+image_sh=$(dirname "$0")/../images/image.sh
 
 debian() {
     dpkg -s "$@" > /dev/null 2>&1 || { apt-get update -qq && apt-get install -qq -y --no-install-recommends "$@"; }

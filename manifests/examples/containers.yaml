@@ -1,6 +1,6 @@
 # A task with multiple containers, and a task in an image. Neither needs internet access.
 #
-# The second task needs an image on its agent's host: sh e2e/image.sh /tmp/stoa-image
+# The second task needs an image on its agent's host: sh e2e/images/image.sh /tmp/stoa-image
 apiVersion: stoa.dev/v1
 kind: ResourcePool
 metadata: {name: containers}

@@ -1,5 +1,5 @@
-//! The kernel enforces the limits of containers. These tests work on cgroup v1 and v2; `e2e/vm.sh`
-//! runs them on v2.
+//! The kernel enforces the limits of containers. These tests work on cgroup v1 and v2;
+//! `e2e/vm/vm.sh` runs them on v2.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -152,7 +152,7 @@ pub(crate) fn java_sizes_its_heap_by_the_memory_limit() {
 pub(crate) fn has_only_v2() -> Result<(), String> {
     is_v2()
         .then_some(())
-        .ok_or_else(|| "this host has cgroup v1; use e2e/vm.sh".to_owned())
+        .ok_or_else(|| "this host has cgroup v1; use e2e/vm/vm.sh".to_owned())
 }
 
 pub(crate) fn an_oom_kill_ends_the_whole_container() {

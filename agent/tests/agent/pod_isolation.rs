@@ -94,7 +94,7 @@ pub(crate) fn a_pod_may_have_a_user_namespace() {
 
 pub(crate) fn has_app_armor() -> Result<(), String> {
     let is_enabled = agent::host_features().app_armor;
-    let missing = || "this host has no AppArmor; use e2e/vm.sh".to_owned();
+    let missing = || "this host has no AppArmor; use e2e/vm/vm.sh".to_owned();
     is_enabled.then_some(()).ok_or_else(missing)
 }
 

@@ -40,7 +40,7 @@ impl UserHost {
             env!("CARGO_BIN_EXE_stoa"),
         );
         std::os::unix::fs::symlink(binary, dir.path().join("stoa")).unwrap();
-        let image = Path::new(env!("CARGO_MANIFEST_DIR")).join("../e2e/image.sh");
+        let image = Path::new(env!("CARGO_MANIFEST_DIR")).join("../e2e/images/image.sh");
         assert!(
             Command::new(image)
                 .arg(dir.path().join("image"))

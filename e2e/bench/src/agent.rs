@@ -110,7 +110,7 @@ pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
 }
 
 pub(crate) async fn build_image(dir: &Path) -> TestResult<BenchImage> {
-    let script = host::repository_root().join("e2e/image.sh");
+    let script = host::repository_root().join("e2e/images/image.sh");
     let (layout, root) = (dir.join("layout"), dir.join("root"));
     let (layout, unpacked) = (layout.display().to_string(), root.display().to_string());
     let made = command::run(&script, &[&layout, &unpacked], &[], dir, "").await?;

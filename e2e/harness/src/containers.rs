@@ -92,12 +92,12 @@ impl ContainerScenario {
 /// # Errors
 /// Fails if the script fails.
 pub fn build_debian_image() -> TestResult<()> {
-    let mut script = Command::new(host::repository_root().join("e2e/debian.sh"));
+    let mut script = Command::new(host::repository_root().join("e2e/images/debian.sh"));
     let made = script
         .arg(debian_layout()?)
         .arg("busybox-static")
         .status()?;
-    error::ensure(made.success(), || format!("e2e/debian.sh: {made}"))
+    error::ensure(made.success(), || format!("e2e/images/debian.sh: {made}"))
 }
 
 fn debian_layout() -> TestResult<PathBuf> {
@@ -109,7 +109,7 @@ fn missing_program(program: &str) -> Option<String> {
     (!is_there).then(|| format!("{program} is not installed"))
 }
 
-/// Returns why `e2e/image.sh` cannot include busybox, which must be statically linked.
+/// Returns why `e2e/images/image.sh` cannot include busybox, which must be statically linked.
 #[must_use]
 pub fn missing_busybox() -> Option<String> {
     let shell = "busybox true && ! ldd \"$(command -v busybox)\"";

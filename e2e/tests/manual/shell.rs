@@ -39,7 +39,7 @@ impl ReaderShell {
         fs::create_dir(root.join("bin"))?;
         symlink(host::stoa_binary()?, root.join("bin/stoa"))?;
         symlink(
-            host::repository_root().join("e2e/image.sh"),
+            host::repository_root().join("e2e/images/image.sh"),
             root.join("bin/image.sh"),
         )?;
         symlink(

@@ -147,7 +147,7 @@ impl Tutorial {
             shell.run_block(&[activate], "").await?;
         }
         if has_images {
-            let script = root.join("e2e/image.sh");
+            let script = root.join("e2e/images/image.sh");
             command::run(&script, &["busybox"], &[], shell.dir(), "")
                 .await?
                 .ok()?;

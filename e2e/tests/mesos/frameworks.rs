@@ -54,7 +54,7 @@ async fn with_containers() -> TestResult<()> {
     let (cluster, address) = start_small_cluster().await?;
     let layout = cluster.root().join("image");
     let (script, out) = (
-        host::repository_root().join("e2e/image.sh"),
+        host::repository_root().join("e2e/images/image.sh"),
         layout.display().to_string(),
     );
     command::run(&script, &[&out], &[], cluster.root(), "")

@@ -296,7 +296,8 @@ async fn check_linux_info(tasks: &mut TaskLauncher) -> TestResult<()> {
 
 async fn check_images(tasks: &mut TaskLauncher, dir: &Path) -> TestResult<()> {
     let layout = dir.join("image");
-    let mut script = tokio::process::Command::new(host::repository_root().join("e2e/image.sh"));
+    let mut script =
+        tokio::process::Command::new(host::repository_root().join("e2e/images/image.sh"));
     assert!(script.arg(&layout).status().await?.success());
     let name = format!("oci:{}", layout.display());
     let source = json!({"type": "SECRET", "secret": secret("s")});

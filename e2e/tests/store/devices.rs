@@ -58,7 +58,7 @@ impl DeviceHost {
         mount("tmpfs", "/var/lib", "tmpfs", MountFlags::empty(), None).unwrap();
         let cluster = TestCluster::start(ClusterConfig::new(1, 1)).await?;
         let image = cluster.root().join("image");
-        let script = host::repository_root().join("e2e/image.sh");
+        let script = host::repository_root().join("e2e/images/image.sh");
         assert!(Command::new(script).arg(&image).status()?.success());
         Ok(Self { cluster, image })
     }

@@ -1,4 +1,4 @@
-//! A few seconds of `e2e/soak.py`. They show that its workloads run together across changes of leader,
+//! A few seconds of `e2e/trials/soak.py`. They show that its workloads run together across changes of leader,
 //! but are too few to compare its periods.
 
 use std::process::Command;
@@ -8,7 +8,8 @@ use harness::prerequisite::Prerequisite;
 use libtest_mimic::Trial;
 
 /// Its own network namespace leaves the default ports to other tests.
-const SCRIPT: &str = "ip link set lo up && timeout --signal=INT 15m python3 e2e/soak.py \"$0\" 0.1";
+const SCRIPT: &str =
+    "ip link set lo up && timeout --signal=INT 15m python3 e2e/trials/soak.py \"$0\" 0.1";
 
 /// The exit code of a soak whose periods differ.
 const PERIODS_DIFFER: i32 = 3;

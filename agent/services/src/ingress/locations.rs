@@ -1,5 +1,5 @@
 //! The locations that ingress-nginx makes of a host's rules, in the order in which nginx tries them.
-//! `e2e/ingress_paths.py` compares the result with nginx.
+//! `e2e/trials/ingress_paths.py` compares the result with nginx.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

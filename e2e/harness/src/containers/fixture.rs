@@ -128,7 +128,7 @@ impl ContainerFixture {
     }
 
     async fn run_image_script(&self, name: &str, root: &str) -> TestResult<String> {
-        let mut script = Command::new(host::repository_root().join("e2e/image.sh"));
+        let mut script = Command::new(host::repository_root().join("e2e/images/image.sh"));
         script.arg(self.layout_dir(name)).arg(root);
         let what = format!("making the image {name}");
         let made = script.kill_on_drop(true).status();

@@ -137,7 +137,7 @@ impl InstallCache {
             .env("SPARK", self.spark().await?.join("home"))
             .env(
                 "IMAGE_SH",
-                crate::host::repository_root().join("e2e/image.sh"),
+                crate::host::repository_root().join("e2e/images/image.sh"),
             );
         let dir = self.install_once("spark-3.5.8-image", SPARK_IMAGE, &command);
         Ok(dir.await?.join("image"))

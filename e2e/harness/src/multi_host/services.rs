@@ -42,7 +42,7 @@ const SETTINGS: ClusterSettings = ClusterSettings {
 /// The port of the Ingress on both agents.
 const INGRESS_PORT: u16 = 80;
 
-/// Returns true if `e2e/image.sh` can build an image with a web server.
+/// Returns true if `e2e/images/image.sh` can build an image with a web server.
 pub(super) fn has_web_server() -> bool {
     let succeeds = |line: &str| {
         let output = Command::new("sh").args(["-c", line]).output();

@@ -92,7 +92,7 @@ impl HostCampaign {
         let script = r#""$0" image && tar -cf upload image"#;
         let mut shell = Command::new("sh");
         shell.current_dir(&self.options.dir).args(["-c", script]);
-        output(shell.arg(host::repository_root().join("e2e/image.sh")))?;
+        output(shell.arg(host::repository_root().join("e2e/images/image.sh")))?;
         self.vm.run("curl -fsS 10.0.0.254/upload | tar -xmC /srv")?;
         self.install_package(&self.options.previous)?;
         self.vm.run(include_str!("setup.sh"))?;

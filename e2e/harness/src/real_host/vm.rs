@@ -64,7 +64,7 @@ impl DebianVm {
     }
 
     fn boot(&self) -> TestResult<()> {
-        let build = host::repository_root().join("e2e/host-image.sh");
+        let build = host::repository_root().join("e2e/vm/host-image.sh");
         let image = output(Command::new(build).stderr(Stdio::inherit()))?;
         unshare(CloneFlags::CLONE_NEWNET)?;
         let mut shell = Command::new("sh");

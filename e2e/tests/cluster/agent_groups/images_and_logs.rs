@@ -11,7 +11,7 @@ fn provision_local(cluster: &TestCluster) -> TestResult<TestProcess> {
 /// Loads a small image as `app:1`, and returns what that prints.
 pub(super) async fn load_image(cluster: &TestCluster) -> TestResult<String> {
     // The padding gives the archive several chunks.
-    let script = r#"cd "$0" && "$1"/e2e/image.sh image && head -c 5M /dev/zero >image/padding &&
+    let script = r#"cd "$0" && "$1"/e2e/images/image.sh image && head -c 5M /dev/zero >image/padding &&
         tar -C image -c . | "$2" image load --name app:1 -"#;
     let paths = [
         cluster.root().to_owned(),

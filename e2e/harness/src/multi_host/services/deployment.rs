@@ -84,7 +84,10 @@ pub(super) async fn apply_text(cluster: &MultiHostCluster, manifests: &str) -> T
 /// Builds an image with busybox, and returns the path of its OCI layout.
 pub(super) async fn build_image(cluster: &MultiHostCluster) -> TestResult<String> {
     let (root, layout) = (host::repository_root(), cluster.shared_path("image"));
-    let (script, layout) = (root.join("e2e/image.sh"), layout.display().to_string());
+    let (script, layout) = (
+        root.join("e2e/images/image.sh"),
+        layout.display().to_string(),
+    );
     command::run(&script, &[&layout], &[], &root, "")
         .await?
         .ok()?;

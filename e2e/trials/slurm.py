@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Compares Stoa with Slurm. Each of four hosts is a network namespace with a slurmd and an agent.
 
-    e2e/slurm.py trace STOA SWF   300 jobs of a trace in the Standard Workload Format, on both at once
-    e2e/slurm.py rate STOA        2,000 jobs of `true`, as one job array and as one file, in turn
-    e2e/slurm.py after STOA       Stoa alone: a chain of dependent tasks, and many that depend on one
+    e2e/trials/slurm.py trace STOA SWF   300 jobs of a trace in the Standard Workload Format, on both at once
+    e2e/trials/slurm.py rate STOA        2,000 jobs of `true`, as one job array and as one file, in turn
+    e2e/trials/slurm.py after STOA       Stoa alone: a chain of dependent tasks, and many that depend on one
 
 Needs root, and Debian's slurm-wlm. It runs in namespaces of its own.
 """

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Measures the rates and the memory of Pods in three alternating runs, each on a new cluster. Needs a host that does nothing else.
 
-    e2e/pod_rates.py creates STOA|KUBECONFIG...   Pods created a second on one server, by wrk on 64 connections
-    e2e/pod_rates.py job STOA...                  Pods finished a second in a Job of 400, 20 at a time. Needs root
-    e2e/pod_rates.py memory STOA...               Pods created a second by 100 Jobs of 1,000, and then the server's memory
+    e2e/trials/pod_rates.py creates STOA|KUBECONFIG...   Pods created a second on one server, by wrk on 64 connections
+    e2e/trials/pod_rates.py job STOA...                  Pods finished a second in a Job of 400, 20 at a time. Needs root
+    e2e/trials/pod_rates.py memory STOA...               Pods created a second by 100 Jobs of 1,000, and then the server's memory
 
 A KUBECONFIG has the bearer token of an administrator. The Pods stay in its namespace `default`.
 """

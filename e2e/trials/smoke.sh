@@ -8,7 +8,7 @@ here=$(dirname "$0")
 work=$(mktemp -d)
 trap '[ $? = 0 ] || tail -n 30 "$work"/*/logs/*.log; rm -rf "$work"' EXIT
 
-"$stoa" up --data-dir "$work/quickstart" -f "$here/../manifests/examples/quickstart.yaml" --exit-when-done \
+"$stoa" up --data-dir "$work/quickstart" -f "$here/../../manifests/examples/quickstart.yaml" --exit-when-done \
     --timeout 10m
 echo "ok: the quickstart on $(uname -m)"
 
@@ -19,7 +19,7 @@ for program in /bin/sh /bin/grep /bin/mv; do
 done
 touch "$work/root/old" "$work/root/new"
 tar -C "$work/root" -cf "$work/layer" .
-LAYER=$work/layer sh "$here/image.sh" "$work/image"
+LAYER=$work/layer sh "$here/../images/image.sh" "$work/image"
 cat > "$work/rename.yaml" <<END
 apiVersion: v1
 kind: Pod

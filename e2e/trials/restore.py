@@ -2,7 +2,7 @@
 """Follows the runbook: three servers lose their disks while two PostgreSQL databases take writes, and are restored
 from a scheduled copy in S3. Then the namespace is deleted, and returns from its exports.
 
-    e2e/restore.py STOA
+    e2e/trials/restore.py STOA
 
 Needs root, rclone, seaweedfs's `weed`, Debian's postgresql and a static busybox. It runs in namespaces of its own.
 """
@@ -17,9 +17,9 @@ import tempfile
 import threading
 from pathlib import Path
 
-from local_cluster import Json, container, wait
+from local_cluster import IMAGE_SCRIPT, Json, container, wait
 
-E2E = Path(__file__).resolve().parent
+ROOT = Path(__file__).resolve().parents[2]
 SERVERS = {"s1": "10.0.0.1", "s2": "10.0.0.2", "s3": "10.0.0.3"}
 SYSTEMCTL = """#!/bin/sh
 case $1 in
@@ -41,7 +41,7 @@ def attempt(script: str) -> str:
 
 def code_blocks(page: str, section: str) -> list[str]:
     """Returns a section's examples, with the configuration in the working directory."""
-    text = (E2E.parent / "docs/operate" / page).read_text().split(f"\n## {section}\n")[1].split("\n## ")[0]
+    text = (ROOT / "docs/operate" / page).read_text().split(f"\n## {section}\n")[1].split("\n## ")[0]
     return re.findall(r"```\w+\n(.*?)```", text.replace("/etc/stoa/", ""), re.DOTALL)
 
 
@@ -56,10 +56,10 @@ def postgres_dir() -> Path:
 
 def build_image() -> None:
     programs = f"{postgres_dir()}/{{postgres,initdb}} {postgres_dir().parent}/lib/{{plpgsql,dict_snowball}}.so"
-    sh(f"""'{E2E}/image.sh' base root
+    sh(f"""'{IMAGE_SCRIPT}' base root
         cp -L --parents {programs} $(ldd {programs} | grep -oP '\\s\\K/\\S+' | sort -u) root
         cp -r --parents /usr/share/postgresql /usr/share/zoneinfo root
-        tar -C root -cf layer .; LAYER=layer '{E2E}/image.sh' image""")
+        tar -C root -cf layer .; LAYER=layer '{IMAGE_SCRIPT}' image""")
 
 
 def start_cluster() -> None:
@@ -214,7 +214,7 @@ def main(stoa: str) -> None:
     env |= {"PGUSER": "web", "PGDATABASE": "postgres"}
     # The shell is process 1, and reaps the stopped servers.
     unshare = ["unshare", "-nmpf", "--kill-child", "--mount-proc", "bash", "-c", '"$@"; exit', "-"]
-    if subprocess.call([*unshare, sys.executable, "-B", str(E2E / "restore.py"), "--isolated"], cwd=directory, env=env):
+    if subprocess.call([*unshare, sys.executable, "-B", str(Path(__file__).resolve()), "--isolated"], cwd=directory, env=env):
         sys.exit(f"failed; the logs are in {directory}")
     shutil.rmtree(directory)
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 Json = dict[str, Any]
+IMAGE_SCRIPT = Path(__file__).resolve().parent.parent / "images/image.sh"
 
 
 class Cluster:
@@ -27,7 +28,7 @@ class Cluster:
 
     def build_image(self) -> str:
         layout = self.directory / "image"
-        subprocess.run([Path(__file__).with_name("image.sh"), layout], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run([IMAGE_SCRIPT, layout], check=True, stdout=subprocess.DEVNULL)
         return f"oci:{layout}:latest"
 
 

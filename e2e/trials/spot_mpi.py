@@ -2,7 +2,7 @@
 """Runs MPICH as a gang Job in one zone, on hosts that start on demand. One host vanishes. Another, which also runs the
 only replica of a Deployment, ends after a notice of two minutes. The result must be right, and no request may fail.
 
-    e2e/spot_mpi.py STOA
+    e2e/trials/spot_mpi.py STOA
 
 Needs root, and MPICH's mpicc and mpiexec. It runs in namespaces of its own, and so does each host.
 """

@@ -5,6 +5,8 @@
 #   image.sh LAYOUT [ROOT]       tasks refer to it as oci:/full/path/of/LAYOUT; ROOT keeps the unpacked files
 #   LAYER=FILE image.sh LAYOUT   builds the image from a tar archive instead
 #
+# e2e/image.sh is a link to this file, because the examples of released packages name that path.
+#
 # IMAGE_CONFIG replaces the default command with other JSON fields of the configuration. IMAGE_NAME replaces `latest`.
 set -eu
 [ $# -ge 1 ] || { echo "usage: $0 LAYOUT [ROOT]" >&2; exit 2; }

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Measures elastic capacity on a cluster of its own. Needs root, and a host that does nothing else.
 
-    e2e/capacity.py STOA start    the time from a Pod's creation to its group's start command
-    e2e/capacity.py STOA idle     a service's latency with and without revocable work, in alternating runs
+    e2e/trials/capacity.py STOA start    the time from a Pod's creation to its group's start command
+    e2e/trials/capacity.py STOA idle     a service's latency with and without revocable work, in alternating runs
 """
 import hashlib
 import os
