@@ -1,5 +1,6 @@
 //! Percent-encoding of API paths and queries.
 
+pub use client::path_segment;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// The bytes that are percent-encoded in a query value: all but RFC 3986's unreserved characters.
@@ -8,12 +9,6 @@ const QUERY_VALUE: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
-
-/// Percent-encodes a name for use as one segment of a path. Unencoded, `a?b` would address `a`.
-pub fn path_segment(name: &str) -> impl std::fmt::Display {
-    const ENCODED: &AsciiSet = &QUERY_VALUE.remove(b':');
-    utf8_percent_encode(name, ENCODED)
-}
 
 /// Appends query parameters to a path, percent-encoding the values.
 pub fn with_query(path: &str, pairs: &[(&str, &str)]) -> String {

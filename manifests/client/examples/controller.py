@@ -54,7 +54,9 @@ def observe(where: tuple[str, ...], selector: str, changed: queue.Queue[str]) ->
         try:
             for event in watch.Watch().stream(list_objects, *where, label_selector=selector):
                 metadata = event["object"]["metadata"]
-                changed.put(metadata["labels"][LABEL] if where == TASKS else metadata["name"])
+                # A label may be empty, and an empty name would address all Sweeps.
+                if name := metadata["labels"][LABEL] if where == TASKS else metadata["name"]:
+                    changed.put(name)
         except (client.ApiException, HTTPError) as error:
             print(f"cannot watch {where[-1]}: {error}", file=sys.stderr)
             time.sleep(1)

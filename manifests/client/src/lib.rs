@@ -28,6 +28,8 @@ pub mod list_watch;
 
 mod raw_objects;
 
+mod path;
+
 pub mod reflector;
 
 pub mod index;
@@ -61,6 +63,7 @@ pub use edge::servers::SharedServerList;
 pub use edge::submit::{submit, submit_as};
 pub use error::{ApiRequestError, FailureStatus, error_chain};
 pub use list_watch::ListWatchUpdate;
+pub use path::path_segment;
 pub use raw_objects::split_event;
 pub use reflector::Reflector;
 pub use transaction::TransactionOutcome;

@@ -1,7 +1,7 @@
 // Actions on the selected rows of a list. Each object gets its own request and its own result.
 
 import { get } from "../api.js";
-import { pathOf } from "../cluster/discovery.js";
+import { objectPath } from "../cluster/paths.js";
 import { ROLLOUT_TYPES } from "../cluster/rollout.js";
 import { h, text, update } from "../dom.js";
 import { count, number } from "../format.js";
@@ -85,7 +85,8 @@ function open(label, { type, objects, deselect }, signal) {
     /** @type {string[]} */
     const warnings = [];
     try {
-      await form.run({ path: pathOf(type, namespace, name), uid }, (one) => warnings.push(one));
+      const path = objectPath(type, namespace, name);
+      await form.run({ path, uid }, (one) => warnings.push(one));
       results.set(uid, { isAccepted: true, message: warnings.join("\n") });
       deselect(uid);
     } catch (error) {

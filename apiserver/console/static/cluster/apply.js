@@ -2,9 +2,10 @@
 
 import { ApiError, get, request } from "../api.js";
 import { query } from "../router.js";
-import { pathOf, typeOf } from "./discovery.js";
+import { typeOf } from "./discovery.js";
 import { rejectRoundedIntegers } from "./manifests.js";
 import { isEqual, LAST_APPLIED } from "./merge.js";
+import { objectPath, pathOf } from "./paths.js";
 
 /** @typedef {{namespace: string, dryRun: boolean, onWarning: (warning: string) => void}} ApplyOptions */
 
@@ -34,7 +35,7 @@ export async function applyObject(manifest, { namespace: fallback, dryRun, onWar
     ...manifest,
     metadata: { ...manifest.metadata, ...(namespace && { namespace }) },
   };
-  const path = pathOf(type, namespace, name);
+  const path = objectPath(type, namespace, name);
   const live = await get(path).catch((error) =>
     error.code === 404 ? null : Promise.reject(error),
   );

@@ -1,4 +1,4 @@
-// The resource types that the server has, and their paths.
+// The resource types that the server has.
 
 import { request } from "../api.js";
 
@@ -60,23 +60,6 @@ export function isCustom({ group }) {
 export function shortName(type) {
   const isFirst = known.find(({ names }) => names.includes(type.plural))?.id === type.id;
   return isFirst && !isCustom(type) ? type.plural : type.id;
-}
-
-/**
- * The path of a collection or, with a name, of an object.
- * @param {ResourceType} type
- * @param {string | undefined} namespace empty for all
- * @param {string} [name]
- */
-export function pathOf(type, namespace, name) {
-  const scope = type.namespaced && namespace ? ["namespaces", namespace] : [];
-  const segments = [...scope, type.plural, ...(name ? [name] : [])];
-  // The browser would resolve these, and request another path.
-  if (segments.some((segment) => /^\.\.?$/.test(segment))) {
-    throw new Error('"." and ".." are not valid names');
-  }
-  const prefix = type.group ? "apis" : "api";
-  return `/${prefix}/${type.apiVersion}/${segments.map(encodeURIComponent).join("/")}`;
 }
 
 /** @param {(type: ResourceType) => boolean} matches */

@@ -3,7 +3,7 @@
 import { ApiError, get, stream } from "../api.js";
 import { throttled } from "../lifetime.js";
 import { query } from "../router.js";
-import { pathOf } from "./discovery.js";
+import { objectPath, pathOf } from "./paths.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
 
@@ -67,7 +67,7 @@ export function watchObjects(path, selectors, signal, onChange, onError) {
  * @param {(error: unknown) => void} onError the watch continues after a 404
  */
 export function watchObject({ type, namespace, name }, signal, onObject, onError) {
-  const path = pathOf(type, namespace, name);
+  const path = objectPath(type, namespace, name);
   const changes = new EventTarget();
   /** @type {import("../types/objects.js").LiveObject | undefined} */
   let live;

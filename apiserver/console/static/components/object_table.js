@@ -1,7 +1,7 @@
 // A live table of objects. The server filters, sorts and pages it, as the URL's parameters say.
 
 import { get, stream } from "../api.js";
-import { pathOf } from "../cluster/discovery.js";
+import { pathOf } from "../cluster/paths.js";
 import { h, text, update } from "../dom.js";
 import { number } from "../format.js";
 import { restartable, throttled } from "../lifetime.js";

@@ -1,7 +1,8 @@
 // The logs of a workload's Pods or tasks, merged by time.
 
 import { get, stream, streamText } from "../api.js";
-import { findType, pathOf } from "../cluster/discovery.js";
+import { findType } from "../cluster/discovery.js";
+import { objectPath, pathOf } from "../cluster/paths.js";
 import { h, text, update } from "../dom.js";
 import { count, number } from "../format.js";
 import { restartable } from "../lifetime.js";
@@ -59,7 +60,7 @@ export async function workloadLogsTab({ object }, [typeName, only], signal) {
           label: names.length > 1 ? `${metadata.name}/${one}` : metadata.name,
           version: metadata.resourceVersion,
           url: (/** @type {object | undefined} */ more) =>
-            `${pathOf(type, namespace, metadata.name)}/log${query({ container: one, stream: output, timestamps, ...more })}`,
+            `${objectPath(type, namespace, metadata.name)}/log${query({ container: one, stream: output, timestamps, ...more })}`,
         })),
       );
       logs.follow(sources);

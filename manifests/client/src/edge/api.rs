@@ -9,19 +9,22 @@ use std::marker::PhantomData;
 
 use futures::future::BoxFuture;
 use kube::api::{DeleteParams, GetParams, ListParams, ObjectList, Patch, PatchParams, PostParams};
-use kube::core::{PartialObjectMeta, Request, TypeMeta};
+use kube::core::{PartialObjectMeta, TypeMeta};
 use kube::{Client, Error, Resource, Result};
 use manifests::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::path::{CollectionPath, checked_segment};
 use crate::raw_objects::RawList;
 
 /// The objects of the kind `K`, in one namespace or in all.
+///
+/// A name or a namespace that is empty, `.` or `..`, or has a `/`, yields a 404 without a request.
 #[derive(Clone)]
 pub struct Api<K> {
     client: Client,
-    request: Request,
+    path: CollectionPath,
     kind: PhantomData<fn() -> K>,
 }
 
@@ -43,7 +46,7 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Serialize + Clone> Api<K
     fn new(client: Client, namespace: Option<&str>) -> Self {
         Self {
             client,
-            request: Request::new(K::url_path(&(), namespace)),
+            path: CollectionPath::of::<K>(namespace),
             kind: PhantomData,
         }
     }
@@ -55,7 +58,9 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Serialize + Clone> Api<K
 
     /// Reads an object at the resource version in `params`.
     pub async fn get_with(&self, name: &str, params: &GetParams) -> Result<K> {
-        fetch(&self.client, self.request.get(name, params)).await
+        let name = checked_segment("name", name)?;
+        let request = self.path.requests()?.get(&name, params);
+        fetch(&self.client, request).await
     }
 
     /// Reads an object that may not exist.
@@ -69,7 +74,9 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Serialize + Clone> Api<K
         name: &str,
         params: &GetParams,
     ) -> Result<PartialObjectMeta> {
-        fetch(&self.client, self.request.get_metadata(name, params)).await
+        let name = checked_segment("name", name)?;
+        let request = self.path.requests()?.get_metadata(&name, params);
+        fetch(&self.client, request).await
     }
 
     /// Reads the metadata of an object that may not exist.
@@ -79,7 +86,7 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Serialize + Clone> Api<K
 
     /// Lists objects.
     pub async fn list(&self, params: &ListParams) -> Result<ObjectList<K>> {
-        decode_list(&send(&self.client, self.request.list(params)).await?)
+        decode_list(&send(&self.client, self.path.requests()?.list(params)).await?)
     }
 
     /// Lists the objects' metadata.
@@ -87,17 +94,25 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Serialize + Clone> Api<K
         &self,
         params: &ListParams,
     ) -> Result<ObjectList<PartialObjectMeta>> {
-        decode_list(&send(&self.client, self.request.list_metadata(params)).await?)
+        decode_list(&send(&self.client, self.path.requests()?.list_metadata(params)).await?)
     }
 
     /// Creates an object, and returns it as stored.
     pub async fn create(&self, params: &PostParams, object: &K) -> Result<K> {
-        fetch(&self.client, self.request.create(params, encode(object)?)).await
+        fetch(
+            &self.client,
+            self.path.requests()?.create(params, encode(object)?),
+        )
+        .await
     }
 
     /// Replaces an object, and returns it as stored.
     pub async fn replace(&self, name: &str, params: &PostParams, object: &K) -> Result<K> {
-        let request = self.request.replace(name, params, encode(object)?);
+        let name = checked_segment("name", name)?;
+        let request = self
+            .path
+            .requests()?
+            .replace(&name, params, encode(object)?);
         fetch(&self.client, request).await
     }
 
@@ -115,9 +130,12 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Serialize + Clone> Api<K
         params: &PostParams,
         object: &K,
     ) -> Result<K> {
-        let request = self
-            .request
-            .replace_subresource(subresource, name, params, encode(object)?);
+        let name = checked_segment("name", name)?;
+        let subresource = checked_segment("subresource", subresource)?;
+        let request =
+            self.path
+                .requests()?
+                .replace_subresource(&subresource, &name, params, encode(object)?);
         fetch(&self.client, request).await
     }
 
@@ -128,7 +146,9 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Serialize + Clone> Api<K
         params: &PatchParams,
         patch: &Patch<P>,
     ) -> Result<K> {
-        fetch(&self.client, self.request.patch(name, params, patch)).await
+        let name = checked_segment("name", name)?;
+        let request = self.path.requests()?.patch(&name, params, patch);
+        fetch(&self.client, request).await
     }
 
     /// Patches an object's status, and returns the object as stored.
@@ -138,23 +158,25 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned + Serialize + Clone> Api<K
         params: &PatchParams,
         patch: &Patch<P>,
     ) -> Result<K> {
+        let name = checked_segment("name", name)?;
         let request = self
-            .request
-            .patch_subresource("status", name, params, patch);
+            .path
+            .requests()?
+            .patch_subresource("status", &name, params, patch);
         fetch(&self.client, request).await
     }
 
     /// Deletes an object, or starts its deletion.
     pub async fn delete(&self, name: &str, params: &DeleteParams) -> Result<()> {
-        send(&self.client, self.request.delete(name, params))
-            .await
-            .map(drop)
+        let name = checked_segment("name", name)?;
+        let request = self.path.requests()?.delete(&name, params);
+        send(&self.client, request).await.map(drop)
     }
 }
 
 impl<K> fmt::Debug for Api<K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Api").field(&self.request.url_path).finish()
+        f.debug_tuple("Api").field(&self.path.as_str()).finish()
     }
 }
 
@@ -202,5 +224,46 @@ fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(Error::Api(status)) if status.is_not_found() => Ok(None),
         result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::mpsc;
+
+    use k8s_openapi::api::core::v1::Secret;
+    use kube::client::Body;
+
+    use super::*;
+    use crate::{Backoff, ObjectWatcher};
+
+    #[tokio::test]
+    async fn a_name_never_addresses_another_path() {
+        let (sender, paths) = mpsc::channel();
+        let server = tower::service_fn(move |request: http::Request<Body>| {
+            sender.send(request.uri().path().to_owned()).unwrap();
+            async { Ok::<_, Infallible>(http::Response::new(Body::from(b"{}".to_vec()))) }
+        });
+        let client = Client::new(server, "default");
+        let api = |namespace| Api::<Secret>::namespaced(client.clone(), namespace);
+        let delete = DeleteParams::default();
+        for wrong in ["", ".", "..", "/", "a/status", "%2e"] {
+            for (namespace, name) in [("a", wrong), (wrong, "a")] {
+                let api = api(namespace);
+                let error = api.delete(name, &delete).await.unwrap_err();
+                assert!(error.to_string().contains("invalid name"), "{error}");
+                assert_eq!(api.get_opt(name).await.unwrap(), None);
+                let params = PatchParams::default();
+                assert!(api.patch(name, &params, &Patch::Merge(())).await.is_err());
+            }
+            assert!(api(wrong).list(&ListParams::default()).await.is_err());
+            let mut watcher =
+                ObjectWatcher::<Secret>::selected(&client, Some(wrong), "", Backoff::constant(1));
+            assert!(watcher.next().await.unwrap_err().is_not_found());
+        }
+        api("a#").delete("?b", &delete).await.unwrap();
+        let sent: Vec<_> = paths.try_iter().collect();
+        assert_eq!(sent, ["/api/v1/namespaces/a%23/secrets/%3Fb"]);
     }
 }

@@ -8,13 +8,14 @@ use http::Request;
 use http::header::CONTENT_TYPE;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, EventSource};
-use kube::{Client, Resource, ResourceExt};
+use kube::{Client, ResourceExt};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::exchange;
 use crate::error::{ApiRequestError, error_chain};
+use crate::path::{CollectionPath, checked_segment};
 use crate::recorder::{EventGrouping, EventPolicy, EventRecorder, EventReport};
 
 /// Capacity of the queue. Further Events are dropped.
@@ -99,9 +100,11 @@ fn lock(recorder: &Mutex<EventRecorder>) -> MutexGuard<'_, EventRecorder> {
 
 /// Updates a repeated Event, or creates the Event if it is new or has expired.
 async fn write(client: &Client, event: &Event) -> Result<(), ApiRequestError> {
-    let events = Event::url_path(&(), event.metadata.namespace.as_deref());
+    let path = CollectionPath::of::<Event>(event.metadata.namespace.as_deref());
+    let events = &path.requests()?.url_path;
     if event.count > Some(1) {
-        let patch = Request::patch(format!("{events}/{}", event.name_any()));
+        let name = checked_segment("name", &event.name_any())?;
+        let patch = Request::patch(format!("{events}/{name}"));
         let patch = patch.header(CONTENT_TYPE, "application/merge-patch+json");
         match send(client, patch, event).await {
             Err(error) if error.is_not_found() => {}

@@ -11,7 +11,7 @@ use http::Response;
 use http_body_util::BodyExt;
 use kube::api::{ListParams, WatchParams};
 use kube::client::Body;
-use kube::core::{PartialObjectMeta, Request};
+use kube::core::PartialObjectMeta;
 use kube::{Client, Resource};
 use manifests::codec;
 use serde::de::DeserializeOwned;
@@ -21,6 +21,7 @@ use super::list_watch::{ListWatchSource, ListWatcher, WatchEventStream};
 use crate::backoff::Backoff;
 use crate::error::ApiRequestError;
 use crate::list_watch::{ListWatchUpdate, ListedPage};
+use crate::path::CollectionPath;
 use crate::raw_objects::{WatchLines, split_event, split_page};
 
 /// Page size of a list. A page of 500 tasks is about a megabyte.
@@ -42,7 +43,7 @@ pub struct ObjectWatcher<K> {
 /// The objects of a collection, as JSON text.
 pub struct ObjectSource {
     client: Client,
-    request: Request,
+    path: CollectionPath,
     field_selector: Option<String>,
     is_metadata_only: bool,
 }
@@ -63,7 +64,7 @@ impl<K: Resource<DynamicType = ()>> ObjectWatcher<K> {
         fields: &str,
         backoff: Backoff,
     ) -> Self {
-        let mut source = ObjectSource::new(client, K::url_path(&(), namespace));
+        let mut source = ObjectSource::of(client, CollectionPath::of::<K>(namespace));
         source.field_selector = Some(fields.to_owned());
         Self::new(source, backoff)
     }
@@ -148,9 +149,13 @@ impl ObjectSource {
     /// Selects all objects of the collection at this URL path.
     #[must_use]
     pub fn new(client: &Client, path: String) -> Self {
+        Self::of(client, CollectionPath::at(path))
+    }
+
+    fn of(client: &Client, path: CollectionPath) -> Self {
         Self {
             client: client.clone(),
-            request: Request::new(path),
+            path,
             field_selector: None,
             is_metadata_only: false,
         }
@@ -178,7 +183,7 @@ impl ListWatchSource for ObjectSource {
     type Item = Bytes;
 
     fn name(&self) -> &str {
-        &self.request.url_path
+        self.path.as_str()
     }
 
     async fn list(&self, token: Option<&str>) -> Result<ListedPage<Bytes>, ApiRequestError> {
@@ -186,8 +191,8 @@ impl ListWatchSource for ObjectSource {
         params.continue_token = token.map(str::to_owned);
         params.field_selector.clone_from(&self.field_selector);
         let response = self.open(match self.is_metadata_only {
-            true => self.request.list_metadata(&params),
-            false => self.request.list(&params),
+            true => self.path.requests()?.list_metadata(&params),
+            false => self.path.requests()?.list(&params),
         });
         split_page(&exchange::read_body(response.await?).await?)
     }
@@ -196,8 +201,8 @@ impl ListWatchSource for ObjectSource {
         let mut params = WatchParams::default().timeout(WATCH_TIMEOUT_S);
         params.field_selector.clone_from(&self.field_selector);
         let response = self.open(match self.is_metadata_only {
-            true => self.request.watch_metadata(&params, version),
-            false => self.request.watch(&params, version),
+            true => self.path.requests()?.watch_metadata(&params, version),
+            false => self.path.requests()?.watch(&params, version),
         });
         Ok(events(response.await?.into_body()))
     }
