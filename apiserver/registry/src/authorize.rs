@@ -1,6 +1,7 @@
 //! Authorization: one policy for every request and every operation of a transaction. Hard-wired
 //! rules are checked first, then RBAC (`rbac.rs`). Anything that neither allows is forbidden.
 
+mod own_pool;
 mod paths;
 
 use std::sync::Arc;
@@ -65,6 +66,8 @@ enum RoleSource {
 /// The reason why a request is allowed.
 enum AllowReason {
     HardWired,
+    /// The user sees only a part of the pool.
+    OwnPool,
     Granted(Arc<str>),
 }
 
@@ -167,10 +170,12 @@ impl Authorizer {
         if user.is_in(AUTHENTICATED) && is_self_service(request) {
             return Some(AllowReason::HardWired);
         }
-        self.roles()
-            .allow(user, request)
-            .cloned()
-            .map(AllowReason::Granted)
+        match self.roles().allow(user, request) {
+            Some(by) => Some(AllowReason::Granted(Arc::clone(by))),
+            None => self
+                .gets_own_pool(user, request)
+                .then_some(AllowReason::OwnPool),
+        }
     }
 
     /// Checks whether a user or an anonymous client may access a non-resource path.
@@ -261,7 +266,7 @@ impl Authorizer {
 impl AllowReason {
     fn text(self) -> String {
         match self {
-            Self::HardWired => String::new(),
+            Self::HardWired | Self::OwnPool => String::new(),
             Self::Granted(by) => format!("RBAC: allowed by {by}"),
         }
     }

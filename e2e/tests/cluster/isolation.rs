@@ -13,6 +13,7 @@ mod claims;
 mod console;
 mod mesos;
 mod network;
+mod pools;
 mod tenant;
 mod transport;
 mod workloads;
@@ -89,6 +90,7 @@ fn tenant_cannot_read_or_change_another_tenant() {
         agent::check_images(&client).await?;
         Box::pin(network::check(&cluster, &admin, &client)).await?;
         Box::pin(agent_groups::check(&admin, &client)).await?;
+        Box::pin(pools::check(&admin, &client)).await?;
         Box::pin(add_ons::check(&admin, &b, &client)).await?;
         cluster.finish();
         Ok(())

@@ -10,7 +10,7 @@ use manifests::resources::{
     GPUS, MEM, Milli, ResourceList, amount_text, canonical, kubernetes_name, quantity_text,
 };
 use manifests::storage::STORAGE;
-use objects::registry::builtin::admission::LIMIT_RANGES;
+use objects::registry::builtin::admission::{LIMIT_RANGES, RAISE_LIMITS_ANNOTATION};
 use objects::{keys, object, partial, partial_structs};
 use serde_json::{Map, Value, json};
 
@@ -34,10 +34,18 @@ partial_structs! {
         default: Amounts,
         default_request: Amounts,
         max_limit_request_ratio: Amounts,
+        /// From the annotation of its LimitRange.
+        #[serde(skip)]
+        raises_default: bool,
     }
 
     struct LimitRangeFields {
+        metadata: LimitRangeMetadata,
         spec: LimitRangeSpecFields,
+    }
+
+    struct LimitRangeMetadata {
+        annotations: BTreeMap<String, String>,
     }
 
     struct LimitRangeSpecFields {
@@ -59,7 +67,15 @@ pub(crate) fn items_of(staged: &StagedTxn, namespace: &str, type_: &str) -> Vec<
         .list(&prefix)
         .into_iter()
         .map(|item| object::decode(&item));
-    let items = ranges.flat_map(|range| partial::read::<LimitRangeFields>(&range).spec.limits);
+    let items = ranges.flat_map(|range| {
+        let LimitRangeFields { metadata, spec } = partial::read(&range);
+        let annotation = metadata.annotations.get(RAISE_LIMITS_ANNOTATION);
+        let raises_default = annotation.is_some_and(|value| value == "true");
+        spec.limits.into_iter().map(move |item| LimitItem {
+            raises_default,
+            ..item
+        })
+    });
     items.filter(|item| item.r#type == type_).collect()
 }
 

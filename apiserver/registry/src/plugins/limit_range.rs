@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::codec;
 use manifests::kinds::TaskSpec;
-use manifests::resources::{canonical, kubernetes_name};
+use manifests::resources::{Milli, canonical, kubernetes_name};
 use objects::status::StatusError;
 use serde_json::{Value, json};
 
@@ -58,9 +58,23 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
 /// Fills in the requests and limits that a container leaves out.
 pub(super) fn default_container(items: &[LimitItem], own: &mut ResourceRequirements) {
     for item in items {
+        if item.raises_default {
+            let raised = requests_above(own, &item.default);
+            add_defaults(&mut own.limits, &raised);
+        }
         add_defaults(&mut own.limits, &item.default);
         add_defaults(&mut own.requests, &item.default_request);
     }
+}
+
+/// Returns the requests of a container that exceed these limits.
+fn requests_above(own: &ResourceRequirements, defaults: &Amounts) -> Amounts {
+    let defaults = limits::amounts(defaults);
+    let above = own.requests.iter().flatten().filter_map(|(name, request)| {
+        let amount: Milli = request.0.parse().ok()?;
+        (amount > *defaults.get(canonical(name))?).then(|| (name.clone(), json!(request)))
+    });
+    above.collect()
 }
 
 /// Returns one message for each limit that a container of this spec violates.

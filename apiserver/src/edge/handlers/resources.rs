@@ -283,14 +283,7 @@ async fn call(
     } = info;
     let verb = engine_verb(verb)
         .ok_or_else(|| StatusError::method_not_allowed(&resource.group_resource(), verb))?;
-    let form = match verb {
-        RequestVerb::List | RequestVerb::DeleteCollection => ResponseKind::List,
-        RequestVerb::Get
-        | RequestVerb::Create
-        | RequestVerb::Update
-        | RequestVerb::Patch
-        | RequestVerb::Delete => ResponseKind::Object,
-    };
+    let form = response_kind(verb);
     let (encoding, representation) =
         negotiate::accept(header_text(request.headers(), header::ACCEPT), form)?;
     params.client_name = client_name(verb, request.headers());
@@ -298,6 +291,7 @@ async fn call(
     let record = request.extensions().get::<AuditRecord>().cloned();
     let annotations = record.as_ref().map(AuditRecord::annotations);
     let body = read_body(context, verb, &resource, request).await?;
+    let reader = (verb == RequestVerb::Get).then(|| user.clone());
     let call = ResourceCall {
         verb,
         resource: Arc::clone(&resource),
@@ -322,6 +316,10 @@ async fn call(
     if matches!(verb, RequestVerb::Get | RequestVerb::List) {
         reply = ReadScope::new(&resource, grant.attributes()).restrict(reply)?;
     }
+    if let (Some(user), EngineReply::Object { object, .. }) = (&reader, &mut reply) {
+        let authorizer = context.engine.authorizer();
+        authorizer.redact_pool(user, grant.attributes(), object)?;
+    }
     if let Some(record) = &record
         && let EngineReply::Object { code, object, .. } = &reply
         && *code == 201
@@ -337,6 +335,17 @@ async fn call(
         | EngineReply::Object { .. }
         | EngineReply::Status { .. }
         | EngineReply::Encoded { .. } => response::reply(reply, format),
+    }
+}
+
+const fn response_kind(verb: RequestVerb) -> ResponseKind {
+    match verb {
+        RequestVerb::List | RequestVerb::DeleteCollection => ResponseKind::List,
+        RequestVerb::Get
+        | RequestVerb::Create
+        | RequestVerb::Update
+        | RequestVerb::Patch
+        | RequestVerb::Delete => ResponseKind::Object,
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::pods::pod;
 use super::rig::{EngineFixture, config_map, task};
 use crate::reconcilers::tests::spawn_quota_reconciler;
 
@@ -226,6 +227,27 @@ async fn limit_ranges_set_defaults_and_bounds() {
         failure.message().contains("spec.limits[0].min[mem]: Invalid value: \"2Gi\": min value 2Gi is greater than max value 1Gi"),
         "{failure}"
     );
+}
+
+#[tokio::test]
+async fn an_annotated_range_raises_a_default_limit_to_the_request() {
+    let requests = json!({"cpu": "1", "memory": "2Gi", "ephemeral-storage": "3Gi"});
+    let mut large = pod("p");
+    large["spec"]["containers"][0]["resources"]["requests"] = requests;
+    for raises in [false, true] {
+        let fixture = EngineFixture::start().await;
+        let defaults = json!({"cpu": "2", "memory": "1Gi", "ephemeral-storage": "2Gi"});
+        let annotations = json!({"stoa.dev/raise-default-limits": raises.to_string()});
+        let range = json!({
+            "metadata": {"name": "r", "annotations": annotations},
+            "spec": {"limits": [{"type": "Container", "default": defaults}]},
+        });
+        fixture.create("limitranges", range).await.unwrap();
+        let made = fixture.create("pods", large.clone()).await;
+        let limits = made.map(|pod| pod["spec"]["containers"][0]["resources"]["limits"].clone());
+        let raised = json!({"cpu": "2", "memory": "2Gi", "ephemeral-storage": "3Gi"});
+        assert_eq!(limits.ok(), raises.then_some(raised));
+    }
 }
 
 #[tokio::test]

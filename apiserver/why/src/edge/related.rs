@@ -119,6 +119,10 @@ impl<'a> RelatedObjects<'a> {
         framework: &Framework,
         total: &Resources,
     ) -> Vec<String> {
+        // A tenant may get its pool but not list the agents, without which the price is unknown.
+        if total.is_zero() {
+            return Vec::new();
+        }
         let own = self.pool(&framework.spec.pool).await;
         let bid_limit = own.and_then(|own| pool::bid_limit(&own, self.namespace, self.now));
         let price = Price::new(task, total, bid_limit);

@@ -17,7 +17,7 @@ const CONCURRENCY: usize = 96;
 /// The response for a cluster-scoped resource below a namespace.
 const NO_ROUTE: &str = "the server could not find the requested resource";
 
-const REPRESENTATIONS: [&str; 5] = [
+pub(super) const REPRESENTATIONS: [&str; 5] = [
     "application/json",
     "application/yaml,application/json",
     "application/vnd.kubernetes.protobuf,application/json",

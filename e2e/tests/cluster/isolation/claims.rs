@@ -17,16 +17,26 @@ pub(super) async fn check(admin: &kube::Client, b: &IsolationClient) -> TestResu
         connect::write_json(admin, "POST", &claims(namespace), &claim).await?;
     }
     let of_a = connect::get_json(admin, &format!("{}/rows", claims(A))).await?;
+    let volume = of_a["spec"]["volumeName"].as_str().unwrap_or_default();
+    error::ensure(!volume.is_empty(), || {
+        format!("A's claim has no volume: {of_a}")
+    })?;
+    // A volume that does not exist would get the same refusal.
+    connect::get_json(admin, &format!("/api/v1/persistentvolumes/{volume}")).await?;
     claim["metadata"] = json!({"name": "foreign"});
-    claim["spec"]["volumeName"] = of_a["spec"]["volumeName"].clone();
+    claim["spec"]["volumeName"] = json!(volume);
     connect::write_json(admin, "POST", &claims(B), &claim).await?;
-    for (namespace, name, expected) in [(B, "rows", 101), (A, "rows", 403), (B, "foreign", 400)] {
+    for (namespace, name, expected, cause) in [
+        (B, "rows", 101, "websocket"),
+        (A, "rows", 403, "Forbidden"),
+        (B, "foreign", 400, "is not bound to an existing volume"),
+    ] {
         for direction in ["export", "import"] {
             let mut request =
                 IsolationRequest::get(format!("{}/{name}/{direction}", claims(namespace)));
             request.transport = IsolationTransport::Channels;
             let (code, response) = b.send(&request).await?;
-            error::ensure(code == expected, || {
+            error::ensure(code == expected && response.contains(cause), || {
                 format!("{request:?}: {code} {response}")
             })?;
         }

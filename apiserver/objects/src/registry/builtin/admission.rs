@@ -40,6 +40,10 @@ pub const QUOTAS: &str = "resourcequotas";
 /// Plural of LimitRange.
 pub const LIMIT_RANGES: &str = "limitranges";
 
+/// If this annotation of a LimitRange is `true`, a container that requests more than a default limit
+/// gets its request as its limit. Kubernetes rejects such a container.
+pub const RAISE_LIMITS_ANNOTATION: &str = "stoa.dev/raise-default-limits";
+
 /// Returns the admission kinds in discovery order.
 pub(super) fn descriptors() -> Vec<ResourceDescriptor> {
     vec![

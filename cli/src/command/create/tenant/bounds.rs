@@ -1,6 +1,7 @@
 //! The LimitRange and the ResourceQuota of a new tenant, and their flags.
 
 use manifests::resources::{CPUS, MEM, ResourceList};
+use objects::registry::builtin::admission::RAISE_LIMITS_ANNOTATION;
 use serde_json::{Value, json};
 
 use super::parse_resources;
@@ -78,7 +79,11 @@ impl TenantBounds {
         (!requests.is_empty() || !limits.is_empty()).then(|| {
             json!({
                 "apiVersion": "v1", "kind": "LimitRange",
-                "metadata": {"name": NAME, "namespace": namespace}, "spec": {"limits": [item]},
+                "metadata": {
+                    "name": NAME, "namespace": namespace,
+                    "annotations": {RAISE_LIMITS_ANNOTATION: "true"},
+                },
+                "spec": {"limits": [item]},
             })
         })
     }
