@@ -10,6 +10,7 @@
 mod console;
 mod curl;
 mod kubectl;
+mod kubectl_lines;
 mod kuberust;
 mod parity;
 mod python;
@@ -27,7 +28,12 @@ fn main() -> ExitCode {
         "parity::stoa_prints_what_kubectl_prints",
         parity::stoa_prints_what_kubectl_prints,
     );
-    let trials = trials.chain(console::trials()).chain([parity]).collect();
+    let lines = Prerequisite::pypi().trial(
+        "kubectl_lines::stoa_does_what_kubectl_does",
+        kubectl_lines::stoa_does_what_kubectl_does,
+    );
+    let trials = trials.chain(console::trials());
+    let trials = trials.chain([parity, lines]).collect();
     let conclusion = libtest_mimic::run(&Arguments::from_args(), trials);
     kubectl::runner::stop_shared_servers();
     conclusion.exit_code()

@@ -1,0 +1,144 @@
+"""Compares the results of a line. Each difference that docs/reference/kubectl.md lists has one predicate here."""
+import re
+from dataclasses import dataclass
+from pathlib import Path
+
+from fixture import POD
+from generator import Line
+from runner import Result
+
+PAGE = Path(__file__).resolve().parents[2] / "docs/reference/kubectl.md"
+READ_VERBS = {"get", "describe", "diff", "wait", "rollout status", "rollout history"}
+REPEATABLE_FLAGS = {"-f", "--from-literal", "--from-file", "--from-env-file"}
+LONG_FLAGS = {
+    "-A": "--all-namespaces",
+    "-c": "--containers",
+    "-f": "--filename",
+    "-l": "--selector",
+    "-n": "--namespace",
+    "-o": "--output",
+    "-p": "--patch",
+}
+# The generated flags that `stoa VERB --help` lacks, or has without a value.
+KUBECTL_ONLY = {
+    "delete": ["--field-selector", "-A", "-o"],
+    "patch": ["--dry-run"],
+    "apply": ["-l", "--force"],
+    "diff": ["-l"],
+    "replace": ["--force", "-o", "--dry-run"],
+    **{verb: ["-o"] for verb in ("scale", "rollout undo")},
+    **{verb: ["-o", "--dry-run"] for verb in ("label", "annotate")},
+    **{verb: ["-l", "--dry-run"] for verb in ("cordon", "uncordon", "drain")},
+}
+KUBECTL_ONLY_VALUES = {("--cascade", "false")}
+
+
+@dataclass
+class Comparison:
+    line: Line
+    kubectl: Result
+    stoa: Result
+
+    def outcome(self) -> str:
+        """Returns `equal-success`, `equal-failure`, the id of a listed difference, or `FAILED-` and what differs."""
+        # Rust exits with 101 after a panic.
+        if self.stoa.code < 0 or self.stoa.code == 101:
+            return "FAILED-crash"
+        # No entry of the list excuses this, except for the Pod that a drain names.
+        if self.stoa.changes.keys() - self.kubectl.changes.keys() and not self.drain_ownerless():
+            return "FAILED-changes-more"
+        if difference := self.difference():
+            return next((name for name, applies in LISTED.items() if applies(self)), f"FAILED-{difference}")
+        return "equal-success" if self.kubectl.code == 0 else "equal-failure"
+
+    def difference(self) -> str | None:
+        if self.kubectl.changes != self.stoa.changes:
+            return "objects"
+        if (self.kubectl.code == 0) != (self.stoa.code == 0):
+            return "exit-code"
+        # After an error, kubectl's output can be an empty list or part of a template.
+        if self.kubectl.code == 0 and self.kubectl.output != self.stoa.output:
+            return "output"
+        return None
+
+    def is_refused(self, *patterns: str) -> bool:
+        """Whether stoa refused the line, with a message that matches all patterns."""
+        return self.stoa.code == 2 and not self.stoa.changes and all(re.search(each, self.stoa.stderr) for each in patterns)
+
+    def is_refused_for(self, flag: str) -> bool:
+        return self.is_refused(rf"(?<![\w-])({flag}|{LONG_FLAGS.get(flag, flag)})(?![\w-])")
+
+    def invalid_name(self) -> bool:
+        names = [word.split("/")[-1] for word in self.line.targets + self.line.operands]
+        is_invalid = any(name in ("", "..") or "?" in name for name in names)
+        return is_invalid and self.is_refused("(?i)name|empty")
+
+    def empty_value(self) -> bool:
+        return self.line.verb not in READ_VERBS and any(self.is_refused_for(flag) for flag, value in self.line.flags if value == "")
+
+    def contradiction(self) -> bool:
+        line = self.line
+        has_names = len(line.targets) > 1 or any("/" in target for target in line.targets)
+        conflicts = {
+            "--all": has_names or line.has("-l", "--field-selector", "-f"),
+            "-A": line.has("-n", "-f"),
+            "-l": has_names,
+            "--field-selector": has_names or line.has("-f"),
+        }
+        conflicts |= {flag: True for flag, value in line.flags if value != line.value(flag) and flag not in REPEATABLE_FLAGS}
+        return any(self.is_refused_for(flag) for flag, _ in line.flags if conflicts.get(flag))
+
+    def kubectl_only(self) -> bool:
+        flags = KUBECTL_ONLY.get(self.line.verb, []) + [flag for flag, value in self.line.flags if (flag, value) in KUBECTL_ONLY_VALUES]
+        return any(self.line.has(flag) and self.is_refused(f"kubectl .*{self.line.verb} .*{flag}") for flag in flags)
+
+    def apply_invalid(self) -> bool:
+        return (
+            self.line.verb == "apply"
+            and (self.kubectl.code != 0 or "twice" in self.stoa.stderr)
+            and self.stoa.code != 0
+            and not self.stoa.changes
+            and "--continue-on-error" in self.stoa.stderr
+        )
+
+    def is_untyped_patch_of(self, field: str) -> bool:
+        return self.line.verb == "patch" and not self.line.has("--type") and f'"{field}":[' in (self.line.value("-p") or "")
+
+    def patch_merge(self) -> bool:
+        changes = self.stoa.changes.values()
+        return (
+            self.is_untyped_patch_of("ports")
+            and (self.kubectl.code == 0) == (self.stoa.code == 0)
+            and [port["name"] for service in changes if service for port in service["spec"]["ports"]] == ["admin"]
+            and re.search(r"(?m)^warning:", self.stoa.stderr) is not None
+        )
+
+    def patch_containers(self) -> bool:
+        return self.is_untyped_patch_of("containers") and self.is_refused("--type[ =]strategic", "--type[ =]merge")
+
+    def drain_ownerless(self) -> bool:
+        others = {key: value for key, value in self.stoa.changes.items() if key != POD}
+        return (
+            self.line.verb == "drain"
+            and "declare no controller" in self.kubectl.stderr
+            and others == self.kubectl.changes
+            and re.search(rf"\b{POD.name}\b", self.stoa.stderr) is not None
+        )
+
+
+LISTED = {
+    "invalid-name": Comparison.invalid_name,
+    "empty-value": Comparison.empty_value,
+    "contradiction": Comparison.contradiction,
+    "kubectl-only": Comparison.kubectl_only,
+    "apply-invalid": Comparison.apply_invalid,
+    "patch-merge": Comparison.patch_merge,
+    "patch-containers": Comparison.patch_containers,
+    "drain-ownerless": Comparison.drain_ownerless,
+}
+
+
+def check_page() -> None:
+    documented = set(re.findall(r"(?m)^\| `([a-z][a-z-]*)` \|", PAGE.read_text()))
+    if unmatched := documented ^ LISTED.keys():
+        raise SystemExit(f"{PAGE} and LISTED in {__file__} must have the same ids, but only one has {sorted(unmatched)}")
