@@ -194,6 +194,15 @@ async fn watch_server(core: Arc<ReplicaCore>, leads: watch::Sender<RaftLeadershi
             let leader = server.current_leader.filter(|_leader| !is_cut_off);
             let is_local = server.state == ServerState::Leader && leader == Some(core.id);
             let epoch = server.vote.leader_id.term;
+            // Ticks only start elections and send heartbeats, so a leader without peers needs none.
+            // A learner, or a member whose addition or removal is not committed, is a peer.
+            let has_peers = [
+                &server.membership_config,
+                &server.committed_membership_config,
+            ]
+            .iter()
+            .any(|members| members.nodes().any(|(id, _)| *id != core.id));
+            core.raft.runtime_config().tick(has_peers || !is_local);
             (
                 RaftLeadership {
                     epoch,
