@@ -203,7 +203,7 @@ pub fn definition_texts() -> impl Iterator<Item = &'static str> {
     ALL.iter().map(|text| &**text)
 }
 
-fn full_definition(row: &StoaKindInfo) -> CustomResourceDefinition {
+pub(crate) fn full_definition(row: &StoaKindInfo) -> CustomResourceDefinition {
     let mut definition = (row.definition)();
     for version in &mut definition.spec.versions {
         let schema = version.schema.as_mut();

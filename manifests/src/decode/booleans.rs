@@ -8,9 +8,10 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use super::check::SCHEMAS;
+use super::check::kind_schema;
 use super::frame::OpenYamlCollection;
 use super::scalar::boolean_word;
+use crate::kinds::KINDS;
 
 /// The boolean fields in the specs of Kubernetes' kinds.
 const KUBERNETES_BOOLEANS: &str = "allocateLoadBalancerNodePorts allowPrivilegeEscalation automountServiceAccountToken \
@@ -37,7 +38,7 @@ struct TypedFieldNames {
 /// The fields of Stoa's kinds. Most documents never need them.
 static STOA_FIELDS: LazyLock<TypedFieldNames> = LazyLock::new(|| {
     let mut names = TypedFieldNames::default();
-    for (_kind, schema) in &*SCHEMAS {
+    for schema in KINDS.iter().filter_map(|row| kind_schema(row.kind)) {
         names.add(&schema["properties"]["spec"]);
     }
     names

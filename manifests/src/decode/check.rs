@@ -1,21 +1,24 @@
 //! Client-side validation of `stoa.dev` documents: schema, unknown fields and semantic rules.
 
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 use serde_json::Value;
 
 use super::{ManifestDocument, ManifestProblem, string_maps};
-use crate::kinds::{API_VERSION, GROUP, VERSION, definitions};
+use crate::kinds::{API_VERSION, GROUP, KINDS, VERSION, full_definition};
 use crate::{schema, validate};
 
-/// The name and schema of each `stoa.dev` kind.
-pub(super) static SCHEMAS: LazyLock<Vec<(String, Value)>> = LazyLock::new(|| {
-    let pair = |definition| {
-        let schema = schema::structural(&definition, VERSION)?;
-        Some((definition.spec.names.kind, schema))
-    };
-    definitions().into_iter().filter_map(pair).collect()
-});
+/// Returns the schema of a `stoa.dev` kind. Each is generated on first use, because generating all
+/// takes longer than the rest of a command.
+pub(super) fn kind_schema(kind: &str) -> Option<&'static Value> {
+    static SCHEMAS: [OnceLock<Option<Value>>; KINDS.len()] = [const { OnceLock::new() }; _];
+    let (row, cached) = KINDS
+        .iter()
+        .zip(&SCHEMAS)
+        .find(|(row, _)| row.kind == kind)?;
+    let generate = || schema::structural(&full_definition(row), VERSION);
+    cached.get_or_init(generate).as_ref()
+}
 
 /// Returns all problems of a `stoa.dev` document. For other API groups it only checks values that
 /// must be strings, and leaves the rest to the server.
@@ -32,7 +35,7 @@ pub fn check(document: &ManifestDocument) -> Vec<ManifestProblem> {
         problems.push(document.problem("apiVersion", message));
         return problems;
     }
-    let Some((_, schema)) = SCHEMAS.iter().find(|(name, _)| name == kind) else {
+    let Some(schema) = kind_schema(kind) else {
         problems.push(document.problem("kind", unknown_kind_message(kind)));
         return problems;
     };
@@ -54,7 +57,7 @@ pub fn check(document: &ManifestDocument) -> Vec<ManifestProblem> {
 }
 
 fn unknown_kind_message(kind: &str) -> String {
-    let kinds: Vec<_> = SCHEMAS.iter().map(|(name, _)| name.as_str()).collect();
+    let kinds: Vec<_> = KINDS.iter().map(|row| row.kind).collect();
     let message = format!("unknown kind {kind:?}");
     match closest_name(kinds.iter().copied(), kind) {
         Some(meant) => format!("{message}; did you mean {meant:?}?"),

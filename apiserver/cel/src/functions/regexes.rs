@@ -59,8 +59,13 @@ fn find_all<'a>(regex: &Regex, text: &str, limit: i64) -> Value<'a> {
 /// # Errors
 /// The pattern is invalid. The message uses Go's wording.
 pub fn validate_schema_pattern(pattern: &str) -> Result<(), String> {
-    let compiled = pattern::compile(pattern, pattern::BYTES_MAX);
-    compiled.map(|_| ()).map_err(|error| error.to_string())
+    // Schemas repeat a pattern, such as that of a duration, many times.
+    thread_local!(static LAST_VALID: RefCell<String> = const { RefCell::new(String::new()) });
+    if LAST_VALID.with_borrow(|last| last != pattern) {
+        pattern::compile(pattern, pattern::BYTES_MAX).map_err(|error| error.to_string())?;
+        LAST_VALID.set(pattern.to_owned());
+    }
+    Ok(())
 }
 
 /// Validates a literal pattern in a rule.
