@@ -2,9 +2,8 @@
 //! servers.
 //!
 //! The in-memory part uses no disk or network: `leader.rs` feeds events to the real controllers,
-//! and `server.rs` applies their writes. The API part uses real servers and simulated agents
-//! (`simulated_agents.rs`). `audit.rs` checks every result: no agent is overcommitted and no run is
-//! bound twice.
+//! and `server.rs` applies their writes. The API part uses real servers and simulated agents.
+//! `audit.rs` checks every result: no agent is overcommitted and no run is bound twice.
 
 mod audit;
 mod cycles;
@@ -12,7 +11,6 @@ mod fixtures;
 mod leader;
 mod rounds;
 mod server;
-pub(crate) mod simulated_agents;
 mod waiting;
 
 use std::fmt;

@@ -7,13 +7,12 @@ use std::time::{Duration, Instant};
 
 use futures::{AsyncBufReadExt, TryStreamExt};
 use harness::measurement::{PerfTarget, milliseconds, percentile};
+use harness::simulated_nodes::SimulatedNodes;
 use harness::{ClusterConfig, Measurement, TestCluster, TestError, TestResult, connect, host};
 use kube::Client;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::task::JoinSet;
-
-use crate::allocator::simulated_agents::SimulatedAgents;
 
 const OVERVIEW: &str = "/apis/stoa.dev/v1/overview?";
 const TASKS: &str = "/apis/stoa.dev/v1/tasks?view=true&";
@@ -48,7 +47,7 @@ pub struct FilledCluster {
     leader: String,
     client: Client,
     options: Options,
-    _agents: SimulatedAgents,
+    _agents: SimulatedNodes,
 }
 
 /// What `e2e/console/measure.js` prints.

@@ -3,17 +3,14 @@
 
 mod launches;
 
-mod simulated_agents;
-
 mod state;
 
 use harness::Measurement;
-use harness::{ClusterConfig, TestCluster, TestResult, connect, error, objects};
-use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::API_VERSION;
-use serde_json::Value;
+use harness::simulated_nodes::{SimulatedNodes, TaskReport};
+use harness::{ClusterConfig, TestCluster, TestResult};
 
-use simulated_agents::InstantAgents;
+/// The CPUs of each agent: so many that capacity limits no rate.
+const AGENT_CPUS: usize = 1_000;
 
 /// Parameters of the Mesos benchmark.
 #[derive(Clone, Copy, Debug)]
@@ -55,8 +52,12 @@ impl Default for Options {
 pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
     let cluster = start_cluster(options).await?;
     let client = cluster.client(&cluster.leader().await?).await?;
-    let agents = InstantAgents::start(&client, options.launch_agents).await?;
-    let mut measurements = launches::measure(&cluster, &agents, options).await?;
+    let mut agents = SimulatedNodes::start_for_tasks(client, TaskReport::Finished);
+    agents
+        .add_cordoned(options.launch_agents, AGENT_CPUS)
+        .await?;
+    agents.uncordon().await?;
+    let mut measurements = launches::measure(&cluster, &mut agents, options).await?;
     drop(agents);
     cluster.finish();
 
@@ -66,45 +67,8 @@ pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
     Ok(measurements)
 }
 
-/// Starts servers with a long agent timeout, since the simulated agents send only one heartbeat.
+/// Starts servers with a long agent timeout, since the agents of GET_STATE send only one heartbeat.
 async fn start_cluster(options: &Options) -> TestResult<TestCluster> {
     let config = ClusterConfig::new(options.replicas, 0).with_mesos();
     TestCluster::start(config.server_flags(&["--agent-timeout", "24h"])).await
-}
-
-/// Builds a transaction operation: a create, or a patch of a subresource.
-pub(crate) fn operation(
-    resource: &str,
-    name: &str,
-    subresource: Option<&str>,
-    body: Value,
-) -> TransactionOperation {
-    let namespace = (resource != "agents").then(|| objects::NAMESPACE.to_owned());
-    TransactionOperation {
-        target: TransactionTarget {
-            api_version: API_VERSION.to_owned(),
-            resource: resource.to_owned(),
-            namespace,
-            name: name.to_owned(),
-        },
-        subresource: subresource.map(str::to_owned),
-        verb: match subresource {
-            Some(_) => TransactionVerb::Patch,
-            None => TransactionVerb::Create,
-        },
-        body,
-    }
-}
-
-/// Commits the operations as one transaction.
-pub(crate) async fn commit(
-    client: &kube::Client,
-    operations: Vec<TransactionOperation>,
-) -> TestResult<()> {
-    let body = serde_json::to_vec(&Transaction::new(Vec::new(), operations))?;
-    let path = "/apis/stoa.dev/v1/transactions";
-    let response = connect::send_body(client, "POST", path, "application/json", body).await?;
-    error::ensure(response.status.is_success(), || {
-        format!("{} {}", response.status, response.text())
-    })
 }

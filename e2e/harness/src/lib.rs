@@ -42,6 +42,8 @@ pub mod members;
 
 pub mod objects;
 
+pub mod transaction;
+
 pub mod wait;
 
 pub mod error;

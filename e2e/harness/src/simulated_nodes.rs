@@ -2,31 +2,42 @@
 //! as running, and finish each deletion at once.
 //!
 //! Both systems get the same watch and one request per report. Only the request differs: a kubelet
-//! writes the Pod's status, and a Stoa agent that of the Pod's Task.
+//! writes the Pod's status, and a Stoa agent that of the Pod's Task. `tasks.rs` lets the nodes report
+//! on plain Tasks instead.
+//!
+//! All nodes share one client and one watch. Those of real agents run on other hosts; here they would
+//! take CPU from the servers. `bench-api --parts agents` measures what their watches cost the servers.
 
+mod binding_tracker;
 mod report;
+mod tasks;
+mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::AsyncBufReadExt;
-use http::Request;
+use futures::{FutureExt, StreamExt};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use kube::Client;
-use serde::Deserialize;
+use manifests::bundle::TransactionOperation;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval};
 
 use crate::cluster::READY_TIMEOUT;
 use crate::connect::{self, write_json};
+use crate::transaction::{commit, operation};
 use crate::{TestResult, error, wait};
+pub use binding_tracker::{BindingTimes, BindingTracker};
 pub(crate) use report::OUTCOME_ANNOTATION;
 use report::{PodReport, WatchedPod};
+pub use tasks::{TaskReport, agent_name};
+use watch::ResumingWatch;
 
 /// Concurrent reports: enough that the client does not limit either system.
 const REPORTERS: usize = 32;
@@ -34,7 +45,9 @@ const REPORTERS: usize = 32;
 const REPORT_QUEUE_CAPACITY: usize = 1_000;
 
 /// A kubelet's default, and well below the timeouts of both systems.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+const HEARTBEAT_INTERVAL_S: u64 = 10;
+
+const CONCURRENT_HEARTBEATS: usize = 32;
 
 const AGENTS: &str = "/apis/stoa.dev/v1/agents";
 
@@ -52,20 +65,14 @@ pub enum ClusterSystem {
 /// The simulated nodes of one cluster. Dropping this stops their reports.
 pub struct SimulatedNodes {
     state: Arc<NodeSimulation>,
-    _workers: JoinSet<()>,
+    workers: JoinSet<TestResult<()>>,
 }
 
 struct NodeSimulation {
     client: Client,
     system: ClusterSystem,
     names: Mutex<BTreeSet<String>>,
-}
-
-#[derive(Deserialize)]
-struct PodWatchLine {
-    #[serde(rename = "type")]
-    kind: String,
-    object: Box<serde_json::value::RawValue>,
+    bindings: Mutex<BindingTracker>,
 }
 
 impl std::fmt::Debug for SimulatedNodes {
@@ -75,27 +82,31 @@ impl std::fmt::Debug for SimulatedNodes {
 }
 
 impl SimulatedNodes {
-    /// Starts the simulation, without nodes.
+    /// Starts a simulation that reports on Pods, without nodes.
     #[must_use]
     pub fn start(client: Client, system: ClusterSystem) -> Self {
-        let state = Arc::new(NodeSimulation {
-            client,
-            system,
-            names: Mutex::default(),
-        });
-        let mut workers = JoinSet::new();
+        let mut nodes = Self::new(client, system, HEARTBEAT_INTERVAL_S);
+        let Self { state, workers } = &mut nodes;
         let mut queues = Vec::new();
         for _ in 0..REPORTERS {
             let (queue, reports) = mpsc::channel(REPORT_QUEUE_CAPACITY);
             queues.push(queue);
-            workers.spawn(Arc::clone(&state).send_reports(reports));
+            workers.spawn(Arc::clone(state).send_reports(reports).map(Ok));
         }
-        workers.spawn(Arc::clone(&state).watch_forever(queues));
-        workers.spawn(Arc::clone(&state).send_heartbeats());
-        Self {
-            state,
-            _workers: workers,
-        }
+        workers.spawn(Arc::clone(state).watch_forever(queues).map(Ok));
+        nodes
+    }
+
+    fn new(client: Client, system: ClusterSystem, heartbeat_interval_s: u64) -> Self {
+        let state = Arc::new(NodeSimulation {
+            client,
+            system,
+            names: Mutex::default(),
+            bindings: Mutex::default(),
+        });
+        let mut workers = JoinSet::new();
+        workers.spawn(Arc::clone(&state).keep_alive(heartbeat_interval_s).map(Ok));
+        Self { state, workers }
     }
 
     /// Returns the cluster's client.
@@ -183,15 +194,10 @@ impl NodeSimulation {
         let metadata = json!({"name": name, "labels": labels});
         let client = &self.client;
         if self.system == ClusterSystem::Stoa {
-            let agent = json!({"apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": metadata, "spec": {}});
-            write_json(client, "POST", AGENTS, &agent).await?;
+            let agent = json!({"metadata": metadata, "spec": {}});
             let capacity = json!({"cpus": "64", "mem": "256Gi", "disk": "1Ti"});
-            let status = json!({"status": {
-                "capacity": capacity, "allocatable": capacity, "address": "127.0.0.1:1", "bootId": "b",
-                "abilities": ["Images", "Mounts", "Pods", "Seccomp", "Users"],
-            }});
-            let path = format!("{AGENTS}/{name}/status");
-            return write_json(client, "PATCH", &path, &status).await.map(drop);
+            let abilities = ["Images", "Mounts", "Pods", "Seccomp", "Users"];
+            return commit(client, registration(name, agent, &capacity, &abilities)).await;
         }
         let capacity =
             json!({"cpu": "64", "memory": "256Gi", "ephemeral-storage": "1Ti", "pods": "1000"});
@@ -222,13 +228,25 @@ impl NodeSimulation {
             .map(drop)
     }
 
-    async fn send_heartbeats(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
-            let names = self.names().clone();
-            let beats = names.iter().map(|name| self.send_heartbeat(name));
+    /// Sends all heartbeats, even if some fail, and returns the first error.
+    async fn send_heartbeats(&self, names: Vec<String>) -> TestResult<()> {
+        let send = |name: String| async move { self.send_heartbeat(&name).await };
+        let sends = futures::stream::iter(names).map(send);
+        let results = sends.buffer_unordered(CONCURRENT_HEARTBEATS);
+        results.collect::<Vec<_>>().await.into_iter().collect()
+    }
+
+    /// Sends each node's heartbeat in its own second of the interval, which spreads the load.
+    async fn keep_alive(self: Arc<Self>, interval_s: u64) {
+        let hasher = RandomState::new();
+        let mut ticks = interval(Duration::from_secs(1));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for second in (0..interval_s).cycle() {
+            ticks.tick().await;
+            let is_due = |name: &&String| hasher.hash_one(name) % interval_s == second;
+            let due = self.names().iter().filter(is_due).cloned().collect();
             // A node may be registering or just deleted. The next heartbeat replaces a lost one.
-            drop(futures::future::join_all(beats).await);
+            drop(self.send_heartbeats(due).await);
         }
     }
 
@@ -250,15 +268,11 @@ impl NodeSimulation {
         reported: &mut BTreeMap<String, PodReport>,
         queue: &impl Fn(&str) -> &'q mpsc::Sender<(WatchedPod, PodReport)>,
     ) -> TestResult<()> {
-        let path = "/api/v1/pods?watch=1&resourceVersion=0&fieldSelector=spec.nodeName!%3D";
-        let request = Request::get(path).body(Vec::new())?;
-        let mut lines = Box::pin(self.client.request_stream(request).await?);
-        let mut text = Vec::new();
-        while lines.read_until(b'\n', &mut text).await? > 0 {
-            let line: PodWatchLine = serde_json::from_slice(&text)?;
-            text.clear();
-            error::ensure(line.kind != "ERROR", || line.object.to_string())?;
-            let pod: WatchedPod = serde_json::from_str(line.object.get())?;
+        let path = "/api/v1/pods?watch=1&fieldSelector=spec.nodeName!%3D";
+        let mut watch = ResumingWatch::new(&self.client, path);
+        loop {
+            let line = watch.next::<WatchedPod>().await?;
+            let pod = line.object;
             if line.kind == "DELETED" || !self.names().contains(pod.node()) {
                 reported.remove(pod.uid());
             } else if let Some(report) = pod.report()
@@ -267,7 +281,6 @@ impl NodeSimulation {
                 queue(pod.name()).send((pod, report)).await?;
             }
         }
-        Ok(())
     }
 
     async fn send_reports(self: Arc<Self>, mut reports: mpsc::Receiver<(WatchedPod, PodReport)>) {
@@ -292,4 +305,21 @@ impl NodeSimulation {
             }
         }
     }
+}
+
+/// Returns the operations with which a Stoa agent registers.
+fn registration(
+    name: &str,
+    agent: Value,
+    capacity: &Value,
+    abilities: &[&str],
+) -> Vec<TransactionOperation> {
+    let status = json!({"status": {
+        "capacity": capacity, "allocatable": capacity, "address": "127.0.0.1:1", "bootId": "b",
+        "abilities": abilities,
+    }});
+    vec![
+        operation("agents", name, None, agent),
+        operation("agents", name, Some("status"), status),
+    ]
 }

@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use harness::measurement::{Measurement, PerfTarget, milliseconds, percentile, to_f64};
+use harness::simulated_nodes::{SimulatedNodes, TaskReport};
+use harness::transaction::{operation, write_all};
 use harness::{ClusterConfig, TestCluster, TestError, TestResult, error, objects};
 use jiff::Timestamp;
 use kube::api::ListParams;
@@ -11,10 +13,8 @@ use manifests::bundle::TransactionOperation;
 use manifests::kinds::{Agent, Task};
 use serde::de::DeserializeOwned;
 
-use super::audit::parse_resources;
-use super::simulated_agents::{SimulatedAgents, write_all};
+use super::audit::{AllocationAudit, parse_resources};
 use super::{BenchProgress, BindingRound, Options};
-use crate::mesos_api::operation;
 use crate::usage;
 
 /// Tasks created by one transaction.
@@ -47,12 +47,13 @@ pub(super) async fn measure(
     objects::create_tenant(&client, "bench", 1.0).await?;
     // Twice the needed capacity, so that only the allocator limits the rate.
     let cpus = 2 * (round.tasks + options.singles).div_ceil(round.agents);
-    let mut agents = SimulatedAgents::start(&client, round.agents, cpus).await?;
+    let mut agents = SimulatedNodes::start_for_tasks(client.clone(), TaskReport::Running);
+    agents.add_cordoned(round.agents, cpus).await?;
     create_backlog(&client, round.tasks).await?;
     progress(&format!(
         "  {round}: all tasks are pending; uncordoning the agents"
     ));
-    let mut measurements = measure_backlog(&client, &mut agents, round, pid).await?;
+    let mut measurements = measure_backlog(&mut agents, round, pid).await?;
     measurements.extend(measure_latency(&client, &mut agents, options, round).await?);
     audit(&client, &agents, round.tasks + options.singles).await?;
     error::ensure(cluster.leader().await? == leader, || {
@@ -79,14 +80,13 @@ async fn create_backlog(client: &Client, count: usize) -> TestResult<()> {
 
 /// Uncordons the agents and waits until all tasks are bound.
 async fn measure_backlog(
-    client: &Client,
-    agents: &mut SimulatedAgents,
+    agents: &mut SimulatedNodes,
     round: BindingRound,
     leader: u32,
 ) -> TestResult<Vec<Measurement>> {
     let before = usage::cpu_times(&[leader])?;
     let (opened, opened_at) = (Instant::now(), Timestamp::now());
-    agents.uncordon(client).await?;
+    agents.uncordon().await?;
     let opening = opened.elapsed();
     agents.wait_all_bound(round.tasks, BIND_TIMEOUT).await?;
     let used = usage::since(&before, &[leader])?;
@@ -130,7 +130,7 @@ async fn measure_backlog(
 /// Creates tasks sequentially and measures the latency until each is seen bound.
 async fn measure_latency(
     client: &Client,
-    agents: &mut SimulatedAgents,
+    agents: &mut SimulatedNodes,
     options: &Options,
     round: BindingRound,
 ) -> TestResult<Vec<Measurement>> {
@@ -156,8 +156,11 @@ async fn measure_latency(
 }
 
 /// Checks the final objects for overcommitted agents.
-async fn audit(client: &Client, agents: &SimulatedAgents, expected: usize) -> TestResult<()> {
-    let mut audit = std::mem::take(&mut agents.bindings().audit);
+async fn audit(client: &Client, agents: &SimulatedNodes, expected: usize) -> TestResult<()> {
+    let mut audit = AllocationAudit::default();
+    for (run, agent) in &agents.bindings().runs {
+        audit.record_run(run, agent);
+    }
     for_each_object(client, |agent: &Agent| {
         let allocatable = agent.status.as_ref().map(|status| &status.allocatable);
         let allocatable = allocatable

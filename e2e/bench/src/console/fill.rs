@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
+use harness::simulated_nodes::{SimulatedNodes, TaskReport};
+use harness::transaction::{operation, write_all};
 use harness::{TestError, TestResult, connect, error, objects, wait};
 use kube::Client;
 use serde_json::json;
-
-use crate::allocator::simulated_agents::{SimulatedAgents, write_all};
-use crate::mesos_api::operation;
 
 /// Tasks per transaction.
 const BATCH: usize = 500;
@@ -34,11 +33,12 @@ pub(super) async fn fill(
     client: &Client,
     agents: usize,
     tasks: usize,
-) -> TestResult<SimulatedAgents> {
+) -> TestResult<SimulatedNodes> {
     // A task takes 3.75 CPUs on average, so the cluster is 60 % full.
     let cpus = (tasks.div_ceil(agents) * 6).max(16);
-    let mut simulated = SimulatedAgents::start(client, agents, cpus).await?;
-    simulated.uncordon(client).await?;
+    let mut simulated = SimulatedNodes::start_for_tasks(client.clone(), TaskReport::Running);
+    simulated.add_cordoned(agents, cpus).await?;
+    simulated.uncordon().await?;
     let guarantee = json!({"guarantees": {"cpus": agents * cpus / 10}, "lend": true});
     for (name, spec) in [
         ("eng", json!({"weight": 3})),

@@ -1,16 +1,20 @@
 //! Measures the launch rate of tiny tasks through the Mesos API and through the built-in scheduler.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ::mesos::wire::MesosWireFormat;
 use harness::Measurement;
 use harness::measurement::{PerfTarget, to_f64};
 use harness::mesos::scheduler::{self, TestScheduler};
+use harness::simulated_nodes::SimulatedNodes;
+use harness::transaction::{commit, operation};
 use harness::{TestCluster, TestResult, error, objects};
 use serde_json::{Value, json};
 
-use super::simulated_agents::InstantAgents;
-use super::{Options, commit, operation};
+use super::Options;
+
+/// Timeout for all tasks to finish.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Tasks created by one transaction.
 const BATCH: usize = 250;
@@ -27,7 +31,7 @@ struct LaunchCounts {
 
 pub(super) async fn measure(
     cluster: &TestCluster,
-    agents: &InstantAgents,
+    agents: &mut SimulatedNodes,
     options: &Options,
 ) -> TestResult<Vec<Measurement>> {
     let leader = cluster.leader().await?;
@@ -37,10 +41,12 @@ pub(super) async fn measure(
     let wall = start.elapsed().as_secs_f64();
     let client = cluster.client(&leader).await?;
     objects::create_tenant(&client, "builtin", 1.0).await?;
-    let before = agents.finished_count();
+    let before = agents.bindings().reported;
     let start = Instant::now();
     create_builtin_tasks(&client, options.launches).await?;
-    agents.wait_all_finished(before + options.launches).await?;
+    agents
+        .wait_all_reported(before + options.launches, FINISH_TIMEOUT)
+        .await?;
     let builtin_s = start.elapsed().as_secs_f64();
     let rate = |name: &str, count: usize, seconds: f64| {
         Measurement::new(

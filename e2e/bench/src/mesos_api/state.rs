@@ -5,13 +5,15 @@ use std::time::{Duration, Instant};
 use harness::Measurement;
 use harness::measurement::{PerfTarget, milliseconds, percentile, to_f64};
 use harness::mesos::http::{self, RawHttpRequest};
+use harness::simulated_nodes::{SimulatedNodes, TaskReport, agent_name};
+use harness::transaction::{commit, operation};
 use harness::{TestCluster, TestResult, error, objects};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::PostParams;
 use kube::{Api, Client};
 use serde_json::json;
 
-use super::{Options, commit, operation, simulated_agents};
+use super::{AGENT_CPUS, Options};
 
 /// Tasks written by one transaction.
 const BATCH: usize = 500;
@@ -23,7 +25,11 @@ pub(super) async fn measure(
     let leader = cluster.leader().await?;
     let client = cluster.client(&leader).await?;
     let address = cluster.mesos_address(&leader)?;
-    simulated_agents::register(&client, options.agents).await?;
+    let agents = SimulatedNodes::start_for_tasks(client.clone(), TaskReport::Running);
+    agents.add_cordoned(options.agents, AGENT_CPUS).await?;
+    agents.uncordon().await?;
+    // Their watch and heartbeats would add to the latencies that are measured.
+    drop(agents);
     objects::create_tenant(&client, "crowd", 1.0).await?;
     create_running_tasks(&client, options).await?;
 
@@ -68,7 +74,7 @@ async fn create_running_tasks(client: &Client, options: &Options) -> TestResult<
             let task = json!({"metadata": {"name": name}, "spec": spec});
             // Only accepting an offer binds a task, so set just `status.agent`, which is all that
             // matters here.
-            let agent = simulated_agents::name(number % options.agents);
+            let agent = agent_name(number % options.agents);
             let running =
                 json!({"status": {"state": "Running", "source": "Agent", "agent": agent}});
             [

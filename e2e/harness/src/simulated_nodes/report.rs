@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ClusterSystem;
+use super::watch::Versioned;
 
 /// Makes a Pod `unready`, or ends it with an exit code, such as `1`.
 pub(crate) const OUTCOME_ANNOTATION: &str = "e2e.stoa.dev/outcome";
@@ -30,6 +31,7 @@ struct WatchedPodMeta {
     namespace: String,
     name: String,
     uid: String,
+    resource_version: String,
     annotations: BTreeMap<String, String>,
     finalizers: Vec<String>,
     deletion_timestamp: Option<Time>,
@@ -64,6 +66,12 @@ pub(super) enum PodReport {
     Exited(i32),
     /// The Pod is being deleted, and its containers have stopped.
     Stopped,
+}
+
+impl Versioned for WatchedPod {
+    fn resource_version(&self) -> &str {
+        &self.metadata.resource_version
+    }
 }
 
 impl WatchedPod {
