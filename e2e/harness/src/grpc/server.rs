@@ -2,29 +2,19 @@
 //! systems.
 
 use std::convert::Infallible;
-use std::future::Ready;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use bytes::Bytes;
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Request, Response};
-use http_body_util::combinators::WithTrailers;
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
+use csi::message::CsiCall;
+use csi::{GrpcRequest, GrpcResponse, Status, unary};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use store::{ReplicatedStore, Txn, TxnError, TxnOp};
+use store::{ReplicatedStore, Txn, TxnOp};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::grpc::message::{KvResponse, MalformedGrpcMessage, PutRequest, RangeRequest};
+use crate::grpc::message::{KvResponse, PutRequest, RangeRequest};
 use crate::{TestResult, grpc};
-
-/// gRPC status codes.
-const INVALID_ARGUMENT: u16 = 3;
-const UNIMPLEMENTED: u16 = 12;
-const UNAVAILABLE: u16 = 14;
 
 /// Serves until `stop`, then aborts any calls in flight.
 ///
@@ -63,55 +53,15 @@ async fn serve_connection(stream: TcpStream, store: ReplicatedStore) {
     drop(served);
 }
 
-type GrpcBody = WithTrailers<Full<Bytes>, Ready<Option<Result<HeaderMap, Infallible>>>>;
-
-/// A failed call: a gRPC status code and a message.
-struct GrpcError(u16, String);
-
-impl From<MalformedGrpcMessage> for GrpcError {
-    fn from(malformed: MalformedGrpcMessage) -> Self {
-        Self(INVALID_ARGUMENT, malformed.to_string())
-    }
+async fn respond(store: ReplicatedStore, request: GrpcRequest) -> Result<GrpcResponse, Infallible> {
+    Ok(match request.uri().path() {
+        PutRequest::PATH => unary(request, |call| put(&store, call)).await,
+        RangeRequest::PATH => unary(request, |call| get(&store, call)).await,
+        other => Status::unimplemented(format!("no method {other}")).into_http(),
+    })
 }
 
-impl From<hyper::Error> for GrpcError {
-    fn from(error: hyper::Error) -> Self {
-        Self(INVALID_ARGUMENT, error.to_string())
-    }
-}
-
-impl From<TxnError> for GrpcError {
-    fn from(error: TxnError) -> Self {
-        Self(UNAVAILABLE, error.to_string())
-    }
-}
-
-async fn respond(
-    store: ReplicatedStore,
-    request: Request<Incoming>,
-) -> Result<Response<GrpcBody>, Infallible> {
-    let (frame, trailers) = match dispatch(&store, request).await {
-        Ok(frame) => (frame, ok_trailers()),
-        Err(refused) => (Bytes::new(), error_trailers(&refused)),
-    };
-    let body = Full::new(frame).with_trailers(std::future::ready(Some(Ok(trailers))));
-    let mut response = Response::new(body);
-    let content = HeaderValue::from_static(grpc::CONTENT_TYPE);
-    response.headers_mut().insert(CONTENT_TYPE, content);
-    Ok(response)
-}
-
-async fn dispatch(store: &ReplicatedStore, request: Request<Incoming>) -> Result<Bytes, GrpcError> {
-    let (head, body) = request.into_parts();
-    let frame = body.collect().await?.to_bytes();
-    match head.uri.path() {
-        grpc::PUT => put(store, PutRequest::decode(&frame)?).await,
-        grpc::RANGE => get(store, &RangeRequest::decode(&frame)?).await,
-        other => Err(GrpcError(UNIMPLEMENTED, format!("no method {other}"))),
-    }
-}
-
-async fn put(store: &ReplicatedStore, put: PutRequest) -> Result<Bytes, GrpcError> {
+async fn put(store: &ReplicatedStore, put: PutRequest) -> Result<KvResponse, Status> {
     let txn = Txn {
         // 0 makes the store generate a request ID.
         request_id: 0,
@@ -122,17 +72,17 @@ async fn put(store: &ReplicatedStore, put: PutRequest) -> Result<Bytes, GrpcErro
             value: put.value,
         }],
     };
-    let outcome = store.txn(txn).await?;
-    Ok(KvResponse::encode_put(outcome.revision()))
+    let outcome = store.txn(txn).await.map_err(unavailable)?;
+    Ok(KvResponse::new(outcome.revision(), None))
 }
 
-async fn get(store: &ReplicatedStore, get: &RangeRequest) -> Result<Bytes, GrpcError> {
+async fn get(store: &ReplicatedStore, get: RangeRequest) -> Result<KvResponse, Status> {
     if !get.serializable {
-        store.barrier().await?;
+        store.barrier().await.map_err(unavailable)?;
     }
     let view = store.view();
     let item = view.get(&get.key);
-    Ok(KvResponse::encode_get(view.revision(), item.as_ref()))
+    Ok(KvResponse::new(view.revision(), item))
 }
 
 fn now_ms() -> u64 {
@@ -140,17 +90,6 @@ fn now_ms() -> u64 {
     since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0))
 }
 
-fn ok_trailers() -> HeaderMap {
-    let mut trailers = HeaderMap::with_capacity(1);
-    trailers.insert(grpc::STATUS, HeaderValue::from_static("0"));
-    trailers
-}
-
-fn error_trailers(GrpcError(code, message): &GrpcError) -> HeaderMap {
-    let mut trailers = HeaderMap::with_capacity(2);
-    trailers.insert(grpc::STATUS, HeaderValue::from(*code));
-    if let Ok(message) = HeaderValue::from_str(message) {
-        trailers.insert(grpc::MESSAGE, message);
-    }
-    trailers
+fn unavailable(error: impl std::error::Error) -> Status {
+    Status::unavailable(error.to_string())
 }
