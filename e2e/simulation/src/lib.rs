@@ -47,10 +47,13 @@ pub mod allocator;
 
 pub mod cost;
 
+mod seeds;
+
 #[cfg(test)]
 mod tests;
 
 pub use outage_campaign::run_outage_seed;
 pub use restore_campaign::run_restore_seed;
+pub use seeds::parse_seeds;
 pub use workload_campaign::run_seed;
 pub use world::SeedSummary;

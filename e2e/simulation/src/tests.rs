@@ -40,8 +40,7 @@ fn delete_pod(name: &str, options: Value) -> TransactionOperation {
 /// Runs these seeds, or those of `STOA_SEEDS=FROM..TO`. A single one is traced.
 pub(crate) fn check_seeds(default: &str, run_seed: fn(u64, bool) -> Result<SeedSummary, String>) {
     let seeds = std::env::var("STOA_SEEDS").unwrap_or(default.to_owned());
-    let (from, to) = seeds.split_once("..").unwrap();
-    let seeds = from.parse::<u64>().unwrap()..to.parse().unwrap();
+    let seeds = crate::parse_seeds(&seeds).expect("STOA_SEEDS is a range such as 0..1000");
     let is_traced = seeds.end - seeds.start == 1;
     let failures = seeds.filter_map(|seed| {
         let violation = run_seed(seed, is_traced).err()?;

@@ -101,10 +101,9 @@ fn run_history(seed: u64) -> Option<String> {
 type SeedRun = fn(u64) -> Option<String>;
 
 pub(super) fn parse_range(text: &str) -> TestResult<(u64, u64)> {
-    let pair = text.split_once("..");
-    let pair = pair.and_then(|(from, to)| Some((from.parse().ok()?, to.parse().ok()?)));
     let wrong = || TestError::new(format!("--seeds {text}: expected a range such as 0..1000"));
-    pair.filter(|(from, to)| from < to).ok_or_else(wrong)
+    let seeds = simulation::parse_seeds(text).ok_or_else(wrong)?;
+    Ok((seeds.start, seeds.end))
 }
 
 /// Returns the lowest failing seed found, with the error and the minimised script.

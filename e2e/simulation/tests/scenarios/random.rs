@@ -6,7 +6,7 @@ use simulation::allocator::random::{run_script, script, shrink};
 /// The seeds of the quick tier end here, and those of the system tier start.
 const QUICK_SEEDS: u64 = 6;
 
-/// The number of scenarios, unless `STOA_SEEDS` is set.
+/// The number of scenarios, unless `STOA_SEEDS=FROM..TO` is set.
 const SEEDS: u64 = 100;
 
 #[test]
@@ -17,8 +17,10 @@ fn random_scenarios_pass_every_audit() {
 #[test]
 #[ignore = "system tier: large input"]
 fn more_random_scenarios_pass_every_audit() {
-    let seeds = std::env::var("STOA_SEEDS").map_or(SEEDS, |count| count.parse().unwrap());
-    check_seeds(QUICK_SEEDS..seeds);
+    let seeds = std::env::var("STOA_SEEDS").map_or(QUICK_SEEDS..SEEDS, |text| {
+        simulation::parse_seeds(&text).expect("STOA_SEEDS is a range such as 0..1000")
+    });
+    check_seeds(seeds);
 }
 
 fn check_seeds(seeds: std::ops::Range<u64>) {

@@ -130,7 +130,7 @@ fn build_and_test(sources: &Path, target: &Path) -> TestResult<Output> {
             .args(["--test", "scenarios"])
             .args(last)
             .env("CARGO_TARGET_DIR", target)
-            .env("STOA_SEEDS", "1000")
+            .env("STOA_SEEDS", "0..1000")
             .output()
     };
     let built = cargo(&["--no-run"])?;
@@ -143,7 +143,8 @@ fn build_and_test(sources: &Path, target: &Path) -> TestResult<Output> {
     if !scripted.status.success() {
         return Ok(scripted);
     }
-    Ok(cargo(&["--", "random::", "chaos::"])?)
+    // Most seeds and orders are in tests of the system tier, which are ignored by default.
+    Ok(cargo(&["--", "--include-ignored", "random::", "chaos::"])?)
 }
 
 #[cfg(test)]
