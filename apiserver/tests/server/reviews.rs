@@ -42,7 +42,7 @@ async fn reviews_are_evaluated_and_not_stored() {
         .iter()
         .find(|one| one["name"] == "selfsubjectaccessreviews");
     assert_eq!(own.unwrap()["verbs"], json!(["create"]));
-    anonymous_are_refused(&server).await;
+    anonymous_and_agents_are_refused(&server, &review(&secrets)).await;
     server.stop().await;
 }
 
@@ -78,9 +78,12 @@ async fn refusals(admin: &kube::Client, question: &str) {
     }
 }
 
-/// Agents may not create reviews.
-async fn anonymous_are_refused(server: &TestApiServer) {
+async fn anonymous_and_agents_are_refused(server: &TestApiServer, question: &str) {
+    let anonymous = server.anonymous().await;
     let agent = server.as_subject(&CertSubject::Agent("a1".into())).await;
-    let (code, _) = raw(&agent, "POST", OWN, &[], review(&json!({}))).await;
-    assert!(matches!(code, 401 | 403), "{code}");
+    for (client, code, reason) in [(anonymous, 401, "Unauthorized"), (agent, 403, "Forbidden")] {
+        let (found, response) = raw(&client, "POST", OWN, &[], question).await;
+        assert_eq!(found, code, "{response}");
+        assert_eq!(response["reason"], reason);
+    }
 }

@@ -210,7 +210,6 @@ mod tests {
     use std::sync::Arc;
 
     use runtime::edge::files::data_dir::AgentDataDir;
-    use rustix::process::geteuid;
     use tokio::net::TcpListener;
     use tokio::sync::mpsc;
 
@@ -233,6 +232,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "system tier: needs root"]
     async fn failed_pull_cancels_the_other_pulls() {
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let root = tempfile::tempdir().unwrap();
@@ -254,8 +254,7 @@ mod tests {
         let Err(ExitCause::NotProvisioned { message, .. }) = pulled else {
             panic!("{pulled:?}");
         };
-        let is_first = message.contains("nowhere has no such image");
-        assert!(is_first || !geteuid().is_root(), "{message}");
+        assert!(message.contains("nowhere has no such image"), "{message}");
         assert!(!stop.is_cancelled(), "the run itself goes on to say so");
     }
 }
