@@ -15,7 +15,7 @@ pub(crate) fn warn_if_unoptimised() {
     if env!("STOA_OPT_LEVEL") == "0" {
         tracing::warn!(
             profile = env!("STOA_PROFILE"),
-            "this build is not optimised; use `cargo build --release` for production and benchmarks"
+            "this build is not optimised; use `cargo build --release -p stoa` for production and benchmarks"
         );
     }
 }

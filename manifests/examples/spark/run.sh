@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs Spark and runs it on a Stoa cluster on this host. Needs Python 3, Java 17, and `stoa` with
-# `libmesos.so` next to it (`cargo build --release --workspace` builds both).
+# `libmesos.so` next to it (`cargo build --release -p stoa -p stoa-libmesos` builds both).
 #
 #   manifests/examples/spark/run.sh target/release/stoa
 #

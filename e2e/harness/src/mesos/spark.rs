@@ -56,7 +56,7 @@ pub struct Spark {
 pub fn libmesos_path() -> TestResult<PathBuf> {
     let library = host::stoa_binary()?.with_file_name("libmesos.so");
     error::ensure(library.is_file(), || {
-        let hint = "build it with `cargo build --release --workspace`";
+        let hint = "build it with `cargo build --release -p stoa -p stoa-libmesos`";
         format!("{} is missing: {hint}", library.display())
     })?;
     Ok(library)
