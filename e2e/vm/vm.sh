@@ -88,6 +88,7 @@ mount -t ext4 /dev/vda /new/var/tmp
 chmod 1777 /new/var/tmp
 mount -t proc none /new/proc
 mount -t sysfs none /new/sys
+mount -t securityfs none /new/sys/kernel/security
 mount -t cgroup2 none /new/sys/fs/cgroup
 # As systemd does.
 echo +cpu +memory +pids > /new/sys/fs/cgroup/cgroup.subtree_control

@@ -17,7 +17,7 @@ fn limited(limits: &Value) -> Value {
     json!({"resources": {"limits": limits}})
 }
 
-fn is_v2() -> bool {
+pub(crate) fn is_v2() -> bool {
     fs::exists("/sys/fs/cgroup/cgroup.controllers").unwrap()
 }
 

@@ -3,20 +3,23 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use runtime::edge::files::run::RunDir;
 use serde_json::{Value, json};
 
 use super::test_host::TestHost;
 use super::wait::until_true;
 
-/// Checks whether the cgroup v1 freezer is usable here.
+/// Checks whether this host can freeze a cgroup.
 pub(crate) fn can_freeze() -> Result<(), String> {
-    let group = freezer()
-        .ok_or("no freezer is mounted")?
-        .join("stoa-test-can-pause");
+    let v2 = super::limits::is_v2().then(|| PathBuf::from("/sys/fs/cgroup"));
+    let mount = freezer().or(v2).ok_or("no freezer is mounted")?;
+    // Several test processes may check at once.
+    let group = mount.join(format!("stoa-test-can-pause-{}", std::process::id()));
     let made = fs::create_dir(&group).and_then(|()| fs::remove_dir(&group));
     made.map_err(|error| format!("{}: {error}", group.display()))
 }
 
+/// Returns the mount point of the cgroup v1 freezer.
 fn freezer() -> Option<PathBuf> {
     let text = fs::read_to_string("/proc/self/mounts").unwrap();
     text.lines()
@@ -29,12 +32,39 @@ fn freezer() -> Option<PathBuf> {
         })
 }
 
-/// Freezes the command, as the agent does.
-fn freeze(dir: &Path, group: &Path) {
-    let origin = group.parent().unwrap();
+/// Freezes the command, as the agent does, and returns the frozen cgroup.
+fn freeze(dir: &Path) -> PathBuf {
+    match freezer() {
+        Some(mount) => freeze_v1(dir, &mount),
+        None => freeze_v2(dir),
+    }
+}
+
+/// Freezes the run's own cgroup.
+fn freeze_v2(dir: &Path) -> PathBuf {
+    let spec = RunDir::new(dir.to_owned()).spec().unwrap().unwrap();
+    let group = spec.cgroups[0].clone();
+    fs::write(dir.join("paused"), json!({"group": group}).to_string()).unwrap();
+    fs::write(group.join("cgroup.freeze"), "1").unwrap();
+    until_true("the run to be paused", || !is_thawed(&group));
+    group
+}
+
+fn is_thawed(group: &Path) -> bool {
+    // On v1, the agent removes the freezer cgroup when it thaws the run.
+    if freezer().is_some() {
+        return !group.exists();
+    }
+    let events = fs::read_to_string(group.join("cgroup.events")).unwrap();
+    events.contains("frozen 0")
+}
+
+/// Moves the command to a new, frozen cgroup.
+fn freeze_v1(dir: &Path, origin: &Path) -> PathBuf {
+    let group = origin.join(format!("stoa-test-{}", std::process::id()));
     let record = json!({"group": group, "origin": origin});
     fs::write(dir.join("paused"), record.to_string()).unwrap();
-    fs::create_dir(group).unwrap();
+    fs::create_dir(&group).unwrap();
     fs::write(group.join("freezer.state"), "FROZEN").unwrap();
     let started: Value = serde_json::from_slice(&fs::read(dir.join("pid")).unwrap()).unwrap();
     fs::write(group.join("cgroup.procs"), started["pid"].to_string()).unwrap();
@@ -42,24 +72,24 @@ fn freeze(dir: &Path, group: &Path) {
         let status = fs::read_to_string(format!("/proc/{}/status", started["pid"])).unwrap();
         status.contains("State:\tD")
     });
+    group
 }
 
 pub(crate) fn a_paused_run_goes_on_with_the_next_agent_and_when_it_is_stopped() {
     let mut host = TestHost::started();
-    let spec = json!({"spec": {"command": ["sleep", "1000"]}});
+    // On v2, a signal without a handler would end even a frozen process.
+    let script = "trap 'trap - TERM; kill $$' TERM; while :; do sleep 1000 & wait; done";
+    let spec = json!({"spec": {"command": ["sh", "-c", script]}});
     host.cluster.put("t", &spec);
     host.until_state("t", "Running");
     let dir = host.run_dir("t", 0);
-    let group = freezer()
-        .unwrap()
-        .join(format!("stoa-test-{}", std::process::id()));
-    freeze(&dir, &group);
+    let group = freeze(&dir);
     host.kill();
     host.start();
     until_true("the run to go on", || {
-        !dir.join("paused").exists() && !group.exists()
+        !dir.join("paused").exists() && is_thawed(&group)
     });
-    freeze(&dir, &group);
+    freeze(&dir);
     host.cluster.put("t", &json!({"spec": {"killed": true}}));
     assert_eq!(host.until_state("t", "Killed")["signal"], 15);
     until_true("the group to be removed", || !group.exists());

@@ -93,9 +93,20 @@ pub(crate) fn a_pod_may_have_a_user_namespace() {
 }
 
 pub(crate) fn has_app_armor() -> Result<(), String> {
-    let is_enabled = agent::host_features().app_armor;
-    let missing = || "this host has no AppArmor; use e2e/vm/vm.sh".to_owned();
-    is_enabled.then_some(()).ok_or_else(missing)
+    if !agent::host_features().app_armor {
+        return Err("this host has no AppArmor; use e2e/vm/vm.sh".to_owned());
+    }
+    let has_parser = |dir| std::path::Path::new(dir).join("apparmor_parser").exists();
+    if !["/usr/sbin", "/sbin", "/usr/bin"]
+        .into_iter()
+        .any(has_parser)
+    {
+        return Err("apparmor_parser is not installed".to_owned());
+    }
+    if !std::path::Path::new("/sys/kernel/security/apparmor").exists() {
+        return Err("securityfs is not mounted at /sys/kernel/security".to_owned());
+    }
+    Ok(())
 }
 
 pub(crate) fn app_armor_confines_a_container_and_what_enters_it() {
