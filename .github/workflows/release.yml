@@ -1,3 +1,4 @@
+# This workflow has never run: see docs/develop/releasing.md.
 name: Release
 
 on:
@@ -14,24 +15,30 @@ jobs:
   build:
     strategy:
       matrix:
-        # The binaries need the glibc of the host that builds them, so it is an old one.
-        runner: [ubuntu-22.04, ubuntu-22.04-arm]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Install Rust
+      # The container fixes the compiler and the glibc that the binaries need. The checks run outside of it.
+      - name: Compare the tag with the version, and build
         run: |
-          rustup toolchain install 1.95 --profile minimal
-          rustup default 1.95
-      - name: Compare the tag with the version
-        run: test "$GITHUB_REF_NAME" = "v$(cargo pkgid -p stoa | sed 's/.*@//')"
-      - run: cli/package/make all
+          docker run --rm --volume "$PWD:/stoa" --workdir /stoa --env "STOA_BUILD_COMMIT=${GITHUB_SHA:0:7}" \
+            --env GITHUB_REF_NAME --env DEBFULLNAME --env DEBEMAIL rust:1.95.0-bookworm sh -exc '
+              test "$GITHUB_REF_NAME" = "v$(cargo pkgid -p stoa | sed "s/.*@//")"
+              # The image gets these files, so they need their security updates.
+              apt-get update
+              apt-get install --yes --no-install-recommends libc6 libgcc-s1 ca-certificates python3
+              cli/package/make all'
         env:
           DEBFULLNAME: ${{ vars.DEBFULLNAME }}
           DEBEMAIL: ${{ vars.DEBEMAIL }}
+      - name: Check that the glibc of Ubuntu 22.04 suffices
+        run: |
+          needed=$(dpkg-deb --field target/package/*.deb Depends | grep -oP 'libc6 \(>= \K[0-9.]+')
+          dpkg --compare-versions "$needed" le 2.35
       - run: sudo cli/package/check
       - run: sudo e2e/trials/smoke.sh target/dist/stoa
       - uses: actions/upload-artifact@v4
