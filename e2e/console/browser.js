@@ -4,9 +4,13 @@ import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
 import { chromium } from "playwright-core";
 
+/** The headless shell comes first: the whole browser also renders its own toolbar for each window. */
+const PROGRAMS = ["chromium-headless-shell", "chromium"];
+
 export function launchBrowser() {
   const directories = (process.env.PATH ?? "").split(delimiter);
-  const executablePath = directories.map((dir) => join(dir, "chromium")).find(existsSync);
+  const paths = PROGRAMS.flatMap((name) => directories.map((dir) => join(dir, name)));
+  const executablePath = paths.find(existsSync);
   if (!executablePath) throw new Error("chromium is not on PATH; install Debian's package");
   return chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic"] });
 }
