@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{DynamicObject, ListParams};
 use kube::discovery::Discovery;
 use kube::{Api, Client, ResourceExt};
-use manifests::lifecycle::TaskState::Finished;
+use manifests::lifecycle::TaskState::{Finished, Pending};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -34,14 +34,14 @@ type ListedForm = fn(&str, &DynamicObject) -> DynamicObject;
 
 #[test]
 fn format_1_opens_with_all_objects() {
-    check_opens("1", without_assigned_addresses, HELLO, None);
+    check_opens("1", without_assigned_addresses, HELLO, None, &[]);
 }
 
 /// Format 1 as commit cc235a3 wrote it, with container tasks, groups, a reservation, a disruption
 /// budget, a Mesos framework and Services.
 #[test]
 fn data_directory_of_cc235a3_opens_with_all_objects() {
-    check_opens("1-cc235a3", without_assigned_addresses, HELLO, None);
+    check_opens("1-cc235a3", without_assigned_addresses, HELLO, None, &[]);
 }
 
 /// Format 1 as commit fb345ab wrote it as root, with a tenant, workloads, an Ingress, a NetworkPolicy
@@ -54,6 +54,7 @@ fn data_directory_of_fb345ab_opens_with_all_objects() {
         listed_with_kubectl,
         HELLO,
         Some("kept-by-fb345ab"),
+        &[],
     );
 }
 
@@ -68,6 +69,21 @@ fn data_directory_of_48f9b3e_opens_with_all_objects() {
         listed_with_kubectl,
         finished,
         Some("kept-by-48f9b3e"),
+        &[],
+    );
+}
+
+/// Format 1 as release 0.3.0 wrote it as root, with time limits, a budget, a dependant, a reservation
+/// with a start, and a pending task of an external Framework whose `failoverTimeout` has long passed.
+#[test]
+#[ignore = "system tier: needs root"]
+fn data_directory_of_46ba22b_opens_with_all_objects() {
+    check_opens(
+        "1-46ba22b",
+        listed_with_kubectl,
+        ("load", ""),
+        Some("kept-by-46ba22b"),
+        &["waits"],
     );
 }
 
@@ -77,6 +93,7 @@ fn check_opens(
     form: ListedForm,
     (task, output): FinishedTask,
     claimed: Option<&str>,
+    pending: &[&str],
 ) {
     host::run_isolated(async || {
         let files = host::repository_root().join("e2e/tests/cluster/formats");
@@ -105,6 +122,9 @@ fn check_opens(
             up.wait_for_claimed_file(text).await?;
         }
         assert_eq!(log(&client, "later").await?, "written later\n");
+        for task in pending {
+            objects::wait_for_state(&client, task, Pending, TIMEOUT).await?;
+        }
         let maps: Api<ConfigMap> = Api::default_namespaced(client);
         let data = maps.get("later").await?.data.unwrap_or_default();
         assert_eq!(data["k"], "v");
@@ -258,17 +278,28 @@ fn without_assigned_addresses(kind: &str, object: &DynamicObject) -> DynamicObje
     service
 }
 
-/// Of a Service only the selector and the ports are listed. kubectl prints the weight `1.0` as `1`.
+/// Of a Service only the selector and the ports are listed.
 fn listed_with_kubectl(kind: &str, object: &DynamicObject) -> DynamicObject {
     let (spec, mut listed) = (&object.data["spec"], object.clone());
     if kind == "Service" {
         let ports = spec["ports"].as_array().into_iter().flatten();
         let ports: Vec<_> = ports.map(|port| &port["port"]).collect();
         listed.data["spec"] = json!([spec["selector"], ports]);
-    } else if let Some(weight) = spec["weight"].as_f64() {
-        listed.data["spec"]["weight"] = weight.to_string().parse().unwrap();
     }
+    shorten_numbers(&mut listed.data);
     listed
+}
+
+/// kubectl prints `1.0` as `1`.
+fn shorten_numbers(value: &mut Value) {
+    match value {
+        Value::Number(number) => {
+            *number = number.to_string().trim_end_matches(".0").parse().unwrap()
+        }
+        Value::Array(items) => items.iter_mut().for_each(shorten_numbers),
+        Value::Object(fields) => fields.values_mut().for_each(shorten_numbers),
+        Value::Null | Value::Bool(_) | Value::String(_) => {}
+    }
 }
 
 /// Hashes the user-written fields: spec, data, subjects and labels, without the scheduler's
