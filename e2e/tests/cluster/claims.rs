@@ -223,6 +223,7 @@ async fn move_claim(cluster: &TestCluster, client: &Client, from: &str) -> TestR
         cluster.root().join("cut.tar"),
         &archive[..archive.len() - 1],
     )?;
+    std::fs::write(cluster.root().join("none.tar"), [0; 10_240])?;
     delete_claim(cluster, client, from).await?;
 
     create_claim(client).await?;
@@ -235,6 +236,7 @@ async fn move_claim(cluster: &TestCluster, client: &Client, from: &str) -> TestR
         ("rows.tar", "pass --overwrite"),
         ("rows.tar --overwrite", "imported claim"),
         ("cut.tar --overwrite", "truncated"),
+        ("none.tar --overwrite", "has no entries"),
     ] {
         let output = import(words).await?;
         assert!(output.stderr.contains(expected), "{output:?}");

@@ -24,7 +24,7 @@ fn unpacked(mut archive: &[u8], is_nosuid: bool) -> io::Result<TempDir> {
         is_nosuid,
         owner: &Ok,
     };
-    unpack(&mut archive, dir.path(), &rules, &mut |_, _| {}).map(|()| dir)
+    unpack(&mut archive, dir.path(), &rules, &mut |_, _| {}).map(|_| dir)
 }
 
 #[test]

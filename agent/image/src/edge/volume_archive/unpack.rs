@@ -36,7 +36,8 @@ pub struct VolumeUnpackRules<'a> {
     pub owner: &'a dyn Fn((u32, u32)) -> io::Result<(u32, u32)>,
 }
 
-/// Unpacks an archive, also one of another program, and reads `input` to its end.
+/// Unpacks an archive, also one of another program, and reads `input` to its end. Returns the number
+/// of its entries.
 ///
 /// # Errors
 /// The archive is truncated or invalid, or too large (`StorageFull`). Some files may exist then.
@@ -45,11 +46,12 @@ pub fn unpack(
     top: &Path,
     rules: &VolumeUnpackRules<'_>,
     omit: OmissionSink<'_>,
-) -> io::Result<()> {
+) -> io::Result<u64> {
     let mut tar = TarReader::new(ChecksumStream::new(input));
     let mut dir = LayerDir::open(top)?;
     let mut needs_checksum = false;
     let mut used_bytes = 0_u64;
+    let mut entries = 0;
     loop {
         tar.skip_rest()?;
         let checksum = tar.get_mut().comment();
@@ -73,12 +75,13 @@ pub fn unpack(
         restrict(&mut entry, rules, omit)
             .and_then(|()| create(&mut tar, &mut dir, &entry))
             .map_err(|error| at(&entry.path, &error))?;
+        entries += 1;
     }
     // The reader has consumed the first block of the end marker, if there is one.
     if count_zeros(tar.get_mut())? < BLOCK_BYTES || needs_checksum {
         return Err(truncated());
     }
-    dir.finish().map(drop)
+    dir.finish().map(|_| entries)
 }
 
 /// Estimates the disk space of an entry.

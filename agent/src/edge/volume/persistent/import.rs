@@ -148,7 +148,15 @@ impl PersistentVolumes {
                     "the files do not fit into its {size}; request more storage"
                 )));
             }
-            unpacked => unpacked?,
+            // `tar` writes such an archive when it cannot read its input. That of an empty
+            // directory has one entry.
+            Ok(0) if transfer.request.overwrite => {
+                return Err(io::Error::other(
+                    "the archive has no entries, so nothing was replaced; check the command that wrote it",
+                ));
+            }
+            Ok(_) => {}
+            Err(error) => return Err(error),
         }
         syncfs(&root.0)?;
         self.usable_volume(&transfer.request.uid)?;
