@@ -21,16 +21,16 @@ use copy_path::CopyPath;
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Write the path in the task as TASK:PATH. If TO is an existing directory, FROM is copied \
-         into it; otherwise TO is the name of the copy."
+         into it; otherwise TO is the name of the copy. DIR/. copies the contents of DIR."
 )]
 pub(crate) struct Args {
     /// Source file or directory
-    #[arg(value_name = "FROM")]
+    #[arg(value_name = "FROM", value_parser = copy_path::checked)]
     from: String,
     /// Destination path
-    #[arg(value_name = "TO")]
+    #[arg(value_name = "TO", value_parser = copy_path::checked)]
     to: String,
-    /// Container name [default: the first main container]
+    /// Container name [default: a Pod's default container, or the first main one]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
     #[command(flatten)]
@@ -62,7 +62,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         }
         (CopyPath::Local(_), CopyPath::Local(_)) => {
             Err(CliError::usage("neither path is in a task")
-                .hint("write the path in the task as TASK:PATH"))
+                .hint("write the path in the task as TASK:PATH, and its namespace with -n"))
         }
         (CopyPath::InTask(..), CopyPath::InTask(..)) => {
             Err(CliError::usage("both paths are in tasks")
@@ -75,15 +75,11 @@ impl CopyContainer<'_> {
     /// Copies from the task.
     async fn download(&self, path: &str, to: &Path) -> CliResult {
         let (dir, name) = copy_path::split(path);
+        let target = copy_path::download_target(name, to)?;
         let from = format!("./{name}");
         let session = self
             .exec(&["tar", "cf", "-", "-C", dir, &from], false)
             .await?;
-        let target = match name {
-            _ if !to.is_dir() => to.to_path_buf(),
-            "." => fs::canonicalize(to)?,
-            name => to.join(name),
-        };
         let (chunks, archive) = mpsc::channel(QUEUE_CHUNKS);
         let name = name.to_owned();
         let unpacked = spawn_blocking(move || unpack(ChunkReader::new(archive), &name, &target));
@@ -99,11 +95,8 @@ impl CopyContainer<'_> {
         let unreadable =
             |e: io::Error| CliError::new(format!("cannot read {}", from.display())).with_cause(e);
         let canonical = fs::canonicalize(from).map_err(unreadable)?;
-        // `.` has no name of its own.
-        let file_name = from.file_name().or(canonical.file_name());
-        let file_name = file_name.map(PathBuf::from).unwrap_or_default();
         let (dir, name) = if self.is_dir(path).await? {
-            (path, file_name)
+            (path, copy_path::name_in_directory(from, &canonical))
         } else {
             let (dir, name) = copy_path::split(path);
             (dir, PathBuf::from(name))
@@ -233,6 +226,7 @@ fn unpack(mut archive: ChunkReader, name: &str, target: &Path) -> io::Result<()>
         Some(_) | None => Path::new("."),
     };
     let staging = CopyStagingDir(staging_parent.join(format!(".stoa-cp-{}", std::process::id())));
+    fs::create_dir_all(staging_parent)?;
     fs::create_dir(&staging.0)?;
     tar::Archive::new(&mut archive).unpack(&staging.0)?;
     // `tar` pads its last block, and only then reports whether it could read everything.
@@ -260,6 +254,14 @@ impl Drop for CopyStagingDir {
 
 /// Moves a file or directory to its destination, merging into an existing directory.
 fn move_into_place(from: &Path, to: &Path) -> io::Result<()> {
+    // The link does not bring its target's data, so the local file would just be lost.
+    if from.is_symlink() && to.is_file() && !to.is_symlink() {
+        eprintln!(
+            "warning: keeping {}, which is a symlink in the task",
+            to.display()
+        );
+        return Ok(());
+    }
     if !fs::symlink_metadata(from)?.is_dir() || !to.is_dir() {
         return fs::rename(from, to);
     }
@@ -347,12 +349,14 @@ mod tests {
         fs::create_dir_all(at("c/inner")).unwrap();
         fs::write(at("c/inner/file"), "old").unwrap();
         fs::write(at("c/other"), "stays").unwrap();
+        fs::write(at("c/link"), "stays").unwrap();
         unpack(archive(&at("a"), "a"), "a", &at("c")).unwrap();
+        assert_eq!(fs::read_to_string(at("c/link")).unwrap(), "stays");
         assert_eq!(fs::read_to_string(at("c/inner/file")).unwrap(), "new");
         assert_eq!(fs::read_to_string(at("c/other")).unwrap(), "stays");
 
-        unpack(archive(&at("a/inner/file"), "x"), "x", &at("d")).unwrap();
-        assert_eq!(fs::read_to_string(at("d")).unwrap(), "new");
+        unpack(archive(&at("a/inner/file"), "x"), "x", &at("d/e")).unwrap();
+        assert_eq!(fs::read_to_string(at("d/e")).unwrap(), "new");
         let left = fs::read_dir(root.path()).unwrap().count();
         assert_eq!(left, 4, "a, b, c and d, and no draft");
     }

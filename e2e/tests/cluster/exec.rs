@@ -112,6 +112,23 @@ async fn check_cp(cluster: &TestCluster) -> TestResult<()> {
         .ok()?;
     let back = fs::read_to_string(at("back/inner/file"))?;
     assert_eq!(back, "content");
+    cluster
+        .stoa(&["cp", &at("sent/inner/."), "host:copy"])
+        .await?
+        .ok()?;
+    assert_eq!(exec(cluster, "cat copy/file").await?, "content");
+    for (from, copy, warnings) in [
+        ("host:copy/.", "back/file", 0),
+        ("host:copy", "back/copy/file", 1),
+    ] {
+        let output = cluster.stoa(&["cp", from, &at("back")]).await?;
+        assert_eq!(output.stderr.lines().count(), warnings, "{output:?}");
+        output.ok()?;
+        assert_eq!(fs::read_to_string(at(copy))?, "content");
+    }
+    std::os::unix::fs::symlink("back/file", at("link"))?;
+    let link = cluster.stoa(&["cp", "host:copy/file", &at("link")]).await?;
+    assert!(link.expect_failure()?.contains("not a regular file"));
     let missing = cluster.stoa(&["cp", "host:nothing", &at("none")]).await?;
     let missing = missing.expect_failure()?;
     assert!(missing.contains("nothing"), "{missing}");

@@ -1,6 +1,8 @@
 //! Parses the source and destination of `stoa cp`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use crate::exit::{CliError, CliResult};
 
 /// A local path or a path in a task.
 #[derive(Debug, PartialEq, Eq)]
@@ -16,12 +18,59 @@ impl<'a> CopyPath<'a> {
     /// `./PATH`.
     pub(super) fn parse(word: &'a str) -> Self {
         match word.split_once(':') {
-            Some((task, path)) if is_task(task) => {
-                Self::InTask(task, if path.is_empty() { "." } else { path })
-            }
+            Some((task, path)) if is_task(task) => Self::InTask(task, path),
             Some(_) | None => Self::Local(Path::new(word)),
         }
     }
+}
+
+/// Refuses the arguments that an unset variable leaves.
+pub(super) fn checked(word: &str) -> Result<String, &'static str> {
+    match CopyPath::parse(word) {
+        _ if word.is_empty() => Err("a path cannot be empty"),
+        _ if word.starts_with(':') => Err("the task's name cannot be empty"),
+        CopyPath::InTask(_, "") => Err("a path cannot be empty; `TASK:.` is the working directory"),
+        CopyPath::InTask(..) | CopyPath::Local(_) => Ok(word.to_owned()),
+    }
+}
+
+/// Returns the name that an upload gets in an existing directory. It is empty for `DIR/.`, which
+/// means the contents.
+pub(super) fn name_in_directory(from: &Path, canonical: &Path) -> PathBuf {
+    // `Path` hides a final `.`.
+    if from
+        .to_string_lossy()
+        .trim_end_matches('/')
+        .rsplit('/')
+        .next()
+        == Some(".")
+    {
+        return PathBuf::new();
+    }
+    let name = from.file_name().or(canonical.file_name());
+    name.map(PathBuf::from).unwrap_or_default()
+}
+
+/// Returns the local path that the task's file or directory `name` gets.
+pub(super) fn download_target(name: &str, to: &Path) -> CliResult<PathBuf> {
+    let shown = to.display();
+    if !to.is_dir() {
+        // The copy would replace a device or a link such as /dev/stdout, instead of writing to it.
+        if to.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+            return Err(CliError::usage(format!("{shown} is not a regular file"))
+                .hint("choose another path, or redirect `stoa exec TASK -- cat FILE`"));
+        }
+        return Ok(to.to_owned());
+    }
+    if name == "." {
+        return Ok(to.canonicalize()?);
+    }
+    let target = to.join(name);
+    eprintln!(
+        "warning: copying to {}, where kubectl would copy to {shown} itself; for a directory's contents, end FROM with /.",
+        target.display()
+    );
+    Ok(target)
 }
 
 /// `NAME` or `task/NAME`.
@@ -59,7 +108,7 @@ mod tests {
         for (word, expected) in [
             ("web:/etc/hosts", CopyPath::InTask("web", "/etc/hosts")),
             ("task/web:a:b", CopyPath::InTask("task/web", "a:b")),
-            ("web:", CopyPath::InTask("web", ".")),
+            ("web:.", CopyPath::InTask("web", ".")),
             ("./web:x", CopyPath::Local(Path::new("./web:x"))),
             ("/a:b", CopyPath::Local(Path::new("/a:b"))),
             ("dir/web:x", CopyPath::Local(Path::new("dir/web:x"))),
