@@ -46,7 +46,7 @@ pub(crate) struct AgentLocationFlags {
 }
 
 impl AgentLocationFlags {
-    fn data_dir(&self) -> CliResult<PathBuf> {
+    fn data_dir(&self, volumes: ResetVolumes) -> CliResult<PathBuf> {
         let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
         // An inherited variable must not redirect the command to another agent than the named one.
         let inherited = variable("STOA_DATA_DIR").filter(|_| self.config.is_none());
@@ -56,16 +56,24 @@ impl AgentLocationFlags {
         let (default, packaged) = (Path::new(DATA_DIR_DEFAULT), Path::new(config::AGENT_FILE));
         let packaged = (packaged.exists() && !default.exists()).then_some(packaged);
         let file = self.config.clone().or_else(|| variable("STOA_CONFIG"));
-        let configured = file.as_deref().or(packaged).map(config::data_dir);
-        Ok(configured
-            .transpose()?
-            .flatten()
-            .unwrap_or_else(|| default.to_owned()))
+        let Some(file) = file.as_deref().or(packaged) else {
+            return Ok(default.to_owned());
+        };
+        match (config::data_dir(file)?, volumes) {
+            (Some(dir), _) => Ok(dir),
+            (None, ResetVolumes::Keep) => Ok(default.to_owned()),
+            // The file may be empty or the key misspelt, and the default another agent's.
+            (None, ResetVolumes::Delete) => Err(CliError::usage(format!(
+                "{} has no data-dir",
+                file.display()
+            ))
+            .hint("name the directory whose volumes to delete with --data-dir")),
+        }
     }
 
     /// A host shuts down even if the packaged configuration file is broken.
     fn data_dir_or_packaged(&self) -> CliResult<PathBuf> {
-        match self.data_dir() {
+        match self.data_dir(ResetVolumes::Keep) {
             Err(error) if self.config.as_deref() == Some(Path::new(config::AGENT_FILE)) => {
                 tracing::warn!(%error, "assuming the data directory {PACKAGED_DATA_DIR}");
                 Ok(PACKAGED_DATA_DIR.into())
@@ -77,10 +85,25 @@ impl AgentLocationFlags {
 
 /// Runs the subcommand. It blocks.
 pub(super) fn run(command: &AgentStopCommand) -> CliResult {
+    let (volumes, outcome) = match command {
+        AgentStopCommand::Reset {
+            delete_volumes: true,
+            ..
+        } => (ResetVolumes::Delete, "deleted"),
+        AgentStopCommand::Reset { .. } | AgentStopCommand::Shutdown { .. } => {
+            (ResetVolumes::Keep, "kept")
+        }
+    };
     let (dir, verb) = match command {
         AgentStopCommand::Shutdown { agent, .. } => (agent.data_dir_or_packaged()?, "shut down"),
-        AgentStopCommand::Reset { agent, .. } => (agent.data_dir()?, "reset"),
+        AgentStopCommand::Reset { agent, .. } => (agent.data_dir(volumes)?, "reset"),
     };
+    if dir.as_os_str().is_empty() {
+        return Err(
+            CliError::usage("STOA_DATA_DIR or the configured data-dir is empty")
+                .hint("name the agent's directory with --data-dir"),
+        );
+    }
     let path = dir.display();
     let failed = || CliError::new(format!("cannot {verb} the agent of {path}"));
     if !::agent::has_agent_state(&dir).map_err(|e| failed().with_cause(e))? {
@@ -96,11 +119,7 @@ pub(super) fn run(command: &AgentStopCommand) -> CliResult {
             ::agent::stop_tasks(&dir, grace_max).map_err(|e| failed().with_cause(e))?;
             output::line(&format!("stopped the tasks of the agent of {path}"))
         }
-        AgentStopCommand::Reset { delete_volumes, .. } => {
-            let (volumes, outcome) = match delete_volumes {
-                true => (ResetVolumes::Delete, "deleted"),
-                false => (ResetVolumes::Keep, "kept"),
-            };
+        AgentStopCommand::Reset { .. } => {
             ::agent::reset(&dir, volumes).map_err(|e| failed().with_cause(e))?;
             output::line(&format!(
                 "reset the agent of {path}, and {outcome} its volumes"
