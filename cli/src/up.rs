@@ -76,6 +76,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs `up`.
 pub(crate) async fn run(args: Args) -> CliResult {
+    args.mention_other_cluster();
     if args.in_background {
         // Closing the terminal must not stop the cluster.
         rustix::process::setsid().map_err(std::io::Error::from)?;

@@ -28,7 +28,10 @@ pub(crate) struct Args {
 
 /// Runs `down`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let layout = args.dir.find(outer)?;
+    let layout = match args.delete_data {
+        true => args.dir.find_to_delete(outer)?,
+        false => args.dir.find(outer)?,
+    };
     let [interrupted, forced] = runtime::signal_tokens()?;
     let first = interrupted.clone().cancelled_owned();
     tokio::spawn(async move {

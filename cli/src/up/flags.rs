@@ -15,6 +15,7 @@ use crate::command::apply::check_manifests;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::local_dirs::{self, UP_DATA_DIR, UP_DATA_DIR_ENV};
+use crate::quote::quoted;
 use crate::source::{FieldValidationArg, LoadedManifests, ManifestFlags};
 
 /// Flags of `up`.
@@ -70,7 +71,8 @@ pub(crate) struct Args {
 /// Flags that select a local cluster.
 #[derive(Debug, clap::Args)]
 pub(super) struct UpDataDirFlags {
-    /// Data directory of the cluster [default: stoa-data, here or in a parent directory]
+    /// Data directory of the cluster [default: ./stoa-data; `status`, and `down` without
+    /// --delete-data, also search the parent directories]
     #[arg(long, env = UP_DATA_DIR_ENV, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Use the cluster of this name, which is kept outside any project. Overrides --data-dir
@@ -84,14 +86,55 @@ impl UpDataDirFlags {
         Ok(named.or_else(|| self.data_dir.clone()))
     }
 
+    /// Warns of a cluster that the user may have meant, and that the command leaves alone.
+    fn mention_other_cluster(&self) {
+        match (&self.name, &self.data_dir) {
+            (Some(_), Some(dir)) => {
+                eprintln!(
+                    "warning: --name overrides the data directory {}",
+                    dir.display()
+                );
+            }
+            (None, None) => {
+                let nearest = project_dir();
+                if nearest != Path::new(UP_DATA_DIR) {
+                    eprintln!(
+                        "warning: using ./{UP_DATA_DIR}; for the cluster above, add `--data-dir {}`",
+                        quoted(&nearest)
+                    );
+                }
+            }
+            (Some(_), None) | (None, Some(_)) => {}
+        }
+    }
+
     /// Returns the directory for `down` and `status`, which may not exist. Creates nothing.
     pub(super) fn find(&self, outer: &ConnectionFlags) -> CliResult<UpDataDir> {
-        if outer.kubeconfig.is_some() || outer.context.is_some() || !outer.servers.is_empty() {
-            let text = "this command selects its cluster with --data-dir, not with a kubeconfig";
-            return Err(CliError::usage(text));
-        }
+        refuse_kubeconfig(outer)?;
         Ok(UpDataDir::at(&self.given()?.unwrap_or_else(project_dir)))
     }
+
+    /// Like [`Self::find`], but never searches upwards: a script in a subdirectory must not delete
+    /// its project's cluster.
+    pub(super) fn find_to_delete(&self, outer: &ConnectionFlags) -> CliResult<UpDataDir> {
+        refuse_kubeconfig(outer)?;
+        if outer.namespace.is_some() {
+            return Err(CliError::usage(
+                "--delete-data deletes a whole cluster, so it takes no namespace",
+            )
+            .hint("select a cluster with --name, or run `stoa delete namespace NAME`"));
+        }
+        self.mention_other_cluster();
+        Ok(UpDataDir::at(&self.given()?.unwrap_or(UP_DATA_DIR.into())))
+    }
+}
+
+fn refuse_kubeconfig(outer: &ConnectionFlags) -> CliResult {
+    if outer.names_cluster() {
+        let text = "this command selects its cluster with --data-dir, not with a kubeconfig";
+        return Err(CliError::usage(text));
+    }
+    Ok(())
 }
 
 /// Returns the nearest directory that has, or has had, a cluster. Otherwise it is `./stoa-data`.
@@ -109,7 +152,15 @@ impl Args {
         match self.dir.given()? {
             Some(dir) => Ok(dir),
             None if self.exit_when_done => create_temporary_dir(),
-            None => Ok(project_dir()),
+            None => Ok(UP_DATA_DIR.into()),
+        }
+    }
+
+    /// Warns of a cluster that `up` does not use.
+    pub(super) fn mention_other_cluster(&self) {
+        // The foreground process has warned already, and a temporary cluster is always new.
+        if !self.in_background && !self.exit_when_done {
+            self.dir.mention_other_cluster();
         }
     }
 

@@ -296,6 +296,19 @@ fn a_cluster_is_found_from_below_by_name_and_without_its_files() {
         command.envs(["SUDO_UID", "SUDO_GID"].map(|name| (name, NOBODY.to_string())));
         captured(&command.env("HOME", project).output().unwrap())
     };
+    // Only commands that neither create nor delete a cluster search upwards.
+    for (line, code, mentions) in [
+        ("down --delete-data", 3, 1),
+        ("up --detach --agents 0", 0, 1),
+        ("down --delete-data", 0, 0),
+    ] {
+        let CliOutput {
+            code: found, err, ..
+        } = from_below(line);
+        assert_eq!(found, Some(code), "{line}: {err}");
+        assert_eq!(err.matches("the cluster above").count(), mentions, "{err}");
+        assert_eq!(below.join("stoa-data").exists(), line.starts_with("up"));
+    }
     assert_eq!(from_below("run stays -d -- sleep 600").code, Some(0));
     eventually(project, "get task stays", "Running");
     if geteuid().is_root() {
