@@ -7,6 +7,8 @@
 
 #[path = "cli/apply.rs"]
 mod apply;
+#[path = "cli/destructive.rs"]
+mod destructive;
 #[path = "cli/ends.rs"]
 mod ends;
 #[path = "cli/kubectl.rs"]

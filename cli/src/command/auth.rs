@@ -14,6 +14,7 @@ use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::Kinds;
+use crate::name::TargetName;
 use crate::output::{self, Grid};
 
 /// Flags of `auth`.
@@ -71,7 +72,7 @@ struct Whoami {
 struct AuthTokenArgs {
     /// Name of the service account
     #[arg(value_name = "ACCOUNT")]
-    account: String,
+    account: TargetName,
     /// Lifetime of the token
     #[arg(long, value_name = "TIME")]
     duration: Option<Span>,
@@ -210,7 +211,7 @@ async fn create_token(args: AuthTokenArgs, outer: &ConnectionFlags) -> CliResult
     let path = format!(
         "/api/v1/namespaces/{}/serviceaccounts/{}/token",
         path_segment(&cluster.namespace),
-        path_segment(&args.account)
+        args.account.segment()
     );
     let mut spec = json!({"audiences": args.audience});
     if let Some(span) = args.duration {

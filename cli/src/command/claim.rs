@@ -22,6 +22,7 @@ use super::top::format_size;
 use crate::cluster::{ClusterConnection, path_segment, without_hint};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::name::TargetName;
 use crate::runtime::shutdown_token;
 
 /// Intervals between progress reports, on a terminal and in a log.
@@ -46,8 +47,8 @@ enum ClaimCommand {
 #[derive(Debug, clap::Args)]
 struct ClaimArchiveFlags {
     /// Name of the PersistentVolumeClaim
-    #[arg(value_name = "NAME")]
-    name: String,
+    #[arg(value_name = "NAME", value_parser = parse_claim_name)]
+    name: TargetName,
     /// The archive; - is standard output or standard input
     #[arg(value_name = "FILE", default_value = "-")]
     file: PathBuf,
@@ -58,7 +59,7 @@ struct ClaimArchiveFlags {
 /// An export or an import, with its progress.
 struct ClaimTransfer {
     cluster: ClusterConnection,
-    name: String,
+    name: TargetName,
     /// `export` or `import`.
     verb: &'static str,
     bytes: Cell<u64>,
@@ -73,6 +74,10 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     }
 }
 
+fn parse_claim_name(word: &str) -> Result<TargetName, String> {
+    word.strip_prefix("pvc/").unwrap_or(word).parse()
+}
+
 impl ClaimArchiveFlags {
     fn file(&self) -> Option<&Path> {
         Some(self.file.as_path()).filter(|file| file.as_os_str() != "-")
@@ -85,11 +90,7 @@ impl ClaimArchiveFlags {
     ) -> CliResult<ClaimTransfer> {
         Ok(ClaimTransfer {
             cluster: self.connect.or(outer).cluster().await?,
-            name: self
-                .name
-                .strip_prefix("pvc/")
-                .unwrap_or(&self.name)
-                .to_owned(),
+            name: self.name,
             verb,
             bytes: Cell::new(0),
             interrupted: shutdown_token(false)?,
@@ -109,7 +110,7 @@ impl ClaimTransfer {
         format!(
             "{}/{}",
             self.collection("persistentvolumeclaims"),
-            path_segment(&self.name)
+            self.name.segment()
         )
     }
 

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
+use clap::builder::NonEmptyStringValueParser;
 use kube::config::{Context, Kubeconfig, NamedContext};
 use manifests::{codec, decode};
 use serde_json::{Value, json};
@@ -62,7 +63,7 @@ enum KubeconfigCommand {
 #[derive(Debug, clap::Args)]
 struct ContextFlags {
     /// Name of the context
-    #[arg(required_unless_present = "current", conflicts_with = "current")]
+    #[arg(required_unless_present = "current", conflicts_with = "current", value_parser = NonEmptyStringValueParser::new())]
     name: Option<String>,
     /// Change the current context
     #[arg(long)]

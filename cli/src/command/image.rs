@@ -18,7 +18,9 @@ use super::top::format_size;
 use crate::cluster::{CliRequest, ClusterConnection, decode, items, path_segment, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::name::TargetName;
 use crate::output::{self, Grid};
+use crate::selection::refuse_empty_selector;
 
 const AGENTS: &str = "/apis/stoa.dev/v1/agents";
 
@@ -59,7 +61,7 @@ enum ImageCommand {
 struct AgentFlags {
     /// Only this agent; may be repeated [default: all ready agents]
     #[arg(long = "agent", value_name = "NAME", value_delimiter = ',')]
-    agents: Vec<String>,
+    agents: Vec<TargetName>,
     /// Only the agents with these labels, e.g. zone=a
     #[arg(short = 'l', long, value_name = "SELECTOR", conflicts_with = "agents")]
     selector: Option<String>,
@@ -79,11 +81,13 @@ struct ImageTargets {
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     match args.action {
         ImageCommand::Load { archive, agents } => {
+            refuse_empty_selector("-l", agents.selector.as_deref())?;
             let input = archive.open().await?;
             load::run(input, &agents.select(outer).await?).await
         }
         ImageCommand::List(agents) => list(&agents.select(outer).await?).await,
         ImageCommand::Remove { names, agents } => {
+            refuse_empty_selector("-l", agents.selector.as_deref())?;
             remove(&names, &agents.select(outer).await?).await
         }
     }
@@ -93,7 +97,7 @@ impl AgentFlags {
     async fn select(self, outer: &ConnectionFlags) -> CliResult<ImageTargets> {
         let cluster = self.connect.or(outer).cluster().await?;
         let is_whole_cluster = self.agents.is_empty() && self.selector.is_none();
-        let mut agents = BTreeSet::from_iter(self.agents);
+        let mut agents = BTreeSet::from_iter(self.agents.iter().map(ToString::to_string));
         if agents.is_empty() {
             let selector = self.selector.unwrap_or_default();
             let path = with_query(AGENTS, &[("labelSelector", &selector)]);

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::cluster::{CliRequest, decode, without_hint};
 use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
+use crate::name::TargetName;
 use crate::output::{self, Grid, OutputFormat};
 use quorum::{MemberVote, VoterCount};
 
@@ -48,7 +49,7 @@ enum MemberCommand {
 #[derive(Debug, clap::Args)]
 struct MemberArgs {
     /// Name of the replica
-    name: String,
+    name: TargetName,
     #[command(flatten)]
     connect: ConnectionFlags,
 }
@@ -58,11 +59,11 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     match args.action {
         MemberCommand::List { output, connect } => list(connect.or(outer), output.as_ref()).await,
         MemberCommand::Promote(one) => {
-            let path = format!("{PATH}/{}/promote", one.name);
+            let path = format!("{PATH}/{}/promote", one.name.segment());
             send_and_report(&one, outer, CliRequest::post(path, &json!({})), "promoted").await
         }
         MemberCommand::Transfer(one) => {
-            let path = format!("{PATH}/{}/transfer", one.name);
+            let path = format!("{PATH}/{}/transfer", one.name.segment());
             send_and_report(
                 &one,
                 outer,
@@ -72,7 +73,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             .await
         }
         MemberCommand::Remove(one) => {
-            let path = format!("{PATH}/{}", one.name);
+            let path = format!("{PATH}/{}", one.name.segment());
             send_and_report(&one, outer, CliRequest::delete(path, &json!({})), "removed").await
         }
         MemberCommand::Recover(args) => recover::run(args).await,

@@ -104,6 +104,10 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             pki_dir,
             connect,
         } => match from_data_dir {
+            Some(_) if connect.names_cluster() => Err(CliError::usage(
+                "--from-data-dir and the connection flags name two sources",
+            )
+            .hint("leave out one of them")),
             Some(dir) => save(&file, overwrite, read_stopped(dir, pki_dir)).await,
             None => save(&file, overwrite, download(&connect.or(outer))).await,
         },
@@ -141,13 +145,19 @@ async fn save(
     overwrite: bool,
     source: impl Future<Output = CliResult<SnapshotChunks>>,
 ) -> CliResult {
+    // The rename would replace a device such as /dev/null.
+    if file.exists() && !file.is_file() {
+        return Err(
+            CliError::new(format!("{} is not a regular file", file.display()))
+                .hint("choose another file"),
+        );
+    }
     if file.exists() && !overwrite {
         return Err(CliError::new(format!("{} already exists", file.display()))
             .hint("choose another file, or pass --overwrite"));
     }
-    let mut part = file.as_os_str().to_owned();
-    part.push(".part");
-    let part = PathBuf::from(part);
+    // Another save to the same file may be in progress.
+    let part = file.with_added_extension(format!("{}.part", std::process::id()));
     let saved = async {
         write(source.await?, &part).await?;
         let summary = verify(&part, None)?;

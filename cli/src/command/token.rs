@@ -78,8 +78,12 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         .ttl
         .map_or(create.role.default_ttl_s(), |ttl| ttl.ms() / 1_000);
     let connect = create.connect.or(outer);
-    let names_cluster =
-        connect.kubeconfig.is_some() || connect.context.is_some() || !connect.servers.is_empty();
+    let names_cluster = connect.names_cluster();
+    if names_cluster && create.pki_dir.is_some() {
+        eprintln!(
+            "warning: the token is for the cluster of --pki-dir; the connection flags are ignored"
+        );
+    }
     let local_pki = Path::new(LOCAL_PKI_DIR);
     let local_pki =
         (!names_cluster && local_pki.join("ca.key").is_file()).then(|| local_pki.to_path_buf());

@@ -7,6 +7,7 @@ use apiserver::pki::{normalize_serial, serial_of_pem};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use clap::ValueEnum;
+use clap::builder::NonEmptyStringValueParser;
 use kube::config::Kubeconfig;
 use manifests::codec;
 use manifests::decode;
@@ -14,11 +15,12 @@ use manifests::kinds::{API_VERSION, RevocationSpec};
 use manifests::token::JoinToken;
 use serde_json::{Value, json};
 
-use crate::cluster::{CliRequest, path_segment};
+use crate::cluster::CliRequest;
 use crate::command::console::SESSIONS_PATH;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::header::ObjectIdentity;
+use crate::name::TargetName;
 use crate::output;
 
 const PATH: &str = "/apis/stoa.dev/v1/revocations";
@@ -46,20 +48,20 @@ struct RevokeTarget {
     #[arg(long, value_name = "FILE")]
     certificate: Option<PathBuf>,
     /// Revoke the certificate with this serial number, as printed by `openssl x509 -noout -serial`
-    #[arg(long, value_name = "HEX")]
+    #[arg(long, value_name = "HEX", value_parser = parse_serial)]
     serial: Option<String>,
     /// Revoke the join token or service account token in this file; `-` reads standard input
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// End this console session, as listed by `stoa console --list`
     #[arg(long, value_name = "NAME", conflicts_with_all = ["reason", "issued_before"])]
-    session: Option<String>,
+    session: Option<TargetName>,
     /// Revoke all credentials issued to this user so far
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     user: Option<String>,
     /// Revoke all certificates issued to this agent so far
     #[arg(long, value_name = "NAME")]
-    agent: Option<String>,
+    agent: Option<TargetName>,
     /// Revoke all join tokens issued for this role so far
     #[arg(long, value_name = "ROLE")]
     joiners: Option<RevokedJoinRole>,
@@ -75,7 +77,7 @@ enum RevokedJoinRole {
 pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     if let Some(name) = &args.what.session {
         let cluster = args.connect.or(outer).cluster().await?;
-        let path = format!("{SESSIONS_PATH}/{}", path_segment(name));
+        let path = format!("{SESSIONS_PATH}/{}", name.segment());
         cluster.fetch(CliRequest::delete(path, &json!({}))).await?;
         return output::line(&format!("console session {name} ended"));
     }
@@ -106,7 +108,7 @@ fn revocation_spec(target: &RevokeTarget) -> CliResult<RevocationSpec> {
     if let Some(path) = &target.certificate {
         spec.serial = Some(certificate_serial(&read_text(path)?, path)?);
     } else if let Some(serial) = &target.serial {
-        spec.serial = Some(normalize_serial(serial));
+        spec.serial = Some(serial.clone());
     } else if let Some(path) = &target.token_file {
         spec.token = Some(token_id(read_text(path)?.trim())?);
     } else if let Some(agent) = &target.agent {
@@ -121,6 +123,22 @@ fn revocation_spec(target: &RevokeTarget) -> CliResult<RevocationSpec> {
         spec.user.clone_from(&target.user);
     }
     Ok(spec)
+}
+
+/// Refuses other letters, because dropping them would name another certificate.
+fn parse_serial(text: &str) -> Result<String, &'static str> {
+    let digits = text
+        .trim()
+        .trim_start_matches("serial=")
+        .trim_start_matches("0x");
+    let is_hex = digits
+        .chars()
+        .all(|c| c.is_ascii_hexdigit() || !c.is_alphanumeric());
+    let serial = normalize_serial(digits);
+    match is_hex && !serial.is_empty() {
+        true => Ok(serial),
+        false => Err("expected a hexadecimal serial number, such as 3F2A1B"),
+    }
 }
 
 fn read_text(path: &Path) -> CliResult<String> {
@@ -188,6 +206,13 @@ mod tests {
         assert_eq!(token_id(&format!("h.{claims}.s")).unwrap(), "j-1");
         for odd in ["", "a.b.c", "abcdef.0123456789abcdef", "h.e30.s"] {
             assert!(token_id(odd).is_err(), "{odd}");
+        }
+    }
+
+    #[test]
+    fn serial_is_taken_as_openssl_prints_it() {
+        for text in ["serial=0A1B", "0a:1b", "0xa1b"] {
+            assert_eq!(parse_serial(text).unwrap(), "a1b");
         }
     }
 

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::ClaimTransfer;
 use crate::cluster::{CliRequest, decode};
 use crate::exit::CliResult;
+use crate::name::TargetName;
 use crate::wait::WaitTimeout;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -25,9 +26,10 @@ const ABSENT_IMAGE: &str = "stoa.invalid/claim-import:none";
 pub(super) struct ClaimPlacementFlags {
     /// The agent for the claim's volume [default: the scheduler's choice]
     #[arg(long, value_name = "NAME")]
-    pub(super) agent: Option<String>,
+    pub(super) agent: Option<TargetName>,
     /// Let a Pending claim get an agent with this taint; may be repeated
-    #[arg(long, value_name = "KEY")]
+    // An empty key would tolerate every taint.
+    #[arg(long, value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     tolerate: Vec<String>,
     /// How long a Pending claim may wait for an agent; 0 means no limit
     #[arg(long, default_value = "30s", value_name = "DURATION")]
@@ -131,7 +133,7 @@ fn manifest(
             "runtimeClassName": image.is_none().then_some("process"),
             "restartPolicy": "Never", "activeDeadlineSeconds": 10,
             "automountServiceAccountToken": false, "terminationGracePeriodSeconds": 1,
-            "nodeSelector": flags.agent.as_ref().map(|agent| json!({"kubernetes.io/hostname": agent})),
+            "nodeSelector": flags.agent.as_deref().map(|agent| json!({"kubernetes.io/hostname": agent})),
             "tolerations": tolerations.collect::<Vec<_>>(),
             "volumes": [{"name": "claim", "persistentVolumeClaim": {"claimName": claim.name_any()}}],
             "containers": [{
