@@ -13,6 +13,14 @@ mod template;
 
 pub use template::JsonPathTemplate;
 
+/// An index or a slice reaches outside its list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("index {index} is out of bounds for a list of length {length}")]
+pub struct IndexOutOfBounds {
+    index: i64,
+    length: usize,
+}
+
 /// A parsed path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JsonPathExpr(Vec<JsonPathStep>);
@@ -127,6 +135,38 @@ impl JsonPathExpr {
             ControlFlow::Continue(())
         });
         all
+    }
+
+    /// Checks the indexes, as kubectl does before it prints a result.
+    ///
+    /// # Errors
+    /// Returns the first index that is outside an existing list.
+    pub fn check_bounds(&self, value: &Value) -> Result<(), IndexOutOfBounds> {
+        for (at, step) in self.0.iter().enumerate() {
+            let inputs = Self(self.0[..at].to_vec()).all(value);
+            for list in inputs.into_iter().filter_map(Value::as_array) {
+                if let Some(index) = step.index_outside(list) {
+                    let length = list.len();
+                    return Err(IndexOutOfBounds { index, length });
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl JsonPathStep {
+    fn index_outside(&self, list: &[Value]) -> Option<i64> {
+        let reaches = |n: i64, end| resolve_index(n, list).is_none_or(|index| index >= end);
+        match self {
+            Self::Index(n) => reaches(*n, list.len()).then_some(*n),
+            Self::Slice(from, to, _) => {
+                let mut bounds = from.iter().chain(to).copied();
+                bounds.find(|n| reaches(*n, list.len() + 1))
+            }
+            Self::Union(steps) => steps.iter().find_map(|step| step.index_outside(list)),
+            Self::Field(_) | Self::Quoted(..) | Self::All | Self::Descend | Self::Filter(_) => None,
+        }
     }
 }
 

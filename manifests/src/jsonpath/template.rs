@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::{JsonPathExpr, find_top_level, unquote, unquoted_text};
+use super::{IndexOutOfBounds, JsonPathExpr, find_top_level, unquote, unquoted_text};
 
 /// A parsed template.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +64,26 @@ impl JsonPathTemplate {
         render(&self.0, value, &mut out);
         out
     }
+
+    /// Checks the indexes of all paths.
+    ///
+    /// # Errors
+    /// Returns the first index that is outside an existing list.
+    pub fn check_bounds(&self, value: &Value) -> Result<(), IndexOutOfBounds> {
+        check_bounds(&self.0, value)
+    }
+}
+
+fn check_bounds(parts: &[JsonPathTemplatePart], value: &Value) -> Result<(), IndexOutOfBounds> {
+    parts.iter().try_for_each(|part| match part {
+        JsonPathTemplatePart::Text(_) => Ok(()),
+        JsonPathTemplatePart::Path(path) => path.check_bounds(value),
+        JsonPathTemplatePart::Range(path, repeated) => {
+            path.check_bounds(value)?;
+            let mut matches = path.all(value).into_iter();
+            matches.try_for_each(|value| check_bounds(repeated, value))
+        }
+    })
 }
 
 /// Closes a range: `parts` becomes the preceding parts followed by the range.

@@ -146,3 +146,19 @@ fn invalid_paths_are_rejected() {
         assert!(JsonPathTemplate::parse(template).is_err(), "{template}");
     }
 }
+
+#[test]
+fn only_an_index_outside_an_existing_list_is_an_error() {
+    let value = serde_json::json!({"none": [], "two": [{"a": [1]}, {"a": []}]});
+    for (text, is_valid) in [
+        ("{.none[*].a}{.missing[0]}{.two[-2]}{.two[0:2]}", true),
+        ("{.none[0].a}", false),
+        ("{.two[-3]}", false),
+        ("{.two[0:3]}", false),
+        ("{.two[0,2]}", false),
+        ("{range .two[*]}{.a[0]}{end}", false),
+    ] {
+        let template = JsonPathTemplate::parse(text).unwrap();
+        assert_eq!(template.check_bounds(&value).is_ok(), is_valid, "{text}");
+    }
+}
