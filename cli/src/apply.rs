@@ -22,10 +22,12 @@ use serde_json::Value;
 use crate::cluster::ClusterConnection;
 use crate::effect::{self, WriteMode};
 use crate::exit::{CliError, CliResult};
-use crate::header::{ObjectHeader, ObjectIdentity};
+use crate::header::{ObjectIdentity, clear_resource_version};
 use crate::kinds::{DiscoveredKind, Kinds};
+use crate::name::TargetName;
 use crate::output;
 use crate::source::{FieldValidationArg, ManifestObject};
+use crate::target::TargetObject;
 
 pub(crate) use single::MERGE_PATCH;
 
@@ -57,8 +59,6 @@ pub(crate) struct Options {
     pub(crate) quiet: bool,
     /// How the server handles unknown fields.
     pub(crate) validation: FieldValidationArg,
-    /// The namespace was given on the command line, so objects in other namespaces are rejected.
-    pub(crate) namespace_is_fixed: bool,
 }
 
 impl Options {
@@ -108,6 +108,8 @@ pub(crate) struct Applied {
     pub(crate) action: ApplyAction,
     /// The object as now stored.
     pub(crate) object: Value,
+    /// Where its manifest is.
+    pub(crate) location: String,
     /// The effect on running tasks, if any.
     pub(crate) effect: Option<String>,
 }
@@ -126,6 +128,7 @@ impl Applied {
         Self {
             kind: prepared.kind.clone(),
             action,
+            location: prepared.location.clone(),
             effect: before
                 .and_then(|before| effect::describe(&prepared.kind.kind, before, &object, mode)),
             object,
@@ -147,6 +150,15 @@ impl Applied {
         format!("{}/{}", self.kind.label(), self.name())
     }
 
+    /// Returns a reference to the object.
+    pub(crate) fn target(&self) -> CliResult<TargetObject> {
+        Ok(TargetObject {
+            kind: self.kind.clone(),
+            namespace: self.namespace().to_owned(),
+            name: TargetName::new(self.name())?,
+        })
+    }
+
     /// `metadata.name`.
     pub(crate) fn name(&self) -> &str {
         ObjectIdentity::of(&self.object).name
@@ -165,7 +177,7 @@ impl Applied {
 struct PreparedObject {
     kind: DiscoveredKind,
     namespace: String,
-    name: String,
+    name: TargetName,
     object: Value,
     location: String,
 }
@@ -181,6 +193,9 @@ impl PreparedObject {
         let mut object = live.cloned().unwrap_or_default();
         let kind = &self.kind;
         three_way::apply(&kind.api_version(), &kind.kind, &mut object, &self.object);
+        if live.is_none() {
+            clear_resource_version(&mut object);
+        }
         object
     }
 }
@@ -199,7 +214,7 @@ pub(crate) async fn apply_all(
     if options.atomic {
         let ready = stages.into_iter().flatten();
         let ready: Vec<_> = ready
-            .map(|given| prepare(&kinds, cluster, given, options))
+            .map(|given| prepare(&kinds, cluster, given))
             .collect::<CliResult<_>>()?;
         let applied = atomic::apply(cluster, &ready, options).await?;
         options.warn(&atomic::webhook_warnings(&applied));
@@ -238,7 +253,7 @@ pub(crate) async fn apply_all(
         }
         for batch in stage.chunks(BATCH_MAX) {
             let ready = batch.iter().cloned();
-            let ready = ready.map(|given| prepare(&kinds, cluster, given, options));
+            let ready = ready.map(|given| prepare(&kinds, cluster, given));
             for result in ordered::apply(cluster, ready.collect(), options).await {
                 match result {
                     Ok(one) => {
@@ -292,47 +307,21 @@ fn prepare(
     kinds: &Kinds,
     cluster: &ClusterConnection,
     given: ManifestObject,
-    options: Options,
 ) -> CliResult<PreparedObject> {
+    let TargetObject {
+        kind,
+        namespace,
+        name,
+    } = TargetObject::from_manifest(cluster, kinds, &given)?;
     let ManifestObject {
         mut object,
         location,
     } = given;
-    let Some(kind) = kinds.for_object(&object) else {
-        let ObjectHeader {
-            api_version, kind, ..
-        } = ObjectHeader::of(&object);
-        return Err(CliError::new(format!(
-            "{location}: the server does not recognize kind {kind:?} in {api_version:?}"
-        ))
-        .hint(
-            "check apiVersion and kind against `stoa api-resources`, or apply its \
-                 CustomResourceDefinition first; with --atomic, that takes a separate command",
-        ));
-    };
-    let name = ObjectIdentity::of(&object).name.to_owned();
-    if name.is_empty() {
-        return Err(
-            CliError::new(format!("{location}: metadata.name is missing"))
-                .hint("apply needs a name; `stoa create` accepts metadata.generateName"),
-        );
-    }
-    let mut namespace = String::new();
     if kind.namespaced {
-        namespace = ObjectIdentity::of(&object)
-            .namespace
-            .unwrap_or(&cluster.namespace)
-            .to_owned();
-        if options.namespace_is_fixed && namespace != cluster.namespace {
-            return Err(CliError::new(format!(
-                "{location}: metadata.namespace is {namespace:?}, but --namespace is {:?}",
-                cluster.namespace
-            )));
-        }
         object["metadata"]["namespace"] = Value::String(namespace.clone());
     }
     Ok(PreparedObject {
-        kind: kind.clone(),
+        kind,
         namespace,
         name,
         object,

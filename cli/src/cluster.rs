@@ -25,8 +25,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 pub(crate) use why::url::{path_segment, with_query};
 
-use crate::ambient;
 use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::{ambient, output};
 
 /// Accept header for a server-side table, falling back to plain JSON.
 pub(crate) const ACCEPT_TABLE: &str =
@@ -47,6 +47,8 @@ pub(crate) struct ClusterConnection {
     client: DebugKubeClient,
     /// The namespace for namespaced objects that specify none.
     pub(crate) namespace: String,
+    /// `--namespace` was given, so a manifest may not name another.
+    pub(crate) namespace_is_fixed: bool,
     /// The kubeconfig's default namespace, used without `--namespace`.
     pub(crate) default_namespace: String,
     /// The server that is tried first.
@@ -187,6 +189,7 @@ impl ClusterConnection {
             client: DebugKubeClient(client),
             default_namespace: namespace.clone(),
             namespace,
+            namespace_is_fixed: false,
             server,
             servers,
             origin,
@@ -241,6 +244,13 @@ impl ClusterConnection {
             .await
             .map(|response| response.value)
             .map_err(|e| self.to_cli_error(e))
+    }
+
+    /// Like [`Self::fetch`], and prints the server's warnings.
+    pub(crate) async fn write(&self, request: CliRequest) -> CliResult<Value> {
+        let response = self.send(request).await.map_err(|e| self.to_cli_error(e))?;
+        output::warn(&response.warnings);
+        Ok(response.value)
     }
 
     /// Returns the object at `path`, or `None` if it does not exist.

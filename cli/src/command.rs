@@ -28,6 +28,8 @@ pub(crate) mod console;
 
 pub(crate) mod logs;
 
+mod task_paths;
+
 mod task_stream;
 
 mod pod_choice;

@@ -17,6 +17,7 @@ use crate::cluster::ClusterConnection;
 use crate::exit::{CliError, CliResult};
 use crate::kubeconfig::{self, KubeconfigSource, LoadedKubeconfig};
 use crate::local_dirs;
+use crate::name::TargetName;
 
 /// Connect timeout for the servers that a kubeconfig lists besides its own. Behind a load balancer,
 /// a firewall may drop the packets to all of them.
@@ -77,6 +78,19 @@ impl ConnectionFlags {
         }
     }
 
+    /// Like [`Self::cluster`], but takes an empty `--namespace` for the default one, as kubectl does.
+    /// For a write, that would be a guess.
+    pub(crate) async fn cluster_for_reading(&self) -> CliResult<ClusterConnection> {
+        let mut flags = self.clone();
+        flags.namespace.take_if(|name| name.is_empty());
+        flags.cluster().await
+    }
+
+    /// Whether a flag selects the cluster.
+    pub(crate) const fn names_cluster(&self) -> bool {
+        self.kubeconfig.is_some() || self.context.is_some() || !self.servers.is_empty()
+    }
+
     /// Reads the kubeconfig and builds a client. Nothing is sent yet.
     pub(crate) async fn cluster(&self) -> CliResult<ClusterConnection> {
         let LoadedKubeconfig {
@@ -106,6 +120,10 @@ impl ConnectionFlags {
         config.proxy_url = None;
         let default_namespace = config.default_namespace.clone();
         if let Some(namespace) = &self.namespace {
+            TargetName::new(namespace).map_err(|e| {
+                e.at("--namespace")
+                    .hint("use a name, or leave out the flag")
+            })?;
             config.default_namespace.clone_from(namespace);
         }
         if self.acting.is_some() {
@@ -124,6 +142,7 @@ impl ConnectionFlags {
         });
         let mut cluster = ClusterConnection::new(endpoints.collect(), origin)?;
         cluster.default_namespace = default_namespace;
+        cluster.namespace_is_fixed = self.namespace.is_some();
         if let Some(timeout) = self.request_timeout.filter(|it| it.ms() > 0) {
             cluster.set_request_timeout(timeout.as_duration());
         }

@@ -42,6 +42,11 @@ fn parse() -> CliResult<Cli> {
         command = help::with_groups(command);
     }
     let matches = match_words(&mut command, &mut words)?;
+    // kubectl refuses a `run` without a name.
+    let run = matches.subcommand_matches("run");
+    if run.is_none_or(|run| run.contains_id("name")) {
+        kubectl::warn_of_difference(words.get(1..).unwrap_or_default());
+    }
     match config::args_with_config(&command, &words, &matches)? {
         None => Cli::from_arg_matches(&matches).map_err(|e| CliError::usage(e.to_string())),
         Some(words) => Ok(Cli::parse_from(words)),

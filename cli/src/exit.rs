@@ -84,6 +84,12 @@ impl CliError {
         self
     }
 
+    /// Puts the place of the error, such as a document of a file, before the message.
+    pub(crate) fn at(mut self, location: &str) -> Self {
+        self.message = format!("{location}: {}", self.message);
+        self
+    }
+
     /// Returns the exit code.
     pub(crate) const fn code(&self) -> CliExitCode {
         self.code
@@ -132,6 +138,28 @@ impl From<std::io::Error> for CliError {
             quiet,
             ..Self::new("I/O error").with_cause(error)
         }
+    }
+}
+
+/// The exit code of a command that goes on after an error.
+#[derive(Debug, Default)]
+pub(crate) struct PartialFailure(Option<CliExitCode>);
+
+impl PartialFailure {
+    /// Returns the value, or prints the error and remembers its code.
+    pub(crate) fn check<T>(&mut self, result: CliResult<T>) -> Option<T> {
+        if let Err(error) = &result {
+            error.report();
+            // A script may tolerate a missing object or a timeout. Neither must hide a worse error.
+            let codes = self.0.into_iter().chain([error.code]);
+            self.0 = codes.min_by_key(|code| *code as u8);
+        }
+        result.ok()
+    }
+
+    /// Fails without a further message if there was an error.
+    pub(crate) fn result(&self) -> CliResult {
+        self.0.map_or(Ok(()), |code| Err(CliError::silent(code)))
     }
 }
 

@@ -86,6 +86,13 @@ pub(crate) fn object_meta(object: &Value) -> ObjectMeta {
     codec::from_value(&object["metadata"]).unwrap_or_default()
 }
 
+/// Prepares a saved object for its creation, which the server refuses if it has a version.
+pub(crate) fn clear_resource_version(object: &mut Value) {
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+        metadata.remove("resourceVersion");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

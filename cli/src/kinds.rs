@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::cluster::{CliRequest, ClusterConnection, path_segment};
 use crate::exit::{CliError, CliResult};
 use crate::header::ObjectHeader;
+use crate::name::TargetName;
 
 const ACCEPT_AGGREGATED: &str =
     "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
@@ -68,9 +69,9 @@ impl DiscoveredKind {
     }
 
     /// Returns the path of one object.
-    pub(crate) fn object_path(&self, namespace: &str, name: &str) -> String {
+    pub(crate) fn object_path(&self, namespace: &str, name: &TargetName) -> String {
         let collection = self.collection_path(Some(namespace));
-        format!("{collection}/{}", path_segment(name))
+        format!("{collection}/{}", name.segment())
     }
 
     /// Returns the `task.stoa.dev` in `task.stoa.dev/x`.
@@ -242,7 +243,8 @@ mod tests {
     #[test]
     fn paths_follow_scope_and_group() {
         let kinds = Kinds::built_in();
-        let path = |word: &str| kinds.resolve(word).unwrap().object_path("n", "x");
+        let name = "x".parse().unwrap();
+        let path = |word: &str| kinds.resolve(word).unwrap().object_path("n", &name);
         assert_eq!(path("task"), "/apis/stoa.dev/v1/namespaces/n/tasks/x");
         assert_eq!(path("agent"), "/apis/stoa.dev/v1/agents/x");
         assert_eq!(path("configmap"), "/api/v1/namespaces/n/configmaps/x");
@@ -253,7 +255,7 @@ mod tests {
     fn a_name_cannot_address_another_object() {
         let kinds = Kinds::built_in();
         let kind = kinds.resolve("configmap").unwrap();
-        let path = kind.object_path("n/../m", "system:big?x#y %41");
+        let path = kind.object_path("n/../m", &"system:big?x#y %41".parse().unwrap());
         assert_eq!(
             path,
             "/api/v1/namespaces/n%2F..%2Fm/configmaps/system:big%3Fx%23y%20%2541"

@@ -1,4 +1,6 @@
-//! Builds the kubectl command for a command line that only kubectl understands.
+//! Handles the command lines that only kubectl understands, or that it understands differently.
+
+mod differences;
 
 mod missing;
 
@@ -8,6 +10,7 @@ use clap::error::{ContextKind, ErrorKind};
 
 use crate::connect::ConnectionFlags;
 use crate::exit::CliError;
+use crate::output;
 use crate::quote::quoted;
 
 /// The formats of `-o` that only kubectl has, or has in more commands, or in full.
@@ -33,10 +36,7 @@ const SECRET_FLAGS: &str =
 /// Returns the error for a command line that clap rejected, if kubectl has what `stoa` lacks. `words`
 /// does not include the program.
 pub(crate) fn usage_error(error: &clap::Error, words: &[OsString]) -> Option<CliError> {
-    let flags = words.iter().take_while(|word| *word != "--");
-    let flags: Vec<_> = flags
-        .map(|word| word.to_str().unwrap_or_default())
-        .collect();
+    let flags = own_words(words);
     let command = command_name(&flags)?;
     let lacks = missing::of_command(command)?;
     let context = |kind| Some(error.get(kind)?.to_string());
@@ -63,6 +63,17 @@ pub(crate) fn usage_error(error: &clap::Error, words: &[OsString]) -> Option<Cli
         return None;
     };
     Some(CliError::usage(problem).hint(hint(words, &flags)))
+}
+
+/// Warns if kubectl gives a valid command line another meaning. `words` does not include the program.
+pub(crate) fn warn_of_difference(words: &[OsString]) {
+    output::warn(differences::difference(&own_words(words)).as_slice());
+}
+
+/// Returns the words before `--`.
+fn own_words(words: &[OsString]) -> Vec<&str> {
+    let own = words.iter().take_while(|word| *word != "--");
+    own.map(|word| word.to_str().unwrap_or_default()).collect()
 }
 
 /// Returns the first word that is neither a flag nor the value of one.

@@ -41,6 +41,10 @@ mod heap;
 
 mod quote;
 
+mod name;
+
+mod prompt;
+
 mod header;
 
 mod kubeconfig;
@@ -56,6 +60,8 @@ mod resume;
 mod kinds;
 
 mod target;
+
+mod selection;
 
 mod wait;
 

@@ -28,16 +28,20 @@ pub(crate) enum LogStreamError {
 }
 
 /// Prints a log to its end. If the connection drops, requests it again from the next server and
-/// skips the bytes already printed. `path` must therefore return the same bytes every time.
-pub(crate) async fn copy_log(
+/// skips the bytes already printed. `open` must therefore return the same bytes every time.
+pub(crate) async fn copy_log<F, S>(
     cluster: &ClusterConnection,
-    path: &str,
+    open: impl Fn() -> F,
     write: impl Fn(&[u8]) -> CliResult,
-) -> CliResult<Option<LogStreamError>> {
+) -> CliResult<Option<LogStreamError>>
+where
+    F: Future<Output = Result<S, ApiRequestError>>,
+    S: Stream<Item = io::Result<Bytes>> + Unpin,
+{
     let (mut printed, mut retries) = (0, 0);
     loop {
         let before = printed;
-        let reason = match cluster.stream(path).await {
+        let reason = match open().await {
             Ok(bytes) => match print_remaining(bytes, &mut printed, &write).await? {
                 Some(error) => error.to_string(),
                 None => return Ok(None),

@@ -16,6 +16,7 @@ use serde_json::Value;
 
 use crate::exit::{CliError, CliResult};
 use crate::header::{ObjectHeader, ObjectIdentity};
+use crate::output;
 
 /// Flags that select manifests.
 #[derive(Args, Clone, Debug, Default)]
@@ -89,6 +90,21 @@ impl ManifestFlags {
         }
         loaded.reject_duplicates();
         Ok(loaded)
+    }
+
+    /// Loads all manifests, and fails if one is invalid.
+    pub(crate) fn load_valid(
+        &self,
+        validation: FieldValidationArg,
+    ) -> CliResult<Vec<ManifestObject>> {
+        let loaded = self.load(validation)?;
+        match loaded.report_problems() {
+            None => Ok(loaded.objects),
+            Some(count) => Err(CliError::new(format!(
+                "{count} in the manifests; nothing was applied"
+            ))
+            .hint("fix them, or use kubectl, which goes on with the valid documents")),
+        }
     }
 
     fn read_sources(&self) -> CliResult<Vec<(String, Vec<u8>)>> {
@@ -167,7 +183,24 @@ fn unreadable(path: &Path) -> CliError {
     CliError::new(format!("{} cannot be read", path.display()))
 }
 
+/// Fails if there is nothing to write.
+pub(crate) fn require_objects(objects: &[ManifestObject]) -> CliResult {
+    match objects {
+        [] => Err(CliError::new("the manifests contain no objects")),
+        [_, ..] => Ok(()),
+    }
+}
+
 impl LoadedManifests {
+    /// Prints the warnings and errors. Returns the number of errors in words, if there are any.
+    pub(crate) fn report_problems(&self) -> Option<String> {
+        output::warn(&self.warnings);
+        for problem in &self.problems {
+            eprintln!("{problem}");
+        }
+        (!self.problems.is_empty()).then(|| why::explain::count(self.problems.len(), "problem"))
+    }
+
     fn add_source(&mut self, name: &str, text: &[u8], validation: FieldValidationArg) {
         let decoded = converted::decode(text, |problem| is_fatal(problem, validation));
         let mut problems = decoded.problems;

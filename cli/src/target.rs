@@ -1,88 +1,13 @@
-//! Resolves command-line arguments to objects: `KIND NAME...`, `KIND/NAME ...`, a whole kind, or
-//! manifests.
+//! References to single objects, from `KIND/NAME` or from a manifest.
 
 use serde_json::Value;
 
-use crate::cluster::{CliRequest, ClusterConnection, with_query};
+use crate::cluster::ClusterConnection;
 use crate::exit::{CliError, CliResult};
 use crate::header::{ObjectHeader, ObjectIdentity};
 use crate::kinds::{DiscoveredKind, Kinds};
-
-/// A kind and an optional name from the command line.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ResourceArg {
-    /// The kind.
-    pub(crate) kind: DiscoveredKind,
-    /// The name, or `None` for all objects that match the selector.
-    pub(crate) name: Option<String>,
-}
-
-/// Parses `KIND[,KIND...] [NAME...]` or `KIND/NAME...`.
-pub(crate) fn parse(kinds: &Kinds, words: &[String]) -> CliResult<Vec<ResourceArg>> {
-    let Some(first) = words.first() else {
-        return Err(
-            CliError::usage("no kind specified").hint("e.g. `tasks`, `task NAME` or `task/NAME`")
-        );
-    };
-    if first.contains('/') {
-        return words
-            .iter()
-            .map(|word| parse_kind_slash_name(kinds, word))
-            .collect();
-    }
-    let found = kinds.resolve_all(first)?;
-    let names = &words[1..];
-    if let Some(word) = names.iter().find(|name| name.contains('/')) {
-        return Err(CliError::usage(format!(
-            "cannot mix the forms KIND NAME ({first}) and KIND/NAME ({word})"
-        ))
-        .hint("use KIND NAME NAME..., or KIND/NAME KIND/NAME..."));
-    }
-    if names.is_empty() {
-        return Ok(found
-            .into_iter()
-            .map(|kind| ResourceArg {
-                kind: kind.clone(),
-                name: None,
-            })
-            .collect());
-    }
-    let all = found.into_iter().flat_map(|kind| {
-        names.iter().map(|name| ResourceArg {
-            kind: kind.clone(),
-            name: Some(name.clone()),
-        })
-    });
-    Ok(all.collect())
-}
-
-/// Parses one `KIND/NAME`.
-pub(crate) fn parse_kind_slash_name(kinds: &Kinds, word: &str) -> CliResult<ResourceArg> {
-    match word.split_once('/') {
-        Some((kind, name)) if !name.is_empty() && !name.contains('/') => Ok(ResourceArg {
-            kind: kinds.resolve(kind)?.clone(),
-            name: Some(name.to_owned()),
-        }),
-        Some(_) | None => Err(CliError::usage(format!("{word:?} does not name an object"))
-            .hint("use KIND/NAME, e.g. task/count-words")),
-    }
-}
-
-/// Like [`parse`], but requires a name for every target.
-pub(crate) fn parse_named(
-    kinds: &Kinds,
-    words: &[String],
-) -> CliResult<Vec<(DiscoveredKind, String)>> {
-    let targets = parse(kinds, words)?;
-    let named = targets.into_iter().map(|target| match target.name {
-        Some(name) => Ok((target.kind, name)),
-        None => Err(
-            CliError::usage(format!("no {} name specified", target.kind.singular))
-                .hint(format!("use {}/NAME", target.kind.singular)),
-        ),
-    });
-    named.collect()
-}
+use crate::name::TargetName;
+use crate::source::ManifestObject;
 
 /// A reference to one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,31 +17,37 @@ pub(crate) struct TargetObject {
     /// Its namespace. Ignored for cluster-scoped kinds.
     pub(crate) namespace: String,
     /// Its name.
-    pub(crate) name: String,
+    pub(crate) name: TargetName,
 }
 
 impl TargetObject {
+    /// Returns a reference to `KIND/NAME` in the command's namespace.
+    pub(crate) async fn from_word(cluster: &ClusterConnection, word: &str) -> CliResult<Self> {
+        let (kind, name) = split_kind_and_name(word)?;
+        Ok(Self {
+            kind: Kinds::discover(cluster).await?.resolve(kind)?.clone(),
+            namespace: cluster.namespace.clone(),
+            name,
+        })
+    }
+
     /// Returns a reference to the object that a manifest defines.
     pub(crate) fn from_manifest(
         cluster: &ClusterConnection,
         kinds: &Kinds,
-        object: &Value,
+        given: &ManifestObject,
     ) -> CliResult<Self> {
-        let header = ObjectHeader::of(object);
-        let kind = kinds.for_object(object).cloned().ok_or_else(|| {
-            CliError::new(format!(
-                "the server does not recognize kind {:?} in {:?}",
-                header.kind, header.api_version
-            ))
-        })?;
+        let locate = |error: CliError| error.at(&given.location);
+        let (kind, namespace) = collection_of(cluster, kinds, &given.object).map_err(locate)?;
+        let name = match ObjectIdentity::of(&given.object).name {
+            "" => Err(CliError::new("metadata.name is missing")
+                .hint("only `stoa create` accepts metadata.generateName")),
+            name => name.parse().map_err(CliError::new),
+        };
         Ok(Self {
-            kind,
-            namespace: header
-                .metadata
-                .namespace
-                .unwrap_or(&cluster.namespace)
-                .to_owned(),
-            name: header.metadata.name.to_owned(),
+            kind: kind.clone(),
+            namespace,
+            name: name.map_err(locate)?,
         })
     }
 
@@ -125,79 +56,59 @@ impl TargetObject {
         self.kind.object_path(&self.namespace, &self.name)
     }
 
+    /// Returns the path of a subresource, or without one that of the object.
+    pub(crate) fn subresource_path(&self, subresource: Option<&TargetName>) -> String {
+        match subresource {
+            Some(name) => format!("{}/{}", self.path(), name.segment()),
+            None => self.path(),
+        }
+    }
+
     /// Returns a label such as `task.stoa.dev/x`.
     pub(crate) fn label(&self) -> String {
         format!("{}/{}", self.kind.label(), self.name)
     }
 }
 
-/// Returns the named objects in the command's namespace.
-pub(crate) fn by_name(
+/// Splits `KIND/NAME`.
+pub(crate) fn split_kind_and_name(word: &str) -> CliResult<(&str, TargetName)> {
+    let pair = word.split_once('/').filter(|(kind, _)| !kind.is_empty());
+    let pair = pair.and_then(|(kind, name)| Some((kind, name.parse().ok()?)));
+    pair.ok_or_else(|| {
+        CliError::usage(format!("{word:?} does not name an object"))
+            .hint("use KIND/NAME, e.g. task/count-words")
+    })
+}
+
+/// Returns the kind of a manifest and its namespace, which is empty for a cluster-scoped kind.
+pub(crate) fn collection_of<'a>(
     cluster: &ClusterConnection,
-    kinds: &Kinds,
-    words: &[String],
-) -> CliResult<Vec<TargetObject>> {
-    let named = parse_named(kinds, words)?.into_iter();
-    let named = named.map(|(kind, name)| TargetObject {
+    kinds: &'a Kinds,
+    object: &Value,
+) -> CliResult<(&'a DiscoveredKind, String)> {
+    let ObjectHeader {
+        api_version,
         kind,
-        namespace: cluster.namespace.clone(),
-        name,
-    });
-    Ok(named.collect())
-}
-
-/// Lists all objects of the named kinds, optionally filtered by a label selector.
-pub(crate) async fn by_selector(
-    cluster: &ClusterConnection,
-    kinds: &Kinds,
-    words: &[String],
-    selector: Option<&str>,
-) -> CliResult<Vec<TargetObject>> {
-    let mut found = Vec::new();
-    for target in parse(kinds, words)? {
-        let mut path = target.kind.collection_path(Some(&cluster.namespace));
-        if let Some(selector) = selector {
-            path = with_query(&path, &[("labelSelector", selector)]);
+        metadata,
+    } = ObjectHeader::of(object);
+    let kind = kinds.for_object(object).ok_or_else(|| {
+        CliError::new(format!(
+            "the server does not recognize kind {kind:?} in {api_version:?}"
+        ))
+        .hint(
+            "check apiVersion and kind against `stoa api-resources`, or apply its \
+             CustomResourceDefinition first, in a separate command",
+        )
+    })?;
+    let namespace = match metadata.namespace {
+        _ if !kind.namespaced => "",
+        None | Some("") => &cluster.namespace,
+        Some(own) if cluster.namespace_is_fixed && own != cluster.namespace => {
+            let given = &cluster.namespace;
+            let text = format!("metadata.namespace is {own:?}, but --namespace is {given:?}");
+            return Err(CliError::new(text));
         }
-        let list = cluster.fetch(CliRequest::get(path)).await?;
-        let items = list["items"].as_array().into_iter().flatten();
-        let names = items.map(|item| ObjectIdentity::of(item).name);
-        found.extend(names.map(|name| TargetObject {
-            kind: target.kind.clone(),
-            namespace: cluster.namespace.clone(),
-            name: name.to_owned(),
-        }));
-    }
-    Ok(found)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn kubectl_style_targets_are_parsed() {
-        let kinds = Kinds::built_in();
-        let table = [
-            ("tasks", "task:-"),
-            ("tk a b", "task:a task:b"),
-            ("task/a agent/b", "task:a agent:b"),
-            ("tk,ag x", "task:x agent:x"),
-            ("task/a b", "error"),
-            ("task a/b", "error"),
-            ("task/", "error"),
-            ("nonsense", "error"),
-            ("", "error"),
-        ];
-        for (line, expected) in table {
-            let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-            let got = parse(&kinds, &words).map_or("error".to_owned(), |targets| {
-                let each = targets
-                    .iter()
-                    .map(|t| format!("{}:{}", t.kind.singular, t.name.as_deref().unwrap_or("-")));
-                each.collect::<Vec<_>>().join(" ")
-            });
-            assert_eq!(got, expected, "{line}");
-        }
-    }
+        Some(own) => &own.parse::<TargetName>().map_err(CliError::new)?,
+    };
+    Ok((kind, namespace.to_owned()))
 }

@@ -98,7 +98,7 @@ impl ObjectWait<'_> {
             } else {
                 missing(format!(
                     "{} {:?} does not exist",
-                    target.kind.plural, target.name
+                    target.kind.plural, &*target.name
                 ))
             };
         };
@@ -216,7 +216,7 @@ mod tests {
         let one = TargetObject {
             kind: Kinds::built_in().resolve("task").unwrap().clone(),
             namespace: "default".to_owned(),
-            name: "t".to_owned(),
+            name: "t".parse().unwrap(),
         };
         for line in CASES.lines().filter(|line| !line.trim().is_empty()) {
             let words: Vec<_> = line.split_whitespace().collect();

@@ -1,5 +1,6 @@
 """Compares the results of a line. Each difference that docs/reference/kubectl.md lists has one predicate here."""
 import re
+from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -74,7 +75,10 @@ class Comparison:
         return is_invalid and self.is_refused("(?i)name|empty")
 
     def empty_value(self) -> bool:
-        return self.line.verb not in READ_VERBS and any(self.is_refused_for(flag) for flag, value in self.line.flags if value == "")
+        flags = [flag for flag, value in self.line.flags if value == ""]
+        if self.line.verb in READ_VERBS:
+            flags = [flag for flag in flags if flag not in ("-l", "-n", "--field-selector")]
+        return any(self.is_refused_for(flag) for flag in flags)
 
     def contradiction(self) -> bool:
         line = self.line
@@ -82,23 +86,24 @@ class Comparison:
         conflicts = {
             "--all": has_names or line.has("-l", "--field-selector", "-f"),
             "-A": line.has("-n", "-f"),
-            "-l": has_names,
+            "-l": has_names or (line.has("-f") and line.verb != "delete"),
             "--field-selector": has_names or line.has("-f"),
         }
-        conflicts |= {flag: True for flag, value in line.flags if value != line.value(flag) and flag not in REPEATABLE_FLAGS}
+        counts = Counter(flag for flag, _ in line.flags)
+        conflicts |= {flag: True for flag, count in counts.items() if count > 1 and flag not in REPEATABLE_FLAGS}
         return any(self.is_refused_for(flag) for flag, _ in line.flags if conflicts.get(flag))
 
     def kubectl_only(self) -> bool:
         flags = KUBECTL_ONLY.get(self.line.verb, []) + [flag for flag, value in self.line.flags if (flag, value) in KUBECTL_ONLY_VALUES]
         return any(self.line.has(flag) and self.is_refused(f"kubectl .*{self.line.verb} .*{flag}") for flag in flags)
 
-    def apply_invalid(self) -> bool:
+    def invalid_file(self) -> bool:
         return (
-            self.line.verb == "apply"
-            and (self.kubectl.code != 0 or "twice" in self.stoa.stderr)
+            self.line.has("-f")
+            and (self.kubectl.code != 0 or re.search("twice|already defined", self.stoa.stderr) is not None)
             and self.stoa.code != 0
             and not self.stoa.changes
-            and "--continue-on-error" in self.stoa.stderr
+            and ("--continue-on-error" if self.line.verb == "apply" else "use kubectl") in self.stoa.stderr
         )
 
     def is_untyped_patch_of(self, field: str) -> bool:
@@ -131,7 +136,7 @@ LISTED = {
     "empty-value": Comparison.empty_value,
     "contradiction": Comparison.contradiction,
     "kubectl-only": Comparison.kubectl_only,
-    "apply-invalid": Comparison.apply_invalid,
+    "invalid-file": Comparison.invalid_file,
     "patch-merge": Comparison.patch_merge,
     "patch-containers": Comparison.patch_containers,
     "drain-ownerless": Comparison.drain_ownerless,

@@ -257,7 +257,7 @@ fn target(ready: &PreparedObject) -> TransactionTarget {
         api_version: ready.kind.api_version(),
         resource: ready.kind.plural.clone(),
         namespace: ready.kind.namespaced.then(|| ready.namespace.clone()),
-        name: ready.name.clone(),
+        name: ready.name.to_string(),
     }
 }
 

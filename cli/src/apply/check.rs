@@ -59,7 +59,7 @@ pub(super) async fn failures(
                     continue;
                 }
             }
-            match prepare(kinds, cluster, given.clone(), options) {
+            match prepare(kinds, cluster, given.clone()) {
                 Ok(ready) => runs.push((ready, stage)),
                 Err(failure) => failures.push(failure),
             }
@@ -213,7 +213,7 @@ impl CheckedObject {
         match (status.code, &*rejected.kind.kind) {
             _ if is_definition => true,
             (404, "RoleBinding" | "ClusterRoleBinding") if group == RBAC_GROUP => true,
-            (404, _) => kind == "Namespace" && self.ready.name == rejected.namespace,
+            (404, _) => kind == "Namespace" && *self.ready.name == rejected.namespace,
             (403, _) | (422, "Service") if may_release => true,
             (403, _) => is_input,
             (422, _) if group == ADMISSION_GROUP => true,

@@ -13,7 +13,6 @@ use crate::cluster::ClusterConnection;
 use crate::exit::CliResult;
 use crate::header::ObjectIdentity;
 use crate::source::ManifestObject;
-use crate::target::TargetObject;
 use crate::wait::{self, WaitGoal};
 
 /// Timeout for the dependencies of one stage: a Deployment's default progress deadline.
@@ -65,16 +64,11 @@ pub(super) async fn wait_for(
     let deadline = Instant::now() + TIMEOUT;
     for one in applied {
         if needed.contains(one.name()) && is_workload(one.kind.id()) {
-            let target = TargetObject {
-                kind: one.kind.clone(),
-                namespace: one.namespace().to_owned(),
-                name: one.name().to_owned(),
-            };
             eprintln!(
                 "waiting for {}, on which other workloads depend",
                 one.label()
             );
-            wait::until(cluster, &target, &WaitGoal::RolledOut, deadline).await?;
+            wait::until(cluster, &one.target()?, &WaitGoal::RolledOut, deadline).await?;
         }
     }
     Ok(())

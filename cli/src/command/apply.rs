@@ -1,5 +1,6 @@
 //! `stoa apply`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -20,8 +21,9 @@ use crate::header::{ObjectHeader, ObjectIdentity};
 use crate::kinds::Kinds;
 use crate::output::{self, OutputFormat, format};
 use crate::progress::{ProgressDisplay, ProgressTarget, TrackedKey};
-use crate::source::{FieldValidationArg, LoadedManifests, ManifestFlags, ManifestObject};
-use crate::target::TargetObject;
+use crate::source::{
+    FieldValidationArg, LoadedManifests, ManifestFlags, ManifestObject, require_objects,
+};
 use crate::wait::{self, WaitTimeout};
 
 /// Timeout for the initial list of tasks, independent of `--timeout`.
@@ -102,9 +104,7 @@ impl DryRun {
             Self::Client => return Ok(()),
             Self::Server => with_query(&path, &[("dryRun", "All")]),
         };
-        let response = cluster.send(request(path)).await;
-        output::warn(&response.map_err(|e| cluster.to_cli_error(e))?.warnings);
-        Ok(())
+        cluster.write(request(path)).await.map(drop)
     }
 }
 
@@ -126,7 +126,6 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         continue_on_error: args.continue_on_error,
         quiet: false,
         validation: args.validate,
-        namespace_is_fixed: connect.namespace.is_some(),
     };
     let form = args.output.clone();
     let suffix = args.dry_run.suffix();
@@ -134,8 +133,12 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         None => output::line(&one.result_line(suffix)),
         Some(_) => Ok(()),
     };
-    let applied = apply::apply_all(&cluster, loaded.objects, options, &mut on_applied).await?;
+    let locations = loaded.objects.iter().map(|given| given.location.clone());
+    let positions: BTreeMap<_, usize> = locations.zip(0..).collect();
+    let mut applied = apply::apply_all(&cluster, loaded.objects, options, &mut on_applied).await?;
     if let Some(form) = &form {
+        // A script finds an object by its position in the file.
+        applied.sort_by_key(|one| positions.get(&one.location));
         print(&applied, form)?;
     }
     if let (Some(condition), DryRun::None) = (&args.wait, args.dry_run) {
@@ -150,19 +153,8 @@ pub(crate) fn check_manifests(
     loaded: &LoadedManifests,
     continue_on_error: bool,
 ) -> CliResult<Option<CliError>> {
-    output::warn(&loaded.warnings);
-    if loaded.problems.is_empty() {
-        if loaded.objects.is_empty() {
-            return Err(CliError::new("the manifests contain no objects"));
-        }
-        return Ok(None);
-    }
-    for problem in &loaded.problems {
-        eprintln!("{problem}");
-    }
-    let count = match loaded.problems.len() {
-        1 => "1 problem".to_owned(),
-        many => format!("{many} problems"),
+    let Some(count) = loaded.report_problems() else {
+        return require_objects(&loaded.objects).map(|()| None);
     };
     if continue_on_error {
         let good = loaded.objects.len();
@@ -210,12 +202,14 @@ fn server_warnings(given: &ManifestObject) -> Vec<String> {
 
 fn print(applied: &[Applied], form: &OutputFormat) -> CliResult {
     match (form, applied) {
-        (OutputFormat::Yaml(_) | OutputFormat::Json(_), [one]) => form.print(&one.object, ""),
-        (OutputFormat::Yaml(_) | OutputFormat::Json(_), _) => {
+        (OutputFormat::Yaml(_) | OutputFormat::Json(_) | OutputFormat::JsonPath(_), [one]) => {
+            form.print(&one.object, "")
+        }
+        (OutputFormat::Yaml(_) | OutputFormat::Json(_) | OutputFormat::JsonPath(_), _) => {
             let items: Vec<_> = applied.iter().map(|one| one.object.clone()).collect();
             form.print(&format::list(&items), "")
         }
-        (OutputFormat::Wide | OutputFormat::Name | OutputFormat::JsonPath(_), _) => applied
+        (OutputFormat::Wide | OutputFormat::Name, _) => applied
             .iter()
             .try_for_each(|one| form.print(&one.object, &one.kind.label())),
     }
@@ -240,12 +234,7 @@ async fn wait_for_applied(
         };
         if let Some(goal) = goal {
             let goal: wait::WaitGoal = goal.parse().map_err(CliError::usage)?;
-            let one = TargetObject {
-                kind: applied.kind.clone(),
-                namespace: applied.namespace().to_owned(),
-                name: applied.name().to_owned(),
-            };
-            wait::until(cluster, &one, &goal, deadline).await?;
+            wait::until(cluster, &applied.target()?, &goal, deadline).await?;
         }
     }
     if condition.is_empty() {

@@ -6,11 +6,24 @@ use serde_json::{Value, json};
 
 use crate::ambient::now;
 use crate::apply::MERGE_PATCH;
-use crate::cluster::{CliRequest, decode};
+use crate::cluster::{CliRequest, ClusterConnection, decode};
 use crate::connect::ConnectionFlags;
-use crate::exit::CliResult;
+use crate::exit::{CliError, CliResult};
 use crate::kinds::Kinds;
+use crate::name::TargetName;
 use crate::output;
+use crate::target::{TargetObject, split_kind_and_name};
+
+/// The spellings of Agent, and of Node, which is a view of it.
+const AGENT_KINDS: [&str; 7] = [
+    "agent",
+    "agents",
+    "ag",
+    "agent.stoa.dev",
+    "node",
+    "nodes",
+    "no",
+];
 
 /// Flags of `cordon` and `uncordon`.
 #[derive(Debug, clap::Args)]
@@ -25,30 +38,52 @@ pub(crate) struct Args {
 /// Runs `cordon` or `uncordon`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags, cordoned: bool) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
-    let kinds = Kinds::built_in();
-    let kind = kinds.resolve("agents.stoa.dev")?;
     let done = if cordoned { "cordoned" } else { "uncordoned" };
-    for agent in &args.agents {
-        let name = agent_name(agent);
-        let path = kind.object_path("", name);
-        let before = cluster.fetch(CliRequest::get(&path)).await?;
-        let spec: Option<AgentSpec> = decode(&before["spec"])?;
-        let Some(patch) = cordon_patch(&spec.unwrap_or_default(), cordoned, now()) else {
-            output::line(&format!("{}/{name} already {done}", kind.label()))?;
+    for (agent, spec) in read_agents(&cluster, &args.agents).await? {
+        let Some(patch) = cordon_patch(&spec, cordoned, now()) else {
+            output::line(&format!("{} already {done}", agent.label()))?;
             continue;
         };
         cluster
-            .fetch(CliRequest::patch(path, MERGE_PATCH, &patch))
+            .write(CliRequest::patch(agent.path(), MERGE_PATCH, &patch))
             .await?;
-        output::line(&format!("{}/{name} {done}", kind.label()))?;
+        output::line(&format!("{} {done}", agent.label()))?;
     }
     Ok(())
 }
 
+/// Reads all named agents, so that none is changed if one name is wrong.
+pub(super) async fn read_agents(
+    cluster: &ClusterConnection,
+    words: &[String],
+) -> CliResult<Vec<(TargetObject, AgentSpec)>> {
+    let names = words.iter().map(|word| agent_name(word));
+    let names = names.collect::<CliResult<Vec<_>>>()?;
+    let kinds = Kinds::built_in();
+    let mut agents = Vec::new();
+    for name in names {
+        let target = TargetObject {
+            kind: kinds.resolve("agents.stoa.dev")?.clone(),
+            namespace: String::new(),
+            name,
+        };
+        let object = cluster.fetch(CliRequest::get(target.path())).await?;
+        let spec: Option<AgentSpec> = decode(&object["spec"])?;
+        agents.push((target, spec.unwrap_or_default()));
+    }
+    Ok(agents)
+}
+
 /// Returns the NAME of `agent/NAME`, `node/NAME` or `NAME`.
-pub(super) fn agent_name(word: &str) -> &str {
-    let name = word.strip_prefix("agent/").or(word.strip_prefix("node/"));
-    name.unwrap_or(word)
+fn agent_name(word: &str) -> CliResult<TargetName> {
+    if !word.contains('/') {
+        return TargetName::new(word);
+    }
+    match split_kind_and_name(word)? {
+        (kind, name) if AGENT_KINDS.contains(&kind) => Ok(name),
+        _ => Err(CliError::usage(format!("{word} is not an agent"))
+            .hint("use NAME, agent/NAME or node/NAME")),
+    }
 }
 
 /// Returns the patch to send, if any. Uncordoning also cancels a drain and removes maintenance

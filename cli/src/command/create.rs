@@ -6,17 +6,17 @@ mod tenant;
 
 mod workload;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::apply::{DryRun, check_manifests};
+use super::apply::DryRun;
 use super::write::{WriteFlags, share_connection_flag};
-use crate::cluster::{CliRequest, with_query};
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
-use crate::exit::{CliError, CliResult};
-use crate::header::{ObjectHeader, ObjectIdentity};
+use crate::exit::{CliError, CliResult, PartialFailure};
+use crate::header::clear_resource_version;
 use crate::kinds::Kinds;
-use crate::output;
-use crate::source::{FieldValidationArg, ManifestFlags};
+use crate::source::{FieldValidationArg, ManifestFlags, require_objects};
+use crate::target::collection_of;
 
 /// Flags of `create`.
 #[derive(Debug, clap::Args)]
@@ -82,36 +82,33 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 }
 
 async fn create_from_manifests(args: &Args, connect: &ConnectionFlags) -> CliResult {
-    let loaded = args.manifests.load(args.validate)?;
-    check_manifests(&loaded, false)?;
+    let manifests = args.manifests.load_valid(args.validate)?;
+    require_objects(&manifests)?;
     if args.write.dry_run == DryRun::Client {
-        let mut objects = loaded.objects.iter();
+        let mut objects = manifests.iter();
         return objects.try_for_each(|given| args.write.print(&given.object, "created"));
     }
     let cluster = connect.cluster().await?;
     let kinds = Kinds::discover(&cluster).await?;
-    for given in loaded.objects {
-        let Some(kind) = kinds.for_object(&given.object) else {
-            let word = ObjectHeader::of(&given.object).kind;
-            return Err(CliError::new(format!(
-                "{}: the server does not recognize kind {word:?}",
-                given.location
-            )));
-        };
-        let namespace = ObjectIdentity::of(&given.object).namespace;
-        let path = kind.collection_path(Some(namespace.unwrap_or(&cluster.namespace)));
-        let path = args.write.with_params(&path, "stoa-create");
-        let path = with_query(&path, &[("fieldValidation", args.validate.as_str())]);
-        let response = cluster
-            .send(CliRequest::post(path, &given.object))
-            .await
-            .map_err(|e| {
-                let failure = cluster.to_cli_error(e);
-                let code = failure.code();
-                CliError::new(format!("{}: {}", given.location, failure.text())).with_code(code)
-            })?;
-        output::warn(&response.warnings);
-        args.write.print(&response.value, "created")?;
+    let mut failure = PartialFailure::default();
+    for given in manifests {
+        let created = create_object(&cluster, &kinds, args, given.object).await;
+        failure.check(created.map_err(|e| e.at(&given.location)));
     }
-    Ok(())
+    failure.result()
+}
+
+async fn create_object(
+    cluster: &ClusterConnection,
+    kinds: &Kinds,
+    args: &Args,
+    mut object: Value,
+) -> CliResult {
+    let (kind, namespace) = collection_of(cluster, kinds, &object)?;
+    let path = kind.collection_path(Some(&namespace));
+    let path = args.write.with_params(&path, "stoa-create");
+    let path = with_query(&path, &[("fieldValidation", args.validate.as_str())]);
+    clear_resource_version(&mut object);
+    let created = cluster.write(CliRequest::post(path, &object)).await?;
+    args.write.print(&created, "created")
 }

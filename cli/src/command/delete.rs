@@ -3,14 +3,14 @@
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
-use super::apply::{DryRun, check_manifests};
+use super::apply::DryRun;
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::connect::ConnectionFlags;
-use crate::exit::{CliError, CliResult};
-use crate::kinds::Kinds;
+use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::output;
-use crate::source::{FieldValidationArg, ManifestFlags};
-use crate::target::{self, TargetObject};
+use crate::selection::SelectionArgs;
+use crate::source::ManifestFlags;
+use crate::target::TargetObject;
 use crate::wait::{self, WaitGoal, WaitTimeout};
 
 /// Flags of `delete`.
@@ -38,9 +38,9 @@ pub(crate) struct Args {
         value_name = "TIME"
     )]
     timeout: WaitTimeout,
-    /// Seconds that a task is given to terminate before it is killed
-    #[arg(long, value_name = "SECONDS")]
-    grace_period: Option<u32>,
+    /// Seconds that a task is given to terminate before it is killed; 0 means 1, unless you use --force, and -1 the default
+    #[arg(long, allow_negative_numbers = true, value_name = "SECONDS")]
+    grace_period: Option<i64>,
     /// Delete immediately, with a grace period of 0. Pods may still run after they are gone
     #[arg(long)]
     force: bool,
@@ -90,56 +90,44 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     } else {
         "deleted"
     };
-    let cluster = args.connect.clone().or(outer).cluster().await?;
-    let kinds = Kinds::discover(&cluster).await?;
-    let targets = objects_to_delete(&cluster, &kinds, &args).await?;
-    let mut deleted = Vec::new();
-    let mut missing = Vec::new();
-    for one in targets {
-        match delete(&cluster, &one, &args).await? {
-            Some(uid) => {
-                let (label, suffix) = (one.kind.label(), args.dry_run.suffix());
-                output::line(&format!("{label} {:?} {verb}{suffix}", one.name))?;
-                deleted.push((one, uid));
-            }
-            None if args.ignore_not_found => {}
-            None => missing.push(format!("{} {:?} does not exist", one.kind.plural, one.name)),
-        }
+    let selection = SelectionArgs {
+        manifests: Some(&args.manifests),
+        labels: args.selector.as_deref(),
+        all: args.all,
+        ..SelectionArgs::of(&args.words)
+    };
+    let mut selected = selection.objects(&args.connect.clone().or(outer)).await?;
+    if !args.manifests.files.is_empty() {
+        // Delete an object before those that it depends on.
+        selected.targets.reverse();
     }
+    // A listed object may have gone with its owner by the time of its turn.
+    let may_be_missing = args.ignore_not_found || args.all || args.selector.is_some();
+    let cluster = selected.cluster.clone();
+    let mut deleted = Vec::new();
+    let outcome = selected.for_each(async |cluster, one| {
+        let name = &*one.name;
+        match delete(cluster, one, &args).await? {
+            Some(uid) => {
+                deleted.push((one.clone(), uid));
+                let suffix = args.dry_run.suffix();
+                output::line(&format!("{} {name:?} {verb}{suffix}", one.kind.label()))
+            }
+            None if may_be_missing => Ok(()),
+            None => {
+                let text = format!("{} {name:?} does not exist", one.kind.plural);
+                Err(CliError::new(text).with_code(CliExitCode::NotFound))
+            }
+        }
+    });
+    let outcome = outcome.await;
     if args.wait && args.dry_run == DryRun::None {
         let deadline = args.timeout.zero_as_unlimited().deadline();
         for (one, uid) in deleted {
             wait::until(&cluster, &one, &WaitGoal::Deleted { uid }, deadline).await?;
         }
     }
-    if missing.is_empty() {
-        return Ok(());
-    }
-    Err(CliError::new(missing.join("\nerror: ")).with_code(crate::exit::CliExitCode::NotFound))
-}
-
-async fn objects_to_delete(
-    cluster: &ClusterConnection,
-    kinds: &Kinds,
-    args: &Args,
-) -> CliResult<Vec<TargetObject>> {
-    if !args.manifests.files.is_empty() {
-        let loaded = args.manifests.load(FieldValidationArg::Ignore)?;
-        check_manifests(&loaded, false)?;
-        // Delete in reverse order, so that an object is deleted before its dependencies.
-        let objects = loaded.objects.iter().rev();
-        return objects
-            .map(|given| TargetObject::from_manifest(cluster, kinds, &given.object))
-            .collect();
-    }
-    if !args.all && args.selector.is_none() {
-        return target::by_name(cluster, kinds, &args.words);
-    }
-    let found = target::by_selector(cluster, kinds, &args.words, args.selector.as_deref()).await?;
-    if found.is_empty() {
-        eprintln!("No resources found");
-    }
-    Ok(found)
+    outcome
 }
 
 /// Deletes one object. Returns its UID, or `None` if it did not exist.
@@ -152,7 +140,10 @@ async fn delete(
         "apiVersion": "v1", "kind": "DeleteOptions",
         "propagationPolicy": args.cascade.as_str(),
     });
-    if let Some(seconds) = args.grace_period.or(args.force.then_some(0)) {
+    // With 0, the server removes a Pod before its processes have stopped. That takes --force.
+    let given = args.grace_period.filter(|seconds| *seconds >= 0);
+    let graceful = given.map(|seconds| seconds.max(1));
+    if let Some(seconds) = args.force.then_some(0).or(graceful) {
         options["gracePeriodSeconds"] = seconds.into();
     }
     match args.dry_run {

@@ -12,13 +12,13 @@ use serde_json::{Map, Value};
 use why::explain;
 
 use super::events;
-use crate::cluster::{CliRequest, ClusterConnection, items, with_query};
+use crate::cluster::{CliRequest, ClusterConnection, items};
 use crate::connect::ConnectionFlags;
-use crate::exit::{CliError, CliResult};
+use crate::exit::CliResult;
 use crate::header::{ObjectIdentity, object_meta};
-use crate::kinds::{DiscoveredKind, Kinds};
+use crate::kinds::DiscoveredKind;
 use crate::output::{self, Grid};
-use crate::target::{self, ResourceArg};
+use crate::selection::{ResourceArg, Selected, SelectionArgs};
 
 /// Flags of `describe`.
 #[derive(Debug, clap::Args)]
@@ -35,28 +35,40 @@ pub(crate) struct Args {
 
 /// Runs `describe`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let cluster = args.connect.or(outer).cluster().await?;
-    let kinds = Kinds::discover(&cluster).await?;
+    let selection = SelectionArgs {
+        labels: args.selector.as_deref(),
+        kind_means_all: true,
+        is_read_only: true,
+        ..SelectionArgs::of(&args.words)
+    };
+    let Selected {
+        cluster,
+        targets,
+        mut failure,
+    } = selection.resources(&args.connect.or(outer)).await?;
     let mut texts = Vec::new();
-    for target in target::parse(&kinds, &args.words)? {
-        for object in objects(&cluster, &target, args.selector.as_deref()).await? {
+    for target in targets {
+        let found = failure.check(objects(&cluster, &target, selection).await);
+        for object in found.into_iter().flatten() {
             let events = events::for_object(&cluster, &target.kind, &object).await?;
             texts.push(describe(&target.kind, &object, &events));
         }
     }
-    if texts.is_empty() {
-        return Err(CliError::new("there is nothing to describe"));
+    if !texts.is_empty() {
+        output::line(&texts.join("\n\n"))?;
+    } else if failure.result().is_ok() {
+        eprintln!("No resources found");
     }
-    output::line(&texts.join("\n\n"))
+    failure.result()
 }
 
 async fn objects(
     cluster: &ClusterConnection,
     target: &ResourceArg,
-    selector: Option<&str>,
+    selection: SelectionArgs<'_>,
 ) -> CliResult<Vec<Value>> {
     let path = target.kind.collection_path(Some(&cluster.namespace));
-    let path = with_query(&path, selector.map(|it| ("labelSelector", it)).as_slice());
+    let path = selection.with_selectors(&path);
     let list = async || {
         cluster
             .fetch(CliRequest::get(&path))
@@ -66,9 +78,6 @@ async fn objects(
     let Some(name) = &target.name else {
         return list().await;
     };
-    if selector.is_some() {
-        return Err(CliError::usage("names and -l cannot be combined"));
-    }
     let request = CliRequest::get(target.kind.object_path(&cluster.namespace, name));
     let missing = match cluster.send(request).await {
         Ok(response) => return Ok(vec![response.value]),
@@ -77,7 +86,7 @@ async fn objects(
     };
     // A user who may not list the kind gets the error about the name.
     let mut found = list().await.unwrap_or_default();
-    found.retain(|object| ObjectIdentity::of(object).name.starts_with(name));
+    found.retain(|object| ObjectIdentity::of(object).name.starts_with(&**name));
     if found.is_empty() {
         Err(missing)
     } else {

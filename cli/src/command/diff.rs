@@ -1,17 +1,16 @@
 //! `stoa diff`: a unified diff between the live objects and a server-side dry run of applying the
 //! manifests.
 
+use objects::strategic::three_way;
 use serde_json::Value;
 
-use super::apply::check_manifests;
 use crate::apply::{self, ApplyAction, Options};
-use crate::cluster::ClusterConnection;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
-use crate::header::{ObjectHeader, ObjectIdentity};
 use crate::kinds::Kinds;
 use crate::output;
 use crate::source::{FieldValidationArg, ManifestFlags};
+use crate::target::TargetObject;
 use crate::text_diff;
 
 /// Flags of `diff`.
@@ -35,32 +34,27 @@ pub(crate) struct Args {
 /// Runs `diff`. Exits with code 1 if there are differences.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let connect = args.connect.clone().or(outer);
-    let loaded = args.manifests.load(FieldValidationArg::Strict)?;
-    check_manifests(&loaded, false)?;
-    let cluster = connect.cluster().await?;
+    let manifests = args.manifests.load_valid(FieldValidationArg::Strict)?;
+    let cluster = connect.cluster_for_reading().await?;
     let options = Options {
         dry_run: true,
         server_side: args.server_side,
         force_conflicts: args.force_conflicts,
-        namespace_is_fixed: connect.namespace.is_some(),
         ..Options::default()
     };
     let mut before = Vec::new();
     let kinds = Kinds::discover(&cluster).await?;
-    for given in &loaded.objects {
-        before.push(get_live(&cluster, &kinds, &given.object).await?);
+    for given in &manifests {
+        let target = TargetObject::from_manifest(&cluster, &kinds, given)?;
+        before.push((cluster.find(&target.path()).await?, target));
     }
-    let manifests: Vec<Value> = loaded.objects.iter().map(|g| g.object.clone()).collect();
-    let applied = apply::apply_all(&cluster, loaded.objects, options, &mut |_| Ok(())).await?;
+    let applied = apply::apply_all(&cluster, manifests, options, &mut |_| Ok(())).await?;
     let mut differs = false;
-    for (was, object) in before.into_iter().zip(&manifests) {
-        let ObjectHeader { kind, metadata, .. } = ObjectHeader::of(object);
-        let namespace = metadata.namespace.unwrap_or(&cluster.namespace);
-        // The server drops the namespace of a cluster-scoped object.
+    for (was, target) in before {
         let same = |one: &&apply::Applied| {
-            one.kind.kind == kind
-                && one.name() == metadata.name
-                && ["", namespace].contains(&one.namespace())
+            one.kind == target.kind
+                && one.name() == &*target.name
+                && one.namespace() == target.namespace
         };
         // What others have written to an unchanged object since the first read is no difference.
         let Some(one) = applied
@@ -71,7 +65,12 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             continue;
         };
         let (mut was, mut is) = (was.unwrap_or_default(), one.object.clone());
-        if kind == "Secret" {
+        // As in kubectl, a new last-applied annotation alone is no difference.
+        let content = |object| comparable_yaml(three_way::record(object), &args);
+        if !was.is_null() && content(&was)? == content(&is)? {
+            continue;
+        }
+        if target.kind.kind == "Secret" {
             text_diff::mask_secret(&mut was, &mut is);
         }
         let (old, new) = (comparable_yaml(was, &args)?, comparable_yaml(is, &args)?);
@@ -88,21 +87,6 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         return Err(CliError::silent(CliExitCode::Failure));
     }
     Ok(())
-}
-
-async fn get_live(
-    cluster: &ClusterConnection,
-    kinds: &Kinds,
-    object: &Value,
-) -> CliResult<Option<Value>> {
-    let Some(kind) = kinds.for_object(object) else {
-        return Ok(None);
-    };
-    let ObjectIdentity {
-        name, namespace, ..
-    } = ObjectIdentity::of(object);
-    let path = kind.object_path(namespace.unwrap_or(&cluster.namespace), name);
-    cluster.find(&path).await
 }
 
 /// The object as YAML, without fields that always differ. Empty for a missing object.

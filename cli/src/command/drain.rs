@@ -1,5 +1,7 @@
 //! `stoa drain`: moves all tasks off agents, and reports what blocks the drain.
 
+mod losses;
+
 use std::collections::BTreeMap;
 
 use client::ListWatchUpdate;
@@ -7,14 +9,13 @@ use manifests::duration::Span;
 use manifests::kinds::agent::{Agent, DRAINED};
 use serde_json::json;
 
-use super::cordon::agent_name;
+use super::cordon::read_agents;
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, JSON, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::follow::ChangeFeed;
 use crate::header::ObjectIdentity;
-use crate::kinds::Kinds;
 use crate::output;
 use crate::wait::WaitTimeout;
 
@@ -45,6 +46,9 @@ pub(crate) struct Args {
         value_name = "TIME"
     )]
     timeout: WaitTimeout,
+    /// At a terminal, do not ask before evicting Pods that have no controller
+    #[arg(long)]
+    force: bool,
     /// Leave the Pods of DaemonSets running. A drain always does; kubectl needs this flag
     #[arg(long)]
     ignore_daemonsets: bool,
@@ -57,17 +61,10 @@ pub(crate) struct Args {
 
 /// Runs `drain`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let cluster = args.connect.or(outer).cluster().await?;
-    let kinds = Kinds::built_in();
-    let kind = kinds.resolve("agents.stoa.dev")?;
-    let names = args.agents.iter();
-    let names: Vec<&str> = names.map(|name| agent_name(name)).collect();
-    // Check that all agents exist before changing any.
-    for name in &names {
-        cluster
-            .fetch(CliRequest::get(kind.object_path("", name)))
-            .await?;
-    }
+    let cluster = args.connect.clone().or(outer).cluster().await?;
+    let agents = read_agents(&cluster, &args.agents).await?;
+    let agents: Vec<_> = agents.iter().map(|(agent, _)| agent).collect();
+    losses::confirm(&cluster, &args, &agents).await?;
     // Clear the fields of any earlier drain, so that this one starts fresh.
     let patch = json!({ "spec": {
         "unschedulable": true,
@@ -75,16 +72,17 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             "since": null, "afterwards": null, "deadline": args.deadline, "reason": args.reason,
         },
     }});
-    for name in &names {
-        let path = kind.object_path("", name);
+    for agent in &agents {
         cluster
-            .fetch(CliRequest::patch(path, MERGE_PATCH, &patch))
+            .write(CliRequest::patch(agent.path(), MERGE_PATCH, &patch))
             .await?;
-        output::line(&format!("{}/{name} draining", kind.label()))?;
+        output::line(&format!("{} draining", agent.label()))?;
     }
     if args.no_wait || !args.wait {
         return Ok(());
     }
+    let kind = &agents[0].kind;
+    let names: Vec<_> = agents.iter().map(|agent| &*agent.name).collect();
     let mut tracker = DrainTracker::new(&names);
     let deadline = args.timeout.zero_as_unlimited().deadline();
     let label = kind.label();

@@ -15,8 +15,10 @@ use crate::connect::ConnectionFlags;
 use crate::effect::{self, WriteMode};
 use crate::exit::{CliError, CliResult};
 use crate::header::ObjectIdentity;
-use crate::kinds::{DiscoveredKind, Kinds};
-use crate::{ambient, output, target};
+use crate::name::TargetName;
+use crate::selection::SelectionArgs;
+use crate::target::TargetObject;
+use crate::{ambient, output};
 
 /// Flags of `edit`.
 #[derive(Debug, clap::Args)]
@@ -26,31 +28,27 @@ pub(crate) struct Args {
     words: Vec<String>,
     /// Subresource, e.g. status
     #[arg(long, value_name = "NAME")]
-    subresource: Option<String>,
+    subresource: Option<TargetName>,
     #[command(flatten)]
     connect: ConnectionFlags,
 }
 
 /// Runs `edit`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let cluster = args.connect.clone().or(outer).cluster().await?;
-    let kinds = Kinds::discover(&cluster).await?;
-    for (kind, name) in target::parse_named(&kinds, &args.words)? {
-        edit_object(&cluster, &kind, &name, args.subresource.as_deref()).await?;
+    let connect = args.connect.or(outer);
+    let selected = SelectionArgs::of(&args.words).objects(&connect).await?;
+    for target in &selected.targets {
+        edit_object(&selected.cluster, target, args.subresource.as_ref()).await?;
     }
     Ok(())
 }
 
 async fn edit_object(
     cluster: &ClusterConnection,
-    kind: &DiscoveredKind,
-    name: &str,
-    subresource: Option<&str>,
+    target: &TargetObject,
+    subresource: Option<&TargetName>,
 ) -> CliResult {
-    let mut path = kind.object_path(&cluster.namespace, name);
-    if let Some(subresource) = subresource {
-        path = format!("{path}/{subresource}");
-    }
+    let path = target.subresource_path(subresource);
     let mut live = cluster.fetch(CliRequest::get(&path)).await?;
     if let Some(metadata) = live["metadata"].as_object_mut() {
         metadata.remove("managedFields");
@@ -59,16 +57,16 @@ async fn edit_object(
     let intro = "# Edit the object below. Lines that start with # are ignored, and an empty file cancels \
          the edit.\n";
     let edited = edit_text(&format!("{intro}{yaml}"))?;
-    let label = kind.label();
+    let label = target.label();
     let wanted = decode::parse_value(&edited).map_err(|e| {
         CliError::new("the edited file is not valid YAML; nothing was changed").with_cause(e)
     })?;
     if wanted.is_null() {
-        return output::line(&format!("{label}/{name} not changed: the file is empty"));
+        return output::line(&format!("{label} not changed: the file is empty"));
     }
     let mut patch = merge_patch(&live, &wanted);
     if patch.is_empty() {
-        return output::line(&format!("{label}/{name} not changed"));
+        return output::line(&format!("{label} not changed"));
     }
     // The patch must not overwrite a change that somebody else made meanwhile.
     let metadata = patch
@@ -81,13 +79,9 @@ async fn edit_object(
         MERGE_PATCH,
         &Value::Object(patch),
     );
-    let response = cluster
-        .send(request)
-        .await
-        .map_err(|e| cluster.to_cli_error(e))?;
-    output::warn(&response.warnings);
-    let effect = effect::suffix(&kind.kind, &live, &response.value, WriteMode::Persisted);
-    output::line(&format!("{label}/{name} edited{effect}"))
+    let stored = cluster.write(request).await?;
+    let effect = effect::suffix(&target.kind.kind, &live, &stored, WriteMode::Persisted);
+    output::line(&format!("{label} edited{effect}"))
 }
 
 /// Opens the text in the user's editor, and returns what the user saved.

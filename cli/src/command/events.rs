@@ -11,7 +11,7 @@ use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
 use crate::follow::ChangeFeed;
 use crate::header::ObjectIdentity;
-use crate::kinds::{DiscoveredKind, Kinds};
+use crate::kinds::DiscoveredKind;
 use crate::output::{self, Grid};
 use crate::{ambient, target};
 
@@ -36,12 +36,12 @@ pub(crate) struct Args {
 
 /// Runs `events`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let cluster = args.connect.or(outer).cluster().await?;
+    let cluster = args.connect.or(outer).cluster_for_reading().await?;
     let subject = match &args.about {
         None => None,
         Some(word) => {
-            let target = target::parse_kind_slash_name(&Kinds::discover(&cluster).await?, word)?;
-            Some((target.kind.kind, target.name.unwrap_or_default()))
+            let target = target::TargetObject::from_word(&cluster, word).await?;
+            Some((target.kind.kind, target.name.to_string()))
         }
     };
     let wanted = |event: &Event| {

@@ -10,7 +10,7 @@ use crate::exit::CliResult;
 pub(crate) struct Args {
     #[command(flatten)]
     task: TaskArg,
-    /// Container name [default: the first main container]
+    /// Container name [default: a Pod's default container, or the first main one]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
     /// Pass standard input to the command

@@ -12,8 +12,9 @@ use crate::cluster::{CliRequest, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::header::object_meta;
-use crate::kinds::Kinds;
-use crate::target::{self, TargetObject};
+use crate::name::TargetName;
+use crate::selection::SelectionArgs;
+use crate::target::TargetObject;
 
 /// Flags of `expose`.
 #[derive(Debug, clap::Args)]
@@ -35,7 +36,7 @@ pub(crate) struct Args {
     type_: Option<String>,
     /// Name of the Service [default: the object's]
     #[arg(long, value_name = "NAME")]
-    name: Option<String>,
+    name: Option<TargetName>,
     /// Cluster IP, or None for a headless Service [default: a free one]
     #[arg(long, value_name = "IP")]
     cluster_ip: Option<String>,
@@ -54,14 +55,13 @@ pub(crate) struct Args {
 /// Runs `expose`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let connect = args.connect.clone().or(outer);
-    let cluster = connect.cluster().await?;
-    let kinds = Kinds::discover(&cluster).await?;
-    for target in target::by_name(&cluster, &kinds, &args.words)? {
+    let selected = SelectionArgs::of(&args.words).objects(&connect).await?;
+    let services = selected.for_each(async |cluster, target| {
         let object = cluster.fetch(CliRequest::get(target.path())).await?;
-        let service = json!(args.service(&target, &object)?);
-        args.write.create(&connect, service, "exposed").await?;
-    }
-    Ok(())
+        let service = json!(args.service(target, &object)?);
+        args.write.create(&connect, service, "exposed").await
+    });
+    services.await
 }
 
 impl Args {
@@ -80,7 +80,7 @@ impl Args {
         }
         Ok(Service {
             metadata: ObjectMeta {
-                name: Some(self.name.as_ref().unwrap_or(&target.name).clone()),
+                name: Some(self.name.as_ref().unwrap_or(&target.name).to_string()),
                 labels: given(&self.labels).or(object_meta(object).labels),
                 ..ObjectMeta::default()
             },

@@ -10,8 +10,6 @@ use bytes::Bytes;
 use client::channel::ChannelFrame;
 use client::edge::socket::{WebSocketReader, WebSocketWriter};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use manifests::codec;
-use manifests::kinds::Task;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -19,10 +17,12 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::pod_choice::TaskArg;
+use super::task_paths::TaskPaths;
 use super::task_stream::{self, CHUNK_BYTES, TaskStream};
-use crate::cluster::{CliRequest, ClusterConnection, path_segment};
+use crate::cluster::{CliRequest, ClusterConnection, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::header::ObjectHeader;
 use crate::output;
 
 /// Flags of `port-forward`.
@@ -77,20 +77,20 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let chosen = args.task.choose(&cluster, "is not a task").await?;
     let task: Arc<str> = chosen.name.into();
-    let namespace = &cluster.namespace;
-    let path = format!(
-        "/apis/stoa.dev/v1/namespaces/{}/tasks/{}",
-        path_segment(namespace),
-        path_segment(&task)
-    );
     // Report a wrong task name now, not on the first connection.
-    let object = codec::from_value::<Task>(&cluster.fetch(CliRequest::get(path)).await?);
-    let object = object.map_err(|e| CliError::new("cannot decode the task").with_cause(e))?;
+    let paths = TaskPaths::new(&cluster, &task)?;
+    let response = paths.send(|path| cluster.send(CliRequest::get(path))).await;
+    let object = response.map_err(|e| cluster.to_cli_error(e))?.value;
+    let ports = match ObjectHeader::of(&object).kind {
+        "Pod" => remote_port::of_pod(decode(&object)?),
+        _ => remote_port::of_task(&decode(&object)?),
+    };
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut listeners = JoinSet::new();
     for pair in args.ports {
-        let (number, remote) = remote_port::resolve(&pair.remote, chosen.service.as_ref(), &object)
-            .map_err(CliError::new)?;
+        let (number, remote) =
+            remote_port::resolve(&pair.remote, chosen.service.as_ref(), &task, &ports)
+                .map_err(CliError::new)?;
         let local = pair.local.or(u16::try_from(number).ok());
         let at = SocketAddr::new(args.address, local.unwrap_or(0));
         let listener = TcpListener::bind(at).await;

@@ -12,17 +12,16 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use self::format::{GetFormat, sort_by};
-use super::apply::check_manifests;
 use super::why::fetch_problems;
 use crate::cluster::{ACCEPT_TABLE, CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
-use crate::exit::{CliError, CliExitCode, CliResult};
-use crate::kinds::{DiscoveredKind, Kinds};
+use crate::exit::{CliError, CliResult, PartialFailure};
+use crate::kinds::DiscoveredKind;
 use crate::output::go_template::GoTemplate;
 use crate::output::table::{self, TableStyle};
 use crate::output::{self, Grid, OutputFormat};
-use crate::source::{FieldValidationArg, ManifestFlags};
-use crate::target::{self, TargetObject};
+use crate::selection::{ResourceArg, Selected, SelectionArgs};
+use crate::source::ManifestFlags;
 
 /// Flags of `get`.
 #[derive(Debug, clap::Args)]
@@ -75,22 +74,18 @@ pub(crate) struct Args {
     connect: ConnectionFlags,
 }
 
-/// One object, or all objects of a kind that match the selectors.
-#[derive(Debug)]
-struct GetTarget {
-    kind: DiscoveredKind,
-    namespace: String,
-    name: Option<String>,
-}
-
 /// Runs `get`.
 pub(crate) async fn run(mut args: Args, outer: &ConnectionFlags) -> CliResult {
     args.output = args.format()?;
-    let cluster = args.connect.clone().or(outer).cluster().await?;
+    let connect = args.connect.clone().or(outer);
     if let Some(path) = &args.raw {
-        return print_raw(&cluster, path).await;
+        return print_raw(&connect.cluster_for_reading().await?, path).await;
     }
-    let targets = args.targets(&cluster, &Kinds::discover(&cluster).await?)?;
+    let Selected {
+        cluster,
+        targets,
+        mut failure,
+    } = args.selection().resources(&connect).await?;
     if args.all_namespaces
         && targets
             .iter()
@@ -101,6 +96,7 @@ pub(crate) async fn run(mut args: Args, outer: &ConnectionFlags) -> CliResult {
         ));
     }
     if args.watch {
+        failure.result()?;
         return match targets.as_slice() {
             [one] => follow::run(&cluster, &args, one).await,
             _ => Err(CliError::usage(
@@ -109,9 +105,12 @@ pub(crate) async fn run(mut args: Args, outer: &ConnectionFlags) -> CliResult {
         };
     }
     match &args.output {
-        Some(form) if !args.is_table() => print_objects(&cluster, &args, &targets, form).await,
-        Some(_) | None => print_tables(&cluster, &args, &targets).await,
+        Some(form) if !args.is_table() => {
+            print_objects(&cluster, &args, &targets, form, &mut failure).await?
+        }
+        Some(_) | None => print_tables(&cluster, &args, &targets, &mut failure).await?,
     }
+    failure.result()
 }
 
 async fn print_raw(cluster: &ClusterConnection, path: &str) -> CliResult {
@@ -156,57 +155,32 @@ impl Args {
         }
     }
 
-    fn targets(&self, cluster: &ClusterConnection, kinds: &Kinds) -> CliResult<Vec<GetTarget>> {
-        if self.manifests.files.is_empty() {
-            let mut targets = target::parse(kinds, &self.words)?;
-            // A category may include kinds that cannot be listed.
-            targets.retain(|t| t.name.is_some() || t.kind.verbs.iter().any(|verb| verb == "list"));
-            let targets = targets.into_iter().map(|target| GetTarget {
-                kind: target.kind,
-                namespace: cluster.namespace.clone(),
-                name: target.name,
-            });
-            return Ok(targets.collect());
+    fn selection(&self) -> SelectionArgs<'_> {
+        SelectionArgs {
+            manifests: Some(&self.manifests),
+            labels: self.selector.as_deref(),
+            fields: self.field_selector.as_deref(),
+            kind_means_all: true,
+            is_read_only: true,
+            ..SelectionArgs::of(&self.words)
         }
-        let loaded = self.manifests.load(FieldValidationArg::Ignore)?;
-        check_manifests(&loaded, false)?;
-        let targets = loaded.objects.iter().map(|given| {
-            let one = TargetObject::from_manifest(cluster, kinds, &given.object)?;
-            if one.name.is_empty() {
-                return Err(CliError::new(format!(
-                    "{}: metadata.name is missing",
-                    given.location
-                )));
-            }
-            Ok(GetTarget {
-                kind: one.kind,
-                namespace: one.namespace,
-                name: Some(one.name),
-            })
-        });
-        targets.collect()
     }
 
     /// Returns the path of the target's collection. For a watch, a name becomes a field selector.
-    fn collection_path(&self, target: &GetTarget) -> String {
+    fn collection_path(&self, target: &ResourceArg) -> String {
         let namespace = (!self.all_namespaces).then_some(target.namespace.as_str());
-        let name = target
-            .name
-            .as_ref()
-            .map(|name| format!("metadata.name={name}"));
-        let fields: Vec<_> = self.field_selector.iter().chain(&name).cloned().collect();
-        let mut path = target.kind.collection_path(namespace);
-        if let Some(labels) = &self.selector {
-            path = with_query(&path, &[("labelSelector", labels)]);
+        let path = target.kind.collection_path(namespace);
+        match &target.name {
+            Some(name) => with_query(
+                &path,
+                &[("fieldSelector", &format!("metadata.name={name}"))],
+            ),
+            None => self.selection().with_selectors(&path),
         }
-        if !fields.is_empty() {
-            path = with_query(&path, &[("fieldSelector", &fields.join(","))]);
-        }
-        path
     }
 
     /// Returns the path of the target object or collection.
-    fn path(&self, target: &GetTarget) -> String {
+    fn path(&self, target: &ResourceArg) -> String {
         let path = match &target.name {
             Some(name) => target.kind.object_path(&target.namespace, name),
             None => self.collection_path(target),
@@ -231,38 +205,33 @@ impl Args {
     }
 }
 
-/// Fetches each target. Missing objects are collected into one error and do not hide the others.
+/// Fetches each target. One that fails does not hide the others.
 async fn fetch_targets(
     cluster: &ClusterConnection,
     args: &Args,
-    targets: &[GetTarget],
+    targets: &[ResourceArg],
     accept: &'static str,
-) -> CliResult<(Vec<(DiscoveredKind, Value)>, Option<CliError>)> {
+    failure: &mut PartialFailure,
+) -> Vec<(DiscoveredKind, Value)> {
     let mut found = Vec::new();
-    let mut missing = Vec::new();
     for target in targets {
         let request = CliRequest::get(args.path(target)).accept(accept);
-        match cluster.send(request).await {
-            Ok(response) => found.push((target.kind.clone(), response.value)),
-            Err(e) if e.is_not_found() && target.name.is_some() => {
-                if !args.ignore_not_found {
-                    missing.push(cluster.to_cli_error(e).text());
-                }
-            }
-            Err(e) => return Err(cluster.to_cli_error(e)),
-        }
+        let response = match cluster.send(request).await {
+            Err(e) if e.is_not_found() && args.ignore_not_found => continue,
+            response => failure.check(response.map_err(|e| cluster.to_cli_error(e))),
+        };
+        found.extend(response.map(|it| (target.kind.clone(), it.value)));
     }
-    let failure = (!missing.is_empty())
-        .then(|| CliError::new(missing.join("\nerror: ")).with_code(CliExitCode::NotFound));
-    Ok((found, failure))
+    found
 }
 
 async fn print_tables(
     cluster: &ClusterConnection,
     args: &Args,
-    targets: &[GetTarget],
+    targets: &[ResourceArg],
+    failure: &mut PartialFailure,
 ) -> CliResult {
-    let (found, failure) = fetch_targets(cluster, args, targets, ACCEPT_TABLE).await?;
+    let found = fetch_targets(cluster, args, targets, ACCEPT_TABLE, failure).await;
     let mut kinds: Vec<DiscoveredKind> = Vec::new();
     for (kind, _) in &found {
         if !kinds.contains(kind) {
@@ -288,17 +257,17 @@ async fn print_tables(
     }
     if !texts.is_empty() {
         output::line(&texts.join(if args.no_headers { "\n" } else { "\n\n" }))?;
-    } else if failure.is_none() && !args.ignore_not_found {
+    } else if failure.result().is_ok() && !args.ignore_not_found {
         print_no_resources(cluster, args, targets);
     }
     if !texts.is_empty() && !args.no_headers {
         Box::pin(warn_of_problems(cluster, args, targets)).await;
     }
-    failure.map_or(Ok(()), Err)
+    Ok(())
 }
 
 /// The health of these kinds depends on other objects, so their tables have no column for it.
-async fn warn_of_problems(cluster: &ClusterConnection, args: &Args, targets: &[GetTarget]) {
+async fn warn_of_problems(cluster: &ClusterConnection, args: &Args, targets: &[ResourceArg]) {
     const KINDS: [&str; 3] = ["horizontalpodautoscalers", "ingresses", "services"];
     const TIMEOUT: Duration = Duration::from_secs(3);
     let is_filtered = args.selector.is_some() || args.field_selector.is_some();
@@ -353,7 +322,7 @@ fn render_tables(
     Ok(Some(grid.render()))
 }
 
-fn print_no_resources(cluster: &ClusterConnection, args: &Args, targets: &[GetTarget]) {
+fn print_no_resources(cluster: &ClusterConnection, args: &Args, targets: &[ResourceArg]) {
     if args.all_namespaces || targets.iter().all(|t| !t.kind.namespaced) {
         eprintln!("No resources found");
     } else {
@@ -364,32 +333,25 @@ fn print_no_resources(cluster: &ClusterConnection, args: &Args, targets: &[GetTa
 async fn print_objects(
     cluster: &ClusterConnection,
     args: &Args,
-    targets: &[GetTarget],
+    targets: &[ResourceArg],
     form: &GetFormat,
+    failure: &mut PartialFailure,
 ) -> CliResult {
-    let (found, failure) = fetch_targets(cluster, args, targets, "application/json").await?;
-    let single = matches!(targets, [GetTarget { name: Some(_), .. }]);
+    let found = fetch_targets(cluster, args, targets, "application/json", failure).await;
+    let are_lists = targets.iter().all(|target| target.name.is_none());
+    let single = matches!(targets, [ResourceArg { name: Some(_), .. }]);
     let mut items: Vec<(String, Value)> = Vec::new();
     for (kind, mut value) in found {
         let label = kind.label();
-        match value["items"].take() {
-            Value::Array(inner) => {
-                let whole = inner
-                    .into_iter()
-                    .map(|item| (label.clone(), with_type_meta(item, &kind)));
-                items.extend(whole);
-            }
-            Value::Null
-            | Value::Bool(_)
-            | Value::Number(_)
-            | Value::String(_)
-            | Value::Object(_) => {
-                if let Some(object) = value.as_object_mut() {
-                    object.remove("items");
-                }
-                items.push((label, value));
-            }
-        }
+        let objects = match value.get_mut("items") {
+            Some(Value::Array(inner)) if are_lists => std::mem::take(inner),
+            Some(_) | None => vec![value],
+        };
+        let objects = objects.into_iter();
+        items.extend(objects.map(|item| (label.clone(), with_type_meta(item, &kind))));
+    }
+    if items.is_empty() && args.ignore_not_found {
+        return Ok(());
     }
     if let Some(path) = &args.sort_by {
         sort_by(&mut items, path, |(_, item)| item)?;
@@ -408,10 +370,7 @@ async fn print_objects(
         let items: Vec<_> = items.into_iter().map(|(_, item)| item).collect();
         form.print(&output::format::list(&items), "", &mut grid)?;
     }
-    grid.drain()
-        .iter()
-        .try_for_each(|line| output::line(line))?;
-    failure.map_or(Ok(()), Err)
+    grid.drain().iter().try_for_each(|line| output::line(line))
 }
 
 /// Adds `apiVersion` and `kind`, which list items omit.

@@ -2,15 +2,13 @@
 
 use serde_json::{Map, Value, json};
 
-use super::selection::split_at_changes;
+use super::selection::{SelectorFlags, split_at_changes};
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
-use crate::header::ObjectIdentity;
-use crate::kinds::{DiscoveredKind, Kinds};
 use crate::output;
-use crate::target::{self, ResourceArg};
+use crate::target::TargetObject;
 
 /// Flags of `label` and `annotate`.
 #[derive(Debug, clap::Args)]
@@ -18,12 +16,8 @@ pub(crate) struct Args {
     /// KIND [NAME...] or KIND/NAME..., then KEY=VALUE to set and KEY- to remove
     #[arg(required = true, value_name = "KIND[/NAME] KEY=VALUE")]
     words: Vec<String>,
-    /// Update objects that match this label selector
-    #[arg(short = 'l', long, value_name = "LABELS")]
-    selector: Option<String>,
-    /// Update all objects of the kind
-    #[arg(long)]
-    all: bool,
+    #[command(flatten)]
+    selector: SelectorFlags,
     /// Overwrite existing values
     #[arg(long)]
     overwrite: bool,
@@ -69,14 +63,11 @@ impl MetadataField {
 /// Runs `label` or `annotate`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags, field: MetadataField) -> CliResult {
     let (words, changes) = parse_changes(&args.words)?;
-    let cluster = args.connect.clone().or(outer).cluster().await?;
-    let kinds = Kinds::discover(&cluster).await?;
-    for target in target::parse(&kinds, &words)? {
-        for name in target_names(&cluster, &args, &target).await? {
-            update_object(&cluster, &args, &target.kind, &name, &changes, field).await?;
-        }
-    }
-    Ok(())
+    let connect = args.connect.clone().or(outer);
+    let selected = args.selector.args(&words).objects(&connect).await?;
+    selected
+        .for_each(async |cluster, one| update_object(cluster, &args, one, &changes, field).await)
+        .await
 }
 
 /// Splits the arguments into objects and changes: `KEY=VALUE` sets a key, `KEY-` removes it.
@@ -104,65 +95,34 @@ pub(super) fn parse_changes(words: &[String]) -> CliResult<(Vec<String>, Map<Str
     Ok((objects.to_vec(), changes))
 }
 
-async fn target_names(
-    cluster: &ClusterConnection,
-    args: &Args,
-    target: &ResourceArg,
-) -> CliResult<Vec<String>> {
-    if let Some(name) = &target.name {
-        return Ok(vec![name.clone()]);
-    }
-    if !args.all && args.selector.is_none() {
-        return Err(
-            CliError::usage(format!("no {} specified", target.kind.plural))
-                .hint("specify names, --all or -l LABELS"),
-        );
-    }
-    let mut path = target.kind.collection_path(Some(&cluster.namespace));
-    if let Some(selector) = &args.selector {
-        path = with_query(&path, &[("labelSelector", selector)]);
-    }
-    let list = cluster.fetch(CliRequest::get(path)).await?;
-    let items = list["items"].as_array().into_iter().flatten();
-    let names = items.map(|item| ObjectIdentity::of(item).name);
-    Ok(names.map(str::to_owned).collect())
-}
-
 async fn update_object(
     cluster: &ClusterConnection,
     args: &Args,
-    kind: &DiscoveredKind,
-    name: &str,
+    target: &TargetObject,
     changes: &Map<String, Value>,
     field: MetadataField,
 ) -> CliResult {
-    let path = kind.object_path(&cluster.namespace, name);
+    let path = target.path();
     let live = cluster.fetch(CliRequest::get(&path)).await?;
     let present = &live["metadata"][field.field()];
     if !args.overwrite
         && let Some((key, is)) = first_conflict(present, changes)
     {
         return Err(CliError::new(format!(
-            "{}/{name} already has {key} with value {is}",
-            kind.label()
+            "{} already has {key} with value {is}",
+            target.label()
         ))
         .hint("pass --overwrite to replace it"));
     }
-    let mut patch = json!({"metadata": {field.field(): changes}});
-    if !args.overwrite {
-        // Fail if the object has changed since the conflict check.
-        patch["metadata"]["resourceVersion"] = ObjectIdentity::of(&live).resource_version.into();
-    }
+    // It has no resourceVersion, with which any change of the object's status would fail it.
+    let patch = json!({"metadata": {field.field(): changes}});
     let mut path = with_query(&path, &[("fieldManager", field.manager())]);
     if args.dry_run {
         path = with_query(&path, &[("dryRun", "All")]);
     }
-    let response = cluster
-        .send(CliRequest::patch(path, MERGE_PATCH, &patch))
-        .await;
-    let response = response.map_err(|e| cluster.to_cli_error(e))?;
-    output::warn(&response.warnings);
-    let same = response.value["metadata"][field.field()] == *present;
+    let request = CliRequest::patch(path, MERGE_PATCH, &patch);
+    let stored = cluster.write(request).await?;
+    let same = stored["metadata"][field.field()] == *present;
     let word = if same {
         "not changed"
     } else {
@@ -173,7 +133,7 @@ async fn update_object(
     } else {
         ""
     };
-    output::line(&format!("{}/{name} {word}{suffix}", kind.label()))
+    output::line(&format!("{} {word}{suffix}", target.label()))
 }
 
 /// Returns the first key that already has a different value.

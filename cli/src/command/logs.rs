@@ -1,21 +1,25 @@
 //! `stoa logs`.
 
+mod sources;
+
 use std::cell::RefCell;
 use std::time::Duration;
 
 use clap::ValueEnum;
 use futures::StreamExt;
-use manifests::codec;
 use manifests::duration::Span;
 use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
 use why::explain;
 
+use self::sources::ContainerLog;
 use super::pod_choice::TaskArg;
-use crate::cluster::{CliRequest, ClusterConnection, decode, items, path_segment, with_query};
+use super::task_paths::{self, TaskPaths};
+use crate::cluster::{ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
-use crate::exit::{CliError, CliResult};
+use crate::exit::{CliError, CliResult, PartialFailure};
 use crate::kinds::Kinds;
+use crate::name::TargetName;
 use crate::output;
 use crate::resume::{self, LogStreamError};
 use crate::target::TargetObject;
@@ -45,7 +49,7 @@ pub(crate) struct Args {
     /// Show only logs after this time, e.g. 2027-01-15T08:00:00Z
     #[arg(long, value_name = "TIME")]
     since_time: Option<String>,
-    /// Container name [default: the first main container]
+    /// Container name [default: a Pod's default container, or the first main one]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
     /// Show the logs of all containers, including init containers
@@ -97,22 +101,12 @@ impl LogStreamArg {
     }
 }
 
-/// The log of one container.
-#[derive(Debug)]
-struct ContainerLog {
-    task: String,
-    /// `None` means the first main container.
-    container: Option<String>,
-    /// The text before each line.
-    prefix: String,
-}
-
 /// Runs `logs`. A log that cannot be read does not hide the others.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let cluster = args.connect.clone().or(outer).cluster().await?;
+    let cluster = args.connect.clone().or(outer).cluster_for_reading().await?;
     let logs = match &args.task {
-        Some(task) => named_logs(&cluster, &args, task).await?,
-        None => selected_logs(&cluster, &args).await?,
+        Some(task) => sources::named(&cluster, &args, task).await?,
+        None => sources::selected(&cluster, &args).await?,
     };
     let count = logs.len();
     match &logs[..] {
@@ -126,108 +120,11 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     }
     let each = futures::stream::iter(&logs).map(|log| print_lines(&cluster, &args, log));
     let mut results = each.buffer_unordered(if args.follow { count.max(1) } else { 1 });
-    let mut outcome = Ok(());
+    let mut failure = PartialFailure::default();
     while let Some(result) = results.next().await {
-        if let Err(failure) = result {
-            failure.report();
-            outcome = Err(CliError::silent(failure.code()));
-        }
+        failure.check(result);
     }
-    outcome
-}
-
-async fn named_logs(
-    cluster: &ClusterConnection,
-    args: &Args,
-    task: &TaskArg,
-) -> CliResult<Vec<ContainerLog>> {
-    let chosen = task.choose(cluster, "has no logs").await?;
-    let (count, mut logs) = (chosen.pods.len(), Vec::new());
-    let is_all = args.all_pods && count > 0;
-    let names = if is_all {
-        let pods = chosen.pods.into_iter();
-        pods.filter_map(|pod| pod.metadata.name).collect()
-    } else {
-        if count > 1 {
-            eprintln!("Found {count} pods, using pod/{}", chosen.name);
-        }
-        let executor = custom_executor(cluster, &chosen.name).await;
-        if let Some(executor) = &executor {
-            eprintln!(
-                "task/{} runs in a custom executor, using task/{executor}",
-                chosen.name
-            );
-        }
-        vec![executor.unwrap_or(chosen.name)]
-    };
-    for name in names {
-        if args.all_containers || args.prefix {
-            let request = CliRequest::get(task_path(&cluster.namespace, &name));
-            logs.extend(logs_of(
-                &decode(&cluster.fetch(request).await?)?,
-                args,
-                is_all,
-            ));
-        } else {
-            logs.push(ContainerLog {
-                prefix: if is_all {
-                    format!("[pod/{name}] ")
-                } else {
-                    String::new()
-                },
-                task: name,
-                container: args.container.clone(),
-            });
-        }
-    }
-    Ok(logs)
-}
-
-/// Returns the logs of the tasks that match the selector. The Task of a Pod has the Pod's labels.
-async fn selected_logs(cluster: &ClusterConnection, args: &Args) -> CliResult<Vec<ContainerLog>> {
-    let path = Kinds::built_in()
-        .resolve("task")?
-        .collection_path(Some(&cluster.namespace));
-    let selector = args.selector.as_deref().unwrap_or_default();
-    let path = with_query(&path, &[("labelSelector", selector)]);
-    let tasks: Vec<Task> = items(cluster.fetch(CliRequest::get(path)).await?);
-    Ok(tasks
-        .iter()
-        .flat_map(|task| logs_of(task, args, args.all_pods))
-        .collect())
-}
-
-fn logs_of(task: &Task, args: &Args, is_one_of_many: bool) -> Vec<ContainerLog> {
-    let (spec, name) = (
-        &task.spec,
-        task.metadata.name.as_deref().unwrap_or_default(),
-    );
-    let kind = if spec.pod.is_some() { "pod" } else { "task" };
-    let first = spec.containers.first().map(|it| &it.name);
-    let mut containers = vec![args.container.as_ref().or(first)];
-    if args.all_containers {
-        containers = spec.all_containers().map(|it| Some(&it.name)).collect();
-        // A task without `containers` has one main process.
-        containers.extend(first.is_none().then_some(None));
-    }
-    let logs = containers.into_iter().map(|container| ContainerLog {
-        task: name.to_owned(),
-        container: container.cloned(),
-        prefix: match container {
-            _ if !args.prefix && !is_one_of_many => String::new(),
-            Some(container) => format!("[{kind}/{name}/{container}] "),
-            None => format!("[{kind}/{name}] "),
-        },
-    });
-    logs.collect()
-}
-
-/// Returns the Task of the executor that runs a task and has its output. A failure is left to the
-/// request for the log, which a user may be permitted to read without the task.
-async fn custom_executor(cluster: &ClusterConnection, name: &str) -> Option<String> {
-    let request = CliRequest::get(task_path(&cluster.namespace, name));
-    let task: Task = codec::from_value(&cluster.fetch(request).await.ok()?).ok()?;
-    task.spec.executor
+    failure.result()
 }
 
 /// Prints whole lines with their prefix, so that several logs can be interleaved.
@@ -259,14 +156,18 @@ async fn print(
     log: &ContainerLog,
     write: impl Fn(&[u8]) -> CliResult,
 ) -> CliResult {
-    let (name, mut attempt) = (&log.task, args.attempt);
+    let name = &log.task;
+    let paths = TaskPaths::new(cluster, name)?;
+    let mut attempt = args.attempt;
     if args.follow && attempt.is_none() && !args.previous {
-        wait_until_started(cluster, name).await?;
+        wait_until_started(cluster, name, &paths).await?;
         // Pin the attempt, so that a reconnect does not switch to a newer run.
-        attempt = Some(latest_attempt(cluster, name).await?);
+        let task: Option<Task> = task_paths::read(cluster, &paths.task).await?;
+        attempt = task
+            .and_then(|task| task.status)
+            .map(|status| status.attempt);
     }
-    let mut path = format!("{}/log", task_path(&cluster.namespace, name));
-    path = with_query(&path, &[("stream", args.stream.as_str())]);
+    let mut path = with_query("/log", &[("stream", args.stream.as_str())]);
     if args.follow {
         path = with_query(&path, &[("follow", "true")]);
     }
@@ -296,6 +197,8 @@ async fn print(
     if let Some(attempt) = attempt {
         path = with_query(&path, &[("attempt", &attempt.to_string())]);
     }
+    let paths = paths.with(&path);
+    let open = || paths.send(|path| cluster.stream(path));
     let with_hint = |e| {
         cluster.to_cli_error(e).hint(format!(
             "check the task's state with `stoa why task/{name}{}`",
@@ -304,7 +207,7 @@ async fn print(
     };
     let is_whole_log = tail.is_none() && args.since.is_none() && args.since_time.is_none();
     if args.follow && is_whole_log {
-        return match resume::copy_log(cluster, &path, write).await? {
+        return match resume::copy_log(cluster, open, write).await? {
             None => Ok(()),
             Some(LogStreamError::Rejected(e)) => Err(with_hint(e)),
             Some(LogStreamError::Interrupted(why)) => {
@@ -312,7 +215,7 @@ async fn print(
             }
         };
     }
-    let mut bytes = cluster.stream(&path).await.map_err(with_hint)?;
+    let mut bytes = open().await.map_err(with_hint)?;
     while let Some(chunk) = bytes.next().await {
         let chunk =
             chunk.map_err(|e| CliError::new("the log stream was interrupted").with_cause(e))?;
@@ -321,27 +224,15 @@ async fn print(
     Ok(())
 }
 
-fn task_path(namespace: &str, name: &str) -> String {
-    let (namespace, name) = (path_segment(namespace), path_segment(name));
-    format!("/apis/stoa.dev/v1/namespaces/{namespace}/tasks/{name}")
-}
-
-/// Returns the number of the latest attempt.
-async fn latest_attempt(cluster: &ClusterConnection, name: &str) -> CliResult<u32> {
-    let path = task_path(&cluster.namespace, name);
-    let value = cluster.fetch(CliRequest::get(path)).await?;
-    let attempt = value["status"]["attempt"].as_u64().unwrap_or(0);
-    Ok(u32::try_from(attempt).unwrap_or(0))
-}
-
-/// Waits until the task has started, so that it has logs.
-async fn wait_until_started(cluster: &ClusterConnection, name: &str) -> CliResult {
-    let value = cluster
-        .fetch(CliRequest::get(task_path(&cluster.namespace, name)))
-        .await?;
-    let task: Task = codec::from_value(&value).map_err(|e| {
-        CliError::new("cannot decode the object that the server returned").with_cause(e)
-    })?;
+/// Waits until the task has started, so that it has logs. That needs the permission to read it.
+async fn wait_until_started(
+    cluster: &ClusterConnection,
+    name: &str,
+    paths: &TaskPaths,
+) -> CliResult {
+    let Some(task) = task_paths::read::<Task>(cluster, &paths.task).await? else {
+        return Ok(());
+    };
     let state = task
         .status
         .as_ref()
@@ -357,7 +248,7 @@ async fn wait_until_started(cluster: &ClusterConnection, name: &str) -> CliResul
     let one = TargetObject {
         kind: Kinds::built_in().resolve("task")?.clone(),
         namespace: cluster.namespace.clone(),
-        name: name.to_owned(),
+        name: TargetName::new(name)?,
     };
     // Effectively no timeout: the user stops it with Ctrl-C.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(365 * 86_400);

@@ -1,25 +1,28 @@
 //! `stoa patch`.
 
+mod default_type;
+
 use std::path::PathBuf;
 
 use clap::ValueEnum;
 use serde_json::Value;
 
 use crate::apply::MERGE_PATCH;
-use crate::cluster::{CliRequest, with_query};
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::effect::{self, WriteMode};
 use crate::exit::{CliError, CliResult};
 use crate::header::ObjectIdentity;
-use crate::kinds::Kinds;
+use crate::name::TargetName;
 use crate::output::{self, OutputFormat};
-use crate::target;
+use crate::selection::SelectionArgs;
+use crate::target::TargetObject;
 
 /// Flags of `patch`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// KIND NAME or KIND/NAME
-    #[arg(required = true, num_args = 1..=2, value_name = "KIND[/NAME]")]
+    /// KIND NAME... or KIND/NAME...
+    #[arg(required = true, value_name = "KIND[/NAME]")]
     words: Vec<String>,
     /// The patch, as JSON or YAML
     #[arg(
@@ -32,12 +35,12 @@ pub(crate) struct Args {
     /// File that contains the patch
     #[arg(long, value_name = "FILE", conflicts_with = "patch")]
     patch_file: Option<PathBuf>,
-    /// merge (RFC 7396), json (RFC 6902) or, for built-in kinds, strategic
-    #[arg(long = "type", default_value = "merge", value_name = "TYPE")]
-    form: PatchTypeArg,
+    /// merge (RFC 7396), json (RFC 6902) or, for built-in kinds, strategic [default: merge, unless that would drop containers or their fields]
+    #[arg(long = "type", value_name = "TYPE")]
+    form: Option<PatchTypeArg>,
     /// Subresource, e.g. status
     #[arg(long, value_name = "NAME")]
-    subresource: Option<String>,
+    subresource: Option<TargetName>,
     /// Output format: yaml, json, name or jsonpath=TEMPLATE
     #[arg(short, long, value_name = "FORM")]
     output: Option<OutputFormat>,
@@ -56,47 +59,54 @@ pub(crate) enum PatchTypeArg {
     Strategic,
 }
 
+impl PatchTypeArg {
+    const fn media_type(self) -> &'static str {
+        match self {
+            Self::Merge => MERGE_PATCH,
+            Self::Json => "application/json-patch+json",
+            Self::Strategic => "application/strategic-merge-patch+json",
+        }
+    }
+}
+
 /// Runs `patch`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let patch = read_patch(&args)?;
-    let cluster = args.connect.clone().or(outer).cluster().await?;
-    let kinds = Kinds::discover(&cluster).await?;
-    let media = match args.form {
-        PatchTypeArg::Merge => MERGE_PATCH,
-        PatchTypeArg::Json => "application/json-patch+json",
-        PatchTypeArg::Strategic => "application/strategic-merge-patch+json",
-    };
-    for (kind, name) in target::parse_named(&kinds, &args.words)? {
-        let mut path = kind.object_path(&cluster.namespace, &name);
-        if let Some(part) = &args.subresource {
-            path = format!("{path}/{part}");
-        }
-        let before = cluster.fetch(CliRequest::get(&path)).await?;
-        let path = with_query(
-            &path,
-            &[
-                ("fieldManager", "stoa-patch"),
-                ("fieldValidation", "Strict"),
-            ],
-        );
-        let response = cluster.send(CliRequest::patch(path, media, &patch)).await;
-        let response = response.map_err(|e| cluster.to_cli_error(e))?;
-        output::warn(&response.warnings);
-        if let Some(form) = &args.output {
-            form.print(&response.value, &kind.label())?;
-            continue;
-        }
-        let version = |object| ObjectIdentity::of(object).resource_version;
-        let same = version(&before) == version(&response.value);
-        let word = if same {
-            "patched (no change)".to_owned()
-        } else {
-            let effect = effect::suffix(&kind.kind, &before, &response.value, WriteMode::Persisted);
-            format!("patched{effect}")
-        };
-        output::line(&format!("{}/{name} {word}", kind.label()))?;
+    let connect = args.connect.clone().or(outer);
+    let selected = SelectionArgs::of(&args.words).objects(&connect).await?;
+    selected
+        .for_each(async |cluster, one| patch_object(cluster, one, &args, &patch).await)
+        .await
+}
+
+async fn patch_object(
+    cluster: &ClusterConnection,
+    target: &TargetObject,
+    args: &Args,
+    patch: &Value,
+) -> CliResult {
+    let path = target.subresource_path(args.subresource.as_ref());
+    let before = cluster.fetch(CliRequest::get(&path)).await?;
+    let params = [
+        ("fieldManager", "stoa-patch"),
+        ("fieldValidation", "Strict"),
+    ];
+    let path = with_query(&path, &params);
+    if args.form.is_none() {
+        default_type::check(cluster, target, &path, &before, patch).await?;
     }
-    Ok(())
+    let media = args.form.unwrap_or(PatchTypeArg::Merge).media_type();
+    let after = cluster.write(CliRequest::patch(path, media, patch)).await?;
+    if let Some(form) = &args.output {
+        return form.print(&after, &target.kind.label());
+    }
+    let version = |object| ObjectIdentity::of(object).resource_version;
+    let effect = if version(&before) == version(&after) {
+        " (no change)".to_owned()
+    } else {
+        effect::suffix(&target.kind.kind, &before, &after, WriteMode::Persisted)
+    };
+    output::line(&format!("{} patched{effect}", target.label()))
 }
 
 fn read_patch(args: &Args) -> CliResult<Value> {

@@ -16,8 +16,7 @@ use super::task_stream::parse_task_name;
 use crate::ambient;
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::exit::{CliError, CliExitCode, CliResult};
-use crate::kinds::Kinds;
-use crate::target;
+use crate::target::TargetObject;
 use crate::wait::WaitTimeout;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -61,16 +60,12 @@ impl TaskArg {
             CliError::usage(format!("{} {problem}", self.task))
                 .hint("specify TASK, pod/NAME, or the Pods of e.g. deployment/NAME, job/NAME or service/NAME")
         };
-        let kinds = Kinds::discover(cluster).await?;
-        let target = target::parse_kind_slash_name(&kinds, &self.task).ok();
-        let target = target.filter(|target| {
-            let kind = Value::from(target.kind.kind.as_str());
-            kind == "Service" || PodOwnerKind::deserialize(kind).is_ok()
-        });
-        let target = target.ok_or_else(unsuitable)?;
-        let path = target
-            .kind
-            .object_path(&cluster.namespace, &target.name.unwrap_or_default());
+        let target = TargetObject::from_word(cluster, &self.task).await?;
+        let kind = Value::from(target.kind.kind.as_str());
+        if kind != "Service" && PodOwnerKind::deserialize(kind).is_err() {
+            return Err(unsuitable());
+        }
+        let path = target.path();
         let reader = Diagnosis::new(cluster.client(), &cluster.namespace);
         let deadline = self.pod_running_timeout.deadline();
         loop {

@@ -2,15 +2,15 @@
 
 use serde_json::Value;
 
-use super::apply::check_manifests;
-use crate::cluster::{CliRequest, with_query};
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::effect::{self, WriteMode};
-use crate::exit::{CliError, CliResult};
-use crate::header::{ObjectHeader, ObjectIdentity};
+use crate::exit::{CliResult, PartialFailure};
+use crate::header::ObjectIdentity;
 use crate::kinds::Kinds;
 use crate::output;
-use crate::source::{FieldValidationArg, ManifestFlags};
+use crate::source::{FieldValidationArg, ManifestFlags, ManifestObject, require_objects};
+use crate::target::TargetObject;
 
 /// Flags of `replace`.
 #[derive(Debug, clap::Args)]
@@ -29,58 +29,54 @@ pub(crate) struct Args {
 
 /// Runs `replace`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let loaded = args.manifests.load(args.validate)?;
-    check_manifests(&loaded, false)?;
-    let cluster = args.connect.or(outer).cluster().await?;
+    let manifests = args.manifests.load_valid(args.validate)?;
+    require_objects(&manifests)?;
+    let cluster = args.connect.clone().or(outer).cluster().await?;
     let kinds = Kinds::discover(&cluster).await?;
-    for mut given in loaded.objects {
-        let location = given.location;
-        let Some(kind) = kinds.for_object(&given.object) else {
-            let word = ObjectHeader::of(&given.object).kind;
-            return Err(CliError::new(format!(
-                "{location}: the server does not recognize kind {word:?}"
-            )));
-        };
-        let metadata = ObjectIdentity::of(&given.object);
-        let name = metadata.name.to_owned();
-        let namespace = metadata.namespace.unwrap_or(&cluster.namespace);
-        let path = kind.object_path(namespace, &name);
-        let unconditional = given.object["metadata"]["resourceVersion"].is_null();
-        let live = match cluster.send(CliRequest::get(&path)).await {
-            Ok(response) => response.value,
-            Err(e) if unconditional => return Err(cluster.to_cli_error(e)),
-            Err(_) => Value::Null,
-        };
-        if unconditional {
-            // The manifest has no resourceVersion, so replace the current version.
-            given.object["metadata"]["resourceVersion"] =
-                ObjectIdentity::of(&live).resource_version.into();
-        }
-        let validation = args.validate.as_str();
-        let mut path = with_query(
-            &path,
-            &[
-                ("fieldManager", "stoa-replace"),
-                ("fieldValidation", validation),
-            ],
-        );
-        if args.dry_run {
-            path = with_query(&path, &[("dryRun", "All")]);
-        }
-        let response = cluster.send(CliRequest::put(path, &given.object)).await;
-        let response = response.map_err(|e| {
-            let failure = cluster.to_cli_error(e);
-            let code = failure.code();
-            CliError::new(format!("{location}: {}", failure.text())).with_code(code)
-        })?;
-        output::warn(&response.warnings);
-        let (suffix, mode) = if args.dry_run {
-            (" (server dry run)", WriteMode::DryRun)
-        } else {
-            ("", WriteMode::Persisted)
-        };
-        let effect = effect::suffix(&kind.kind, &live, &response.value, mode);
-        output::line(&format!("{}/{name} replaced{suffix}{effect}", kind.label()))?;
+    let mut failure = PartialFailure::default();
+    for given in manifests {
+        failure.check(replace(&cluster, &kinds, &args, given).await);
     }
-    Ok(())
+    failure.result()
+}
+
+async fn replace(
+    cluster: &ClusterConnection,
+    kinds: &Kinds,
+    args: &Args,
+    mut given: ManifestObject,
+) -> CliResult {
+    let target = TargetObject::from_manifest(cluster, kinds, &given)?;
+    let path = target.path();
+    let unconditional = given.object["metadata"]["resourceVersion"].is_null();
+    let live = match cluster.send(CliRequest::get(&path)).await {
+        Ok(response) => response.value,
+        Err(e) if unconditional => return Err(cluster.to_cli_error(e)),
+        Err(_) => Value::Null,
+    };
+    if unconditional {
+        // The manifest has no resourceVersion, so replace the current version.
+        given.object["metadata"]["resourceVersion"] =
+            ObjectIdentity::of(&live).resource_version.into();
+    }
+    let validation = args.validate.as_str();
+    let mut path = with_query(
+        &path,
+        &[
+            ("fieldManager", "stoa-replace"),
+            ("fieldValidation", validation),
+        ],
+    );
+    if args.dry_run {
+        path = with_query(&path, &[("dryRun", "All")]);
+    }
+    let stored = cluster.write(CliRequest::put(path, &given.object)).await;
+    let stored = stored.map_err(|e| e.at(&given.location))?;
+    let (suffix, mode) = if args.dry_run {
+        (" (server dry run)", WriteMode::DryRun)
+    } else {
+        ("", WriteMode::Persisted)
+    };
+    let effect = effect::suffix(&target.kind.kind, &live, &stored, mode);
+    output::line(&format!("{} replaced{suffix}{effect}", target.label()))
 }

@@ -16,6 +16,8 @@ use crate::cluster::{CliRequest, ClusterConnection, JSON, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::follow::ChangeFeed;
+use crate::kinds::DiscoveredKind;
+use crate::selection::SelectionArgs;
 use crate::target::TargetObject;
 use crate::wait::WaitTimeout;
 use crate::{ambient, output};
@@ -103,18 +105,26 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     | RolloutCommand::Pause(target)
     | RolloutCommand::Resume(target)) = &args.command;
     let outer = args.connect.clone().or(outer);
-    let cluster = target.connect.clone().or(&outer).cluster().await?;
-    let objects = target
+    let is_status = matches!(args.command, RolloutCommand::Status { .. });
+    let selection = SelectionArgs {
+        kind_means_all: true,
+        is_read_only: is_status || matches!(args.command, RolloutCommand::History { .. }),
+        ..target.objects.args()
+    };
+    let mut selected = selection
+        .objects(&target.connect.clone().or(&outer))
+        .await?;
+    let has_rollouts = |kind: &DiscoveredKind| KINDS.contains(&&*kind.kind);
+    target
         .objects
-        .objects(&cluster, true, |kind| KINDS.contains(&kind));
-    let mut code = None;
-    for one in objects.await? {
-        if let Err(failure) = Box::pin(run_one(&cluster, &one, &args.command)).await {
-            failure.report();
-            code = code.or(Some(failure.code()));
-        }
+        .skip_other_kinds(&mut selected, has_rollouts)?;
+    if is_status {
+        // A script would take success for a finished rollout.
+        selected.require_any()?;
     }
-    code.map_or(Ok(()), |code| Err(CliError::silent(code)))
+    selected
+        .for_each(async |cluster, one| Box::pin(run_one(cluster, one, &args.command)).await)
+        .await
 }
 
 async fn run_one(

@@ -20,6 +20,7 @@ use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::header::ObjectIdentity;
+use crate::name::TargetName;
 use crate::output::OutputFormat;
 use crate::output::format::ManagedFieldsVisibility;
 use crate::{output, runtime};
@@ -32,7 +33,7 @@ const DEFAULT_FRAMEWORK: &str = "default";
 pub(crate) struct Args {
     /// Name of the task [default: run- plus a random suffix]
     #[arg(value_name = "NAME")]
-    name: Option<String>,
+    name: Option<TargetName>,
     /// Command and arguments; with --image, arguments for the image's entrypoint
     #[arg(last = true, value_name = "COMMAND", required_unless_present = "image")]
     command: Vec<String>,

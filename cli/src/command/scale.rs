@@ -10,7 +10,9 @@ use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::kinds::DiscoveredKind;
 use crate::output;
+use crate::selection::{Selected, SelectionArgs};
 use crate::target::TargetObject;
 use crate::wait::{self, WaitGoal, WaitTimeout};
 
@@ -64,29 +66,57 @@ pub(crate) struct Args {
 
 /// Runs `scale`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let cluster = args.connect.clone().or(outer).cluster().await?;
-    let scales = |kind: &str| !WITHOUT_SCALE.contains(&kind);
-    let objects = args.objects.objects(&cluster, args.all, scales).await?;
-    for one in &objects {
-        scale(&cluster, one, &args).await?;
-        output::line(&format!("{} scaled{}", one.label(), args.dry_run.suffix()))?;
+    let selection = SelectionArgs {
+        all: args.all,
+        ..args.objects.args()
+    };
+    let mut selected = selection.objects(&args.connect.clone().or(outer)).await?;
+    args.objects
+        .skip_other_kinds(&mut selected, may_have_scale)?;
+    selected.require_any()?;
+    let Selected {
+        cluster,
+        targets,
+        mut failure,
+    } = selected;
+    if args.resource_version.is_some() && targets.len() > 1 {
+        return Err(
+            CliError::usage("--resource-version applies to one object").hint("use one name")
+        );
+    }
+    let mut scaled = Vec::new();
+    for one in &targets {
+        // kubectl passes over a name that does not exist, and stops at any other error.
+        let may_be_missing = !selection.words.is_empty() && may_have_scale(&one.kind);
+        match scale(&cluster, one, &args).await {
+            Ok(()) => {
+                output::line(&format!("{} scaled{}", one.label(), args.dry_run.suffix()))?;
+                scaled.push(one);
+            }
+            Err(error) if may_be_missing && error.code() == CliExitCode::NotFound => {
+                failure.check::<()>(Err(error));
+            }
+            Err(error) => return Err(error),
+        }
     }
     if args.dry_run == DryRun::None && !args.timeout.is_zero() {
         let deadline = args.timeout.deadline();
-        for one in &objects {
+        for one in scaled {
             wait::until(&cluster, one, &WaitGoal::RolledOut, deadline).await?;
         }
     }
-    Ok(())
+    failure.result()
 }
 
 /// A custom resource may have the name of a built-in kind, and a scale of its own.
-fn is_built_in(group: &str) -> bool {
-    !group.contains('.') || ["stoa.dev", "networking.k8s.io"].contains(&group)
+fn may_have_scale(kind: &DiscoveredKind) -> bool {
+    let group = &*kind.group;
+    let is_built_in = !group.contains('.') || ["stoa.dev", "networking.k8s.io"].contains(&group);
+    !(is_built_in && WITHOUT_SCALE.contains(&&*kind.kind))
 }
 
 async fn scale(cluster: &ClusterConnection, one: &TargetObject, args: &Args) -> CliResult {
-    if WITHOUT_SCALE.contains(&&*one.kind.kind) && is_built_in(&one.kind.group) {
+    if !may_have_scale(&one.kind) {
         let text = format!("{} has no replicas to scale", one.label());
         return Err(CliError::new(text).with_code(CliExitCode::NotFound));
     }

@@ -1,11 +1,10 @@
-//! The flags with which `scale`, `rollout`, `set` and `taint` select objects.
+//! The flags with which several commands select objects.
 
-use super::apply::check_manifests;
-use crate::cluster::ClusterConnection;
-use crate::exit::{CliError, CliExitCode, CliResult};
-use crate::kinds::Kinds;
-use crate::source::{FieldValidationArg, ManifestFlags};
-use crate::target::{self, TargetObject};
+use crate::exit::CliResult;
+use crate::kinds::DiscoveredKind;
+use crate::selection::{Selected, SelectionArgs};
+use crate::source::ManifestFlags;
+use crate::target::TargetObject;
 
 /// The effects that a taint can have.
 pub(super) const TAINT_EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
@@ -28,25 +27,33 @@ pub(super) struct SelectionFlags {
 }
 
 impl SelectionFlags {
-    /// Returns the selected objects. With `all`, a kind without names means all its objects. Of
-    /// manifests, only those count whose kind `applies` accepts.
-    pub(super) async fn objects(
-        &self,
-        cluster: &ClusterConnection,
-        all: bool,
-        applies: impl Fn(&str) -> bool,
-    ) -> CliResult<Vec<TargetObject>> {
-        let kinds = Kinds::discover(cluster).await?;
-        if self.manifests.files.is_empty() {
-            return select(cluster, &kinds, &self.words, self.selector.as_deref(), all).await;
+    pub(super) fn args(&self) -> SelectionArgs<'_> {
+        SelectionArgs {
+            manifests: Some(&self.manifests),
+            labels: self.selector.as_deref(),
+            ..SelectionArgs::of(&self.words)
         }
-        let loaded = self.manifests.load(FieldValidationArg::Ignore)?;
-        check_manifests(&loaded, false)?;
-        let objects = loaded.objects.iter();
-        let objects = objects.map(|one| TargetObject::from_manifest(cluster, &kinds, &one.object));
-        let mut objects = objects.collect::<CliResult<Vec<_>>>()?;
-        objects.retain(|one| applies(&one.kind.kind));
-        at_least_one(objects)
+    }
+
+    /// Skips the objects of manifests whose kind the command does not apply to.
+    pub(super) fn skip_other_kinds(
+        &self,
+        selected: &mut Selected<TargetObject>,
+        applies: impl Fn(&DiscoveredKind) -> bool,
+    ) -> CliResult {
+        if self.manifests.files.is_empty() {
+            return Ok(());
+        }
+        let skipped = selected.targets.extract_if(.., |one| !applies(&one.kind));
+        let skipped: Vec<_> = skipped.map(|one| one.label()).collect();
+        if skipped.is_empty() {
+            return Ok(());
+        }
+        eprintln!(
+            "warning: skipping {}, for which kubectl would fail",
+            skipped.join(", ")
+        );
+        selected.require_any()
     }
 }
 
@@ -62,40 +69,13 @@ pub(super) struct SelectorFlags {
 }
 
 impl SelectorFlags {
-    /// Returns the objects that the flags and `words` select.
-    pub(super) async fn objects(
-        &self,
-        cluster: &ClusterConnection,
-        words: &[String],
-    ) -> CliResult<Vec<TargetObject>> {
-        let kinds = Kinds::discover(cluster).await?;
-        select(cluster, &kinds, words, self.selector.as_deref(), self.all).await
+    pub(super) fn args<'a>(&'a self, words: &'a [String]) -> SelectionArgs<'a> {
+        SelectionArgs {
+            labels: self.selector.as_deref(),
+            all: self.all,
+            ..SelectionArgs::of(words)
+        }
     }
-}
-
-async fn select(
-    cluster: &ClusterConnection,
-    kinds: &Kinds,
-    words: &[String],
-    selector: Option<&str>,
-    all: bool,
-) -> CliResult<Vec<TargetObject>> {
-    let targets = target::parse(kinds, words)?;
-    let has_names = targets.iter().any(|target| target.name.is_some());
-    if has_names && selector.is_some() {
-        return Err(CliError::usage("names and -l cannot be combined"));
-    }
-    if has_names || (!all && selector.is_none()) {
-        return target::by_name(cluster, kinds, words);
-    }
-    at_least_one(target::by_selector(cluster, kinds, words, selector).await?)
-}
-
-fn at_least_one(found: Vec<TargetObject>) -> CliResult<Vec<TargetObject>> {
-    if found.is_empty() {
-        return Err(CliError::new("no object matches").with_code(CliExitCode::NotFound));
-    }
-    Ok(found)
 }
 
 /// Splits arguments into those that name objects, and changes such as `a=b`, `a-` and `a:NoExecute`.

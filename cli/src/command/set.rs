@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use super::label::parse_changes;
 use super::selection::{self, SelectorFlags};
 use super::write::{WriteFlags, key_value, share_connection_flag};
-use crate::cluster::decode;
+use crate::cluster::{CliRequest, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::target::TargetObject;
@@ -73,15 +73,23 @@ fn parse_amount(text: &str) -> Result<(String, Quantity), String> {
 /// Runs `set`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let (words, edits, verb) = args.command.parse()?;
-    let cluster = args.connect.or(outer).cluster().await?;
-    for target in args.selector.objects(&cluster, &words).await? {
-        let edit = |object: &mut Value| edit_containers(&target, object, &edits);
-        (args
-            .write
-            .update(&cluster, &target, ("stoa-set", verb), edit))
-        .await?;
+    let connect = args.connect.or(outer);
+    let selected = args.selector.args(&words).objects(&connect).await?;
+    // As in kubectl, nothing changes unless all objects exist.
+    selected.failure.result()?;
+    for target in &selected.targets {
+        selected
+            .cluster
+            .fetch(CliRequest::get(target.path()))
+            .await?;
     }
-    Ok(())
+    let updates = selected.for_each(async |cluster, target| {
+        let edit = |object: &mut Value| edit_containers(target, object, &edits);
+        args.write
+            .update(cluster, target, ("stoa-set", verb), edit)
+            .await
+    });
+    updates.await
 }
 
 impl SetCommand {

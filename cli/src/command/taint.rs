@@ -43,8 +43,9 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         (false, true) if !args.overwrite => "tainted",
         (false, _) => "modified",
     };
-    let cluster = args.connect.or(outer).cluster().await?;
-    for target in args.selector.objects(&cluster, words).await? {
+    let connect = args.connect.or(outer);
+    let selected = args.selector.args(words).objects(&connect).await?;
+    let updates = selected.for_each(async |cluster, target| {
         let problem = |text: String| CliError::new(format!("{} {text}", target.label()));
         if !matches!(&*target.kind.kind, "Node" | "Agent") {
             return Err(problem("is neither a node nor an agent".to_owned()));
@@ -55,12 +56,11 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             *taints = json!(changes.apply(old, args.overwrite).map_err(problem)?);
             Ok(())
         };
-        (args
-            .write
-            .update(&cluster, &target, ("stoa-taint", verb), edit))
-        .await?;
-    }
-    Ok(())
+        args.write
+            .update(cluster, target, ("stoa-taint", verb), edit)
+            .await
+    });
+    updates.await
 }
 
 impl TaintChanges {

@@ -12,7 +12,8 @@ use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetat
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::cluster::{ClusterConnection, path_segment, with_query};
+use super::task_paths::{self, TaskPaths};
+use crate::cluster::{ClusterConnection, with_query};
 use crate::exit::{CliError, CliResult};
 
 /// Bytes read at a time.
@@ -51,7 +52,8 @@ pub(super) fn parse_task_name(word: &str) -> CliResult<&str> {
     Err(CliError::usage(format!("{word} is not a task")).hint("specify TASK, task/TASK or pod/POD"))
 }
 
-/// Opens a session on a task's `exec`, `attach` or `portforward` subresource.
+/// Opens a session on a task's `exec`, `attach` or `portforward` subresource. Unless `pairs` name a
+/// container, it is a Pod's default one.
 pub(super) async fn open(
     cluster: &ClusterConnection,
     task: &str,
@@ -59,12 +61,19 @@ pub(super) async fn open(
     pairs: &[(&str, &str)],
 ) -> CliResult<TaskStream> {
     let namespace = &cluster.namespace;
-    let path = format!(
-        "/apis/stoa.dev/v1/namespaces/{}/tasks/{}/{subresource}",
-        path_segment(namespace),
-        path_segment(task)
-    );
-    let opened = socket::dial(cluster.client(), &with_query(&path, pairs)).await;
+    let paths = TaskPaths::new(cluster, task)?;
+    let mut pairs = pairs.to_vec();
+    pairs.retain(|pair| *pair != ("container", ""));
+    let mut container = None;
+    if subresource != "portforward" && !pairs.iter().any(|(key, _)| *key == "container") {
+        let pod = task_paths::read(cluster, &paths.pod).await?;
+        container = pod.as_ref().and_then(task_paths::default_container);
+    }
+    pairs.extend(container.as_deref().map(|name| ("container", name)));
+    let paths = paths.with(&with_query(&format!("/{subresource}"), &pairs));
+    let opened = paths
+        .send(|path| socket::dial(cluster.client(), path))
+        .await;
     let (writer, reader) = opened.map_err(|refused| {
         cluster.to_cli_error(refused).hint(format!(
             "check the task's state with `stoa describe task/{task}{}`",

@@ -2,14 +2,12 @@
 
 use futures::StreamExt;
 
-use super::apply::check_manifests;
-use crate::cluster::ClusterConnection;
+use super::selection::SelectionFlags;
 use crate::connect::ConnectionFlags;
-use crate::exit::{CliError, CliExitCode, CliResult};
-use crate::kinds::Kinds;
+use crate::exit::CliResult;
 use crate::output;
-use crate::source::{FieldValidationArg, ManifestFlags};
-use crate::target::{self, TargetObject};
+use crate::selection::SelectionArgs;
+use crate::target::TargetObject;
 use crate::wait::{WaitGoal, WaitTimeout, until};
 
 /// Maximum number of objects that are watched concurrently.
@@ -18,11 +16,8 @@ const CONCURRENCY: usize = 32;
 /// Flags of `wait`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// KIND NAME... or KIND/NAME...; KIND alone with --all or -l
-    #[arg(value_name = "KIND[/NAME]", required_unless_present = "files")]
-    words: Vec<String>,
     #[command(flatten)]
-    manifests: ManifestFlags,
+    objects: SelectionFlags,
     /// condition=NAME[=VALUE], delete, create, or jsonpath={.path}=VALUE
     #[arg(long = "for", value_name = "GOAL", required = true)]
     goal: WaitGoal,
@@ -37,71 +32,34 @@ pub(crate) struct Args {
     /// Wait for all objects of the kind
     #[arg(long)]
     all: bool,
-    /// Wait for objects that match this label selector
-    #[arg(short = 'l', long, value_name = "LABELS")]
-    selector: Option<String>,
     #[command(flatten)]
     connect: ConnectionFlags,
 }
 
 /// Runs `wait`. Reports the result for each object as soon as it is known.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let cluster = args.connect.clone().or(outer).cluster().await?;
-    let kinds = Kinds::discover(&cluster).await?;
     let deadline = args.timeout.deadline();
-    let objects = objects(&cluster, &kinds, &args).await?;
-    let is_deletion = args.goal.is_met(None);
-    if objects.is_empty() && !is_deletion {
-        return Err(CliError::new("no object matches").with_code(CliExitCode::NotFound));
-    }
-    let (cluster, goal) = (&cluster, &args.goal);
-    let waits = futures::stream::iter(objects)
+    let selection = SelectionArgs {
+        all: args.all,
+        is_read_only: true,
+        ..args.objects.args()
+    };
+    let mut selected = selection.objects(&args.connect.or(outer)).await?;
+    let met = if args.goal.is_met(None) {
+        "deleted"
+    } else {
+        selected.require_any()?;
+        "condition met"
+    };
+    let waits = futures::stream::iter(selected.targets)
         .map(async |one: TargetObject| {
-            let outcome = until(cluster, &one, goal, deadline).await;
-            (one, outcome)
+            until(&selected.cluster, &one, &args.goal, deadline).await?;
+            output::line(&format!("{} {met}", one.label()))
         })
         .buffer_unordered(CONCURRENCY);
     let mut waits = std::pin::pin!(waits);
-    let mut worst = None;
-    while let Some((one, outcome)) = waits.next().await {
-        match outcome {
-            Ok(()) => {
-                let met = if is_deletion {
-                    "deleted"
-                } else {
-                    "condition met"
-                };
-                output::line(&format!("{} {met}", one.label()))?;
-            }
-            Err(failure) => {
-                failure.report();
-                // Any other exit code is more informative than a timeout.
-                worst = match worst {
-                    None | Some(CliExitCode::Timeout) => Some(failure.code()),
-                    earlier => earlier,
-                };
-            }
-        }
+    while let Some(outcome) = waits.next().await {
+        selected.failure.check(outcome);
     }
-    worst.map_or(Ok(()), |code| Err(CliError::silent(code)))
-}
-
-async fn objects(
-    cluster: &ClusterConnection,
-    kinds: &Kinds,
-    args: &Args,
-) -> CliResult<Vec<TargetObject>> {
-    if !args.manifests.files.is_empty() {
-        let loaded = args.manifests.load(FieldValidationArg::Ignore)?;
-        check_manifests(&loaded, false)?;
-        let objects = loaded.objects.iter();
-        return objects
-            .map(|given| TargetObject::from_manifest(cluster, kinds, &given.object))
-            .collect();
-    }
-    if args.all || args.selector.is_some() {
-        let selector = args.selector.as_deref();
-        return target::by_selector(cluster, kinds, &args.words, selector).await;
-    }
-    target::by_name(cluster, kinds, &args.words)
+    selected.failure.result()
 }

@@ -9,7 +9,9 @@ use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::{DiscoveredKind, Kinds};
-use crate::{ambient, output, target};
+use crate::name::TargetName;
+use crate::selection::SelectionArgs;
+use crate::{ambient, output};
 
 /// The kinds in which a name without a kind is looked up.
 const SEARCHED_KINDS: &str = "deployments,statefulsets,daemonsets,cronjobs,jobs,services,ingresses,\
@@ -31,7 +33,8 @@ pub(crate) struct Args {
 
 /// Runs `why`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let cluster = args.connect.or(outer).cluster().await?;
+    let connect = args.connect.or(outer);
+    let cluster = connect.cluster_for_reading().await?;
     let namespace = (!args.all_namespaces).then_some(cluster.namespace.as_str());
     let print = |lines: Vec<String>| lines.iter().try_for_each(|line| output::line(line));
     let Some(first) = args.words.first() else {
@@ -56,8 +59,17 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         );
     }
     let targets = match &args.words[..] {
-        [name] if !name.contains('/') => find_by_name(&cluster, &kinds, name).await?,
-        words => target::parse_named(&kinds, words)?,
+        [name] if !name.contains('/') => {
+            find_by_name(&cluster, &kinds, &TargetName::new(name)?).await?
+        }
+        words => {
+            let selection = SelectionArgs {
+                is_read_only: true,
+                ..SelectionArgs::of(words)
+            };
+            let targets = selection.objects(&connect).await?.targets.into_iter();
+            targets.map(|one| (one.kind, one.name)).collect()
+        }
     };
     for (kind, name) in targets {
         print(render(&explain(&cluster, &kind, &name).await?, "", ""))?;
@@ -147,8 +159,8 @@ fn render(why: &Why, prefix: &str, suffix: &str) -> Vec<String> {
 async fn find_by_name(
     cluster: &ClusterConnection,
     kinds: &Kinds,
-    name: &str,
-) -> CliResult<Vec<(DiscoveredKind, String)>> {
+    name: &TargetName,
+) -> CliResult<Vec<(DiscoveredKind, TargetName)>> {
     let searched: Vec<_> = SEARCHED_KINDS
         .split(',')
         .filter_map(|plural| kinds.resolve(plural).ok())
@@ -156,7 +168,7 @@ async fn find_by_name(
     let requests = searched
         .iter()
         .map(|kind| cluster.send(CliRequest::get(kind.object_path(&cluster.namespace, name))));
-    let mut found: Vec<(DiscoveredKind, String)> = Vec::new();
+    let mut found: Vec<(DiscoveredKind, TargetName)> = Vec::new();
     for (kind, response) in searched.iter().zip(join_all(requests).await) {
         match response {
             Ok(_) if kind.plural == "tasks" && found.iter().any(|(it, _)| it.plural == "pods") => {}
@@ -167,7 +179,7 @@ async fn find_by_name(
     }
     if found.is_empty() {
         let text = format!(
-            "found no kind, and no object in namespace {}, named {name:?}",
+            "found no kind, and no object in namespace {}, named \"{name}\"",
             cluster.namespace
         );
         return Err(CliError::new(text)
@@ -177,7 +189,11 @@ async fn find_by_name(
     Ok(found)
 }
 
-async fn explain(cluster: &ClusterConnection, kind: &DiscoveredKind, name: &str) -> CliResult<Why> {
+async fn explain(
+    cluster: &ClusterConnection,
+    kind: &DiscoveredKind,
+    name: &TargetName,
+) -> CliResult<Why> {
     let path = kind.object_path(&cluster.namespace, name);
     match cluster.send(CliRequest::get(format!("{path}/why"))).await {
         Ok(response) => codec::from_value(&response.value)
@@ -221,9 +237,10 @@ mod tests {
         };
         let (cluster, kinds) = (connect.cluster().await.unwrap(), Kinds::built_in());
         let kind = kinds.resolve("namespace").unwrap();
-        let why = explain(&cluster, kind, "default").await.unwrap();
+        let name = |text| TargetName::new(text).unwrap();
+        let why = explain(&cluster, kind, &name("default")).await.unwrap();
         assert_eq!(why.summary, "namespace/default is Active");
-        let missing = explain(&cluster, kind, "none").await.unwrap_err();
+        let missing = explain(&cluster, kind, &name("none")).await.unwrap_err();
         assert_eq!(missing.code(), CliExitCode::NotFound);
         let list = fetch_problems(&cluster, None, None).await.unwrap();
         assert_eq!(render_problems(&list, None), ["No problems found."]);

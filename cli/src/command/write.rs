@@ -10,8 +10,9 @@ use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
 use crate::header::{ObjectHeader, ObjectIdentity};
 use crate::kinds::Kinds;
+use crate::name::TargetName;
 use crate::output::{self, OutputFormat};
-use crate::target::TargetObject;
+use crate::target::{TargetObject, collection_of};
 
 /// Maximum attempts when a controller writes the same object concurrently.
 const ATTEMPTS_MAX: usize = 10;
@@ -43,6 +44,7 @@ impl WriteFlags {
         mut object: Value,
         verb: &str,
     ) -> CliResult {
+        TargetName::new(ObjectIdentity::of(&object).name)?;
         if self.dry_run == DryRun::Client {
             if let Some(namespace) = &connect.namespace
                 && object["kind"] != "Namespace"
@@ -53,13 +55,10 @@ impl WriteFlags {
         }
         let cluster = connect.cluster().await?;
         let kinds = Kinds::discover(&cluster).await?;
-        let target = TargetObject::from_manifest(&cluster, &kinds, &object)?;
-        let path = target.kind.collection_path(Some(&target.namespace));
+        let (kind, namespace) = collection_of(&cluster, &kinds, &object)?;
+        let path = kind.collection_path(Some(&namespace));
         let request = CliRequest::post(self.with_params(&path, "stoa-create"), &object);
-        let response = cluster.send(request).await;
-        let response = response.map_err(|e| cluster.to_cli_error(e))?;
-        output::warn(&response.warnings);
-        self.print(&response.value, verb)
+        self.print(&cluster.write(request).await?, verb)
     }
 
     /// Reads an object, and writes what `edit` changes in it.

@@ -37,7 +37,7 @@ debug;
 delete --all-namespaces --field-selector --interactive --kustomize --now --output --raw -A -i -k -o;
 describe --all-namespaces --filename --kustomize --recursive --show-events -A -R -f -k;
 diff --concurrency --kustomize --prune --prune-allowlist --selector -k -l;
-drain --disable-eviction --dry-run --force --grace-period --pod-selector --selector
+drain --disable-eviction --dry-run --grace-period --pod-selector --selector
     --skip-wait-for-delete-timeout -l;
 edit --filename --kustomize --output --output-patch --recursive --save-config --validate
     --windows-line-endings -R -f -k -o;

@@ -2,12 +2,16 @@
 
 use std::borrow::Cow;
 use std::str::FromStr;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use manifests::jsonpath::JsonPathTemplate;
+use manifests::jsonpath::{IndexOutOfBounds, JsonPathTemplate};
 use serde_json::{Value, json};
 
-use crate::exit::CliResult;
+use crate::exit::{CliError, CliResult};
 use crate::header::ObjectIdentity;
+
+/// Whether standard output already has a YAML document, so that the next needs a separator.
+static HAS_YAML: AtomicBool = AtomicBool::new(false);
 
 /// An output format.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,7 +90,13 @@ impl OutputFormat {
     pub(crate) fn print(&self, object: &Value, label: &str) -> CliResult {
         let text = self.render(object, label);
         match self {
-            Self::JsonPath(_) => super::raw(text.as_bytes()),
+            Self::JsonPath(template) => {
+                template.check_bounds(object)?;
+                super::raw(text.as_bytes())
+            }
+            Self::Yaml(_) if HAS_YAML.swap(true, Ordering::Relaxed) => {
+                super::line(&format!("---\n{text}"))
+            }
             Self::Wide | Self::Yaml(_) | Self::Json(_) | Self::Name => super::line(&text),
         }
     }
@@ -106,6 +116,14 @@ impl OutputFormat {
                 format!("{label}/{}", ObjectIdentity::of(object).name)
             }
         }
+    }
+}
+
+impl From<IndexOutOfBounds> for CliError {
+    fn from(error: IndexOutOfBounds) -> Self {
+        Self::new("the JSONPath failed")
+            .with_cause(error)
+            .hint("use [*] if the list may be shorter")
     }
 }
 

@@ -96,7 +96,7 @@ pub(super) async fn delete_finished(
         if !ours.is_some_and(|kind| ["Task", "TaskGroup", "Pod", "Job"].contains(&&*kind.kind)) {
             continue;
         }
-        let one = TargetObject::from_manifest(cluster, &kinds, &given.object)?;
+        let one = TargetObject::from_manifest(cluster, &kinds, given)?;
         let Some(live) = cluster.find(&one.path()).await? else {
             continue;
         };

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use clap::builder::NonEmptyStringValueParser;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -30,7 +31,7 @@ pub(super) struct DataFlags {
     #[arg(long, value_name = "KEY=VALUE")]
     from_literal: Vec<String>,
     /// A file as an entry, by default under its name, or each file of a directory; may be repeated
-    #[arg(long, value_delimiter = ',', value_name = "[KEY=]PATH")]
+    #[arg(long, value_delimiter = ',', value_parser = NonEmptyStringValueParser::new(), value_name = "[KEY=]PATH")]
     from_file: Vec<String>,
     /// A file with a KEY=VALUE on each line; may be repeated
     #[arg(long, value_delimiter = ',', value_name = "FILE")]
@@ -76,10 +77,10 @@ pub(super) struct RegistryLoginFlags {
     )]
     docker_server: String,
     /// User name
-    #[arg(long, value_name = "USER")]
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), value_name = "USER")]
     docker_username: String,
     /// Password or token
-    #[arg(long, allow_hyphen_values = true, value_name = "PASSWORD")]
+    #[arg(long, allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new(), value_name = "PASSWORD")]
     docker_password: String,
     /// Email address
     #[arg(long, value_name = "EMAIL")]

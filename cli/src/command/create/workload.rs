@@ -1,5 +1,6 @@
 //! The manifests of `stoa create deployment` and `stoa create job`.
 
+use clap::builder::NonEmptyStringValueParser;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Container, ContainerPort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -8,8 +9,7 @@ use serde_json::{Value, json};
 use crate::cluster::{CliRequest, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
-use crate::kinds::Kinds;
-use crate::target;
+use crate::target::TargetObject;
 
 /// Flags of `create deployment`.
 #[derive(Debug, clap::Args)]
@@ -17,7 +17,7 @@ pub(super) struct DeploymentFlags {
     /// Name of the Deployment, and value of its label `app`
     name: String,
     /// Image of a container; may be repeated
-    #[arg(long, required = true, value_delimiter = ',', value_name = "IMAGE")]
+    #[arg(long, required = true, value_delimiter = ',', value_parser = NonEmptyStringValueParser::new(), value_name = "IMAGE")]
     image: Vec<String>,
     /// Number of Pods
     #[arg(short, long, default_value_t = 1, value_name = "N")]
@@ -36,7 +36,7 @@ pub(super) struct JobFlags {
     /// Name of the Job
     name: String,
     /// Image to run
-    #[arg(long, required_unless_present = "from", value_name = "IMAGE")]
+    #[arg(long, required_unless_present = "from", value_parser = NonEmptyStringValueParser::new(), value_name = "IMAGE")]
     image: Option<String>,
     /// CronJob whose template to run now
     #[arg(long, conflicts_with_all = ["image", "command"], value_name = "cronjob/NAME")]
@@ -55,7 +55,9 @@ impl DeploymentFlags {
         let mut containers: Vec<_> = images
             .map(|image| container(container_name(image), image, &self.command))
             .collect();
-        if let (Some(first), Some(port)) = (containers.first_mut(), self.port) {
+        if let (Some(first), Some(port)) =
+            (containers.first_mut(), self.port.filter(|port| *port > 0))
+        {
             first.ports = Some(vec![ContainerPort {
                 container_port: port.into(),
                 ..ContainerPort::default()
@@ -85,12 +87,11 @@ impl JobFlags {
             }));
         };
         let cluster = connect.cluster().await?;
-        let source = target::parse_kind_slash_name(&Kinds::discover(&cluster).await?, from)?;
-        let Some(name) = source.name.filter(|_| source.kind.kind == "CronJob") else {
+        let source = TargetObject::from_word(&cluster, from).await?;
+        if source.kind.kind != "CronJob" {
             return Err(CliError::usage(format!("--from {from} is not a CronJob")));
-        };
-        let path = source.kind.object_path(&cluster.namespace, &name);
-        let cron_job = decode(&cluster.fetch(CliRequest::get(path)).await?)?;
+        }
+        let cron_job = decode(&cluster.fetch(CliRequest::get(source.path())).await?)?;
         Ok(json!(job_of(cron_job, self.name)))
     }
 }

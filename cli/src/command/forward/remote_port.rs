@@ -1,39 +1,69 @@
 //! Resolves a port of `port-forward` to the number on which the task listens. No I/O.
 
-use k8s_openapi::api::core::v1::{ContainerPort, Service};
+use k8s_openapi::api::core::v1::{ContainerPort, Pod, Service};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use manifests::kinds::Task;
 
-/// Returns the number that the user means by `port`, and the one on which the task listens. They
-/// differ for the port of a Service, and for a host port that the allocator has chosen.
-pub(super) fn resolve(
-    port: &IntOrString,
-    service: Option<&Service>,
-    task: &Task,
-) -> Result<(i32, i32), String> {
-    let (own, target) = match service {
-        Some(service) => service_port(port, service).map(|(own, target)| (Some(own), target))?,
-        None => (None, port.clone()),
-    };
+/// A port of the spec, and the number on which the task listens for it.
+pub(super) struct DeclaredPort {
+    spec: ContainerPort,
+    listening: i32,
+}
+
+pub(super) fn of_task(task: &Task) -> Vec<DeclaredPort> {
     let containers = task
         .spec
         .init_containers
         .iter()
         .chain(&task.spec.containers);
     let declared = containers.flat_map(|container| container.ports.iter().flatten());
-    let declared = task.spec.ports.iter().chain(declared);
-    let is_target = |one: &&ContainerPort| match &target {
+    // The status lists the ports in the order of the spec.
+    let assigned = task.status.iter().flat_map(|status| &status.ports);
+    let pairs = task.spec.ports.iter().chain(declared).zip(assigned);
+    let ports = pairs.map(|(spec, assigned)| DeclaredPort {
+        spec: spec.clone(),
+        listening: assigned.container_port,
+    });
+    ports.collect()
+}
+
+/// For a user who may not read the Pod's Task.
+pub(super) fn of_pod(pod: Pod) -> Vec<DeclaredPort> {
+    let spec = pod.spec.unwrap_or_default();
+    let containers = spec
+        .init_containers
+        .into_iter()
+        .flatten()
+        .chain(spec.containers);
+    let declared = containers.filter_map(|container| container.ports).flatten();
+    declared
+        .map(|spec| DeclaredPort {
+            listening: spec.container_port,
+            spec,
+        })
+        .collect()
+}
+
+/// Returns the number that the user means by `port`, and the one on which the task listens. They
+/// differ for the port of a Service, and for a host port that the allocator has chosen.
+pub(super) fn resolve(
+    port: &IntOrString,
+    service: Option<&Service>,
+    task: &str,
+    ports: &[DeclaredPort],
+) -> Result<(i32, i32), String> {
+    let (own, target) = match service {
+        Some(service) => service_port(port, service).map(|(own, target)| (Some(own), target))?,
+        None => (None, port.clone()),
+    };
+    let is_target = |one: &ContainerPort| match &target {
         IntOrString::Int(number) => one.container_port == *number,
         IntOrString::String(name) => one.name.as_ref() == Some(name),
     };
-    // The status lists the ports in the order of the spec.
-    let assigned = task.status.iter().flat_map(|status| &status.ports);
-    let mut pairs = declared.zip(assigned);
-    let (number, listening) = match (pairs.find(|(one, _)| is_target(one)), &target) {
-        (Some((declared, assigned)), _) => (declared.container_port, assigned.container_port),
+    let (number, listening) = match (ports.iter().find(|one| is_target(&one.spec)), &target) {
+        (Some(one), _) => (one.spec.container_port, one.listening),
         (None, IntOrString::Int(number)) => (*number, *number),
         (None, IntOrString::String(name)) => {
-            let task = task.metadata.name.as_deref().unwrap_or_default();
             return Err(format!(
                 "{task} has no port named {name}, or has not started"
             ));
@@ -77,7 +107,7 @@ mod tests {
         let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [
             {"name": "web", "port": 80, "targetPort": "http"}, {"port": 81, "targetPort": 9},
         ]}});
-        let task = serde_json::from_value(task).unwrap();
+        let ports = of_task(&serde_json::from_value(task).unwrap());
         let service: Service = serde_json::from_value(service).unwrap();
         for (port, service, expected) in [
             (json!(7), None, Ok((7, 7))),
@@ -97,7 +127,7 @@ mod tests {
                 Err("service/s has no such port; it has 80, 81"),
             ),
         ] {
-            let resolved = resolve(&serde_json::from_value(port).unwrap(), service, &task);
+            let resolved = resolve(&serde_json::from_value(port).unwrap(), service, "t", &ports);
             assert_eq!(resolved, expected.map_err(str::to_owned));
         }
     }

@@ -3,15 +3,19 @@
 use client::ListWatchUpdate;
 use serde_json::Value;
 
-use super::{Args, GetFormat, GetTarget};
+use super::{Args, ResourceArg};
 use crate::cluster::{ACCEPT_TABLE, ClusterConnection, JSON};
 use crate::exit::CliResult;
 use crate::follow::ChangeFeed;
 use crate::output::table::{self, TableStyle};
-use crate::output::{self, Grid, OutputFormat};
+use crate::output::{self, Grid};
 
 /// Prints the current objects and every change, until interrupted.
-pub(super) async fn run(cluster: &ClusterConnection, args: &Args, target: &GetTarget) -> CliResult {
+pub(super) async fn run(
+    cluster: &ClusterConnection,
+    args: &Args,
+    target: &ResourceArg,
+) -> CliResult {
     let mut printer = Printer::new(args, target);
     let path = args.collection_path(target);
     let mut feed = ChangeFeed::new(cluster, path, printer.accept);
@@ -27,7 +31,7 @@ pub(super) async fn run(cluster: &ClusterConnection, args: &Args, target: &GetTa
 
 struct Printer<'a> {
     args: &'a Args,
-    target: &'a GetTarget,
+    target: &'a ResourceArg,
     accept: &'static str,
     grid: Grid,
     columns: Value,
@@ -35,7 +39,7 @@ struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    fn new(args: &'a Args, target: &'a GetTarget) -> Self {
+    fn new(args: &'a Args, target: &'a ResourceArg) -> Self {
         let accept = if args.is_table() { ACCEPT_TABLE } else { JSON };
         Self {
             args,
@@ -88,9 +92,6 @@ impl<'a> Printer<'a> {
         let Some(form) = &self.args.output else {
             return Ok(());
         };
-        if matches!(form, GetFormat::Common(OutputFormat::Yaml(_))) {
-            output::line("---")?;
-        }
         form.print(&object, &self.target.kind.label(), &mut self.grid)
     }
 }

@@ -59,6 +59,9 @@ impl GetFormat {
         match self {
             Self::Common(form) => form.print(object, label),
             Self::Columns(columns) => {
+                for (_, path) in columns {
+                    path.check_bounds(object)?;
+                }
                 let cells = columns.iter().map(|(_, path)| match &path.all(object)[..] {
                     [] => "<none>".to_owned(),
                     found => found

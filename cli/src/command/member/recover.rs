@@ -1,7 +1,7 @@
 //! `stoa member recover`: recovers from quorum loss by creating a single-member cluster from one
 //! server's data.
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
 use apiserver::backup::{self, SurvivingMember};
@@ -118,16 +118,9 @@ fn warning(survivor: &SurvivingMember, dir: &Path) -> String {
 
 /// Prompts for confirmation. Fails if standard input is not a terminal.
 fn confirm() -> CliResult {
-    let refused = || CliError::new("nothing was changed");
     if !std::io::stdin().is_terminal() {
-        return Err(refused().hint("cannot prompt without a terminal: add --yes to confirm"));
+        return Err(CliError::new("nothing was changed")
+            .hint("cannot prompt without a terminal: add --yes to confirm"));
     }
-    eprint!("Type yes to continue: ");
-    std::io::stderr().flush()?;
-    let mut response = String::new();
-    std::io::stdin().read_line(&mut response)?;
-    match response.trim() {
-        "yes" => Ok(()),
-        _ => Err(refused()),
-    }
+    crate::prompt::confirm()
 }

@@ -168,7 +168,7 @@ impl<'a> TaskFollower<'a> {
             ("attempt", &attempt),
         ];
         let path = with_query(&path, &params);
-        match resume::copy_log(self.cluster, &path, write).await? {
+        match resume::copy_log(self.cluster, || self.cluster.stream(&path), write).await? {
             None => {}
             Some(LogStreamError::Rejected(refused)) => {
                 eprintln!(
