@@ -51,6 +51,7 @@ impl TestApiServer {
         };
         // A busy host must not cause an election.
         options.store_limits.election_ms = (3_000, 4_500);
+        options.store_limits.heartbeat_ms = 300;
         options.store_limits.reserve_bytes = 1 << 20;
         change(&mut options);
         let (service, handle) = Service::start(options).await.unwrap();

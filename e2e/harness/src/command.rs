@@ -73,6 +73,8 @@ pub async fn run(
         .args(args)
         // It would take precedence over the KUBECONFIG of a test.
         .env_remove("STOA_KUBECONFIG")
+        // kubectl would spend a quarter of its short life collecting garbage.
+        .env("GOGC", "400")
         .envs(env.iter().map(|(k, v)| (k, v)))
         .current_dir(dir)
         .stdin(Stdio::piped())
