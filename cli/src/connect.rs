@@ -78,11 +78,12 @@ impl ConnectionFlags {
         }
     }
 
-    /// Like [`Self::cluster`], but takes an empty `--namespace` for the default one, as kubectl does.
+    /// Like [`Self::cluster`], but ignores an empty `--namespace` or `--as`, as kubectl does.
     /// For a write, that would be a guess.
     pub(crate) async fn cluster_for_reading(&self) -> CliResult<ClusterConnection> {
         let mut flags = self.clone();
         flags.namespace.take_if(|name| name.is_empty());
+        flags.acting.take_if(|name| name.is_empty());
         flags.cluster().await
     }
 
@@ -125,6 +126,11 @@ impl ConnectionFlags {
                     .hint("use a name, or leave out the flag")
             })?;
             config.default_namespace.clone_from(namespace);
+        }
+        if self.acting.as_deref() == Some("") {
+            // The command would run with the user's own permissions.
+            return Err(CliError::usage("--as is empty; is a variable unset?")
+                .hint("use a name, or leave out the flag"));
         }
         if self.acting.is_some() {
             config.auth_info.impersonate.clone_from(&self.acting);

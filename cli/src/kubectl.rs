@@ -51,6 +51,7 @@ pub(crate) fn usage_error(error: &clap::Error, words: &[OsString]) -> Option<Cli
     {
         format!("`stoa {command}` does not support {argument}")
     } else if argument == "--template"
+        || (argument == "--containers" && value.contains('*'))
         || (argument == "--output" && FORMATS.iter().any(|it| value.starts_with(it)))
         || contains(VALUES, &value)
     {

@@ -1,10 +1,10 @@
-//! Asks the user before a step that cannot be undone.
+//! Prompts the user before a step that cannot be undone.
 
 use std::io::{self, IsTerminal};
 
 use crate::exit::{CliError, CliResult};
 
-/// Returns true if a user can see a question, and answer it.
+/// Returns true if a user can see a question, and respond.
 pub(crate) fn is_possible() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }

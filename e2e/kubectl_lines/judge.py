@@ -31,7 +31,7 @@ KUBECTL_ONLY = {
     **{verb: ["-o", "--dry-run"] for verb in ("label", "annotate")},
     **{verb: ["-l", "--dry-run"] for verb in ("cordon", "uncordon", "drain")},
 }
-KUBECTL_ONLY_VALUES = {("--cascade", "false")}
+KUBECTL_ONLY_VALUES = {("--cascade", "false"), ("-c", "s*")}
 
 
 @dataclass
@@ -45,8 +45,8 @@ class Comparison:
         # Rust exits with 101 after a panic.
         if self.stoa.code < 0 or self.stoa.code == 101:
             return "FAILED-crash"
-        # No entry of the list excuses this, except for the Pod that a drain names.
-        if self.stoa.changes.keys() - self.kubectl.changes.keys() and not self.drain_ownerless():
+        # No entry of the list excuses this, except for the Pod that a drain names, and one new object.
+        if self.stoa.changes.keys() - self.kubectl.changes.keys() and not (self.drain_ownerless() or self.stoa_only()):
             return "FAILED-changes-more"
         if difference := self.difference():
             return next((name for name, applies in LISTED.items() if applies(self)), f"FAILED-{difference}")
@@ -83,6 +83,11 @@ class Comparison:
     def contradiction(self) -> bool:
         line = self.line
         has_names = len(line.targets) > 1 or any("/" in target for target in line.targets)
+        keys = [re.sub("=.*|-$", "", word) for word in line.operands]
+        if len(set(keys)) < len(keys) and self.is_refused("specified twice"):
+            return True
+        # A first operand that is no change is a name.
+        has_names |= any(re.fullmatch(r"\w*", word) for word in line.operands[:1])
         conflicts = {
             "--all": has_names or line.has("-l", "--field-selector", "-f"),
             "-A": line.has("-n", "-f"),
@@ -105,6 +110,33 @@ class Comparison:
             and not self.stoa.changes
             and ("--continue-on-error" if self.line.verb == "apply" else "use kubectl") in self.stoa.stderr
         )
+
+    def stoa_only(self) -> bool:
+        creates_one = [key.name for key in self.stoa.changes] in ([], self.line.operands)
+        return "from-env-file cannot be combined" in self.kubectl.stderr and creates_one
+
+    def no_match(self) -> bool:
+        messages = {
+            "rollout status": "no object matches",
+            "replace": "contain no objects",
+            **dict.fromkeys(["set image", "set env", "set resources"], "has no container"),
+        }
+        is_subset = all(self.kubectl.changes[key] == value for key, value in self.stoa.changes.items())
+        return self.line.verb in messages and messages[self.line.verb] in self.stoa.stderr and self.stoa.code != 0 and is_subset
+
+    def client_dry_run(self) -> bool:
+        is_local = self.line.verb in ("apply", "create") and self.line.value("--dry-run") == "client"
+        return is_local and not self.stoa.changes and not self.kubectl.changes
+
+    def set_unchanged(self) -> bool:
+        ours, theirs = (set(re.findall("web|db", it.stdout)) for it in (self.stoa, self.kubectl))
+        changed = {key.name for key in self.stoa.changes}
+        return self.line.verb.startswith("set") and self.difference() == "output" and ours > theirs >= changed
+
+    def expose_several(self) -> bool:
+        services = self.stoa.changes
+        are_own = all(it and it["metadata"]["labels"].get("app", key.name) == key.name for key, it in services.items())
+        return self.line.verb == "expose" and len(services) > 1 and services.keys() == self.kubectl.changes.keys() and are_own
 
     def is_untyped_patch_of(self, field: str) -> bool:
         return self.line.verb == "patch" and not self.line.has("--type") and f'"{field}":[' in (self.line.value("-p") or "")
@@ -137,6 +169,11 @@ LISTED = {
     "contradiction": Comparison.contradiction,
     "kubectl-only": Comparison.kubectl_only,
     "invalid-file": Comparison.invalid_file,
+    "stoa-only": Comparison.stoa_only,
+    "no-match": Comparison.no_match,
+    "client-dry-run": Comparison.client_dry_run,
+    "set-unchanged": Comparison.set_unchanged,
+    "expose-several": Comparison.expose_several,
     "patch-merge": Comparison.patch_merge,
     "patch-containers": Comparison.patch_containers,
     "drain-ownerless": Comparison.drain_ownerless,

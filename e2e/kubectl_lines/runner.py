@@ -1,4 +1,5 @@
 """Runs a command line on the fixture, and records its result without the values that differ between any two runs."""
+import base64
 import json
 import os
 import re
@@ -33,6 +34,11 @@ class Result:
 def normalise(value: Any, field: str = "") -> Any:
     if field == LAST_APPLIED:
         return normalise(json.loads(value))
+    if field == ".dockerconfigjson":
+        return json.loads(base64.b64decode(value))
+    # kubectl adds a random suffix to a container's name if the image's name is not valid as one.
+    if field == "name" and re.fullmatch(r"my-app-\w{5}", str(value)):
+        return "my-app"
     if field == "nodePort":
         return "GENERATED"
     if isinstance(value, dict):

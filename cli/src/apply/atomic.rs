@@ -374,7 +374,7 @@ mod tests {
         let ready = PreparedObject {
             kind: Kinds::built_in().resolve("task").unwrap().clone(),
             namespace: "default".to_owned(),
-            name: "x".to_owned(),
+            name: "x".parse().unwrap(),
             object: json!({"metadata": {"name": "x"}, "spec": {"framework": "f"}}),
             location: "x.yaml".to_owned(),
         };

@@ -97,6 +97,18 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         ..SelectionArgs::of(&args.words)
     };
     let mut selected = selection.objects(&args.connect.clone().or(outer)).await?;
+    // `delete namespaces --all -n blue` would delete far more than `blue`.
+    if let Some(one) = selected.targets.iter().find(|one| !one.kind.namespaced)
+        && selected.cluster.namespace_is_fixed
+        && args.all
+        && args.manifests.files.is_empty()
+    {
+        let text = format!(
+            "-n does not limit --all to some {}: they have no namespace",
+            one.kind.plural
+        );
+        return Err(CliError::usage(text).hint("use names, or leave out -n to delete them all"));
+    }
     if !args.manifests.files.is_empty() {
         // Delete an object before those that it depends on.
         selected.targets.reverse();

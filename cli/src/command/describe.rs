@@ -50,7 +50,12 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     for target in targets {
         let found = failure.check(objects(&cluster, &target, selection).await);
         for object in found.into_iter().flatten() {
-            let events = events::for_object(&cluster, &target.kind, &object).await?;
+            let events = events::for_object(&cluster, &target.kind, &object).await;
+            // A user may read an object without its events, as a tenant does its pool.
+            let events = events.unwrap_or_else(|error| {
+                eprintln!("warning: the events are not shown: {error}");
+                Vec::new()
+            });
             texts.push(describe(&target.kind, &object, &events));
         }
     }

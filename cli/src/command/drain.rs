@@ -46,7 +46,7 @@ pub(crate) struct Args {
         value_name = "TIME"
     )]
     timeout: WaitTimeout,
-    /// At a terminal, do not ask before evicting Pods that have no controller
+    /// At a terminal, do not prompt before evicting Pods that have no controller
     #[arg(long)]
     force: bool,
     /// Leave the Pods of DaemonSets running. A drain always does; kubectl needs this flag

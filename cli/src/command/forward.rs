@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use client::channel::ChannelFrame;
 use client::edge::socket::{WebSocketReader, WebSocketWriter};
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -17,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::pod_choice::TaskArg;
-use super::task_paths::TaskPaths;
+use super::task_paths::{self, TaskPaths};
 use super::task_stream::{self, CHUNK_BYTES, TaskStream};
 use crate::cluster::{CliRequest, ClusterConnection, decode};
 use crate::connect::ConnectionFlags;
@@ -79,6 +80,14 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let task: Arc<str> = chosen.name.into();
     // Report a wrong task name now, not on the first connection.
     let paths = TaskPaths::new(&cluster, &task)?;
+    if let Some(pod) = task_paths::read::<Pod>(&cluster, &paths.pod).await? {
+        let phase = pod.status.and_then(|it| it.phase).unwrap_or_default();
+        if phase != "Running" {
+            let flag = cluster.namespace_flag(&cluster.namespace);
+            return Err(CliError::new(format!("pod/{task} is {phase}, not Running"))
+                .hint(format!("see `stoa why pod/{task}{flag}`")));
+        }
+    }
     let response = paths.send(|path| cluster.send(CliRequest::get(path))).await;
     let object = response.map_err(|e| cluster.to_cli_error(e))?.value;
     let ports = match ObjectHeader::of(&object).kind {

@@ -339,7 +339,10 @@ async fn print_objects(
 ) -> CliResult {
     let found = fetch_targets(cluster, args, targets, "application/json", failure).await;
     let are_lists = targets.iter().all(|target| target.name.is_none());
-    let single = matches!(targets, [ResourceArg { name: Some(_), .. }]);
+    // As in kubectl, standard input and a directory give a List, even of one object.
+    let mut files = args.manifests.files.iter();
+    let is_stream = files.any(|file| file.as_os_str() == "-" || file.is_dir());
+    let single = !is_stream && matches!(targets, [ResourceArg { name: Some(_), .. }]);
     let mut items: Vec<(String, Value)> = Vec::new();
     for (kind, mut value) in found {
         let label = kind.label();

@@ -30,10 +30,13 @@ const SELECTOR_TAIL_LINES: i64 = 10;
 
 /// Flags of `logs`.
 #[derive(Debug, clap::Args)]
-#[command(mut_arg("task", |it| it.required(false).required_unless_present("selector")))]
+#[command(mut_arg("task", |it| it.index(1).required(false).required_unless_present("selector")))]
 pub(crate) struct Args {
     #[command(flatten)]
     task: Option<TaskArg>,
+    /// The same as --container
+    #[arg(index = 2, conflicts_with_all = ["container", "all_containers"], value_name = "CONTAINER")]
+    container_word: Option<String>,
     /// Show the logs of all Pods and tasks that match this label selector
     #[arg(short = 'l', long, conflicts_with_all = ["task", "pod_running_timeout"], value_name = "LABELS")]
     selector: Option<String>,

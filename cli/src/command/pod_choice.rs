@@ -12,7 +12,8 @@ use why::explain::service::format_labels;
 use why::explain::workload::is_ready;
 use why::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
-use super::task_stream::parse_task_name;
+use super::task_paths::TaskPaths;
+use super::task_stream::{POD_KINDS, parse_task_name};
 use crate::ambient;
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::exit::{CliError, CliExitCode, CliResult};
@@ -50,6 +51,13 @@ impl TaskArg {
         problem: &str,
     ) -> CliResult<ChosenTasks> {
         if let Ok(name) = parse_task_name(&self.task) {
+            if self
+                .task
+                .split_once('/')
+                .is_some_and(|(kind, _)| POD_KINDS.contains(&kind))
+            {
+                require_pod(cluster, name).await?;
+            }
             let name = name.to_owned();
             return Ok(ChosenTasks {
                 name,
@@ -104,6 +112,16 @@ impl TaskArg {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+}
+
+/// Keeps `pod/NAME` from reaching a Task of that name that is no Pod.
+async fn require_pod(cluster: &ClusterConnection, name: &str) -> CliResult {
+    let path = TaskPaths::new(cluster, name)?.pod;
+    match cluster.send(CliRequest::get(path)).await {
+        Err(error) if error.is_not_found() => Err(cluster.to_cli_error(error)),
+        // A Role may allow only the subresource.
+        Ok(_) | Err(_) => Ok(()),
     }
 }
 

@@ -51,10 +51,11 @@ async fn replace(
     let unconditional = given.object["metadata"]["resourceVersion"].is_null();
     let live = match cluster.send(CliRequest::get(&path)).await {
         Ok(response) => response.value,
-        Err(e) if unconditional => return Err(cluster.to_cli_error(e)),
+        // An update creates the objects of some kinds, such as Services.
+        Err(e) if unconditional && !e.is_not_found() => return Err(cluster.to_cli_error(e)),
         Err(_) => Value::Null,
     };
-    if unconditional {
+    if unconditional && !live.is_null() {
         // The manifest has no resourceVersion, so replace the current version.
         given.object["metadata"]["resourceVersion"] =
             ObjectIdentity::of(&live).resource_version.into();

@@ -1,5 +1,7 @@
 //! `stoa set`: changes the images, variables or resources of a workload's containers.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::{Container, EnvVar};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::resources::Milli;
@@ -41,7 +43,7 @@ enum SetCommand {
         #[arg(required = true, value_name = "KIND[/NAME] KEY=VALUE")]
         words: Vec<String>,
         /// Container to change; * means all
-        #[arg(short, long, default_value = "*", value_name = "NAME")]
+        #[arg(short, long, default_value = "*", value_parser = parse_container, value_name = "NAME")]
         containers: String,
     },
     /// Set the requests and limits of containers
@@ -50,7 +52,7 @@ enum SetCommand {
         #[arg(required = true, value_name = "KIND[/NAME]")]
         words: Vec<String>,
         /// Container to change; * means all
-        #[arg(short, long, default_value = "*", value_name = "NAME")]
+        #[arg(short, long, default_value = "*", value_parser = parse_container, value_name = "NAME")]
         containers: String,
         /// Requests, e.g. cpu=100m,memory=256Mi
         #[arg(long, required_unless_present = "limits", value_delimiter = ',', value_parser = parse_amount, value_name = "RESOURCES")]
@@ -63,6 +65,13 @@ enum SetCommand {
 
 /// A change of the containers that have a name, or of all for `*`.
 type ContainerEdit<'a> = (String, Box<dyn Fn(&mut Container) + 'a>);
+
+fn parse_container(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() || (text.contains('*') && text != "*") {
+        return Err("use a container's name, or * for all");
+    }
+    Ok(text.to_owned())
+}
 
 fn parse_amount(text: &str) -> Result<(String, Quantity), String> {
     let (name, amount) = key_value(text)?;
@@ -103,6 +112,10 @@ impl SetCommand {
                     .collect::<Option<Vec<_>>>()
                     .filter(|it| !it.is_empty());
                 let pairs = pairs.ok_or_else(|| CliError::usage("expected CONTAINER=IMAGE"))?;
+                let names: BTreeSet<_> = pairs.iter().map(|(name, _)| name).collect();
+                if names.len() < pairs.len() {
+                    return Err(CliError::usage("a container is specified twice"));
+                }
                 let edits = pairs.into_iter().map(|(name, image)| -> ContainerEdit<'_> {
                     (name, Box::new(move |it| it.image = Some(image.clone())))
                 });

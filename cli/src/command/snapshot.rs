@@ -145,6 +145,9 @@ async fn save(
     overwrite: bool,
     source: impl Future<Output = CliResult<SnapshotChunks>>,
 ) -> CliResult {
+    if file.as_os_str() == "-" {
+        return Err(CliError::usage("a snapshot cannot go to standard output").hint("name a file"));
+    }
     // The rename would replace a device such as /dev/null.
     if file.exists() && !file.is_file() {
         return Err(

@@ -29,24 +29,18 @@ pub(super) struct TaskStream {
     pub(super) reader: WebSocketReader,
 }
 
-/// The spellings of Task, and of Pod, whose Task has the same name.
-const TASK_KINDS: [&str; 8] = [
-    "task",
-    "tasks",
-    "tk",
-    "task.stoa.dev",
-    "tasks.stoa.dev",
-    "pod",
-    "pods",
-    "po",
-];
+/// The spellings of Task.
+const TASK_KINDS: [&str; 5] = ["task", "tasks", "tk", "task.stoa.dev", "tasks.stoa.dev"];
+
+/// The spellings of Pod, whose Task has the same name.
+pub(super) const POD_KINDS: [&str; 3] = ["pod", "pods", "po"];
 
 /// Parses a task name given as NAME, task/NAME or pod/NAME.
 pub(super) fn parse_task_name(word: &str) -> CliResult<&str> {
     let Some((kind, name)) = word.split_once('/') else {
         return Ok(word);
     };
-    if TASK_KINDS.contains(&kind) {
+    if TASK_KINDS.contains(&kind) || POD_KINDS.contains(&kind) {
         return Ok(name);
     }
     Err(CliError::usage(format!("{word} is not a task")).hint("specify TASK, task/TASK or pod/POD"))

@@ -1,4 +1,4 @@
-//! Names the Pods for which kubectl would refuse a drain, and asks before ownerless ones are lost.
+//! Names the Pods for which kubectl would refuse a drain, and prompts before ownerless ones are lost.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -37,7 +37,7 @@ pub(super) async fn confirm(
         eprintln!(
             "warning: these Pods have no controller, and will not come back (kubectl needs --force): {names}"
         );
-        // A script cannot answer, and drains without the question.
+        // A script cannot respond, and drains without the question.
         if !args.force && prompt::is_possible() {
             prompt::confirm()?;
         }

@@ -125,7 +125,8 @@ impl LogOwner {
     fn logs(&self, args: &Args) -> Vec<ContainerLog> {
         let name = &self.name;
         let kind = if self.is_pod { "pod" } else { "task" };
-        let given = args.container.as_ref().filter(|name| !name.is_empty());
+        let given = args.container.as_ref().or(args.container_word.as_ref());
+        let given = given.filter(|name| !name.is_empty());
         let mut containers = vec![given.or(self.default_container.as_ref())];
         if args.all_containers {
             containers = self.containers.iter().map(Some).collect();
