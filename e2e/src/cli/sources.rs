@@ -10,9 +10,11 @@ pub(super) fn cargo() -> Command {
     Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
 }
 
-/// Copies the crate directories and top-level files, but no build output, hidden files or cluster
-/// data.
+/// Copies the crate directories, the top-level files and Cargo's settings, but no build output, other
+/// hidden files or cluster data.
 pub(super) fn copy_sources(from: &Path, to: &Path) -> TestResult<()> {
+    // With other compiler flags, the copy could reuse none of the compiled dependencies.
+    copy_filtered(&from.join(".cargo"), &to.join(".cargo"), |_| true)?;
     copy_filtered(from, to, |path| {
         path.is_file() || path.join("Cargo.toml").exists()
     })
