@@ -121,7 +121,7 @@ class Comparison:
             "replace": "contain no objects",
             **dict.fromkeys(["set image", "set env", "set resources"], "has no container"),
         }
-        is_subset = all(self.kubectl.changes[key] == value for key, value in self.stoa.changes.items())
+        is_subset = all(self.kubectl.changes.get(key) == value for key, value in self.stoa.changes.items())
         return self.line.verb in messages and messages[self.line.verb] in self.stoa.stderr and self.stoa.code != 0 and is_subset
 
     def client_dry_run(self) -> bool:
