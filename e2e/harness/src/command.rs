@@ -9,8 +9,8 @@ use tokio::process::Command;
 
 use crate::{TestError, TestResult, wait};
 
-/// Timeout for a command.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+/// Ends a command that hangs. Some are whole scenarios, which take over two minutes on a busy host.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The output and exit code of a command.
 #[derive(Clone, Debug)]
