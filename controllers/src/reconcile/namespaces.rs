@@ -45,7 +45,11 @@ impl Reconciler for NamespaceReconciler {
     fn handle_event(&mut self, event: &Event, _cache: &ObjectCache, now_ms: u64) {
         if let Event::NamespacePurged(namespace, contents) = event {
             let key = ObjectKey::new("", namespace);
-            let delay_ms = u64::from(!contents.failures.is_empty()) * FORBIDDEN_DELAY_MS;
+            let delay_ms = if contents.failures.is_empty() {
+                0
+            } else {
+                FORBIDDEN_DELAY_MS
+            };
             self.work_queue
                 .write_completed(&key, contents.is_empty(), now_ms + delay_ms);
             self.purge_results.insert(key, contents.clone());
