@@ -23,6 +23,7 @@ pub mod kinds;
 
 pub mod names;
 
+pub mod pod_group;
 pub mod ports;
 
 pub mod sizes;

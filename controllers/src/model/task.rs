@@ -144,6 +144,8 @@ pub struct CachedPodSettings {
     pub gang_size: Option<usize>,
     /// The PodGroup that defines the gang. The size is 0 while that does not exist.
     pub pod_group: Option<ObjectName>,
+    /// When the Pod ended, in Unix microseconds.
+    pub finished_us: Option<i64>,
 }
 
 /// The eviction after which a task is pending again.

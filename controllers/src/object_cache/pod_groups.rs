@@ -4,6 +4,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use manifests::lifecycle::TaskState;
+use manifests::pod_group::{GangPod, started_count};
+use manifests::workload::JOB_UID_LABEL;
 
 use super::ObjectCache;
 use crate::model::CachedTask;
@@ -35,9 +37,24 @@ impl ObjectCache {
         if task.pod_group().is_none() {
             return Some(size);
         }
-        let started = self.members_of(task.group.as_ref()?).filter(|pod| {
-            !pod.is_stopping() && (pod.is_active() || pod.state == TaskState::Finished)
-        });
-        Some(size - started.take(size).count())
+        let gang = task.group.as_ref()?;
+        let members = || self.members_of(gang).filter(|pod| !pod.is_stopping());
+        let mut started = members().filter(|pod| pod.is_active()).take(size).count();
+        // This runs for each pending Pod, and most gangs need no look at their workloads.
+        if started < size && members().any(|pod| pod.state == TaskState::Finished) {
+            started = started_count(&Vec::from_iter(members().map(|pod| gang_pod(pod))));
+        }
+        Some(size.saturating_sub(started))
+    }
+}
+
+fn gang_pod(task: &CachedTask) -> GangPod<'_> {
+    let pod = task.pod.as_deref();
+    let job = task.labels.get(JOB_UID_LABEL).map(String::as_str);
+    GangPod {
+        state: task.state,
+        controller: job.or_else(|| pod?.replaced_by.as_deref()),
+        queued_us: task.queued_us,
+        finished_us: pod.and_then(|it| it.finished_us),
     }
 }

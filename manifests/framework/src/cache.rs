@@ -81,7 +81,7 @@ impl FrameworkCache {
         members: Vec<GangMember>,
     ) -> TaskUnit {
         if let Some(size) = gang.pod_count {
-            let started = members.iter().filter(|it| it.has_started()).count();
+            let started = GangMember::started_count(&members);
             singles.sort_by_key(|unit| unit.blocked.is_some());
             singles.truncate(size.saturating_sub(started).max(1));
         }

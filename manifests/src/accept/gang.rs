@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use super::{AcceptRefusal, RefusalCause};
 use crate::kinds::{GroupPlacement, Task, TaskGroup, TaskSpec};
 use crate::lifecycle::TaskState;
+use crate::pod_group::{self, GangPod};
+use crate::workload::JOB_UID_LABEL;
 
 /// What a framework does to launch a whole gang.
 const ADVICE: &str = "launch them in one accept, or in one transaction of several accepts";
@@ -32,6 +34,9 @@ pub struct GangMember {
     pub agent: Option<String>,
     /// The request has not changed it.
     pub is_earlier: bool,
+    controller: Option<String>,
+    queued_us: Option<i64>,
+    finished_us: Option<i64>,
 }
 
 impl GangId {
@@ -49,11 +54,16 @@ impl GangId {
     #[must_use]
     pub fn member(&self, task: &Task, is_earlier: bool) -> Option<GangMember> {
         let is_stopping = task.spec.killed || task.metadata.deletion_timestamp.is_some();
+        let status = task.status.as_ref();
+        let job = || task.metadata.labels.as_ref()?.get(JOB_UID_LABEL).cloned();
         (Self::of(&task.spec).as_ref() == Some(self) && !is_stopping).then(|| GangMember {
             name: task.metadata.name.clone().unwrap_or_default(),
-            state: task.status.as_ref().map(|it| it.state).unwrap_or_default(),
+            state: status.map(|it| it.state).unwrap_or_default(),
             agent: task.spec.agent.clone(),
             is_earlier,
+            controller: job().or_else(|| task.spec.pod.as_ref()?.replaced_by.clone()),
+            queued_us: status.and_then(|it| Some(it.queued_at.as_ref()?.0.as_microsecond())),
+            finished_us: status.and_then(|it| Some(it.finished_at.as_ref()?.0.as_microsecond())),
         })
     }
 
@@ -85,6 +95,9 @@ impl GangId {
                 state: TaskState::Pending,
                 agent: None,
                 is_earlier: true,
+                controller: None,
+                queued_us: None,
+                finished_us: None,
             })
         });
         let members: Vec<_> = members.collect();
@@ -122,7 +135,7 @@ impl GangId {
     /// Too few of them start.
     pub fn check_pods(&self, members: &[GangMember]) -> Result<(), AcceptRefusal> {
         let size = self.pod_count.unwrap_or(0);
-        let count = members.iter().filter(|it| it.has_started()).count();
+        let count = GangMember::started_count(members);
         if count >= size || members.iter().any(GangMember::was_running) {
             return Ok(());
         }
@@ -140,9 +153,15 @@ impl GangMember {
         self.is_earlier && self.state.is_active()
     }
 
-    /// Returns true if it counts towards the size of a gang of Pods.
+    /// Returns how many of the members count towards the size of a gang of Pods.
     #[must_use]
-    pub fn has_started(&self) -> bool {
-        self.state.is_active() || self.state == TaskState::Finished
+    pub fn started_count(members: &[Self]) -> usize {
+        let pods = members.iter().map(|it| GangPod {
+            state: it.state,
+            controller: it.controller.as_deref(),
+            queued_us: it.queued_us.unwrap_or(i64::MAX),
+            finished_us: it.finished_us,
+        });
+        pod_group::started_count(&Vec::from_iter(pods))
     }
 }

@@ -159,10 +159,11 @@ fn not_before_ms(status: &kinds::TaskStatus, now_ms: u64) -> u64 {
     backoff.map_or(met_ms, |t| unsigned_ms(t.0.as_millisecond()))
 }
 
-fn pod_settings(pod: &kinds::PodSettings) -> Box<CachedPodSettings> {
+fn pod_settings(pod: &kinds::PodSettings, status: &kinds::TaskStatus) -> Box<CachedPodSettings> {
     Box::new(CachedPodSettings {
         uid: pod.uid.clone(),
         gated: pod.gated,
+        finished_us: status.finished_at.as_ref().map(|at| at.0.as_microsecond()),
         replaced_by: pod.replaced_by.as_deref().map(Into::into),
         restarts: pod.restart_policy != RestartPolicy::Never,
         gang_size: pod.gang.as_ref().map(|gang| gang.size as usize),
@@ -224,7 +225,7 @@ impl Cacheable for CachedTask {
             started_ms: started_ms(&status, now_ms),
             mesos: spec.mesos.as_ref().map(|_| mesos_ack_state(&status)),
             is_service: spec.is_service(),
-            pod: spec.pod.as_deref().map(pod_settings),
+            pod: spec.pod.as_deref().map(|pod| pod_settings(pod, &status)),
             never_preempts: spec.pod.as_ref().is_some_and(|pod| pod.never_preempts),
             is_guess: false,
             executor: executor(&key, &spec),

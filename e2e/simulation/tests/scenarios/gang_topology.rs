@@ -152,7 +152,7 @@ fn provision(seconds: usize, zone_a: &str) -> String {
     format!("provision a {zone_a}\nprovision b ready\npass 5000\n").repeat(seconds / 5)
 }
 
-fn play(simulation: &mut ControllerSimulation, script: &str) -> String {
+pub(crate) fn play(simulation: &mut ControllerSimulation, script: &str) -> String {
     let scenario: SimScenario = script.parse().unwrap();
     let commands = scenario.commands.iter();
     let shown = commands.flat_map(|(_, command)| simulation.execute(command).unwrap());

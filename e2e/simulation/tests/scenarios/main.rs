@@ -21,6 +21,7 @@ mod lost;
 mod mesos;
 mod offer_victims;
 mod placement;
+mod pod_groups;
 mod policies;
 mod ports;
 mod preemption;
