@@ -237,7 +237,12 @@ impl SemanticValidator {
 
     fn framework(&mut self, spec: &ValueAtPath<'_>) {
         self.pool_name(&spec.field("pool"));
-        self.duration(&spec.field("failoverTimeout"));
+        let failover = spec.field("failoverTimeout");
+        self.duration(&failover);
+        let teardown = spec.field("failoverTeardown");
+        if *teardown.value == true && failover.value.is_null() {
+            self.invalid(&teardown, "requires spec.failoverTimeout");
+        }
         let timeout = spec.field("offerTimeout");
         if self.duration(&timeout) == Some(Span::default()) {
             self.invalid(&timeout, "must be a positive duration, e.g. \"30s\"");

@@ -37,9 +37,10 @@ pub struct CachedFramework {
     /// Whether the framework uses the Mesos API. If so, it receives offers only while its scheduler
     /// is connected.
     pub is_mesos: bool,
-    /// Mesos failover timeout: how long the framework's tasks survive after its scheduler
-    /// disconnects.
+    /// How long the framework's tasks survive without a scheduler, if they end with it.
     pub failover_ms: u64,
+    /// Whether a framework that does not use the Mesos API ends after `failover_ms`.
+    pub failover_teardown: bool,
     /// The taints that its tasks and offers tolerate.
     pub tolerations: Vec<Toleration>,
     /// The offers that an external framework wants.
@@ -124,6 +125,14 @@ impl CachedFramework {
             && (self.meta.deleting, self.can_receive_offers())
                 == (old.meta.deleting, old.can_receive_offers())
             && (self.offer_timeout_ms, self.stream_id()) == (old.offer_timeout_ms, old.stream_id())
+            && self.has_dead_scheduler() == old.has_dead_scheduler()
+    }
+
+    /// Whether its scheduler's Lease has expired, and no successor has acted. It still gets offers,
+    /// because a successor without a Lease shows itself by responding to one.
+    #[must_use]
+    pub const fn has_dead_scheduler(&self) -> bool {
+        self.status.scheduler_lost_at.is_some()
     }
 
     /// Whether this is not an object, but the placeholder of a reservation that waits.
@@ -282,6 +291,7 @@ impl Cacheable for CachedFramework {
             tolerations: spec.tolerations,
             offer_timeout_ms: spec.offer_timeout.map(manifests::duration::Span::ms),
             is_mesos: spec.mesos.is_some(),
+            failover_teardown: spec.failover_teardown,
             failover_ms: spec
                 .failover_timeout
                 .map_or(0, manifests::duration::Span::ms),

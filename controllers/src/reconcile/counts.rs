@@ -11,6 +11,7 @@ mod task_counts;
 use manifests::codec;
 use manifests::condition::{self, Condition};
 use manifests::kinds::DemandStatus;
+use manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
 use serde_json::{Value, json};
 
 use guaranteed::UnmetGuarantees;
@@ -337,6 +338,11 @@ fn ready_condition(cache: &ObjectCache, framework: &CachedFramework, now_ms: u64
             "NoPool",
             Some(format!("pool {pool} does not exist")),
         ),
+        (None, None) if framework.has_dead_scheduler() => {
+            let name = &framework.key.name;
+            let text = format!("the Lease {SCHEDULER_LEASE_PREFIX}{name} has expired");
+            ("False", "SchedulerLost", Some(text))
+        }
         (None, None) => ("True", "PoolExists", None),
     };
     Condition {

@@ -4,30 +4,35 @@
 //! | framework | action |
 //! |---|---|
 //! | connected through a server whose Lease expired | mark it disconnected |
-//! | disconnected for too long | terminate it |
+//! | its scheduler's own Lease expired | mark the scheduler as lost, and revive offers |
+//! | lost, but a scheduler without a Lease acts | delete the Lease, which ends the loss |
+//! | disconnected for too long, or lost with `failoverTeardown` | terminate it |
 //! | terminated | kill its tasks; keep it as history until newer ones displace it |
 //!
 //! Deleting a framework deletes its tasks through their owner references; see `garbage.rs`.
 
 mod failover;
 mod history;
+mod schedulers;
 mod servers;
 mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::bundle::TransactionOperation;
+use manifests::kinds::OfferPhase;
 use serde_json::json;
 
 use failover::{ConnectionObservation, ENDED, FailoverAction, decide};
 use history::{CompletedHistory, displaced_frameworks};
+use schedulers::SchedulerLeases;
 use servers::ServerLeases;
 use timers::FrameworkTimers;
 
 use super::tasks::remove_agent_finalizer;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::{EventRecord, WriteOutcome};
-use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, ObjectRef};
+use crate::model::{CachedFramework, CachedOffer, CachedTask, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
 use crate::txn;
 
@@ -41,6 +46,7 @@ pub(super) struct FrameworkReconciler {
     frameworks: WorkQueue<ObjectKey>,
     timers: FrameworkTimers,
     servers: ServerLeases,
+    schedulers: SchedulerLeases,
     /// When each framework's current connection state was first observed.
     observations: BTreeMap<ObjectKey, ConnectionObservation>,
     /// Tasks to kill or delete.
@@ -62,13 +68,20 @@ impl Reconciler for FrameworkReconciler {
         match change {
             CacheChange::Framework(delta) => self.observe_framework(delta, cache, now_ms),
             CacheChange::Task(delta) => self.observe_task(delta, cache),
-            CacheChange::Lease(delta) => self.servers.observe(delta, now_ms),
+            CacheChange::Lease(delta) => {
+                self.servers.observe(delta, now_ms);
+                if let Some(framework) = self.schedulers.observe(delta, now_ms) {
+                    self.frameworks.mark(framework);
+                }
+            }
+            CacheChange::Offer(delta) => self.observe_offer(delta, cache, now_ms),
             _ => {}
         }
     }
 
     fn observe_recovery(&mut self, cache: &ObjectCache) {
-        for framework in cache.frameworks.iter().filter(|one| one.is_mesos) {
+        let all = cache.frameworks.iter();
+        for framework in all.filter(|one| one.is_mesos || one.has_dead_scheduler()) {
             self.frameworks.mark(framework.key.clone());
         }
     }
@@ -149,13 +162,21 @@ impl FrameworkReconciler {
         if old.is_some_and(|old| old.meta.uid != new.meta.uid) {
             self.displaced.remove(key);
         }
-        if old.is_none_or(|old| old.status.connection != new.status.connection) {
+        if old.is_none_or(|old| {
+            old.status.connection != new.status.connection
+                || old.status.scheduler_lost_at != new.status.scheduler_lost_at
+        }) {
             let changed = old.is_some();
             let at_ms = now_ms;
             self.observations
                 .insert(key.clone(), ConnectionObservation { at_ms, changed });
         }
-        if new.is_mesos || new.has_ended() {
+        let switches = |it: &CachedFramework| (it.demand.suppressed, it.demand.revived);
+        if old.is_some_and(|old| old.has_dead_scheduler() && switches(old) != switches(new)) {
+            self.schedulers.observe_activity(new, now_ms);
+        }
+        let has_lease = new.has_dead_scheduler() || self.schedulers.of(new).is_some();
+        if new.is_mesos || new.has_ended() || has_lease {
             self.frameworks.mark(key.clone());
         }
         if new.has_ended() && old.is_none_or(|old| !old.has_ended()) {
@@ -169,6 +190,24 @@ impl FrameworkReconciler {
         // Skip the initial list: a previous leader already recorded those Events.
         if cache.is_complete() && old.is_some_and(|old| ended_event(old).is_none()) {
             self.records.extend(ended_event(new));
+        }
+    }
+
+    /// Takes an accept or a decline as a sign that the framework has a scheduler.
+    fn observe_offer(
+        &mut self,
+        delta: &ObjectDelta<CachedOffer>,
+        cache: &ObjectCache,
+        now_ms: u64,
+    ) {
+        let offer = delta.latest();
+        let key = offer.accepted_by.as_ref().unwrap_or(&offer.framework);
+        if offer.phase != OfferPhase::Open
+            && delta.new.is_some()
+            && let Some(framework) = cache.frameworks.get(key)
+            && self.schedulers.observe_activity(framework, now_ms)
+        {
+            self.frameworks.mark(key.clone());
         }
     }
 
@@ -236,6 +275,7 @@ impl FrameworkReconciler {
         let decision = decide(
             framework,
             &self.servers,
+            self.schedulers.of(framework),
             &cache.recovery,
             cache.agent_contact,
             *self.observations.get(key)?,
@@ -244,11 +284,14 @@ impl FrameworkReconciler {
         let at_ms = match decision {
             FailoverAction::Wait(at_ms) => at_ms,
             FailoverAction::Disconnect
+            | FailoverAction::MarkLost
+            | FailoverAction::ClearLost
+            | FailoverAction::DeleteLease
             | FailoverAction::Terminate
             | FailoverAction::RecordTeardown => None,
         };
         self.timers.set(key, at_ms);
-        failover::status_write(framework, decision, now_ms)
+        failover::action_write(cache, framework, decision, now_ms)
     }
 
     /// Returns the operations that kill or delete a task of a terminated framework.
@@ -268,6 +311,10 @@ impl FrameworkReconciler {
                 .then(|| remove_agent_finalizer(task));
             let delete = txn::delete("tasks", &task.key, &task.meta.uid, None);
             return Some(release.into_iter().chain([delete]).collect());
+        }
+        // Its workload would only create the next Pod, again and again.
+        if task.pod.is_some() && task.is_pending() {
+            return None;
         }
         let runs = framework_has_ended(cache, task) && !task.killed && !task.state.is_terminal();
         let body = json!({ "metadata": { "uid": task.meta.uid }, "spec": { "killed": true } });

@@ -59,6 +59,9 @@ pub enum DriverError {
     /// Stoa's own scheduler or a Mesos scheduler serves the Framework.
     #[error("the Framework {0} needs `scheduler: External`, and must not be a Mesos framework")]
     NotExternal(String),
+    /// The Framework was torn down, for example after its `failoverTimeout`.
+    #[error("the Framework {0} has ended: delete it and create it again")]
+    Ended(String),
     /// No server responded at the start, or one refused a credential or a permission.
     #[error(transparent)]
     Api(#[from] ApiRequestError),
@@ -116,7 +119,7 @@ impl Driver {
     /// `scheduler-FRAMEWORK`. Another instance takes that over 15 seconds after its holder was killed.
     ///
     /// # Errors
-    /// The Framework is missing or not external, or a permission is.
+    /// The Framework is missing, ended or not external, or a permission is missing.
     pub fn run<'a>(
         &'a self,
         scheduler: &'a mut (dyn FrameworkScheduler + Send),
@@ -153,6 +156,9 @@ impl Driver {
                 .await
                 .map_err(ApiRequestError::from)
             {
+                Ok(it) if it.status.as_ref().is_some_and(|own| own.ended_at.is_some()) => {
+                    return Err(DriverError::Ended(name));
+                }
                 Ok(it)
                     if it.spec.scheduler == kinds::Scheduler::External
                         && it.spec.mesos.is_none() =>

@@ -24,6 +24,8 @@ mod agent;
 
 mod dependency;
 
+mod framework;
+
 mod reservation;
 
 use jiff::Timestamp;
@@ -33,6 +35,7 @@ use serde_json::Value;
 pub use agent::of_agent;
 pub use container::recent_restart;
 pub use dependency::UnmetDependency;
+pub use framework::of_framework;
 pub use level::{Health, HealthLevel};
 pub use reservation::of_reservation;
 pub use run::{of_pod, of_pod_status, of_task};

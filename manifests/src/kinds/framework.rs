@@ -16,6 +16,9 @@ use crate::condition::Condition;
 use crate::duration::Span;
 use crate::resources::ResourceList;
 
+/// With the name of a Framework after it, the name of the Lease that its scheduler may hold.
+pub const SCHEDULER_LEASE_PREFIX: &str = "scheduler-";
+
 /// A built-in or external scheduler whose tasks are charged to a pool.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
@@ -36,6 +39,11 @@ use crate::resources::ResourceList;
     printcolumn(name = "Scheduler", type_ = "string", json_path = ".spec.scheduler"),
     printcolumn(name = "Running", type_ = "integer", json_path = ".status.running"),
     printcolumn(name = "Waiting", type_ = "integer", json_path = ".status.waiting"),
+    printcolumn(
+        name = "Ready",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type=='Ready')].status"
+    ),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
 #[serde(rename_all = "camelCase")]
@@ -51,11 +59,15 @@ pub struct FrameworkSpec {
     /// Which scheduler places the framework's tasks. Default Builtin.
     #[serde(default)]
     pub scheduler: Scheduler,
-    /// For a Mesos framework: how long its tasks keep running after its scheduler disconnects.
-    /// Tasks of other frameworks keep running indefinitely.
+    /// For a Mesos framework, or with `failoverTeardown`: how long its tasks keep running without a
+    /// scheduler. Tasks of other frameworks keep running indefinitely.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover_timeout: Option<Span>,
-    /// For a built-in framework: the queue order of its tasks. Overrides the pool's policy.
+    /// For an external framework whose scheduler holds the Lease `scheduler-NAME`: if true, the framework
+    /// ends permanently and its tasks are killed once that Lease has been expired for `failoverTimeout`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failover_teardown: bool,
+    /// The queue order of its pending tasks. Overrides the pool's policy. A Mesos framework has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<QueuePolicy>,
     /// For an external framework: how long an offer is outstanding before it expires. Default 30s.
@@ -181,6 +193,10 @@ pub struct FrameworkStatus {
     /// For a Mesos framework: the state of its connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<Connection>,
+    /// For another external framework: when the Lease `scheduler-NAME` expired, by the leader's clock.
+    /// Unset once a scheduler renews the Lease or responds to an offer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scheduler_lost_at: Option<MicroTime>,
     /// For a Mesos framework: it has acknowledged the `status.updates` of each task whose resourceVersion
     /// is at most this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -194,7 +210,7 @@ pub struct FrameworkStatus {
     /// than `failoverTimeout`. Its tasks are stopped, and it cannot subscribe again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<MicroTime>,
-    /// `Ready` is False while the pool does not exist.
+    /// `Ready` is False while a pool is missing or forbidden, or the scheduler is lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

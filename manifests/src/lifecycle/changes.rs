@@ -275,8 +275,15 @@ pub const CHANGES: &[SpecChangeRule] = &[
         waiting: Effect::Applies,
         running: Effect::Applies,
         ended: Effect::Applies,
-        note: "The time counts from when the scheduler disconnected. It applies only to Mesos frameworks.",
+        note: "The time counts from when the scheduler was lost. It applies to Mesos frameworks, and with `failoverTeardown`.",
         ..immutable("Framework", "failoverTimeout")
+    },
+    SpecChangeRule {
+        waiting: Effect::Applies,
+        running: Effect::Applies,
+        ended: Effect::Applies,
+        note: "It also applies to a scheduler that is already lost.",
+        ..immutable("Framework", "failoverTeardown")
     },
     SpecChangeRule {
         note: "Create another reservation.",

@@ -16,7 +16,37 @@ pub fn warnings(kind: &str, object: &Value) -> Vec<String> {
         value: object,
     };
     let lists = resource_lists(kind, &root.field("spec"));
-    lists.iter().flat_map(list_warnings).collect()
+    let mut all: Vec<String> = lists.iter().flat_map(list_warnings).collect();
+    if kind == "Framework" {
+        all.extend(ignored_framework_fields(&root.field("spec")));
+    }
+    all
+}
+
+/// Returns a warning for each field that is set, and has no effect with the framework's scheduler.
+fn ignored_framework_fields(spec: &ValueAtPath<'_>) -> Vec<String> {
+    let is_set = |name: &str| !matches!(spec.field(name).value, Value::Null | Value::Bool(false));
+    let (fields, condition): (&[&str], &str) = if is_set("mesos") {
+        (&["policy", "failoverTeardown"], "on a Mesos framework")
+    } else if spec.field("scheduler").text() != Some("External") {
+        (
+            &[
+                "failoverTimeout",
+                "failoverTeardown",
+                "offerTimeout",
+                "demand",
+            ],
+            "unless spec.scheduler is External",
+        )
+    } else if is_set("failoverTeardown") {
+        return Vec::new();
+    } else {
+        (&["failoverTimeout"], "unless spec.failoverTeardown is true")
+    };
+    let ignored = fields.iter().filter(|name| is_set(name));
+    ignored
+        .map(|name| format!("spec.{name}: has no effect {condition}"))
+        .collect()
 }
 
 /// Returns the resource lists that users write. Offers and Agents are written by programs.
@@ -120,6 +150,34 @@ mod tests {
             ("ConfigMap", task(json!(128)), vec![]),
         ] {
             assert_eq!(warnings(kind, &object), expected, "{kind} {object}");
+        }
+    }
+
+    #[test]
+    fn framework_fields_without_effect_get_a_warning() {
+        for (scheduler, teardown, mesos, expected) in [
+            (
+                "Builtin",
+                false,
+                None,
+                "spec.failoverTimeout spec.offerTimeout spec.demand",
+            ),
+            ("External", false, None, "spec.failoverTimeout"),
+            ("External", true, None, ""),
+            (
+                "External",
+                true,
+                Some(json!({})),
+                "spec.policy spec.failoverTeardown",
+            ),
+        ] {
+            let object = json!({"spec": {
+                "scheduler": scheduler, "failoverTeardown": teardown, "mesos": mesos,
+                "failoverTimeout": "1m", "offerTimeout": "1m", "demand": {}, "policy": "Fifo",
+            }});
+            let found = warnings("Framework", &object);
+            let fields = found.iter().filter_map(|it| it.split(':').next());
+            assert_eq!(Vec::from_iter(fields).join(" "), expected);
         }
     }
 }

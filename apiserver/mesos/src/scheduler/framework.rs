@@ -154,6 +154,7 @@ pub(crate) fn spec(
             .collect(),
         pool: default_pool,
         scheduler: Scheduler::External,
+        failover_teardown: false,
         policy: None,
         failover_timeout: Some(Span::from_ms(timeout_ms)),
         offer_timeout: before.and_then(|before| before.offer_timeout),

@@ -13,7 +13,7 @@ use health::{Health, UnmetDependency};
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use kube::{Client, ResourceExt};
-use manifests::kinds::{API_VERSION, Agent, AgentGroup, Reservation, TaskGroup};
+use manifests::kinds::{API_VERSION, Agent, AgentGroup, Framework, Reservation, TaskGroup};
 
 use self::network::add_network;
 use self::servers::add_servers;
@@ -22,7 +22,7 @@ use super::lister::ScopedLister;
 use super::read::{self, ReadResult};
 use super::restore;
 use crate::explain::workload::{PodsWithCause, condition_line};
-use crate::explain::{first_names, reservation};
+use crate::explain::{first_names, framework, reservation};
 use crate::problems::{Problem, ProblemExample, ProblemGroup, ProblemGroups, ProblemList};
 use crate::response::Why;
 use crate::workload::PodOwnerKind;
@@ -31,12 +31,13 @@ use crate::workload::PodOwnerKind;
 const PROBLEMS_MAX: usize = 50;
 
 /// The values of the parameter `resource`.
-const RESOURCES: [&str; 16] = [
+const RESOURCES: [&str; 17] = [
     "agentgroups",
     "agents",
     "cronjobs",
     "daemonsets",
     "deployments",
+    "frameworks",
     "horizontalpodautoscalers",
     "ingresses",
     "jobs",
@@ -138,7 +139,7 @@ fn check_resource(resource: Option<&str>) -> ReadResult<()> {
     }))
 }
 
-/// Adds the reservations, and the groups that have no tasks to show their problem.
+/// Adds the frameworks, the reservations, and the groups that have no tasks to show their problem.
 async fn add_planned_work(
     lister: &mut ScopedLister<'_>,
     groups: &mut ProblemGroups,
@@ -152,6 +153,16 @@ async fn add_planned_work(
             }
         };
         lister.for_each(API_VERSION, "taskgroups", add).await?;
+    }
+    if groups.wants("frameworks") {
+        let add = |one: Framework| {
+            if let Some(health) = one.status.as_ref().map(health::of_framework) {
+                let subject = format!("framework/{}", one.name_any());
+                let lines = framework::lost_scheduler(&one).unwrap_or_default();
+                add_explained(groups, (one.namespace(), subject), health, lines);
+            }
+        };
+        lister.for_each(API_VERSION, "frameworks", add).await?;
     }
     if groups.wants("reservations") {
         let add = |one: Reservation| {

@@ -6,6 +6,7 @@
 use manifests::codec;
 use manifests::condition::Condition;
 use manifests::explain::Explanation;
+use manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
 use manifests::kinds::{
     Agent, DemandSource, DemandStatus, Framework, Offer, OfferOutcome, PastOffer, ResourcePool,
 };
@@ -51,9 +52,33 @@ pub(crate) fn lacks_gpu_capability(framework: &Framework) -> bool {
     })
 }
 
+/// If the framework's scheduler is lost, says since when, and what happens to its tasks.
+pub(crate) fn lost_scheduler(framework: &Framework) -> Option<Vec<String>> {
+    let status = framework.status.as_ref()?;
+    let since = status.scheduler_lost_at.as_ref()?.0;
+    let name = framework.metadata.name.as_deref().unwrap_or_default();
+    let spec = &framework.spec;
+    let outcome = match spec.failover_timeout.filter(|_| spec.failover_teardown) {
+        _ if status.ended_at.is_some() => {
+            "it has ended, and its tasks are stopped; delete it and create it again".to_owned()
+        }
+        Some(timeout) => format!(
+            "its tasks are stopped after its failover timeout of {} s",
+            timeout.ms() / 1_000
+        ),
+        None => "its running tasks continue, and the others wait for a scheduler".to_owned(),
+    };
+    let lease = format!("lease/{SCHEDULER_LEASE_PREFIX}{name}");
+    let summary = format!("framework/{name} has no scheduler: {lease} expired at {since:.0}");
+    Some(vec![summary, outcome])
+}
+
 impl FrameworkOffers {
     /// Says whether the framework gets offers and what blocks them, starting with a one-line summary.
-    pub(crate) fn obstacles(&self) -> Vec<String> {
+    fn obstacles(&self) -> Vec<String> {
+        if let Some(lines) = lost_scheduler(&self.framework) {
+            return lines;
+        }
         let name = self.framework.metadata.name.as_deref().unwrap_or_default();
         let mut lines = vec![format!("framework/{name} {}", self.headline())];
         lines.extend(self.waiting().into_iter().flat_map(details));

@@ -1,17 +1,19 @@
-//! Failover timeout: decides what happens to a framework whose scheduler is disconnected, and
-//! builds the status write.
+//! Failover timeout: decides what happens to a framework whose scheduler is disconnected or has let
+//! its Lease expire, and builds the write.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::ops::Range;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use manifests::codec;
 use manifests::condition::{self, Condition};
-use manifests::kinds::Connection;
 use manifests::kinds::recovery::{HoldScope, RecoveryStatus};
 use serde_json::{Value, json};
 
+use super::schedulers::{HeldSchedulerLease, delete_lease};
 use super::servers::ServerLeases;
 use crate::model::CachedFramework;
-use crate::object_cache::AgentContact;
+use crate::object_cache::{AgentContact, ObjectCache, object_ref};
 use crate::reconcile::ReconcileWrite;
 use crate::txn;
 
@@ -33,6 +35,12 @@ pub(super) enum FailoverAction {
     /// Mark the framework as disconnected from now on, because its server is gone or its disconnect
     /// time is missing.
     Disconnect,
+    /// Record that the scheduler's Lease has expired, and undo its suppression and its declines.
+    MarkLost,
+    /// The Lease was renewed, released or deleted, so the scheduler no longer counts as lost.
+    ClearLost,
+    /// Delete the expired Lease, because a scheduler without one has taken over.
+    DeleteLease,
     /// Terminate the framework, because its failover timeout has expired.
     Terminate,
     /// A client tore the framework down. Add the missing `Ended` condition.
@@ -57,6 +65,7 @@ pub(super) struct ConnectionObservation {
 pub(super) fn decide(
     framework: &CachedFramework,
     servers: &ServerLeases,
+    lease: Option<HeldSchedulerLease>,
     recovery: &RecoveryStatus,
     contact: AgentContact,
     seen: ConnectionObservation,
@@ -70,21 +79,14 @@ pub(super) fn decide(
             FailoverAction::RecordTeardown
         };
     }
-    if !framework.is_mesos {
-        return FailoverAction::Wait(None);
-    }
-    let since_ms = match &framework.status.connection {
-        Some(connection) if connection.connected => {
-            let until_ms = servers.stream_expiry_ms(&connection.server, seen.at_ms);
-            return wait_until(until_ms, now_ms, FailoverAction::Disconnect);
-        }
-        Some(connection) => match disconnected_since(connection, seen, now_ms) {
-            Some(since_ms) => since_ms,
-            None => return FailoverAction::Disconnect,
-        },
-        // The server that created the framework has not recorded the stream yet, or died before it
-        // could.
-        None => framework.meta.created_ms,
+    let absence = if framework.is_mesos {
+        stream_absence(framework, servers, seen, now_ms)
+    } else {
+        lease_absence(framework, lease, seen, now_ms)
+    };
+    let since_ms = match absence {
+        Continue(since_ms) => since_ms,
+        Break(action) => return action,
     };
     let timeout_ms = framework.failover_ms;
     let Some(deadline_ms) = recovery.deadline_ms(HoldScope::Cluster, since_ms, timeout_ms) else {
@@ -95,6 +97,57 @@ pub(super) fn decide(
         .confirmed_ms(at_ms, now_ms)
         .max(seen.at_ms.saturating_add(RECONNECT_GRACE_MS));
     wait_until(at_ms, now_ms, FailoverAction::Terminate)
+}
+
+/// Returns since when a Mesos scheduler is away, or the action to take if its timeout does not run.
+fn stream_absence(
+    framework: &CachedFramework,
+    servers: &ServerLeases,
+    seen: ConnectionObservation,
+    now_ms: u64,
+) -> ControlFlow<FailoverAction, u64> {
+    match &framework.status.connection {
+        // The framework had another kind of scheduler before.
+        _ if framework.has_dead_scheduler() => Break(FailoverAction::ClearLost),
+        Some(connection) if connection.connected => {
+            let until_ms = servers.stream_expiry_ms(&connection.server, seen.at_ms);
+            Break(wait_until(until_ms, now_ms, FailoverAction::Disconnect))
+        }
+        Some(connection) => disconnected_since(connection.since.as_ref(), seen, now_ms)
+            .map_or(Break(FailoverAction::Disconnect), Continue),
+        // The server that created the framework has not recorded the stream yet, or died before it
+        // could.
+        None => Continue(framework.meta.created_ms),
+    }
+}
+
+/// Like [`stream_absence`], for a scheduler that may hold a Lease.
+fn lease_absence(
+    framework: &CachedFramework,
+    lease: Option<HeldSchedulerLease>,
+    seen: ConnectionObservation,
+    now_ms: u64,
+) -> ControlFlow<FailoverAction, u64> {
+    use FailoverAction::{ClearLost, DeleteLease, MarkLost, Wait};
+    let lost_at = framework.status.scheduler_lost_at.as_ref();
+    let Some(lease) = lease else {
+        return Break(lost_at.map_or(Wait(None), |_| ClearLost));
+    };
+    let expiry_ms = lease.expiry_ms();
+    if lost_at.is_none() {
+        Break(wait_until(expiry_ms, now_ms, MarkLost))
+    } else if now_ms < expiry_ms && lease.is_renewed {
+        Break(ClearLost)
+    } else if lease.has_successor {
+        Break(DeleteLease)
+    } else if now_ms < expiry_ms {
+        // The scheduler may have returned just before this leader took over.
+        Break(Wait(Some(expiry_ms)))
+    } else if framework.failover_teardown {
+        disconnected_since(lost_at, seen, now_ms).map_or(Break(MarkLost), Continue)
+    } else {
+        Break(Wait(None))
+    }
 }
 
 /// Returns by when a scheduler reconnects if an outage has disconnected it. Its backoff doubles, so it
@@ -142,20 +195,20 @@ fn wait_until(at_ms: u64, now_ms: u64, then: FailoverAction) -> FailoverAction {
 /// Returns the disconnect time, or `None` if it is missing or of a wrong clock. The leader then stores
 /// its own, because the next leader can only trust the status.
 fn disconnected_since(
-    connection: &Connection,
+    since: Option<&MicroTime>,
     seen: ConnectionObservation,
     now_ms: u64,
 ) -> Option<u64> {
-    let since = connection.since.as_ref()?;
-    let since_ms = u64::try_from(since.0.as_millisecond()).ok()?;
+    let since_ms = u64::try_from(since?.0.as_millisecond()).ok()?;
     let was_before = since_ms <= now_ms.saturating_add(RECONNECT_GRACE_MS);
     let is_too_old = seen.changed && since_ms.saturating_add(RECONNECT_GRACE_MS) < seen.at_ms;
     (was_before && !is_too_old).then_some(if seen.changed { seen.at_ms } else { since_ms })
 }
 
-/// Returns the status write for the action. The write has a resourceVersion precondition, so it
+/// Returns the write for the action. The write has a resourceVersion precondition, so it
 /// fails if the scheduler reconnects in the meantime.
-pub(super) fn status_write(
+pub(super) fn action_write(
+    cache: &ObjectCache,
     framework: &CachedFramework,
     action: FailoverAction,
     now_ms: u64,
@@ -164,6 +217,13 @@ pub(super) fn status_write(
     let status = match action {
         FailoverAction::Wait(_) => return None,
         FailoverAction::Disconnect => json!({ "connection": { "connected": false, "since": now } }),
+        FailoverAction::MarkLost => return Some(loss_write(framework, &now)),
+        FailoverAction::ClearLost => json!({ "schedulerLostAt": null }),
+        FailoverAction::DeleteLease => {
+            let object = object_ref(framework);
+            let operations = vec![delete_lease(cache, &framework.key)?];
+            return Some(ReconcileWrite { object, operations });
+        }
         FailoverAction::Terminate => {
             let message = format!(
                 "its scheduler disconnected and did not reconnect in time: failoverTimeout is {} s",
@@ -178,6 +238,22 @@ pub(super) fn status_write(
         }
     };
     Some(ReconcileWrite::status_if_unchanged(framework, &status))
+}
+
+/// The revive comes first, because one that follows the loss is taken for a successor's.
+fn loss_write(framework: &CachedFramework, now: &str) -> ReconcileWrite {
+    let mut write = ReconcileWrite::status(framework, &json!({ "schedulerLostAt": now }));
+    if !framework.has_dead_scheduler() {
+        let revived = framework.demand.revived.saturating_add(1);
+        let body = json!({
+            "metadata": txn::preconditions(&framework.meta),
+            "spec": { "demand": { "suppressed": false, "revived": revived } },
+        });
+        write
+            .operations
+            .insert(0, txn::patch_object(&write.object, body));
+    }
+    write
 }
 
 fn with_ended_condition(
@@ -199,210 +275,4 @@ fn with_ended_condition(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::model::Cacheable;
-
-    const NOW: u64 = 1_000_000;
-
-    fn framework(mesos: bool, failover: &str, status: &Value) -> CachedFramework {
-        let mut object = json!({
-            "apiVersion": "stoa.dev/v1", "kind": "Framework",
-            "metadata": { "name": "f", "namespace": "n" },
-            "spec": { "pool": "p", "failoverTimeout": failover },
-            "status": status,
-        });
-        if mesos {
-            object["spec"]["mesos"] = json!({});
-        }
-        CachedFramework::parse(serde_json::from_value(object).unwrap(), 0)
-    }
-
-    /// Builds a connection whose state has not changed for `for_ms`.
-    fn connection(connected: bool, for_ms: u64) -> Value {
-        let since = txn::format_micro_time(NOW - for_ms);
-        json!({ "connection": {
-            "stream": "s", "server": "s1", "connected": connected, "since": since,
-        } })
-    }
-
-    /// Builds an observation from this leader's initial list, `ago_ms` ago.
-    fn listed(ago_ms: u64) -> ConnectionObservation {
-        ConnectionObservation {
-            at_ms: NOW - ago_ms,
-            changed: false,
-        }
-    }
-
-    #[test]
-    fn framework_terminates_after_the_failover_timeout() {
-        let ended = json!({ "endedAt": txn::format_micro_time(NOW) });
-        let ahead = txn::format_micro_time(NOW + 3_600_000);
-        let ahead = json!({ "connection": { "stream": "s", "since": ahead } });
-        let undated = json!({ "connection": { "stream": "s" } });
-        let blockers = |ms: u64| FailoverAction::Wait(Some(ms));
-        let table = [
-            // Without a timeout: ten seconds by the leader's own clock, regardless of the status.
-            ("0s", connection(false, 9_000), 9_000, blockers(NOW + 1_000)),
-            (
-                "0s",
-                connection(false, 60_000),
-                9_000,
-                blockers(NOW + 1_000),
-            ),
-            (
-                "0s",
-                connection(false, 10_000),
-                10_000,
-                FailoverAction::Terminate,
-            ),
-            // With a timeout, regardless of which leader saw the disconnect.
-            (
-                "60s",
-                connection(false, 59_000),
-                20_000,
-                blockers(NOW + 1_000),
-            ),
-            (
-                "60s",
-                connection(false, 60_000),
-                20_000,
-                FailoverAction::Terminate,
-            ),
-            ("60s", connection(false, 60_000), 0, blockers(NOW + 10_000)),
-            ("0s", undated, 9_000, FailoverAction::Disconnect),
-            ("0s", ahead, 9_000, FailoverAction::Disconnect),
-            // Never connected.
-            ("0s", json!({}), 9_000, blockers(NOW + 1_000)),
-            ("0s", json!({}), 10_000, FailoverAction::Terminate),
-            ("0s", ended, 0, FailoverAction::RecordTeardown),
-        ];
-        for (failover, status, seen_ms, expected) in table {
-            let text = format!("{failover} {status} {seen_ms}");
-            let framework = framework(true, failover, &status);
-            let outcome = decide(
-                &framework,
-                &ServerLeases::default(),
-                &RecoveryStatus::default(),
-                AgentContact::NotExpected,
-                listed(seen_ms),
-                NOW,
-            );
-            assert_eq!(outcome, expected, "{text}");
-        }
-        let other = framework(false, "0s", &json!({}));
-        let outcome = decide(
-            &other,
-            &ServerLeases::default(),
-            &RecoveryStatus::default(),
-            AgentContact::NotExpected,
-            listed(NOW),
-            NOW,
-        );
-        assert_eq!(outcome, FailoverAction::Wait(None), "others are not ended");
-    }
-
-    #[test]
-    fn a_teardown_waits_until_the_agents_are_heard_after_the_timeout() {
-        let is_ended = [NOW - 3_001, NOW - 3_000].map(|heard_ms| {
-            decide(
-                &framework(true, "60s", &connection(false, 63_000)),
-                &ServerLeases::default(),
-                &RecoveryStatus::default(),
-                AgentContact::Until(heard_ms),
-                listed(63_000),
-                NOW,
-            ) == FailoverAction::Terminate
-        });
-        assert_eq!(is_ended, [false, true]);
-    }
-
-    #[test]
-    fn an_outage_does_not_use_up_the_failover_timeout() {
-        let time = |ago_ms: u64| txn::format_micro_time(NOW - ago_ms);
-        let outage = json!({ "cause": "NoLeader", "from": time(100_000), "until": time(20_000) });
-        let recovery = serde_json::from_value(json!({ "outages": [outage] })).unwrap();
-        for (failover, away_ms, left_ms) in [
-            // The outage disconnected the scheduler, whose backoff is long by now.
-            ("0s", 100_000, 240_000),
-            ("0s", 10_000, 240_000),
-            ("10m", 100_000, 580_000),
-            // It was away before, and keeps the rest of its timeout.
-            ("2m", 190_000, 10_000),
-        ] {
-            let framework = framework(true, failover, &connection(false, away_ms));
-            let action = decide(
-                &framework,
-                &ServerLeases::default(),
-                &recovery,
-                AgentContact::NotExpected,
-                listed(20_000),
-                NOW,
-            );
-            assert_eq!(
-                action,
-                FailoverAction::Wait(Some(NOW + left_ms)),
-                "{failover} {away_ms}"
-            );
-        }
-    }
-
-    #[test]
-    fn the_backoff_of_a_scheduler_grows_through_outages_in_a_row() {
-        let reconnect_s = |periods: &[(u64, u64)]| {
-            let time = |second: u64| txn::format_micro_time(second * 1_000);
-            let outages = periods.iter().map(|(from, until)| {
-                json!({ "cause": "NoLeader", "from": time(*from), "until": time(*until) })
-            });
-            let status = json!({ "outages": outages.collect::<Vec<_>>() });
-            latest_reconnect_ms(&serde_json::from_value(status).unwrap(), 100_000).unwrap() / 1_000
-        };
-        assert_eq!(reconnect_s(&[(100, 160)]), 360);
-        assert_eq!(
-            reconnect_s(&[(10, 70)]),
-            270,
-            "noticed 30 s after the outage"
-        );
-        assert_eq!(reconnect_s(&[(100, 160), (220, 230)]), 640);
-        assert_eq!(reconnect_s(&[(100, 160), (370, 380)]), 360);
-    }
-
-    #[test]
-    fn observed_disconnect_is_timed_by_the_leaders_clock() {
-        let seen = ConnectionObservation {
-            changed: true,
-            ..listed(9_000)
-        };
-        for (away_ms, expected) in [
-            (14_000, FailoverAction::Wait(Some(NOW + 51_000))),
-            (900_000, FailoverAction::Disconnect),
-        ] {
-            let outcome = decide(
-                &framework(true, "60s", &connection(false, away_ms)),
-                &ServerLeases::default(),
-                &RecoveryStatus::default(),
-                AgentContact::NotExpected,
-                seen,
-                NOW,
-            );
-            assert_eq!(outcome, expected);
-        }
-    }
-
-    #[test]
-    fn framework_is_disconnected_when_its_servers_lease_expires() {
-        let away = [9_999, 10_000].map(|ago_ms| {
-            // Its server's Lease is not renewed, so the status is ignored.
-            let framework = framework(true, "0s", &connection(true, 60_000));
-            decide(
-                &framework,
-                &ServerLeases::default(),
-                &RecoveryStatus::default(),
-                AgentContact::NotExpected,
-                listed(ago_ms),
-                NOW,
-            ) == FailoverAction::Disconnect
-        });
-        assert_eq!(away, [false, true]);
-    }
-}
+mod tests;

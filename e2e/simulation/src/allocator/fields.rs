@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use controllers::model::ObjectKey;
+use controllers::txn;
 use manifests::resources::ResourceList;
 use serde_json::{Value, json};
 
@@ -56,6 +58,23 @@ impl<'a> CommandFields<'a> {
         default: T,
     ) -> Result<T, ScenarioProblem> {
         self.text(name).map_or(Ok(default), parse_number)
+    }
+
+    /// Parses `at=1 released` into the Lease of a framework's scheduler.
+    pub(super) fn scheduler_lease(
+        &mut self,
+        framework: &ObjectKey,
+    ) -> Result<Value, ScenarioProblem> {
+        let name = format!("scheduler-{}", framework.name);
+        Ok(json!({
+            "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+            "metadata": { "namespace": &*framework.namespace, "name": name },
+            "spec": {
+                "holderIdentity": if self.flag("released") { "" } else { "scheduler" },
+                "leaseDurationSeconds": 15,
+                "renewTime": txn::format_micro_time(self.number("at", 0)?),
+            },
+        }))
     }
 
     /// Parses a list such as `limits=cpus:4,mem:8Gi`.

@@ -14,6 +14,7 @@
 //! | `framework NAME pool= external mesos=GPU_RESOURCES failover=10s` | a Mesos framework with these capabilities |
 //! | `framework NAME external wants=cpus:2 requests=cpus:2 count=3 minimum=cpus:2 tolerates=gpu` | declared or requested tasks, the minimum offer for its first pool, and a toleration. A pool takes `wants` and `tolerates` too |
 //! | `connect NAME server=s1`, `disconnect NAME`, `end NAME` | a Mesos framework connects, disconnects or is torn down |
+//! | `lease FRAMEWORK at=1 released` | its scheduler writes its Lease of 15 s; a renewal needs another `at`. `framework NAME teardown` sets `failoverTeardown` |
 //! | `renew SERVER` | a server renews the Lease for its streams |
 //! | `task NAME framework= cpus= count= priority= bid= lasts=30s constraint=rack:r1 restart= replace=30s` | writes tasks; `replace` is how long they wait for an unreachable agent, or `never` |
 //! | `task NAME label=app:db near=app:db apart=app:db@rack spread=rack:1 tolerates=gpu image=app` | placement rules: affinity, anti-affinity, spread and tolerations; without `@`, the topology key is the agent; `everywhere` applies `apart` to all namespaces |
@@ -21,7 +22,7 @@
 //! | `task NAME spread=rack:1 taints=Honor affinity=Ignore domains=3` | the `nodeTaintsPolicy`, `nodeAffinityPolicy` and `minDomains` of `spread` |
 //! | `group NAME framework= size= same cpus= last=4 in=zone prefers=rack` | writes a task group; `same` puts all members on one agent; `last` is the CPUs of the last member; `in` and `prefers` are its topology |
 //! | `reservation NAME pool= count= exclusive drain from= expires=1060 select=rack:r1 cpus=` | writes a reservation |
-//! | `reservation NAME starts=1030` | a reservation with a start |
+//! | `reservation NAME starts=1030 framework=f` | a reservation with a start, or for one framework |
 //! | `pool NAME default=1m max=1h min=10s cap=2 range=0.5..2 budget=10 period=1h` | time limits, a cap on running tasks, a weight that follows usage, a budget |
 //! | `task NAME max=1m grace=5s success=a,b failure=c end=taskgroup/d` | a time limit, a grace period, and dependencies. A group takes the dependencies as a whole |
 //! | `volume NAME agent= pool= size=1Gi` | writes a volume |
@@ -110,8 +111,7 @@ pub struct OfferReply {
     pub agent: String,
     /// The offer's pool. `None` matches an offer for any pool.
     pub pool: Option<String>,
-    /// Whether the reply also covers the agent's other open offers with the same framework, pool
-    /// and reservation.
+    /// Whether the reply also covers the agent's other open offers with the same framework and pool.
     pub all: bool,
     /// `accept` or `decline`.
     pub verb: &'static str,
@@ -148,7 +148,15 @@ fn command(
         "agent" => agent(name, from)?,
         "agentgroup" => write("agentgroups", "AgentGroup", name, &agent_group(from)?),
         "provision" => ScenarioCommand::Provision(ProvisionCommand::new(name, from)?),
-        "framework" => write("frameworks", "Framework", name, &framework(from)?),
+        "framework" => {
+            let mut spec = framework(from)?;
+            spec["failoverTeardown"] = from.flag("teardown").into();
+            write("frameworks", "Framework", name, &spec)
+        }
+        "lease" => ScenarioCommand::Write {
+            resource: "leases",
+            objects: vec![from.scheduler_lease(&key("frameworks", name))?],
+        },
         "task" => tasks(name, from)?,
         "group" => write("taskgroups", "TaskGroup", name, &group(from)?),
         "reservation" => write("reservations", "Reservation", name, &reservation(from)?),
@@ -186,7 +194,7 @@ fn command(
         _unknown => {
             return Err(ScenarioProblem::UnknownWord {
                 word: word.to_owned(),
-                known: "pool, agent, agentgroup, provision, framework, task, group, reservation, volume, budget, namespace, delete, \
+                known: "pool, agent, agentgroup, provision, framework, lease, task, group, reservation, volume, budget, namespace, delete, \
                         run, finish, fail, killed, accept, decline, connect, disconnect, end, renew, beat, \
                         silence, pass, leader, restored, show"
                     .to_owned(),

@@ -762,6 +762,20 @@ const SCENARIOS: &[(&str, &str, &str, &str)] = &[
     ),
     (
         "Framework",
+        "failoverTeardown",
+        "pool p
+         framework e pool=p external failover=12s
+         lease e
+         pass 15000
+         pass 15000
+         show status kind=frameworks name=e fields=endedAt
+         framework e pool=p external failover=12s revived=1 teardown
+         show status kind=frameworks name=e fields=endedAt",
+        "null
+         \"1970-01-01T00:17:10.000000Z\"",
+    ),
+    (
+        "Framework",
         "failoverTimeout",
         "pool p
          framework e pool=p external mesos failover=1h

@@ -32,6 +32,7 @@ mod refusals;
 mod reservations;
 mod revocable;
 mod rules;
+mod scheduler_leases;
 mod sharing;
 mod stories;
 mod tenants;

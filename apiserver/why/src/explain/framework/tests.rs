@@ -103,3 +103,19 @@ fn the_share_is_that_of_the_dominant_resource() {
         "its share is 0.500 of the gpus that pool p holds"
     );
 }
+
+#[test]
+fn a_lost_scheduler_is_the_only_obstacle() {
+    let status = json!({ "demand": demand(), "schedulerLostAt": "2030-01-01T00:00:00.000000Z" });
+    let mut lost = external(&Value::Null, &status);
+    assert_eq!(
+        lost.obstacles(),
+        [
+            "framework/f has no scheduler: lease/scheduler-f expired at 2030-01-01T00:00:00Z",
+            "its running tasks continue, and the others wait for a scheduler",
+        ]
+    );
+    lost.framework.spec.failover_teardown = true;
+    assert!(lost.obstacles()[1].ends_with("failover timeout of 60 s"));
+    assert!(health::of_framework(&lost.framework.status.unwrap()).is_problem());
+}

@@ -1,0 +1,112 @@
+//! `SchedulerLeases`: the liveness of the external schedulers that hold the Lease `scheduler-FRAMEWORK`.
+//!
+//! A Lease's duration counts from when the leader observed its renewal, whatever its `renewTime` says.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::coordination::v1::Lease;
+use manifests::bundle::TransactionOperation;
+use manifests::kinds::Scheduler;
+use manifests::kinds::framework::SCHEDULER_LEASE_PREFIX;
+
+use crate::model::{CachedFramework, ObjectKey, RawObject};
+use crate::object_cache::{ObjectCache, ObjectDelta, object_ref};
+use crate::txn;
+
+/// A holder is taken to renew at least this often within the Lease's duration. client-go's defaults
+/// make it seven times, and a kubelet's four.
+const RENEWALS_MIN: u64 = 3;
+
+/// The Leases that have a holder, by framework.
+#[derive(Debug, Default)]
+pub(super) struct SchedulerLeases {
+    held: BTreeMap<ObjectKey, HeldSchedulerLease>,
+}
+
+/// What this leader has observed of one Lease.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HeldSchedulerLease {
+    seen_ms: u64,
+    /// When it was last written, as far as this leader knows.
+    written_ms: u64,
+    duration_ms: u64,
+    /// False if this leader has seen only one version, which may be of any age.
+    pub(super) is_renewed: bool,
+    /// Whether a scheduler has acted after the holder stopped renewing.
+    pub(super) has_successor: bool,
+}
+
+impl HeldSchedulerLease {
+    pub(super) const fn expiry_ms(self) -> u64 {
+        self.seen_ms.saturating_add(self.duration_ms)
+    }
+}
+
+impl SchedulerLeases {
+    /// Handles a change of a Lease. Returns the framework that it concerns.
+    pub(super) fn observe(
+        &mut self,
+        delta: &ObjectDelta<RawObject<Lease>>,
+        now_ms: u64,
+    ) -> Option<ObjectKey> {
+        let key = &delta.latest().key;
+        let framework = key.sibling(key.name.strip_prefix(SCHEDULER_LEASE_PREFIX)?);
+        let old = delta.old.as_ref().and_then(|it| it.object.spec.as_ref());
+        let new = delta.new.as_ref().and_then(|it| it.object.spec.as_ref());
+        // A relist or a new label is not a renewal.
+        if old == new {
+            return None;
+        }
+        let held = new.filter(|it| it.holder_identity.as_ref().is_some_and(|id| !id.is_empty()));
+        if let Some(seconds) = held.and_then(|it| it.lease_duration_seconds) {
+            let stated =
+                held.and_then(|it| u64::try_from(it.renew_time.as_ref()?.0.as_millisecond()).ok());
+            let written_ms = stated.filter(|_| old.is_none()).unwrap_or(now_ms);
+            let lease = HeldSchedulerLease {
+                seen_ms: now_ms,
+                written_ms: written_ms.max(delta.latest().meta.created_ms),
+                duration_ms: u64::from(seconds.unsigned_abs()) * 1_000,
+                is_renewed: old.is_some(),
+                has_successor: false,
+            };
+            self.held.insert(framework.clone(), lease);
+        } else {
+            self.held.remove(&framework);
+        }
+        Some(framework)
+    }
+
+    /// Records that some scheduler has acted for the framework. Returns true if that shows a successor.
+    pub(super) fn observe_activity(&mut self, framework: &CachedFramework, now_ms: u64) -> bool {
+        let Some(lease) = self.held.get_mut(&framework.key) else {
+            return false;
+        };
+        // A successor may fill its pool before the Lease expires, and then gets no offer to respond to.
+        let is_overdue = now_ms > lease.seen_ms + lease.duration_ms / RENEWALS_MIN;
+        lease.has_successor |= is_overdue || framework.has_dead_scheduler() && !lease.is_renewed;
+        lease.has_successor
+    }
+
+    /// Returns the Lease of an external framework's scheduler.
+    pub(super) fn of(&self, framework: &CachedFramework) -> Option<HeldSchedulerLease> {
+        let lease = self.held.get(&framework.key).copied();
+        // An earlier Framework of this name may have left its Lease.
+        let lease = lease.filter(|it| it.written_ms >= framework.meta.created_ms);
+        lease.filter(|_| framework.scheduler == Scheduler::External)
+    }
+}
+
+/// Returns the deletion of a framework's Lease. It fails if a scheduler has taken the Lease meanwhile.
+pub(super) fn delete_lease(
+    cache: &ObjectCache,
+    framework: &ObjectKey,
+) -> Option<TransactionOperation> {
+    let name = format!("{SCHEDULER_LEASE_PREFIX}{}", framework.name);
+    let lease = cache.leases.get(&framework.sibling(&name))?;
+    let target = txn::object_target(&object_ref(&**lease));
+    Some(txn::delete_target(
+        target,
+        &lease.meta.uid,
+        Some(lease.meta.version),
+    ))
+}
