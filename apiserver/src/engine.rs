@@ -8,7 +8,11 @@ pub(crate) mod write;
 
 pub(crate) mod commit;
 
+pub(crate) mod launch_review;
+
 pub(crate) mod results;
+
+mod parse;
 
 mod version_conversion;
 
@@ -32,29 +36,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use manifests::bundle::Transaction;
-use objects::body::{self, ParsedBody, RawBody};
 use objects::derived::Derived;
 use objects::keys;
 use objects::object::ResponseObject;
-use objects::params::{FieldValidation, Params};
 use objects::registry::ResourceRegistry;
 use objects::selector::Selector;
 use objects::status::StatusError;
-use objects::user::User;
 use registry::admission::snapshot::AdmissionSnapshot;
 use registry::authorize::{AuthorizationMode, Authorizer};
-use registry::ids;
 use registry::rbac::RbacIndex;
 use registry::read::{self, ReadRevision};
 use registry::service_ranges::ServiceRangeFlags;
 use registry::staged_txn::StagedTxn;
 use registry::vault::Vault;
-use registry::verbs::{self, apply, collection, patch, scale, transaction};
-use registry::write::{ObjectWrite, Options, WriteAction, WriteContext, check_read_owner};
+use registry::verbs::{self, collection, scale, transaction};
+use registry::write::{Options, WriteContext, check_read_owner};
 use results::CommittedResult;
 use store::{ReplicatedStore, StoreView};
 use write::WriteRequest;
 
+pub(crate) use self::parse::{decode_transaction, parse};
+use self::parse::{is_dry_run, parse_body};
 use crate::authn::revoked::RevocationList;
 use crate::call::{EngineReply, RequestVerb, ResourceCall, TransactionCall};
 
@@ -80,6 +82,7 @@ pub(crate) struct ApiEngine {
     field_indexes: Arc<field_indexes::FieldIndexCache>,
     quota_locks: Arc<quota_locks::QuotaLocks>,
     webhooks: webhooks::WebhookClient,
+    pub(crate) allocator: launch_review::LocalAllocator,
     /// The ranges that this server stores when it leads.
     pub(crate) service_flags: ServiceRangeFlags,
 }
@@ -99,6 +102,7 @@ impl ApiEngine {
             revoked: Arc::default(),
             field_indexes: Arc::default(),
             quota_locks: Arc::default(),
+            allocator: Default::default(),
             service_flags: ServiceRangeFlags::default(),
         }
     }
@@ -372,78 +376,6 @@ impl ApiEngine {
         let committed = self.write(&request, &plan).await?;
         Ok(committed.transaction_result())
     }
-}
-
-/// Returns the transaction of a request, and the seed that its request id gives it.
-pub(crate) fn decode_transaction(
-    user: &User,
-    body: &RawBody,
-) -> Result<(Transaction, Option<u128>), StatusError> {
-    let input = parse_body(body, TRANSACTION_BYTES_MAX)?;
-    let has_id = input.value["requestId"].is_string();
-    let seed = has_id.then(|| ids::transaction_seed(&user.name, &input.value));
-    Ok((transaction::decode(input.value)?, seed))
-}
-
-fn is_dry_run(write: &ObjectWrite) -> bool {
-    match &write.action {
-        WriteAction::Create if write.subresource == "eviction" => {
-            verbs::eviction::options(&write.input.value).is_ok_and(|options| options.is_dry_run())
-        }
-        WriteAction::Delete(options) => options.is_dry_run(),
-        WriteAction::Create
-        | WriteAction::Update
-        | WriteAction::RewriteMember
-        | WriteAction::Patch(_)
-        | WriteAction::Apply => false,
-    }
-}
-
-fn parse_body(body: &RawBody, bytes_max: usize) -> Result<ParsedBody, StatusError> {
-    if body.bytes.len() > bytes_max {
-        let text = format!("Request entity too large: limit is {bytes_max}");
-        return Err(StatusError::too_large(text));
-    }
-    body::parse(body)
-}
-
-pub(crate) fn parse(call: &ResourceCall) -> Result<ObjectWrite, StatusError> {
-    let mut write = ObjectWrite {
-        action: WriteAction::Create,
-        resource: Arc::clone(&call.resource),
-        namespace: call.namespace.clone().filter(|_| call.resource.namespaced),
-        name: call.name.clone().unwrap_or_default(),
-        subresource: call.subresource.clone().unwrap_or_default(),
-        input: ParsedBody::default(),
-        validation: call.params.field_validation,
-    };
-    if call.verb == RequestVerb::Patch {
-        patch::check_media(&write, call.body.media)?;
-        apply::check_options(&call.params, call.body.media)?;
-    }
-    write.input = parse_body(&call.body, BODY_BYTES_MAX)?;
-    write.action = action(call.verb, &call.body, &write.input, &call.params)?;
-    if matches!(write.action, WriteAction::Delete(_)) {
-        write.validation = FieldValidation::Ignore;
-    }
-    Ok(write)
-}
-
-fn action(
-    verb: RequestVerb,
-    body: &RawBody,
-    input: &ParsedBody,
-    params: &Params,
-) -> Result<WriteAction, StatusError> {
-    Ok(match verb {
-        RequestVerb::Update => WriteAction::Update,
-        RequestVerb::Patch => WriteAction::Patch(body.media),
-        RequestVerb::Delete => WriteAction::Delete(Options::parse(&input.value, params)?),
-        RequestVerb::Create
-        | RequestVerb::Get
-        | RequestVerb::List
-        | RequestVerb::DeleteCollection => WriteAction::Create,
-    })
 }
 
 #[cfg(test)]

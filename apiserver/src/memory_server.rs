@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use manifests::accept::{LaunchReview, LaunchVerdict};
 use manifests::bundle::Transaction;
 use manifests::wire::AgentInventory;
 use objects::body::{BodyMediaType, RawBody};
@@ -34,6 +35,9 @@ use crate::engine::write::{WriteJob, WritePlanner, WriteRequest};
 use crate::engine::{ApiEngine, decode_transaction};
 
 pub(crate) type MemoryWriteResult = Result<(CommittedResults, Vec<KeyChange>), StatusError>;
+
+/// The allocator of a simulation.
+type MemoryReviewer<'a> = &'a mut dyn FnMut(LaunchReview) -> LaunchVerdict;
 
 /// One API server with its store, which is empty at first. Clones share the compiled schemas, so cloning is cheap, but no
 /// clone may change a definition, a role, a webhook or an admission policy.
@@ -79,24 +83,41 @@ impl MemoryApiServer {
         now: Timestamp,
         seed: u128,
     ) -> Result<(Vec<Value>, Vec<KeyChange>), StatusError> {
-        let (committed, changes) = self.transact_as(user, bundle, now, seed)?;
+        self.commit_reviewed(user, bundle, now, seed, &mut |_| LaunchVerdict::Unavailable)
+    }
+
+    /// Like [`Self::commit`], with an allocator that checks accepts.
+    ///
+    /// # Errors
+    /// The failure that a client would get.
+    pub fn commit_reviewed(
+        &mut self,
+        user: &User,
+        bundle: Transaction,
+        now: Timestamp,
+        seed: u128,
+        reviewer: MemoryReviewer<'_>,
+    ) -> Result<(Vec<Value>, Vec<KeyChange>), StatusError> {
+        let (committed, changes) = self.transact_as(user, bundle, now, seed, reviewer)?;
         let objects = committed.results.iter().map(|it| it.object().to_value());
         Ok((objects.collect(), changes))
     }
 
-    /// Like [`Self::commit`], with the bodies of the request and the response. The request id is the seed.
+    /// Like [`Self::commit_reviewed`], with the bodies of the request and the response. The request id is the seed.
     ///
     /// # Errors
     /// The failure that a client would get.
-    pub fn serve(
+    pub fn serve_reviewed(
         &mut self,
         user: &User,
         bytes: Bytes,
         now: Timestamp,
+        reviewer: MemoryReviewer<'_>,
     ) -> Result<(Bytes, Vec<KeyChange>), StatusError> {
         let media = BodyMediaType::Json;
         let (bundle, seed) = decode_transaction(user, &RawBody { bytes, media })?;
-        let (committed, changes) = self.transact_as(user, bundle, now, seed.unwrap_or_default())?;
+        let (committed, changes) =
+            self.transact_as(user, bundle, now, seed.unwrap_or_default(), reviewer)?;
         Ok((committed.encode_transaction_result().0, changes))
     }
 
@@ -106,6 +127,7 @@ impl MemoryApiServer {
         bundle: Transaction,
         now: Timestamp,
         seed: u128,
+        reviewer: MemoryReviewer<'_>,
     ) -> MemoryWriteResult {
         let params = Params::default();
         let request = WriteRequest {
@@ -114,7 +136,7 @@ impl MemoryApiServer {
             runs_admission: true,
             ..WriteRequest::internal(now, seed)
         };
-        self.transact(&request, bundle)
+        self.transact(&request, bundle, reviewer)
     }
 
     /// Returns to the objects of an earlier clone. All further revisions are above those so far.
@@ -177,6 +199,7 @@ impl MemoryApiServer {
         &mut self,
         request: &WriteRequest<'_>,
         bundle: Transaction,
+        reviewer: MemoryReviewer<'_>,
     ) -> MemoryWriteResult {
         let validation = Params::default().field_validation;
         let parsed = transaction::plan(
@@ -189,7 +212,7 @@ impl MemoryApiServer {
         let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
             transaction::run(staged, &parsed, context)
         };
-        self.write(request, &plan)
+        self.write_reviewed(request, &plan, reviewer)
     }
 
     pub(crate) fn write(
@@ -197,14 +220,31 @@ impl MemoryApiServer {
         request: &WriteRequest<'_>,
         plan: &WritePlanner<'_>,
     ) -> MemoryWriteResult {
+        self.write_reviewed(request, plan, &mut |_| LaunchVerdict::Unavailable)
+    }
+
+    fn write_reviewed(
+        &mut self,
+        request: &WriteRequest<'_>,
+        plan: &WritePlanner<'_>,
+        reviewer: MemoryReviewer<'_>,
+    ) -> MemoryWriteResult {
         let view = self.view();
         let (registry, admission) = (self.registry(), self.admission.at(view));
-        let (job, vault) = (WriteJob::new(request, plan), Arc::default());
+        let mut job = WriteJob::new(request, plan);
+        let vault = Arc::default();
         let (staged, results) = loop {
             let derived = (Arc::clone(&registry), Arc::clone(&admission));
             match ApiEngine::plan_with(&job, view.clone(), derived, Authorizer::open(), &vault) {
                 (_, Err(failure)) if failure.is_webhook_pending() => {
                     self.complete_calls(&job.webhook_calls);
+                }
+                (mut staged, Ok(results)) if !staged.launches.is_empty() => {
+                    let verdict = reviewer(std::mem::take(&mut staged.launches.review));
+                    match job.apply_verdict(&mut staged, verdict)? {
+                        Some(reason) => job.record_replan(reason)?,
+                        None => break (staged, results),
+                    }
                 }
                 (staged, results) => break (staged, results?),
             }

@@ -40,6 +40,7 @@ use crate::edge::transport::agent_client::AgentProxy;
 use crate::edge::transport::in_process_client::InProcessClient;
 use crate::edge::transport::listener::ApiListener;
 use crate::edge::usage_history::{self, UsageHistoryHandle};
+use crate::engine::launch_review::LaunchReviewer;
 use crate::hub::{WatchHub, WatchHubFeeder};
 use crate::pki::CaSet;
 use crate::reconcilers::StoreReconcilers;
@@ -198,7 +199,7 @@ impl Service {
             let engine = engine::build(&options, &store, &vault, &agents);
             let (hub, feeder) = WatchHub::new(store.clone(), vault);
             let outages = OutageMeter::open(&options.data_dir.join(boot::STORE_DIR));
-            store.set_leader_handler(leader_handler(&store, outages.clone()));
+            store.set_leader_handler(leader_handler(&engine, outages.clone()));
             let audit = options.audit.clone().map(audit).transpose()?;
             let context = ApiContext::new(
                 engine,
@@ -384,6 +385,11 @@ impl Handle {
     #[must_use]
     pub fn monitor_controllers(&self, name: &'static str) -> ControllerMonitor {
         self.api.context().controllers.monitor(name)
+    }
+
+    /// Connects the allocator that checks accepts while this server leads.
+    pub fn connect_allocator(&self, reviewer: LaunchReviewer) {
+        self.api.context().engine.allocator.connect(reviewer);
     }
 
     /// Returns why clients should not use this server, or `None` if it is ready.

@@ -3,30 +3,37 @@
 //! shows that its tasks are bound to their agent.
 //!
 //! Invariant after every step: on each agent, task charges, offer charges and reservations together
-//! never exceed the agent's capacity. The simulation's audit verifies this from the objects.
+//! never exceed the agent's capacity, apart from bindings that are not sent before an offer is gone
+//! (`displace.rs`). The simulation's audit verifies this from the objects.
 //!
 //! Read `round.rs` first, then `pending_bindings.rs` for built-in frameworks, and `lifecycle.rs`
-//! for external ones.
+//! and `launch_check.rs` for external ones.
 
+mod assumed_launches;
 mod backfill;
 mod binding;
+mod displace;
 mod draft;
+mod dropped;
 
 mod externals;
 mod filters;
 mod gang;
 mod grant;
+mod launch_check;
 mod lifecycle;
 mod node_ports;
 mod observe;
+mod offer_sizes;
 
 mod pending_bindings;
-mod placeholders;
+
 mod reservations;
 mod retiring;
 mod revocable;
 mod round;
 mod shared;
+mod unit_offers;
 mod volumes;
 mod write_results;
 
@@ -35,9 +42,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use manifests::resources::Resources;
 
 pub(crate) use filters::DeclineFilters;
+pub(crate) use launch_check::{CheckedLaunch, LaunchObstacle};
 
 pub(crate) use pending_bindings::PendingBindings;
 
+use self::assumed_launches::AssumedLaunches;
 use self::externals::ExternalOfferState;
 use crate::demand::Demands;
 use crate::fairness::Shares;
@@ -64,6 +73,8 @@ pub struct Allocator {
     pub offers: OfferIndex,
     /// Bindings of built-in frameworks' tasks that the watch has not confirmed yet.
     pub pending_bindings: PendingBindings,
+    /// The tasks of allowed accepts that the watch has not shown yet.
+    assumed: AssumedLaunches,
     /// Active decline filters.
     pub filters: DeclineFilters,
     /// Frameworks with an external scheduler.
@@ -81,6 +92,8 @@ pub struct Allocator {
     removal_retries: BTreeMap<ObjectKey, u64>,
     /// Accepted offers whose tasks have changed since the last step.
     changed_offers: BTreeSet<ObjectKey>,
+    /// While set, no round runs: until then at most, the offers of an earlier leader are being rescinded.
+    pub(crate) inherited_until_ms: Option<u64>,
     /// Whether the node ports of Services have changed since the last step.
     has_stale_node_ports: bool,
     /// Tasks whose binding failed and that must be requeued.
@@ -135,6 +148,7 @@ impl Allocator {
             self.starvation.next_ms(),
             self.external_state.next_ms(),
             backoff_end,
+            self.inherited_until_ms,
         ];
         times.into_iter().flatten().min()
     }
@@ -163,7 +177,6 @@ impl Allocator {
             self.ledger.charge(&target.agent, owner, source, part);
         });
         self.shares.add(target, amount);
-        self.count_task(target, owner, true);
     }
 
     fn release(
@@ -177,14 +190,8 @@ impl Allocator {
             self.ledger.release(&target.agent, owner, source, part);
         });
         self.shares.sub(target, amount);
-        self.count_task(target, owner, false);
-        self.freed = true;
-    }
 
-    fn count_task(&mut self, target: &ChargeTarget, owner: &ChargeOwner, is_add: bool) {
-        if let (ChargeOwner::Task(_), Some(pool)) = (owner, &target.pool) {
-            self.shares.count_task(pool, is_add);
-        }
+        self.freed = true;
     }
 
     /// Sets an offer's charge to `due`, replacing the previous charge.

@@ -9,6 +9,7 @@
 mod allocate;
 mod heartbeats;
 mod observe;
+mod review;
 mod write_results;
 
 use self::heartbeats::HeartbeatInbox;
@@ -58,6 +59,7 @@ pub struct ControllerCore {
     pub allocator: Allocator,
     /// Pending tasks.
     pub queue: SchedulingQueue,
+    epoch: u64,
     preemptor: Preemptor,
     spending: BidSpending,
     agent_groups: AgentGroupController,
@@ -90,6 +92,7 @@ impl ControllerCore {
             cache: ObjectCache::default(),
             allocator: Allocator::new(settings.epoch, settings.run, settings.offer_timeout_ms),
             queue: SchedulingQueue::default(),
+            epoch: settings.epoch,
             preemptor: Preemptor::default(),
             spending: BidSpending::default(),
             agent_groups: AgentGroupController::new(
@@ -180,6 +183,7 @@ impl ControllerCore {
         self.push(writes);
         if !std::mem::replace(&mut self.synced, true) {
             self.allocator.freed = true;
+            self.allocator.await_inherited_offers();
             self.spending.load(&self.cache, now_ms);
             self.agent_groups.idle_since_ms = self.recovery.load(&mut self.cache, now_ms);
         }
@@ -237,7 +241,11 @@ impl ControllerCore {
             });
         self.push(writes);
         self.record_events(records, now_ms);
-        for (owner, explanation) in self.placeholder_explainer.take_placeholder_explanations() {
+        let explainers = [&mut self.explainer, &mut self.placeholder_explainer];
+        for (owner, explanation) in explainers
+            .into_iter()
+            .flat_map(Explainer::take_owner_explanations)
+        {
             self.allocator.demands.set_explanation(&owner, &explanation);
         }
     }
@@ -246,7 +254,10 @@ impl ControllerCore {
     /// bindings or offers are queued for writing. Work that arrives meanwhile joins the next round.
     fn may_place(&self) -> bool {
         let is_free = |lane| self.outbox.has_capacity(lane);
-        !self.restore_gate.is_closed() && is_free(WriteLane::Offer) && is_free(WriteLane::Bind)
+        self.allocator.inherited_until_ms.is_none()
+            && !self.restore_gate.is_closed()
+            && is_free(WriteLane::Offer)
+            && is_free(WriteLane::Bind)
     }
 
     /// Runs every reconciler and queues its writes.

@@ -263,6 +263,8 @@ impl<'a> DefragSearch<'a> {
             expected_ms: task.expected_ms,
             has_pool_time_limit: self.cache.run_time_of(pool).is_limited(),
             bypass: HoldBypass::NONE,
+            is_placeholder: false,
+            offered: None,
         })
     }
 

@@ -1,16 +1,18 @@
 //! `Demands`: what external frameworks and unbound reservations wait for.
 //!
-//! Each task that one of them wants is a *placeholder* in the scheduling queue. Capacity is held,
-//! reclaimed and explained for placeholders by the code that does so for pending tasks. A
-//! placeholder that fits becomes an offer, or a hold that its reservation then takes
-//! (`allocator/placeholders.rs`).
+//! A framework's pending tasks are in the scheduling queue themselves (`pending.rs`). Every other task that
+//! one of them wants is a *placeholder* there. Capacity is held, reclaimed and explained for both by the code
+//! that does so for built-in tasks. One that fits gets an offer, or a hold that its reservation then takes
+//! (`allocator/unit_offers.rs`).
 //!
 //! `infer.rs` decides what a framework wants, from its spec and its `history.rs`. `reservation.rs`
 //! does so for a reservation.
 
+mod coverage;
 mod guess;
 mod history;
 mod infer;
+mod pending;
 mod placeholders;
 mod reservable;
 mod reservation;
@@ -21,7 +23,7 @@ use std::sync::Arc;
 
 use manifests::explain::Explanation;
 use manifests::kinds::{DemandSource, DemandStatus, PastOffer, Scheduler};
-use manifests::resources::Resources;
+use manifests::resources::{Milli, Resources};
 
 pub(crate) use history::OfferHistory;
 pub(crate) use placeholders::DemandContext;
@@ -30,8 +32,10 @@ pub(crate) use reservation::{lacks_agents, next_agent, reservation_hold, reserva
 
 use self::reservation::ReservationWait;
 use crate::fairness::{FairShares, NextRequest};
+use crate::ledger::Ledger;
 use crate::model::{CachedFramework, CachedTask, ObjectKey};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
+use crate::queue::SchedulingUnit;
 use crate::tracked_offers::TrackedOffer;
 
 /// Minimum interval between passes over all demands.
@@ -56,6 +60,8 @@ pub(crate) struct Demands {
     fair_shares: FairShares,
     /// Owners whose status is outdated.
     changed: BTreeSet<ObjectKey>,
+    /// Whether an update has changed which pending tasks wait for capacity. The core clears it.
+    pub(crate) has_changed_queue: bool,
     /// Whether anything has changed since the last sweep over all demands began.
     is_stale: bool,
     /// The owner after which the current sweep continues.
@@ -72,6 +78,12 @@ struct OwnerDemand {
     reservation: ReservationWait,
     /// The placeholders in the queue.
     placeholders: Vec<Arc<CachedTask>>,
+    /// Whether the framework has pending tasks.
+    has_pending: bool,
+    /// The first of them that waits for capacity, and the number of units that do.
+    first_pending: Option<(Arc<CachedTask>, usize)>,
+    /// The index of the class of pending tasks with which the next update starts.
+    next_class: usize,
     /// When the wait began, and the guess that it began with, if any.
     since: Option<(u64, Option<DemandSource>)>,
     /// The number in the name of the last placeholder.
@@ -80,8 +92,16 @@ struct OwnerDemand {
     source: Option<DemandSource>,
     /// The first placeholder, as a request in the DRF order.
     request: Option<Arc<NextRequest>>,
-    /// Why the first placeholder waits.
+    /// Why the first task or placeholder waits.
     explanation: Option<Explanation>,
+}
+
+impl OwnerDemand {
+    /// Returns the first task or placeholder that waits for capacity.
+    fn next(&self) -> Option<&Arc<CachedTask>> {
+        let pending = self.first_pending.as_ref().map(|(task, _)| task);
+        pending.or(self.placeholders.first())
+    }
 }
 
 /// Whether the framework has neither said what it wants, nor shown it by launching a task.
@@ -110,6 +130,10 @@ impl Demands {
             CacheChange::Pool(ObjectDelta { old: None, .. }) => {
                 self.fair_shares = FairShares::default()
             }
+            CacheChange::Group(delta) => {
+                let group = delta.latest();
+                self.invalidate(&group.key.sibling(&group.spec.framework));
+            }
             CacheChange::Offer(_) | CacheChange::Agent(_) | CacheChange::Pool(_) => {}
             _ if change.alters_pool_access() => {}
             _ => return,
@@ -130,8 +154,8 @@ impl Demands {
         };
         let history = &mut self.entries.entry(key.clone()).or_default().history;
         history.observe_framework(old, new, now_ms);
-        if old.is_none_or(|old| !new.is_served_like(old)) && self.source(key).is_some() {
-            self.outdated.insert(key.clone());
+        if old.is_none_or(|old| !new.is_served_like(old)) {
+            self.invalidate(key);
         }
     }
 
@@ -153,17 +177,48 @@ impl Demands {
 
     /// Returns the history of an external framework, to record something in it.
     pub(crate) fn history(&mut self, framework: &ObjectKey) -> Option<&mut OfferHistory> {
-        let demand = self.entries.get_mut(framework)?;
-        if demand.source.is_some() {
+        self.invalidate(framework);
+        Some(&mut self.entries.get_mut(framework)?.history)
+    }
+
+    /// Has the demand of a framework that waits updated before anything is preempted for it.
+    pub(crate) fn invalidate(&mut self, framework: &ObjectKey) {
+        if self
+            .entries
+            .get(framework)
+            .is_some_and(|it| it.source.is_some() || it.has_pending)
+        {
             self.outdated.insert(framework.clone());
         }
-        Some(&mut demand.history)
+    }
+
+    /// Whether the framework has launched a task, as far as this leader knows.
+    pub(crate) fn has_launched(&self, framework: &ObjectKey) -> bool {
+        self.entries
+            .get(framework)
+            .is_some_and(|it| it.history.has_launched())
+    }
+
+    /// Returns the size of the framework's next task, or else of its last one.
+    pub(crate) fn likely_size(
+        &self,
+        cache: &ObjectCache,
+        framework: &ObjectKey,
+    ) -> Option<Resources> {
+        let launched = || self.entries.get(framework)?.history.launched_size(cache);
+        self.known_size(framework).cloned().or_else(launched)
+    }
+
+    /// Returns the CPUs of the task that the framework launched last.
+    pub(crate) fn launched_cpus(&self, framework: &ObjectKey) -> Option<Milli> {
+        self.entries.get(framework)?.history.launched_cpus()
     }
 
     /// Notes that the framework has a new offer. Returns whether that is its turn: it waits, the offer
     /// may fit its next task, and it has not just declined as much.
     pub(crate) fn on_offer(&mut self, offer: &TrackedOffer) -> bool {
         let framework = &offer.target.framework;
+        self.invalidate(framework);
         let Some((demand, next)) = self
             .entries
             .get(framework)
@@ -171,7 +226,6 @@ impl Demands {
         else {
             return false;
         };
-        self.outdated.insert(framework.clone());
         let resources = offer.resources.without_ports();
         (next.is_guess || resources.contains(&next.shape.resources))
             && !demand.history.has_seen(&resources, offer.created_ms)
@@ -197,23 +251,32 @@ impl Demands {
         })
     }
 
-    /// Returns how the size of the framework's placeholders is known, or `None` if it has none.
+    /// Returns how the size of the framework's waiting tasks is known, or `None` if it has none.
     #[must_use]
     pub(crate) fn source(&self, framework: &ObjectKey) -> Option<DemandSource> {
         self.entries.get(framework)?.source
     }
 
-    /// Whether the framework has declined an offer that fits this placeholder, and has shown no new
+    /// Whether the framework has declined an offer that fits this unit, and has shown no new
     /// need since. Another agent would be declined too.
     #[must_use]
-    pub(crate) fn has_declined(&self, cache: &ObjectCache, task: &CachedTask) -> bool {
-        let demand = self.entries.get(&task.framework);
-        demand.is_some_and(|own| own.history.has_declined(cache, task))
+    pub(crate) fn has_declined(
+        &self,
+        cache: &ObjectCache,
+        ledger: &Ledger,
+        unit: &SchedulingUnit,
+    ) -> bool {
+        let demand = unit
+            .tasks
+            .first()
+            .and_then(|it| self.entries.get(&it.framework));
+        demand.is_some_and(|own| own.history.has_declined((cache, ledger), unit))
     }
 
-    /// Records why the owner's first placeholder waits.
+    /// Records why the owner's first task or placeholder waits.
     pub(crate) fn set_explanation(&mut self, owner: &ObjectKey, explanation: &Explanation) {
         if let Some(demand) = self.entries.get_mut(owner)
+            && demand.next().is_some()
             && demand.explanation.as_ref() != Some(explanation)
         {
             demand.explanation = Some(explanation.clone());
@@ -221,7 +284,7 @@ impl Demands {
         }
     }
 
-    /// Returns why the owner's first placeholder waits.
+    /// Returns why the owner's first task or placeholder waits.
     #[must_use]
     pub(crate) fn explanation(&self, owner: &ObjectKey) -> Option<&Explanation> {
         self.entries.get(owner)?.explanation.as_ref()
@@ -239,7 +302,7 @@ impl Demands {
     /// Returns the size of the next task of a framework that waits, unless that is a guess.
     #[must_use]
     pub(crate) fn known_size(&self, framework: &ObjectKey) -> Option<&Resources> {
-        let next = self.entries.get(framework)?.placeholders.first()?;
+        let next = self.entries.get(framework)?.next()?;
         (!next.is_guess).then_some(&next.shape.resources)
     }
 
@@ -247,14 +310,12 @@ impl Demands {
     #[must_use]
     pub(crate) fn status(&self, framework: &ObjectKey, now_ms: u64) -> Option<DemandStatus> {
         let demand = self.entries.get(framework)?;
-        let size = demand
-            .placeholders
-            .first()
-            .map(|task| task.shape.resources.to_list());
+        let pending = demand.first_pending.as_ref().map_or(0, |(_, count)| *count);
+        let size = demand.next().map(|task| task.shape.resources.to_list());
         Some(DemandStatus {
             size: size.unwrap_or_default(),
             source: demand.source,
-            count: u32::try_from(demand.placeholders.len()).unwrap_or(u32::MAX),
+            count: u32::try_from(demand.placeholders.len() + pending).unwrap_or(u32::MAX),
             waiting: demand.explanation.clone(),
             ..demand.history.status(now_ms)
         })

@@ -6,8 +6,10 @@ mod fence;
 mod heartbeats;
 mod metadata_watch;
 mod purge_namespace;
+mod reviews;
 mod send;
 mod service;
 mod watch;
 
+pub use reviews::ReviewInbox;
 pub use service::{Error, Options, Service};

@@ -10,6 +10,7 @@
 mod agent_scan;
 mod class_explanations;
 mod explainer;
+mod external;
 mod gangs;
 mod notes;
 mod obstacle_text;
@@ -22,6 +23,7 @@ mod summary;
 mod volumes;
 
 pub(crate) use explainer::Explainer;
+pub(crate) use obstacle_text::describe_obstacle;
 pub(crate) use offered::offered_condition;
 
 #[cfg(test)]

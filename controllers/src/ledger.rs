@@ -21,10 +21,11 @@ use std::sync::Arc;
 use manifests::resources::{Ranges, Ratio, Resources};
 
 pub(crate) use account::{AgentAccount, ChargeOwner, VolumeCharge, split_by_source};
-pub(crate) use affinity_violation::AffinityViolation;
+pub use affinity_violation::AffinityViolation;
 pub(crate) use booking::Booking;
 pub(crate) use load_index::{AgentTier, LoadBucket, has_gpus};
-pub(crate) use soft_hold::{SoftHold, SoftHoldOwner};
+pub(crate) use soft_hold::SoftHold;
+pub use soft_hold::SoftHoldOwner;
 pub(crate) use topology_counts::TopologyCounts;
 pub(crate) use topology_counts::planned::PlannedCounts;
 
@@ -64,6 +65,7 @@ pub struct Ledger {
     booking_count: usize,
     total: ClusterTotal,
     free: ClusterTotal,
+    offered: ClusterTotal,
     /// The number of agents that have revocable CPUs.
     oversubscribed: usize,
     /// The agents that their groups would stop if they were empty. Some have no account yet.
@@ -109,6 +111,11 @@ impl Ledger {
         self.free.saturated()
     }
 
+    /// Returns the total scalars of all offers.
+    pub(crate) fn offered(&self) -> &Resources {
+        self.offered.saturated()
+    }
+
     /// Whether any agent has revocable CPUs. They are in neither [`Self::total`] nor [`Self::free`],
     /// so they count in no share and back no guarantee.
     #[must_use]
@@ -152,6 +159,9 @@ impl Ledger {
         source: &ResourceSource,
         amount: &Resources,
     ) {
+        if let ChargeOwner::Offer(_) = owner {
+            self.offered.replace(&Resources::default(), amount);
+        }
         self.update_account(agent, false, |account| {
             account.charge(owner, source, amount);
         });
@@ -165,6 +175,9 @@ impl Ledger {
         source: &ResourceSource,
         amount: &Resources,
     ) {
+        if let ChargeOwner::Offer(_) = owner {
+            self.offered.replace(amount, &Resources::default());
+        }
         self.update_account(agent, true, |account| {
             account.release(owner, source, amount);
         });
@@ -266,7 +279,7 @@ impl Ledger {
         };
         self.free.replace(old, new);
         if account.is_open() {
-            let (free_bound, pools) = (account.free_upper_bound(), account.reserved_pools());
+            let (free_bound, pools) = (account.usable_upper_bound(), account.reserved_pools());
             let tier = AgentTier::of(account);
             self.load_index
                 .insert(agent, account.load, tier, &free_bound, &pools);
@@ -297,7 +310,7 @@ impl Ledger {
     }
 
     /// Returns the open agents, least loaded first, then by name. Load is the largest fraction of
-    /// any resource that is charged or reserved.
+    /// any resource that is used or reserved.
     pub(crate) fn by_load(&self) -> impl DoubleEndedIterator<Item = (Ratio, &ObjectName)> {
         let ranks = self.load_index.buckets().flat_map(LoadBucket::all);
         ranks.map(|(load, agent)| (*load, agent))

@@ -79,5 +79,6 @@ mod edge;
 
 pub mod txn;
 
-pub use edge::{Error, Options, Service};
+pub use edge::{Error, Options, ReviewInbox, Service};
 pub use fairness::Shares;
+pub use placement::PlacementObstacle;

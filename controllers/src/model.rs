@@ -10,6 +10,7 @@ mod key;
 mod namespace_contents;
 mod object;
 mod object_ref;
+mod offer_size;
 mod period;
 mod pool_tree;
 mod raw_object;
@@ -37,6 +38,7 @@ pub use object::{CachedAgent, CachedPool, GroupHost};
 pub(crate) use object::{CachedGroup, CachedMeta, CachedOffer, CachedVolume};
 pub(crate) use object_ref::ObjectRef;
 pub use object_ref::{OwnerRef, PartialObject, ResourceType, group};
+pub(crate) use offer_size::{is_offerable, offerable_size};
 pub(crate) use period::Period;
 pub(crate) use pool_tree::is_within;
 pub use pool_tree::self_and_ancestors;
@@ -47,7 +49,7 @@ pub(crate) use shape::{
 };
 pub use task::{CachedPodSettings, CachedTask};
 pub(crate) use task::{CachedRunTerms, MesosAckState, RequeueCause};
-pub(crate) use task_times::OFFER_LEAD_MS;
+pub(crate) use task_times::{OFFER_LEAD_MS, offer_stay_ms};
 
 /// Finalizer on a task that is bound to an agent. The task is not deleted until that agent has
 /// reported on it.

@@ -31,6 +31,8 @@ mod failures;
 
 mod pod_groups;
 
+mod reviewed_tasks;
+
 pub(crate) use agent_contact::AgentContact;
 pub(crate) use assumed_evictions::AssumedEvictions;
 pub(crate) use failures::AgentFailures;
@@ -39,6 +41,7 @@ pub(crate) use kind_cache::{KindCache, ObjectDelta};
 pub(crate) use kinds::{CacheChange, KindVisitor, follow_all, object_ref};
 pub use kinds::{ObjectCache, RESOURCE_TYPES, WatchedEvent};
 pub(crate) use pod_groups::sort_pod_group;
+pub(crate) use pool_terms::meets_price;
 pub use pool_terms::to_millionths;
 pub(crate) use victim_index::VictimRank;
 

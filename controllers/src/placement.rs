@@ -8,6 +8,7 @@ mod colocated;
 mod hold_bypass;
 mod host_ports;
 mod obstacle;
+mod offered;
 mod packing;
 mod scoring;
 mod source;
@@ -21,16 +22,19 @@ use manifests::kinds::{Ability, Constraint, Scheduler, Strategy};
 use manifests::ports::HostPortRequest;
 use manifests::resources::{CPUS, MEM, PORTS, Ranges, ResourceShortfall, Resources};
 
-pub(crate) use choose::choose;
+pub(crate) use choose::{ScoredAgent, choose, choose_without_offers};
 pub(crate) use colocated::ColocatedRequest;
 pub(crate) use hold_bypass::HoldBypass;
-pub(crate) use obstacle::PlacementObstacle;
+pub use obstacle::PlacementObstacle;
+pub(crate) use offered::OfferedCapacity;
 pub(crate) use packing::{PackingResult, PackingSlot, pack, pack_anywhere};
 pub(crate) use scoring::is_better_than_idle_agent;
 pub(crate) use topology::{GangTopology, TopologyDomain};
 
-use crate::ledger::{AgentAccount, ResourceSource, is_within};
-use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectName, TaskShape};
+use crate::ledger::{AgentAccount, ResourceSource};
+use crate::model::{
+    CachedAgent, CachedFramework, CachedPool, ObjectName, ReservationHold, TaskShape,
+};
 use crate::object_cache::{AgentFailures, ObjectCache};
 use crate::select::{is_critical_daemon, stays_during_drain};
 
@@ -66,6 +70,10 @@ pub(crate) struct PlacementRequest<'a> {
     pub has_pool_time_limit: bool,
     /// The soft holds whose capacity the request may take.
     pub bypass: &'a HoldBypass,
+    /// Whether it stands for tasks that are not known yet.
+    pub is_placeholder: bool,
+    /// If set, the request must fit in these offers, which count as free.
+    pub offered: Option<&'a OfferedCapacity>,
 }
 
 impl<'a> PlacementRequest<'a> {
@@ -81,13 +89,13 @@ impl<'a> PlacementRequest<'a> {
     }
 
     /// Whether the request may use a cordoned agent. A drain would evict any task but a DaemonSet's
-    /// again, and a cordoned agent is never offered.
+    /// again, and a cordoned agent is offered only for known tasks.
     fn ignores_cordon(&self, agent: &CachedAgent) -> bool {
         let ignores = |shape: &&TaskShape| match agent.drain {
             Some(_) => stays_during_drain(shape),
             None => self.tolerations(shape).into_iter().any(tolerates_cordon),
         };
-        self.external_framework().is_none() && self.shapes.iter().all(ignores)
+        !self.is_placeholder && self.shapes.iter().all(ignores)
     }
 
     fn external_framework(&self) -> Option<&'a CachedFramework> {
@@ -99,12 +107,15 @@ impl<'a> PlacementRequest<'a> {
         self.shapes.iter().all(|shape| is_critical_daemon(shape))
     }
 
-    /// Whether the request may take resources that are held for `pool`. The holds of nominations
-    /// have an empty pool name.
+    /// Whether the request may take the held resources. The holds of nominations have an empty pool name.
     #[must_use]
-    pub(crate) fn may_use_hold(&self, pool: &str) -> bool {
+    pub(crate) fn may_use_hold(&self, held: &ReservationHold) -> bool {
         !self.framework.is_some_and(CachedFramework::is_reservation)
-            && (is_within(self.pool, pool) || !pool.is_empty() && self.is_critical_daemon())
+            && (self.owns_hold(held) || !held.pool.is_empty() && self.is_critical_daemon())
+    }
+
+    fn owns_hold(&self, held: &ReservationHold) -> bool {
+        held.serves(self.pool, self.framework.map(|it| &it.key))
     }
 
     /// Whether a task must run near other tasks.
@@ -142,6 +153,7 @@ impl<'a> PlacementRequest<'a> {
                 resource: PORTS.to_owned(),
                 need: self.ports.dynamic.to_string(),
                 have: spare.to_string(),
+                lists_ports: false,
             });
         }
         shorts
@@ -195,7 +207,10 @@ pub(crate) fn check_capacity(
             pool.clone(),
         ));
     }
-    let source = source::find(account, request)?;
+    let source = match request.offered {
+        Some(offered) => offered.check(account, request).map(|()| None)?,
+        None => source::find(account, request)?,
+    };
     let bridged = request
         .shapes
         .iter()
@@ -304,11 +319,12 @@ fn check_agent_properties(
         return Err(Infeasibility::MissingAbility(Ability::PoolRunTime).into());
     }
     request.external_framework().map_or(Ok(()), |framework| {
-        check_offer_properties(framework, request.pool, request.pool_tolerations, agent)
+        let wanted = framework.check_agent(agent, request.pool);
+        wanted.map_err(PlacementObstacle::NotOffered)
     })
 }
 
-/// Whether the agent's resources may be offered to the framework for this pool.
+/// Whether the agent's resources may be offered to the framework for this pool, whatever its tasks are.
 #[must_use]
 pub(crate) fn may_offer(
     cache: &ObjectCache,
@@ -317,22 +333,12 @@ pub(crate) fn may_offer(
     agent: &CachedAgent,
     now_ms: u64,
 ) -> bool {
-    check_offer_properties(framework, &pool.name, &pool.tolerations, agent).is_ok()
+    let tolerations = [&framework.tolerations[..], &pool.tolerations];
+    agent.properties().check_taints(&tolerations, true).is_ok()
+        && framework.check_agent(agent, &pool.name).is_ok()
         && maintenance_conflict(&agent.maintenance, None, now_ms).is_none()
         && (agent.abilities.contains(Ability::PoolRunTime)
             || !cache.run_time_of(&pool.name).is_limited())
-}
-
-fn check_offer_properties(
-    framework: &CachedFramework,
-    pool: &str,
-    pool_tolerations: &[Toleration],
-    agent: &CachedAgent,
-) -> Result<(), PlacementObstacle> {
-    let tolerations = [&framework.tolerations[..], pool_tolerations];
-    agent.properties().check_taints(&tolerations, true)?;
-    let wanted = framework.check_agent(agent, pool);
-    wanted.map_err(PlacementObstacle::NotOffered)
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod candidate;
 mod messages;
 mod nomination;
 mod offer_victims;
+mod ready;
 mod rescind;
 mod successors;
 mod victim_policy;
@@ -18,7 +19,6 @@ mod victim_search;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::Scheduler;
 use manifests::kinds::recovery::HoldScope;
 
 pub(crate) use victim_policy::{borrowed_by, may_preempt};
@@ -31,11 +31,11 @@ use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::{CachedFramework, ObjectKey, ObjectName};
 use crate::object_cache::{CacheChange, ObjectCache};
-use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
+use crate::queue::{ClassDemand, SchedulingQueue, SchedulingUnit, TaskClass};
 use crate::soft_holds::StarvationHolds;
 use crate::tracked_offers::OfferIndex;
 use backoff::{BACKOFF_MS, FailedSearch};
-use nomination::{Nomination, NominationState};
+use nomination::Nomination;
 use offer_victims::{SearchResult, UnitSearch, next_unused_ms};
 use successors::SuccessorHold;
 use victim_policy::enables_preemption;
@@ -70,6 +70,8 @@ pub struct ReadyNomination {
     pub agents: BTreeMap<ObjectKey, ObjectName>,
     /// Whether tasks were evicted for the unit.
     pub has_victims: bool,
+    /// Whether only offers were in its way, so that any agent will do as well.
+    pub only_offers: bool,
 }
 
 /// Evicts tasks on behalf of pending scheduling units, and holds the freed capacity for those
@@ -134,6 +136,12 @@ pub(crate) struct PreemptionPass {
     pub records: Vec<EventRecord>,
 }
 
+/// Returns the key of a ledger hold that keeps freed capacity for waiting work.
+#[must_use]
+pub(crate) fn nomination_hold(id: impl std::fmt::Display) -> ObjectKey {
+    ObjectKey::new("", &format!("promise-{id}"))
+}
+
 /// Whether a ledger hold belongs to a preemption nomination instead of a reservation.
 #[must_use]
 pub(crate) fn is_nomination(hold: &ObjectKey) -> bool {
@@ -160,9 +168,9 @@ impl Preemptor {
         }
         self.next_pass_ms = context.now_ms + PASS_INTERVAL_MS;
         self.due_ms = None;
-        let withdrawn = self.nominations.extract_if(.., |_, nomination| {
-            !nomination.is_wanted(cache, context.ledger, context.now_ms)
-        });
+        let withdrawn = self
+            .nominations
+            .extract_if(.., |_, nomination| !nomination.is_wanted(context));
         withdrawn
             .collect::<Vec<_>>()
             .into_iter()
@@ -237,7 +245,16 @@ impl Preemptor {
             if !self.should_search(&id, fingerprint, is_urgent, now_ms) {
                 continue;
             }
+            // Of an external framework's class only some units wait, and the nominated ones need not be the first.
+            let nominated = self.nominations_of(&framework.key, class).count();
+            let mut wanted = queue
+                .demand(&framework.key, class)
+                .count()
+                .saturating_sub(nominated);
             for unit in queue.peek_units(cache, &framework.key, class) {
+                if wanted == 0 {
+                    break;
+                }
                 if unit.tasks.iter().any(|task| self.is_nominated(&task.key)) {
                     continue;
                 }
@@ -264,6 +281,7 @@ impl Preemptor {
                             self.failed.remove(&id);
                         }
                         self.nominate(context, pass, &framework.key, unit, plan);
+                        wanted -= 1;
                     }
                     // The unit will fit shortly without any eviction.
                     SearchResult::FitsSoon => {
@@ -274,10 +292,11 @@ impl Preemptor {
                     SearchResult::Failed(reason) => {
                         self.back_off(id.clone(), fingerprint, reason, now_ms);
                         if !context.offers.is_empty() {
-                            let is_builtin = framework.scheduler == Scheduler::Builtin;
+                            let is_known =
+                                queue.demand(&framework.key, class) != ClassDemand::Placeholders;
                             self.retry_by(
                                 &id,
-                                next_unused_ms(context.offers, now_ms).filter(|_| is_builtin),
+                                next_unused_ms(context.offers, now_ms).filter(|_| is_known),
                             );
                         }
                         break;
@@ -342,7 +361,7 @@ impl Preemptor {
         plan: PreemptionPlan,
     ) {
         self.sequence += 1;
-        let hold = ObjectKey::new("", &format!("promise-{}", self.sequence));
+        let hold = nomination_hold(self.sequence);
         for (tasks, cause) in &plan.victims {
             let mut operations = Vec::new();
             for victim in tasks {
@@ -366,29 +385,6 @@ impl Preemptor {
         let nomination = Nomination::new(framework, unit, plan, context.now_ms);
         nomination.add_holds(&hold, context.ledger, context.shares);
         self.nominations.insert(hold, nomination);
-    }
-
-    /// Returns the nominations whose capacity is now free, and releases their holds. The caller
-    /// must place these units before allocating anything else.
-    pub(crate) fn take_ready(
-        &mut self,
-        context: &mut PreemptionContext<'_>,
-    ) -> Vec<ReadyNomination> {
-        let over = self
-            .nominations
-            .iter_mut()
-            .filter_map(|(hold, nomination)| {
-                let state = nomination.update_state(hold, context);
-                (state != NominationState::Waiting).then(|| (hold.clone(), state))
-            });
-        let mut ready = Vec::new();
-        for (hold, state) in over.collect::<Vec<_>>() {
-            if let Some(nomination) = self.nominations.remove(&hold) {
-                nomination.release(&hold, context.ledger, context.shares);
-                ready.extend((state == NominationState::Ready).then_some(nomination.target));
-            }
-        }
-        ready
     }
 
     /// Fails the nomination whose victim keeps running, because its eviction was rejected.

@@ -1,5 +1,5 @@
-//! `SchedulingQueue`: the pending tasks of built-in frameworks, by framework and class. External
-//! frameworks and reservations wait in it too, as placeholder tasks (`demand.rs`).
+//! `SchedulingQueue`: the pending tasks, by framework and class. Reservations, and external frameworks
+//! whose tasks are not known, wait in it as placeholder tasks (`demand.rs`).
 //!
 //! All tasks of a class have the same request, so if one cannot be placed, the whole class is
 //! marked blocked. A class that lacks capacity is retried when agents free capacity, and only on
@@ -12,6 +12,7 @@
 //! `soft_holds` holds capacity for a class that would otherwise starve.
 
 mod blocking;
+mod external;
 mod forming;
 mod framework_queue;
 mod pool_choice;
@@ -22,12 +23,12 @@ mod regroup;
 mod tests;
 mod unit;
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use foldhash::HashMap;
 use forming::FormingGroups;
+pub(crate) use framework_queue::ClassDemand;
 use framework_queue::{FrameworkClass, FrameworkQueue};
 use manifests::kinds::GroupPlacement;
 use manifests::resources::Resources;
@@ -60,7 +61,7 @@ pub enum TaskClass {
 /// determines what they may preempt.
 pub(crate) type TaskClassId = (u64, i32);
 
-/// The pending tasks of built-in frameworks.
+/// The pending tasks of all frameworks.
 #[derive(Debug, Default)]
 pub struct SchedulingQueue {
     frameworks: BTreeMap<ObjectKey, FrameworkQueue>,
@@ -68,8 +69,8 @@ pub struct SchedulingQueue {
     /// Frameworks with at least one class that is not blocked.
     active: BTreeSet<ObjectKey>,
     parked: BTreeSet<(u64, ObjectKey)>,
-    /// The pending tasks of each external framework, by arrival.
-    delegated: BTreeMap<ObjectKey, BTreeMap<u64, ObjectKey>>,
+    /// The external frameworks that have got a pending task since `demand.rs` last took them.
+    pub(crate) grown_externals: BTreeSet<ObjectKey>,
     forming: FormingGroups,
     claimed: usize,
     /// Total resources of all agents, used to compare the requests of bidding tasks.
@@ -100,8 +101,6 @@ enum QueueEntryState {
     Queued(Arc<FrameworkClass>, TaskRank),
     /// Delayed until this time.
     Parked(u64),
-    /// Left to this external framework.
-    Delegated(ObjectKey),
     /// Dequeued, with a pending binding.
     Claimed,
 }
@@ -170,11 +169,8 @@ impl SchedulingQueue {
             .get(&task.framework)
             .map(FrameworkQueue::order);
         let order = known.unwrap_or_else(|| QueueOrder::for_framework(cache, &task.framework));
-        if order.is_external() && task.key.placeholder_owner().is_none() {
-            let tasks = self.delegated.entry(task.framework.clone()).or_default();
-            tasks.insert(arrival, task.key.clone());
-            self.entry(&task.key).state = QueueEntryState::Delegated(task.framework.clone());
-            return;
+        if order.is_external() && !task.is_placeholder() {
+            self.grown_externals.insert(task.framework.clone());
         }
         let queue = self
             .frameworks
@@ -194,14 +190,6 @@ impl SchedulingQueue {
         let state = std::mem::replace(&mut entry.state, QueueEntryState::Detached);
         match state {
             QueueEntryState::Detached => {}
-            QueueEntryState::Delegated(framework) => {
-                if let Entry::Occupied(mut tasks) = self.delegated.entry(framework) {
-                    tasks.get_mut().remove(&entry.arrival);
-                    if tasks.get().is_empty() {
-                        tasks.remove();
-                    }
-                }
-            }
             QueueEntryState::Claimed => self.claimed = self.claimed.saturating_sub(1),
             QueueEntryState::Parked(at_ms) => {
                 self.parked.remove(&(at_ms, key.clone()));
@@ -321,11 +309,6 @@ impl SchedulingQueue {
             let queue = self.frameworks.remove(framework);
             tasks.extend(queue.into_iter().flat_map(FrameworkQueue::into_tasks));
         }
-        if !order.is_external()
-            && let Some(delegated) = self.delegated.remove(framework)
-        {
-            tasks.extend(delegated.into_values());
-        }
         for key in tasks {
             self.entry(&key).state = QueueEntryState::Detached;
             self.enqueue_if_pending(cache, &key, now_ms);
@@ -375,7 +358,7 @@ fn is_evicted_group(cache: &ObjectCache, group: &ObjectKey) -> bool {
 }
 
 /// Computes a number from the task's shape, its run time (rounded to a power of two of minutes), whether
-/// it is a movable service, and whether its request is invalid. Only short tasks may backfill or use an
+/// it is a placeholder or a movable service, and whether its request is invalid. Only short tasks may backfill or use an
 /// agent with upcoming maintenance, and only they and such services use booked capacity. A task with an
 /// invalid request would otherwise share a class with tasks that request nothing, and block them.
 fn request_id(task: &CachedTask) -> u64 {
@@ -386,7 +369,8 @@ fn request_id(task: &CachedTask) -> u64 {
         })
     };
     let is_invalid = u64::from(task.request_error.is_some());
-    (task.shape.id << 14)
+    (task.shape.id << 15)
+        | (u64::from(task.is_placeholder()) << 14)
         | (u64::from(task.is_movable_service()) << 13)
         | (is_invalid << 12)
         | (length(task.expected_ms) << 6)

@@ -1,23 +1,28 @@
-//! The rules by which the server refuses the accept of an offer. A scheduler can apply them first.
+//! Why the accept of an offer is refused, and the rules that a scheduler can apply first.
 
 mod gang;
+mod review;
+
+use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Toleration;
+use serde::{Deserialize, Serialize};
 
 pub use self::gang::{GangId, GangMember};
+pub use self::review::{LaunchRefusal, LaunchReview, LaunchVerdict, OfferLaunch, ReviewedTask};
 use crate::dependency::{WorkKind, first_unmet};
 use crate::duration::Span;
 use crate::feasibility::{AgentProperties, Infeasibility, TaskRequirements, maintenance_conflict};
-use crate::kinds::{AbilitySet, Maintenance, TaskSpec, TaskStatus};
+use crate::kinds::{AbilitySet, Maintenance, OfferSpec, TaskSpec, TaskStatus};
 use crate::lifecycle::{self, TaskState};
-use crate::resources::{CPUS, MEM};
+use crate::resources::{CPUS, MEM, ResourceShortfall};
 
 /// The annotation with which a Pod names its pool.
 pub const POOL_ANNOTATION: &str = "stoa.dev/pool";
 
 /// Why an accept is refused. It is the `reason` of a cause in the response's `details`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RefusalCause {
     /// The offer was accepted, declined or withdrawn, or has expired.
@@ -44,10 +49,20 @@ pub enum RefusalCause {
     Forbidden,
     /// The request or a new task is invalid.
     Invalid,
+    /// A required inter-task affinity, anti-affinity or topology spread would be broken.
+    AffinityViolated,
+    /// The agent does not have a Volume that the task mounts.
+    VolumeUnavailable,
+    /// The capacity is kept for a reservation or for other work.
+    CapacityHeld,
+    /// The pool runs as many tasks as its `maxRunning` allows.
+    MaxRunningReached,
+    /// The task's bid is below the reserve price of the pool.
+    BidTooLow,
 }
 
 /// A rule that an accept breaks.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 #[non_exhaustive]
 pub struct AcceptRefusal {
@@ -60,7 +75,7 @@ pub struct AcceptRefusal {
 }
 
 impl RefusalCause {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 17] = [
         Self::OfferEnded,
         Self::TaskNotPending,
         Self::TaskInBackoff,
@@ -73,6 +88,11 @@ impl RefusalCause {
         Self::AlreadyExists,
         Self::Forbidden,
         Self::Invalid,
+        Self::AffinityViolated,
+        Self::VolumeUnavailable,
+        Self::CapacityHeld,
+        Self::MaxRunningReached,
+        Self::BidTooLow,
     ];
 
     /// Returns the `reason` in a response.
@@ -91,6 +111,11 @@ impl RefusalCause {
             Self::AlreadyExists => "AlreadyExists",
             Self::Forbidden => "Forbidden",
             Self::Invalid => "Invalid",
+            Self::AffinityViolated => "AffinityViolated",
+            Self::VolumeUnavailable => "VolumeUnavailable",
+            Self::CapacityHeld => "CapacityHeld",
+            Self::MaxRunningReached => "MaxRunningReached",
+            Self::BidTooLow => "BidTooLow",
         }
     }
 
@@ -112,6 +137,15 @@ impl RefusalCause {
 }
 
 impl AcceptRefusal {
+    /// Returns the refusal of a task that needs more than the others leave of an offer.
+    #[must_use]
+    pub fn shortfall(all: &[ResourceShortfall]) -> Self {
+        let texts: Vec<String> = all.iter().map(ToString::to_string).collect();
+        RefusalCause::InsufficientResources
+            .because(format!("{} of what was offered", texts.join("; ")))
+            .at("spec.resources")
+    }
+
     /// Names the field that breaks the rule.
     #[must_use]
     pub fn at(self, field: impl Into<String>) -> Self {
@@ -193,28 +227,54 @@ pub fn check_agent(
         has_requests: [CPUS, MEM].iter().any(|name| !requests.get(name).is_zero()),
     };
     let name = agent.name;
-    let (field, phrase) = match agent.check(&requirements) {
-        Err(taint @ Infeasibility::Tainted(_)) => {
-            return Err(RefusalCause::AgentUnavailable.because(format!("agent {name} {taint}")));
+    agent
+        .check(&requirements)
+        .map_err(|unmet| unsuitable(name, &unmet))?;
+    match maintenance_conflict(windows, task.expected_duration.map(Span::ms), ms(now)) {
+        Some(phrase) => Err(RefusalCause::AgentUnsuitable
+            .because(format!("agent {name} {phrase}"))
+            .at("spec.expectedDuration")),
+        None => Ok(()),
+    }
+}
+
+/// Returns the refusal of a task whose requirement the agent does not meet.
+#[must_use]
+pub fn unsuitable(agent: &str, unmet: &Infeasibility) -> AcceptRefusal {
+    let text = format!("agent {agent} {unmet}");
+    match unmet {
+        Infeasibility::Tainted(_) => RefusalCause::AgentUnavailable.because(text),
+        Infeasibility::Constraint(_) => RefusalCause::AgentUnsuitable
+            .because(format!("agent {agent} does not suit a task that {unmet}"))
+            .at("spec.constraints"),
+        Infeasibility::Affinity => RefusalCause::AgentUnsuitable
+            .because(text)
+            .at("spec.affinity"),
+        Infeasibility::MissingAbility(_) | Infeasibility::NetworkUnavailable(_) => {
+            RefusalCause::AgentUnsuitable.because(text).at("spec")
         }
-        Err(unmet @ Infeasibility::Constraint(_)) => (
-            "spec.constraints",
-            format!("does not suit a task that {unmet}"),
-        ),
-        Err(unmet @ Infeasibility::Affinity) => ("spec.affinity", unmet.to_string()),
-        Err(unmet @ (Infeasibility::MissingAbility(_) | Infeasibility::NetworkUnavailable(_))) => {
-            ("spec", unmet.to_string())
-        }
-        Ok(()) => {
-            match maintenance_conflict(windows, task.expected_duration.map(Span::ms), ms(now)) {
-                Some(phrase) => ("spec.expectedDuration", phrase),
-                None => return Ok(()),
-            }
-        }
+    }
+}
+
+/// Checks that a task suits what an offer shows of its agent. `attributes` are the offer's labels and attributes.
+/// Only the allocator knows taints, storage and other tasks.
+///
+/// # Errors
+/// `AgentUnsuitable`.
+pub fn check_offer(
+    offer: &OfferSpec,
+    attributes: &BTreeMap<String, String>,
+    task: &TaskSpec,
+    now: Timestamp,
+) -> Result<(), AcceptRefusal> {
+    let agent = AgentProperties {
+        name: &offer.agent,
+        attributes,
+        abilities: AbilitySet::without(&offer.missing_abilities),
+        taints: &[],
+        conditions: &[],
     };
-    Err(RefusalCause::AgentUnsuitable
-        .because(format!("agent {name} {phrase}"))
-        .at(field))
+    check_agent(&agent, offer.maintenance.as_slice(), task, [&[], &[]], now)
 }
 
 /// Checks that a Pod's task gets an offer of the pool in its [`POOL_ANNOTATION`], if it has one.

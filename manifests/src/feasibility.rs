@@ -1,5 +1,5 @@
 //! Whether an agent suits a task, apart from its free capacity. The allocator checks this for
-//! bindings and offers, and the server when an offer is accepted.
+//! bindings, offers and accepts.
 
 use std::collections::BTreeMap;
 use std::fmt;

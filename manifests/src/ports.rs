@@ -173,6 +173,7 @@ pub fn allocate(
             resource: PORTS.to_owned(),
             need: request.dynamic.to_string(),
             have: given.count().to_string(),
+            lists_ports: false,
         }]);
     }
     resources.set_ports(resources.ports().union(&given));
@@ -249,7 +250,7 @@ mod tests {
             ("Bridge", "5-9", "", Ok("5-7 | 5:80 7:81 -:82 6:80")),
             ("Bridge", "5-9", "5", Ok("6-8 | 6:80 7:81 -:82 8:80")),
             ("Bridge", "7-8", "", Err("needs 2 ports, 1 free")),
-            ("Bridge", "5-6", "", Err("needs 7 ports, none free")),
+            ("Bridge", "5-6", "", Err("needs port 7, none free")),
             // On the host network, the container port and the host port are the same.
             ("Host", "5-9,82", "", Ok("5-7,82 | 5:5 7:7 82:82 6:6")),
         ] {

@@ -31,6 +31,9 @@ pub use shared_names::{
     ingress_conflicts, ingress_hosts,
 };
 
+/// The namespace and the name of the Lease that each run of the controllers writes before it reads anything.
+pub const CONTROLLERS_LEASE: (&str, &str) = ("kube-system", "stoa-controllers");
+
 /// The reason of the `Status` cause that marks a rejection by an admission webhook or policy. They
 /// choose the code and the reason of the `Status` themselves.
 pub const DYNAMIC_ADMISSION_CAUSE: &str = "DynamicAdmission";

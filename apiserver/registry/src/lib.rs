@@ -29,6 +29,8 @@ pub mod draft;
 
 pub mod staged_txn;
 
+pub mod launches;
+
 pub mod read;
 
 pub mod authorize;

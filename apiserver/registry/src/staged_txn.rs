@@ -17,6 +17,7 @@ use store::{KvItem, StoreView};
 
 pub use self::commit::PreparedCommit;
 use crate::draft::DecodedForms;
+use crate::launches::PlannedLaunches;
 use crate::vault::Vault;
 use crate::vault::seal::DataKey;
 
@@ -31,6 +32,10 @@ pub struct StagedTxn {
     /// Keys in the order in which they were first written.
     written: Vec<Bytes>,
     epochs: Vec<u64>,
+    /// The epoch of the allocator that has allowed the launches.
+    allocator_epoch: Option<u64>,
+    /// What the accepts among the changes launch.
+    pub launches: PlannedLaunches,
     vault: Arc<Vault>,
 }
 
@@ -66,6 +71,8 @@ impl StagedTxn {
             touched: BTreeMap::new(),
             written: Vec::new(),
             epochs: Vec::new(),
+            allocator_epoch: None,
+            launches: PlannedLaunches::default(),
             vault: Arc::default(),
         }
     }
@@ -247,6 +254,19 @@ impl StagedTxn {
     /// Guards the commit by the leader's epoch.
     pub(crate) fn require_epoch(&mut self, epoch: u64) {
         self.epochs.push(epoch);
+    }
+
+    /// Guards the commit by the allocator that has allowed the launches, because the next one does not know
+    /// of them. Within an epoch, it starts by writing its Lease.
+    pub fn require_allocator(&mut self, epoch: u64) {
+        let (namespace, name) = manifests::wire::CONTROLLERS_LEASE;
+        self.touch(&keys::object(
+            "coordination.k8s.io",
+            "leases",
+            Some(namespace),
+            name,
+        ));
+        self.allocator_epoch = Some(epoch);
     }
 
     /// Keys with this prefix, including planned changes.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use manifests::accept::GangId;
-use manifests::kinds::GROUP;
+use manifests::kinds::{GROUP, RunTerms};
 use objects::body::{BodyMediaType, ParsedBody, deserialize};
 use objects::managed::field_manager::FieldManager;
 use objects::params::{FieldValidation, Params, unknown_propagation};
@@ -167,6 +167,10 @@ pub struct WriteContext<'a> {
     pub queued_count: i64,
     /// The gangs of the tasks that this request has launched so far, each with one of its offers.
     pub launched_gangs: BTreeMap<LaunchedGang, String>,
+    /// The terms that the allocator has given to launched tasks in an earlier plan, by uid.
+    pub launch_terms: BTreeMap<String, RunTerms>,
+    /// The index of the present write, if the request is a transaction.
+    pub operation: Option<usize>,
     /// Whether the request has several writes, so that later Pods may be copies of earlier ones.
     pub is_batch: bool,
     /// The Pod that the previous write has created.
@@ -206,6 +210,8 @@ impl<'a> WriteContext<'a> {
             adopted_uid: None,
             queued_count: 0,
             launched_gangs: BTreeMap::new(),
+            launch_terms: BTreeMap::new(),
+            operation: None,
             is_batch: false,
             pod_template: None,
             agent_attributes: OnceLock::new(),

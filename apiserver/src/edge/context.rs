@@ -277,12 +277,17 @@ impl ApiContext {
 
 /// Returns the handler for requests that other replicas send to the leader. The heartbeat table is
 /// reset at each new leadership epoch, and after each gap in which no heartbeat arrived.
-pub(crate) fn leader_handler(store: &ReplicatedStore, outages: OutageMeter) -> LeaderHandler {
+pub(crate) fn leader_handler(engine: &ApiEngine, outages: OutageMeter) -> LeaderHandler {
+    let store = engine.store();
+    let allocator = engine.allocator.clone();
     let cluster_id = store.cluster_id();
     let leadership = store.leadership();
     let started = Instant::now();
     let table = Arc::new(Mutex::new(Heartbeats::default()));
     Arc::new(move |payload: Bytes| {
+        if let Some(verdict) = allocator.serve(&payload) {
+            return verdict;
+        }
         let now_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let epoch = leadership.borrow().epoch;
         let mut table = table.lock().unwrap_or_else(PoisonError::into_inner);

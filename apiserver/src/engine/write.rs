@@ -1,13 +1,16 @@
 //! The optimistic-concurrency loop that every write goes through: plan on the latest view, call the
-//! webhooks whose responses the plan needs, commit with a guard on everything the plan read, and
-//! plan again if a guard failed.
+//! webhooks whose responses the plan needs, have the allocator check what it launches, commit with a
+//! guard on everything the plan read, and plan again if a guard failed.
 //!
 //! Single writes, transactions, deletecollection, dry runs and the cluster's own writes all use it.
 //! Any replica plans; the leader orders the commits.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use jiff::Timestamp;
+use manifests::kinds::RunTerms;
 use objects::managed::field_manager::FieldManager;
 use objects::registry::ResourceRegistry;
 use objects::status::StatusError;
@@ -59,7 +62,7 @@ pub(crate) struct WriteRequest<'a> {
 
 /// Why a write is planned again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReplanReason {
+pub(crate) enum ReplanReason {
     /// The plan needs a response from a webhook that has not been called yet.
     WebhookPending,
     /// The plan failed, but its view may lack writes that other replicas have acknowledged.
@@ -70,6 +73,10 @@ pub(super) enum ReplanReason {
     NoDataKey,
     /// Another write changed an object that the plan had read.
     Conflict,
+    /// The allocator cannot check the plan's launches yet.
+    NoVerdict,
+    /// The allocator has allowed the launches on other terms than the plan has stored.
+    NewTerms,
 }
 
 /// A write in progress.
@@ -77,6 +84,8 @@ pub(crate) struct WriteJob<'a> {
     pub(super) request: &'a WriteRequest<'a>,
     pub(super) plan: &'a WritePlanner<'a>,
     pub(crate) webhook_calls: WebhookCalls,
+    /// The terms of the allocator's last verdict.
+    pub(super) launch_terms: BTreeMap<String, RunTerms>,
     /// The reasons for which it has been planned again so far.
     replans: Vec<ReplanReason>,
 }
@@ -102,10 +111,19 @@ impl ApiEngine {
                 quota_lock = self.lock_quotas(request.writes).await;
             }
             let (mut staged, planned) = self.plan(&job, self.store.view());
-            let outcome = match planned {
-                Ok(results) if request.dry_run => Ok(dry_run_results(&staged, results)),
+            let reviewed = match planned {
+                Ok(results) if !staged.launches.is_empty() => {
+                    let verdict = Box::pin(self.review_launches(&job, &mut staged)).await?;
+                    job.apply_verdict(&mut staged, verdict)
+                        .map(|replan| (results, replan))
+                }
+                other => other.map(|results| (results, None)),
+            };
+            let outcome = match reviewed {
+                Ok((_, Some(reason))) => Err(reason),
+                Ok((results, None)) if request.dry_run => Ok(dry_run_results(&staged, results)),
                 Ok(_) if staged.needs_data_key() => Err(ReplanReason::NoDataKey),
-                Ok(results) => {
+                Ok((results, None)) => {
                     let committed = self.commit(&job, staged, &results).await?;
                     committed.ok_or(ReplanReason::Conflict)
                 }
@@ -128,8 +146,11 @@ impl ApiEngine {
                 ReplanReason::WebhookPending => self.call_webhooks(&job.webhook_calls).await,
                 ReplanReason::Unconfirmed => _ = self.store.barrier().await?,
                 ReplanReason::NoDataKey => self.ensure_data_key(request).await?,
+                ReplanReason::NoVerdict => {
+                    tokio::time::sleep(Duration::from_millis(1 << job.count(reason))).await;
+                }
                 // The next view includes the conflicting change.
-                ReplanReason::Redefined | ReplanReason::Conflict => {}
+                ReplanReason::Redefined | ReplanReason::Conflict | ReplanReason::NewTerms => {}
             }
         }
     }
@@ -157,6 +178,7 @@ impl ApiEngine {
         let mut context = WriteContext {
             is_redefined: job.replans.contains(&ReplanReason::Redefined),
             field_manager: request.field_manager,
+            launch_terms: job.launch_terms.clone(),
             admission: AdmissionContext {
                 snapshot: request.runs_admission.then_some(&*snapshot),
                 webhook_calls: Some(&job.webhook_calls),
@@ -204,6 +226,7 @@ impl<'a> WriteJob<'a> {
             request,
             plan,
             webhook_calls: WebhookCalls::default(),
+            launch_terms: BTreeMap::new(),
             replans: Vec::new(),
         }
     }
@@ -233,7 +256,7 @@ impl<'a> WriteJob<'a> {
     }
 
     /// Records a reason to plan again. Fails once that reason has occurred too often.
-    fn record_replan(&mut self, reason: ReplanReason) -> Result<(), StatusError> {
+    pub(crate) fn record_replan(&mut self, reason: ReplanReason) -> Result<(), StatusError> {
         self.replans.push(reason);
         if self.count(reason) < reason.attempts_max() {
             return Ok(());
@@ -256,7 +279,9 @@ impl ReplanReason {
             Self::WebhookPending => 100,
             // Kubernetes retries patches the same number of times.
             Self::Conflict | Self::NoDataKey | Self::Unconfirmed => 6,
-            Self::Redefined => 4,
+            Self::Redefined | Self::NewTerms => 4,
+            // The delay doubles each time, so this waits 4 s for a new leader's allocator.
+            Self::NoVerdict => 12,
         }
     }
 
@@ -267,7 +292,11 @@ impl ReplanReason {
                 StatusError::internal("too many rounds of webhook calls for one request")
             }
             Self::Redefined => StatusError::crd_changed(),
-            Self::Conflict | Self::NoDataKey | Self::Unconfirmed => {
+            Self::NoVerdict => StatusError::unavailable(
+                "the leader's allocator is not ready, so nothing was launched: try again",
+            )
+            .retry_after(1),
+            Self::Conflict | Self::NoDataKey | Self::Unconfirmed | Self::NewTerms => {
                 StatusError::conflict_text(RACES).retry_after(1)
             }
         }

@@ -2,6 +2,7 @@
 //!
 //! The cluster has one API endpoint, and no extension server responds.
 
+use manifests::accept::LaunchVerdict;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::ready;
@@ -208,7 +209,8 @@ impl LeaderApi for MemoryLeaderApi<'_> {
     fn transaction(&self, call: TransactionCall) -> ApiFuture<'_, ()> {
         let committed = self.commit(|server| {
             let bundle = transaction::decode(body::parse(&call.body)?.value)?;
-            server.transact(&WriteRequest::from_transaction(&call), bundle)
+            let request = WriteRequest::from_transaction(&call);
+            server.transact(&request, bundle, &mut |_| LaunchVerdict::Unavailable)
         });
         ready(committed.map(drop)).boxed()
     }

@@ -17,6 +17,8 @@ pub(super) async fn run_controllers(
     options: controllers::Options,
     shutdown: CancellationToken,
 ) {
+    let reviews = options.reviews.clone();
+    handle.connect_allocator(Box::new(move |review| reviews.review(review)));
     let mut leadership = handle.leadership();
     let mut last_epoch = None;
     while !shutdown.is_cancelled() {

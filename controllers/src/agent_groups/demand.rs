@@ -137,21 +137,21 @@ fn alternatives(
     unit: SchedulingUnit,
     sizes: &[Resources],
 ) -> Vec<SchedulingUnit> {
-    let Some(task) = unit
-        .tasks
-        .first()
-        .filter(|task| task.key.placeholder_owner().is_some())
-    else {
-        return vec![unit];
+    let is_wanted = |unit: &SchedulingUnit| {
+        !allocator
+            .demands
+            .has_declined(cache, &allocator.ledger, unit)
+    };
+    let Some(task) = unit.tasks.first().filter(|task| task.is_placeholder()) else {
+        return Vec::from_iter(Some(unit).filter(is_wanted));
     };
     let whole = sizes
         .iter()
         .filter(|_| task.is_guess)
         .map(|size| task.with_request(size.clone()));
     let all = std::iter::once(Arc::clone(task)).chain(whole);
-    let wanted = all.filter(|task| !allocator.demands.has_declined(cache, task));
-    wanted
-        .map(|task| SchedulingUnit::single(&unit.class, &task))
+    all.map(|task| SchedulingUnit::single(&unit.class, &task))
+        .filter(is_wanted)
         .collect()
 }
 

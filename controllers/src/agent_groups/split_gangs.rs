@@ -143,7 +143,7 @@ impl SplitGang {
             QueuePosition::Queued { framework, class } => {
                 Some((framework.clone(), Some(class.clone())))
             }
-            QueuePosition::Parked(_) | QueuePosition::Delegated => None,
+            QueuePosition::Parked(_) => None,
         };
         Some(Self {
             key: key.clone(),

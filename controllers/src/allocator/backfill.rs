@@ -3,18 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::kinds::RunTerms;
-
 use super::Allocator;
 use super::binding::{BindContext, PlacementCause};
 use super::round::AllocationRound;
 use crate::ledger::SoftHoldOwner;
 use crate::model::{CachedFramework, CachedTask, ObjectName, sum_scalars};
-use crate::object_cache::to_millionths;
 use crate::placement::HoldBypass;
 use crate::queue::SchedulingUnit;
-use crate::txn;
 
 /// The number of tasks behind the first of a class that are considered for backfill.
 const DEPTH_MAX: usize = 100;
@@ -55,18 +50,13 @@ impl AllocationRound<'_> {
     pub(super) fn record_terms(&mut self, context: &BindContext<'_>) {
         let backfill_until = self.backfill_until_ms(context);
         for task in &context.unit.tasks {
-            let bid_max = self.cache.bid_max(context.pool, &task.key.namespace);
-            let terms = RunTerms {
-                run_time: Some(context.run_time).filter(|it| it.is_limited()),
-                backfill_until: backfill_until.map(|ms| MicroTime(txn::timestamp(ms))),
-                price_millionths: bid_max.map(|max| to_millionths(task.bid).min(max)),
-            };
+            let terms = self.cache.run_terms(context.pool, task, backfill_until);
             self.allocator.pending_bindings.set_terms(&task.key, terms);
         }
     }
 
     /// Returns when the capacity that the placed unit has taken is needed, or `None` if it could stay.
-    fn backfill_until_ms(&self, context: &BindContext<'_>) -> Option<u64> {
+    pub(super) fn backfill_until_ms(&self, context: &BindContext<'_>) -> Option<u64> {
         let Allocator {
             starvation, shares, ..
         } = &*self.allocator;

@@ -1,5 +1,5 @@
-//! Binds the tasks of built-in frameworks to agents. A gang is bound either completely or not at
-//! all.
+//! Places queued tasks on agents, a gang either completely or not at all. Those of built-in frameworks are
+//! then bound, and the others get offers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,12 +8,14 @@ use manifests::kinds::{RunTime, Scheduler};
 use manifests::resources::{Ranges, Resources};
 
 use super::Allocator;
+use super::displace::ChosenAgent;
 use super::round::AllocationRound;
 use crate::ledger::{ChargeTarget, ResourceSource, is_within};
 use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectName};
 use crate::placement::{ColocatedRequest, HoldBypass, PlacementRequest, choose};
 use crate::preempt::ReadyNomination;
 use crate::queue::{SchedulingQueue, SchedulingUnit};
+use crate::tracked_offers::TrackedOffer;
 
 /// Why a scheduling unit (a task or a gang) could not be placed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +40,7 @@ pub(super) enum PlacementCause {
 
 /// A scheduling unit that is being placed in one pool.
 pub(super) struct BindContext<'a> {
-    framework: &'a CachedFramework,
+    pub(super) framework: &'a CachedFramework,
     pub(super) pool: &'a CachedPool,
     /// The pool's time limits, with what it inherits.
     pub(super) run_time: RunTime,
@@ -46,7 +48,7 @@ pub(super) struct BindContext<'a> {
     /// The parts of the unit that need an agent each.
     pub(super) members: &'a [ColocatedRequest<'a>],
     /// The scalars that the whole unit requests.
-    total: &'a Resources,
+    pub(super) total: &'a Resources,
     /// The agents to consider. `None` means all.
     candidates: Option<&'a BTreeSet<ObjectName>>,
     pub(super) bypass: HoldBypass,
@@ -127,8 +129,15 @@ impl AllocationRound<'_> {
         framework: &CachedFramework,
         unit: &SchedulingUnit,
         nomination: &ReadyNomination,
-    ) {
+    ) -> Result<(), BindFailure> {
         let ReadyNomination { pool, agents, .. } = nomination;
+        // The search for offers does not score agents.
+        if nomination.only_offers
+            && framework.scheduler == Scheduler::Builtin
+            && self.place_in_order(framework, pool, unit, None).is_ok()
+        {
+            return Ok(());
+        }
         let place = |round: &mut Self, context: &mut BindContext<'_>| {
             let starvation = &round.allocator.starvation;
             context.bypass = starvation.full_bypass(unit, context.run_time, round.now_ms);
@@ -141,8 +150,7 @@ impl AllocationRound<'_> {
             let assigned: Vec<&ObjectName> = context.members.iter().filter_map(agent_of).collect();
             round.place_members(context, context.members, &assigned)
         };
-        // The preemptor notices a failure, since the tasks are then still queued.
-        _ = self.place_in_pool(framework, pool, unit, None, place);
+        self.place_in_pool(framework, pool, unit, None, place)
     }
 
     /// Checks the pool's limits, lets `place` choose the agents, and queues the bindings.
@@ -187,13 +195,19 @@ impl AllocationRound<'_> {
                     .is_zero(),
         };
         place(self, &mut context)?;
-        if framework.scheduler == Scheduler::External || framework.is_reservation() {
-            self.serve_placeholder(framework, pool, unit, context.cause)?;
+        if framework.is_reservation() {
+            self.hold_for_reservation(&context);
+        } else if framework.scheduler == Scheduler::External {
+            self.offer_for_unit(&context)?;
         } else {
             self.record_terms(&context);
-            self.writes.push(self.allocator.binding_write(&unit.tasks));
+            self.send_bindings(&context);
         }
-        unit.tasks.iter().for_each(|task| self.queue.claim(task));
+        if framework.scheduler == Scheduler::External && !unit.is_placeholder() {
+            self.queue.record_offer(&framework.key, &unit.class);
+        } else {
+            unit.tasks.iter().for_each(|task| self.queue.claim(task));
+        }
         self.shrink_guarantee_holds(pool);
         self.allocator
             .starvation
@@ -286,7 +300,7 @@ impl AllocationRound<'_> {
                     Ok(target) => member
                         .tasks
                         .iter()
-                        .for_each(|task| self.assume_task(task, target.clone(), &gang_ports)),
+                        .for_each(|task| self.assume_task(context, task, &target, &gang_ports)),
                     // Its affinity may be to a member that is placed after it.
                     Err(BindFailure::Capacity) if request.has_task_affinity() => postponed.push(at),
                     Err(reason) => {
@@ -316,28 +330,17 @@ impl AllocationRound<'_> {
         &self,
         context: &BindContext<'_>,
         request: &PlacementRequest<'_>,
-    ) -> Result<ChargeTarget, BindFailure> {
-        let found = choose(
-            self.cache,
-            &self.allocator.ledger,
-            request,
-            context.candidates,
-            self.now_ms,
-        );
+    ) -> Result<ChosenAgent, BindFailure> {
+        let found = self.choose_agent(context, request, context.candidates);
         let found = Some(found.ok_or(BindFailure::Capacity)?)
             .filter(|found| self.is_within_limits(request, found));
-        let (agent, source) = found
+        let found = found
             .or_else(|| self.find_exclusive(request))
             .ok_or(BindFailure::Quota)?;
-        if !context.has_headroom && self.takes_guarantees(request, &agent, &source) {
+        if !context.has_headroom && self.takes_guarantees(request, &found.agent, &found.source) {
             return Err(BindFailure::Quota);
         }
-        Ok(ChargeTarget {
-            framework: context.framework.key.clone(),
-            pool: Some(context.pool.name.clone()),
-            agent,
-            source,
-        })
+        Ok(found)
     }
 
     /// For a unit that may not take all it needs from the unreserved resources: whether this part would.
@@ -359,7 +362,7 @@ impl AllocationRound<'_> {
     fn is_within_limits(
         &self,
         request: &PlacementRequest<'_>,
-        (agent, source): &(ObjectName, ResourceSource),
+        ChosenAgent { agent, source, .. }: &ChosenAgent,
     ) -> bool {
         let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
         let reserved_for = ledger.account(agent).reserved_for(source);
@@ -374,10 +377,7 @@ impl AllocationRound<'_> {
 
     /// Looks for an agent that is exclusively reserved for the request's pool or an ancestor. Such
     /// an agent already counts against the pool's limits.
-    fn find_exclusive(
-        &self,
-        request: &PlacementRequest<'_>,
-    ) -> Option<(ObjectName, ResourceSource)> {
+    fn find_exclusive(&self, request: &PlacementRequest<'_>) -> Option<ChosenAgent> {
         let reservations = self.cache.reservations.iter();
         let own = reservations.filter(|of| of.exclusive && is_within(request.pool, &of.pool));
         let agents = own.flat_map(|of| &of.status.agents);
@@ -389,15 +389,36 @@ impl AllocationRound<'_> {
             Some(&agents),
             self.now_ms,
         );
-        found.filter(|found| self.is_within_limits(request, found))
+        found
+            .map(Into::into)
+            .filter(|found| self.is_within_limits(request, found))
     }
 
     /// Records the task's pending binding, and charges its resources and assigned ports.
     /// `gang_ports` are the static ports of its gang.
-    fn assume_task(&mut self, task: &Arc<CachedTask>, target: ChargeTarget, gang_ports: &Ranges) {
-        let account = self.allocator.ledger.account(&target.agent);
-        let amount = account.resolve_request(&target.source, &task.shape, gang_ports);
-        self.allocator.assume_binding(task, target, amount);
+    fn assume_task(
+        &mut self,
+        context: &BindContext<'_>,
+        task: &CachedTask,
+        chosen: &ChosenAgent,
+        gang_ports: &Ranges,
+    ) {
+        let account = self.allocator.ledger.account(&chosen.agent);
+        let offers = chosen
+            .displaced
+            .iter()
+            .filter_map(|key| self.allocator.offers.get(key));
+        let without_offers = TrackedOffer::account_without(account, offers);
+        let account = without_offers.as_ref().unwrap_or(account);
+        let amount = account.resolve_request(&chosen.source, &task.shape, gang_ports);
+        let target = ChargeTarget {
+            framework: context.framework.key.clone(),
+            pool: Some(context.pool.name.clone()),
+            agent: chosen.agent.clone(),
+            source: chosen.source.clone(),
+        };
+        self.allocator
+            .assume_binding(task, target, amount, chosen.displaced.clone());
     }
 }
 

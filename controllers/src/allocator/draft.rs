@@ -24,7 +24,10 @@ impl AllocationRound<'_> {
         target: &ChargeTarget,
     ) -> ObjectKey {
         let is_own = |offer: &&TrackedOffer| {
-            offer.is_draft && offer.target == *target && !offer.resources.has_revocable()
+            offer.is_draft
+                && !offer.must_rescind
+                && offer.target == *target
+                && !offer.resources.has_revocable()
         };
         if let Some(draft) = self.allocator.offers.on_agent(&target.agent).find(is_own) {
             return draft.key.clone();
@@ -56,6 +59,45 @@ impl AllocationRound<'_> {
         entry.add_reserved(reserved);
         let due = entry.resources.clone();
         self.allocator.charge_offer(key, &due);
+        self.allocator.add_task_slots(self.cache, key, more);
+    }
+
+    /// Records that `amount` of the offer is only for tasks that leave it by `needed_ms`.
+    pub(super) fn mark_held(
+        &mut self,
+        key: &ObjectKey,
+        amount: &Resources,
+        needed_ms: Option<u64>,
+    ) {
+        if let Some((offer, needed_ms)) = self.allocator.offers.get_mut(key).zip(needed_ms) {
+            let (held, at_ms) = &mut **offer
+                .held
+                .get_or_insert_with(|| Box::new((Resources::default(), needed_ms)));
+            *held = held.saturating_add(&amount.without_ports());
+            *at_ms = needed_ms.min(*at_ms);
+        }
+    }
+
+    /// Marks the part of `amount` that reservations have booked, before it is added to the offer.
+    pub(super) fn mark_booked(
+        &mut self,
+        key: &ObjectKey,
+        target: &ChargeTarget,
+        amount: &Resources,
+    ) {
+        let account = self.allocator.ledger.account(&target.agent);
+        if let Some(first) = account
+            .bookings()
+            .first()
+            .filter(|_| target.source.is_none())
+        {
+            let unbooked = account.free(&None).saturating_sub(&account.booked(None));
+            self.mark_held(
+                key,
+                &amount.saturating_sub(&unbooked),
+                Some(first.period.start_ms),
+            );
+        }
     }
 }
 

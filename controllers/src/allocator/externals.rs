@@ -3,10 +3,12 @@
 //! since. Reviving offers makes all agents eligible again.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::Allocator;
+use super::dropped::DroppedLaunch;
 use super::round::{AllocationRound, OfferRecipient};
 use crate::fairness::Shares;
 use crate::ledger::Ledger;
@@ -17,6 +19,9 @@ use crate::object_cache::ObjectCache;
 /// per this many frameworks. The backoff is needed because there may be thousands of frameworks,
 /// and every finished task triggers a round.
 const FRAMEWORKS_PER_MS: usize = 40;
+
+/// An agent is *contended* for this long after built-in tasks have displaced its offers twice within it.
+const CONTENDED_MS: u64 = 30_000;
 
 /// Which agents each external framework has already been checked against.
 #[derive(Debug, Default)]
@@ -31,6 +36,16 @@ pub(super) struct ExternalOfferState {
     /// The (framework, pool) pairs whose offers were capped by a limit, a guarantee or the
     /// framework's own demand. They may become eligible without any capacity being freed.
     pub(super) withheld: BTreeSet<(ObjectKey, ObjectName)>,
+    /// For each (framework, pool) pair, the agent at which its next search starts.
+    pub(super) next_agent: BTreeMap<(ObjectKey, ObjectName), Bound<ObjectName>>,
+    /// The sum of [`super::TrackedOffer::task_slots`] in each pool and its descendants.
+    pub(super) task_slots: BTreeMap<ObjectName, usize>,
+    /// When each recent displacement of offers stops counting, and its agent; oldest first.
+    displacements: VecDeque<(u64, ObjectName)>,
+    /// For each of those agents, the end of its last one, and whether it is contended.
+    displaced_on: BTreeMap<ObjectName, (u64, bool)>,
+    /// What was dropped last for each Mesos framework, and until when it counts.
+    pub(super) refused: BTreeMap<ObjectKey, (DroppedLaunch, u64)>,
     /// External frameworks are skipped until this time.
     backoff_until_ms: Option<u64>,
 }
@@ -89,9 +104,88 @@ impl ExternalOfferState {
             .is_some()
     }
 
-    /// Returns the time at which the backoff expires.
+    /// Drops what is kept for a framework that is gone, or no longer external.
+    pub(super) fn forget(&mut self, framework: &ObjectKey) {
+        self.next_agent.retain(|(of, _), _| of != framework);
+    }
+
+    pub(super) fn record_displacement(&mut self, agent: &ObjectName, now_ms: u64) {
+        let until_ms = now_ms + CONTENDED_MS;
+        let is_repeated = self.displaced_on.contains_key(agent);
+        self.displaced_on
+            .insert(agent.clone(), (until_ms, is_repeated));
+        self.displacements.push_back((until_ms, agent.clone()));
+    }
+
+    /// Keeps an agent contended while built-in tasks arrive on it. They would displace a whole offer again.
+    pub(super) fn record_binding(&mut self, agent: &ObjectName, now_ms: u64) {
+        if let Some((until_ms, true)) = self.displaced_on.get(agent)
+            && *until_ms < now_ms + CONTENDED_MS / 2
+        {
+            self.record_displacement(agent, now_ms);
+        }
+    }
+
+    /// Whether built-in tasks keep displacing the agent's offers.
+    pub(super) fn is_contended(&self, agent: &ObjectName) -> bool {
+        self.displaced_on
+            .get(agent)
+            .is_some_and(|(_, is_contended)| *is_contended)
+    }
+
+    /// Returns the agents that are no longer contended.
+    pub(super) fn expire(&mut self, now_ms: u64) -> Vec<ObjectName> {
+        let mut ended = Vec::new();
+        while let Some((_, agent)) = self
+            .displacements
+            .pop_front_if(|(until_ms, _)| *until_ms <= now_ms)
+        {
+            if self
+                .displaced_on
+                .get(&agent)
+                .is_some_and(|(until_ms, _)| *until_ms <= now_ms)
+            {
+                ended.extend(self.is_contended(&agent).then(|| agent.clone()));
+                self.displaced_on.remove(&agent);
+            }
+        }
+        ended
+    }
+
+    /// Returns whether a framework is eligible for further agents again.
+    pub(super) fn expire_refusals(&mut self, now_ms: u64) -> bool {
+        let ended = Vec::from_iter(
+            self.refused
+                .extract_if(.., |_, (_, until_ms)| *until_ms <= now_ms),
+        );
+        ended
+            .iter()
+            .for_each(|(framework, _)| self.revive(framework));
+        !ended.is_empty()
+    }
+
+    /// Returns the time at which the backoff, a displacement or a refusal expires.
     pub(super) fn next_ms(&self) -> Option<u64> {
-        self.backoff_until_ms
+        let displaced = self.displacements.front().map(|(until_ms, _)| *until_ms);
+        let refused = self.refused.values().map(|(_, until_ms)| *until_ms);
+        refused.chain(displaced).chain(self.backoff_until_ms).min()
+    }
+}
+
+impl Allocator {
+    /// Returns where the framework's search resumes. An agent on which it still has an offer goes first,
+    /// because only offers of one agent can be combined.
+    pub(super) fn first_agent_for(&self, to: &OfferRecipient) -> Option<Bound<ObjectName>> {
+        let next = self.external_state.next_agent.get(&to.client_key())?;
+        if let Bound::Excluded(agent) = next
+            && self
+                .offers
+                .on_agent(agent)
+                .any(|it| it.may_be_accepted() && it.is_for(&to.framework.key))
+        {
+            return Some(Bound::Included(agent.clone()));
+        }
+        Some(next.clone())
     }
 }
 
@@ -102,15 +196,18 @@ impl AllocationRound<'_> {
         let (cache, now_ms) = (self.cache, self.now_ms);
         let allocator = &mut *self.allocator;
         let external_state = &mut allocator.external_state;
-        if allocator.externals.is_empty()
-            || external_state
-                .backoff_until_ms
-                .is_some_and(|rest| rest > now_ms)
+        if allocator.externals.is_empty() {
+            return;
+        }
+        external_state.refresh(cache, &allocator.ledger);
+        if external_state
+            .backoff_until_ms
+            .is_some_and(|rest| rest > now_ms)
         {
             return;
         }
         external_state.backoff_until_ms = None;
-        external_state.refresh(cache, &allocator.ledger);
+
         if external_state.offerable.is_empty() {
             return;
         }

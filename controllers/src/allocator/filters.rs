@@ -6,13 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::resources::Resources;
 
+use crate::ledger::ResourceSource;
 use crate::model::{ObjectKey, ObjectName};
 use crate::tracked_offers::FilterKey;
+
+/// When a filter expires, and what it blocks from which source.
+type DeclineFilter = (u64, (ResourceSource, Resources));
 
 /// The active decline filters.
 #[derive(Debug, Default)]
 pub struct DeclineFilters {
-    entries: BTreeMap<FilterKey, Vec<(u64, Resources)>>,
+    entries: BTreeMap<FilterKey, Vec<DeclineFilter>>,
     /// Number of consecutive declines, by framework and pool.
     decline_counts: BTreeMap<(ObjectKey, ObjectName), u32>,
     /// Filters ordered by expiry time. This index exists because every step checks for expired
@@ -51,17 +55,25 @@ impl DeclineFilters {
     }
 
     /// Adds a filter that blocks any subset of `resources` until `until_ms`.
-    pub(super) fn add(&mut self, key: FilterKey, resources: Resources, until_ms: u64) {
+    pub(super) fn add(
+        &mut self,
+        key: FilterKey,
+        source: &ResourceSource,
+        resources: Resources,
+        until_ms: u64,
+    ) {
         if resources.is_zero() {
             return;
         }
         let mut entries = self.take(&key);
-        entries.retain(|(until, old)| *until > until_ms || !covers(&resources, old));
-        entries.push((until_ms, resources));
+        entries.retain(|(until, (from, old))| {
+            *until > until_ms || from != source || !covers(&resources, old)
+        });
+        entries.push((until_ms, (source.clone(), resources)));
         self.put(key, entries);
     }
 
-    fn take(&mut self, to: &FilterKey) -> Vec<(u64, Resources)> {
+    fn take(&mut self, to: &FilterKey) -> Vec<DeclineFilter> {
         let entries = self.entries.remove(to).unwrap_or_default();
         for (until, _) in &entries {
             self.expiries.remove(&(*until, to.clone()));
@@ -69,7 +81,7 @@ impl DeclineFilters {
         entries
     }
 
-    fn put(&mut self, to: FilterKey, entries: Vec<(u64, Resources)>) {
+    fn put(&mut self, to: FilterKey, entries: Vec<DeclineFilter>) {
         let ends = entries.iter().map(|(until, _)| (*until, to.clone()));
         self.expiries.extend(ends);
         if !entries.is_empty() {
@@ -77,10 +89,23 @@ impl DeclineFilters {
         }
     }
 
-    /// Whether a filter blocks an offer of these resources.
+    /// Whether a filter blocks an offer of these unreserved resources.
     #[must_use]
     pub(crate) fn blocks(&self, to: &FilterKey, resources: &Resources, now_ms: u64) -> bool {
-        let declined = |(until, old): &(u64, Resources)| *until > now_ms && covers(old, resources);
+        self.blocks_from(to, &None, resources, now_ms)
+    }
+
+    /// A decline says nothing about the resources of another source.
+    pub(super) fn blocks_from(
+        &self,
+        to: &FilterKey,
+        source: &ResourceSource,
+        resources: &Resources,
+        now_ms: u64,
+    ) -> bool {
+        let declined = |(until, (from, old)): &DeclineFilter| {
+            *until > now_ms && from == source && covers(old, resources)
+        };
         self.entries
             .get(to)
             .is_some_and(|entries| entries.iter().any(declined))
@@ -117,10 +142,10 @@ impl DeclineFilters {
         }
     }
 
-    /// Clears the filters on an agent, because its offers now differ in more than their amounts.
-    pub(super) fn clear_agent(&mut self, agent: &str) {
+    /// Clears some filters on an agent, because its offers now differ in more than their amounts.
+    pub(super) fn clear_agent(&mut self, agent: &str, selects: impl Fn(&FilterKey) -> bool) {
         let here = self.entries.keys().filter(|(.., on)| **on == *agent);
-        for to in here.cloned().collect::<Vec<_>>() {
+        for to in here.filter(|key| selects(key)).cloned().collect::<Vec<_>>() {
             self.take(&to);
         }
     }
@@ -175,7 +200,7 @@ mod tests {
             )
         };
         let mut filters = DeclineFilters::default();
-        filters.add(to("p"), resources("cpus=4;ports=[1-3]"), 5_000);
+        filters.add(to("p"), &None, resources("cpus=4;ports=[1-3]"), 5_000);
         for (pool, offered, now_ms, blocked) in [
             ("p", "cpus=4", 0, true),
             ("p", "cpus=3", 4_999, true),

@@ -3,7 +3,7 @@
 
 use super::binding::{BindContext, BindFailure};
 use super::round::AllocationRound;
-use crate::ledger::is_within;
+
 use crate::model::sum_scalars;
 use crate::placement::{GangTopology, PackingResult, PackingSlot, check_fit, pack_anywhere};
 
@@ -65,10 +65,12 @@ impl<'a> AllocationRound<'a> {
             .flat_map(|bucket| bucket.ascending(None))
             .filter_map(|(_, name)| {
                 let (agent, account) = (self.cache.agents.get(name)?, ledger.account(name));
+                let without_offers = self.account_for(context, name);
+                let account = without_offers.as_ref().unwrap_or(account);
                 let own = account
                     .holds()
                     .iter()
-                    .filter(|(_, held)| is_within(pool, &held.pool));
+                    .filter(|(_, held)| held.serves(pool, Some(&context.framework.key)));
                 let mut free: Vec<_> = own
                     .map(|(key, _)| account.free(&Some(key.clone())).into_owned())
                     .collect();

@@ -8,13 +8,13 @@ use manifests::resources::{Milli, Ranges, Resources};
 
 use super::Allocator;
 use super::round::{AllocationRound, OfferRecipient};
-use crate::effect::QueuedWrite;
 use crate::fairness::{Contender, Shares};
-use crate::ledger::{ChargeTarget, ResourceSource, is_within, self_and_ancestors};
-use crate::model::{CachedAgent, CachedFramework, ObjectKey, ObjectName, ReservedParts};
+use crate::ledger::{ChargeTarget, ResourceSource, self_and_ancestors};
+use crate::model::{
+    CachedAgent, CachedFramework, ObjectKey, ObjectName, ReservedParts, is_offerable, offer_stay_ms,
+};
 use crate::placement::may_offer;
-use crate::tracked_offers::OfferState;
-use crate::tracked_offers::size::{cap_to_demand, is_offerable, remaining_demand};
+use crate::tracked_offers::size::{cap_to_demand, remaining_demand};
 
 /// Number of slices per agent. While built-in frameworks compete for resources, an offer grows by
 /// one slice at a time.
@@ -54,16 +54,7 @@ impl Allocator {
             .all(|minimum| free.scalars().any(|all| is_short(minimum, all)));
         is_limited && !self_and_ancestors(pool).any(has_reserved)
             || self.shares.exceeded_cap(pool, 1).is_some()
-    }
-
-    /// Rescinds the offers in which a pool at its cap of running tasks could launch more.
-    pub(crate) fn rescind_beyond_cap(&mut self, pool: &str) -> Vec<QueuedWrite> {
-        let Some((level, _)) = self.shares.exceeded_cap(pool, 1) else {
-            return Vec::new();
-        };
-        let offers = self.offers.iter();
-        let open = offers.filter(|it| it.phase == OfferState::Open && is_within(&it.pool, level));
-        self.rescind_all(open.map(|offer| offer.key.clone()).collect())
+            || self.free_task_slots(framework, pool) == Some(0)
     }
 }
 
@@ -76,7 +67,13 @@ impl AllocationRound<'_> {
         let wants = wanted.as_ref().is_none_or(|wanted| !wanted.is_zero());
         let given = !is_barred && wants && self.grant_next(to, wanted.as_ref(), slice);
         if !given {
-            if is_barred || wanted.is_some() {
+            // What has dropped a launch may end with a task on another agent.
+            let was_dropped = self
+                .allocator
+                .external_state
+                .refused
+                .contains_key(&to.framework.key);
+            if is_barred || was_dropped || wanted.is_some() {
                 self.allocator
                     .external_state
                     .withheld
@@ -87,31 +84,53 @@ impl AllocationRound<'_> {
         given
     }
 
+    /// Continues where the last grant was made, and wraps around. Otherwise a framework that may not have the
+    /// whole cluster would see only the first agents.
     fn grant_next(&mut self, to: &OfferRecipient, wanted: Option<&Resources>, slice: bool) -> bool {
         let client = to.client_key();
         let Some(pool) = self.cache.pools.get(&to.pool) else {
             return false;
         };
-        let first = self.last_granted.get(&client).cloned();
-        let mut next = self.next_candidate_agent(
-            &client,
-            first.as_ref().map_or(Bound::Unbounded, Bound::Included),
-        );
-        while let Some(name) = next {
-            let agent = self.cache.agents.get(&name).cloned();
-            let agent = agent
-                .filter(|agent| may_offer(self.cache, &to.framework, pool, agent, self.now_ms));
-            let grant = |agent: &CachedAgent| {
-                self.grant_either(to, agent, |round| round.grant_on(to, agent, wanted, slice))
+        let last = self.last_granted.get(&client).cloned();
+        let resumed = self.allocator.first_agent_for(to);
+        let mut from = last
+            .clone()
+            .map(Bound::Included)
+            .or(resumed)
+            .unwrap_or(Bound::Unbounded);
+        let mut may_wrap = from != Bound::Unbounded;
+        loop {
+            let Some(name) = self.next_candidate_agent(&client, from.as_ref()) else {
+                if !std::mem::take(&mut may_wrap) {
+                    return false;
+                }
+                from = Bound::Unbounded;
+                continue;
             };
-            if agent.as_deref().is_some_and(grant) {
+            let agent = self.cache.agents.get(&name).filter(|agent| {
+                may_offer(self.cache, &to.framework, pool, agent, self.now_ms)
+                    && !self.would_refuse_again(to, &name)
+            });
+            if agent.is_some_and(|it| {
+                self.grant_either(to, it, |round| round.grant_on(to, it, wanted, slice))
+            }) {
                 self.shrink_guarantee_holds(&to.pool);
+                // The last of several agents may have got only the rest of a limit, so it goes first next time.
+                let is_partial = self.is_last_grant_partial || last.is_some_and(|it| it != name);
+                let next = if is_partial {
+                    Bound::Included
+                } else {
+                    Bound::Excluded
+                };
+                self.allocator
+                    .external_state
+                    .next_agent
+                    .insert(client.clone(), next(name.clone()));
                 self.last_granted.insert(client, name);
                 return true;
             }
-            next = self.next_candidate_agent(&client, Bound::Excluded(&name));
+            from = Bound::Excluded(name);
         }
-        false
     }
 
     /// Adds resources of the agent to an offer. A Mesos framework gets its reservations in one offer
@@ -125,7 +144,7 @@ impl AllocationRound<'_> {
     ) -> bool {
         let requirements = &to.framework.demand.requirements;
         let (minimums, total) = (requirements.minimums(&to.pool), &requirements.total);
-        let mut sources = self.sources(&agent.name, &to.pool);
+        let mut sources = self.sources(&agent.name, to);
         let mut reserved = ReservedParts::new();
         if to.framework.is_mesos {
             let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
@@ -169,23 +188,42 @@ impl AllocationRound<'_> {
             if amount.is_zero() && base.is_zero() {
                 continue;
             }
-            if amount.ports().is_empty() {
-                let free = self.allocator.ledger.account(&agent.name).free(&None);
-                amount.set_ports(slice_ports(&agent.allocatable, &free));
-            }
-            let amount = amount.saturating_add(&base);
-            if self.lacks_for_next_task(to, &amount) {
-                self.allocator
-                    .external_state
-                    .withheld
-                    .insert(to.client_key());
-            } else if !self.is_declined(to, &agent.name, &amount) {
-                let key = self.ensure_draft(to, &target);
-                self.extend_draft(&key, &amount, &reserved);
+            if self.offer_amount(to, &target, amount, (&base, &reserved), slice) {
                 return true;
             }
         }
         false
+    }
+
+    /// Offers as much of `amount` as is of use, together with the `reserved` parts, whose sum is `base`.
+    fn offer_amount(
+        &mut self,
+        to: &OfferRecipient,
+        target: &ChargeTarget,
+        mut amount: Resources,
+        (base, reserved): (&Resources, &ReservedParts),
+        slice: bool,
+    ) -> bool {
+        if amount.ports().is_empty() {
+            let account = self.allocator.ledger.account(&target.agent);
+            amount.set_ports(slice_ports(account.total(), &account.free(&None)));
+        }
+        // A reserved offer can be accepted together with an unreserved one.
+        if target.source.is_none() && self.lacks_for_next_task(to, &amount.saturating_add(base)) {
+            self.allocator
+                .external_state
+                .withheld
+                .insert(to.client_key());
+            return false;
+        }
+        let Some(amount) = self.undeclined_size(to, target, amount, base, !slice && base.is_zero())
+        else {
+            return false;
+        };
+        let key = self.ensure_draft(to, target);
+        self.mark_booked(&key, target, &amount);
+        self.extend_draft(&key, &amount.saturating_add(base), reserved);
+        true
     }
 
     /// Whether the framework's next task needs CPUs or memory of which `amount` has none. Such an
@@ -199,7 +237,8 @@ impl AllocationRound<'_> {
 
     /// Returns the resource sources that the pool may use on the agent: the pool's reservations,
     /// then unreserved resources. If the agent is full, removes it from `offerable`.
-    fn sources(&mut self, agent: &ObjectName, pool: &ObjectName) -> Vec<ResourceSource> {
+    fn sources(&mut self, agent: &ObjectName, to: &OfferRecipient) -> Vec<ResourceSource> {
+        let pool = &to.pool;
         let account = self.allocator.ledger.account(agent);
         let mut sources = Vec::new();
         if account.is_open() {
@@ -208,7 +247,7 @@ impl AllocationRound<'_> {
             if any {
                 if account.excluding_reservation(pool).is_none() {
                     let holds = account.holds().iter();
-                    let own = holds.filter(|(_, held)| is_within(pool, &held.pool));
+                    let own = holds.filter(|(_, held)| held.serves(pool, Some(&to.framework.key)));
                     sources.extend(own.map(|(key, _)| Some(key.clone())));
                     sources.push(None);
                 }
@@ -250,7 +289,10 @@ impl AllocationRound<'_> {
             let unheld = has_holds.then(|| {
                 let contender = self.allocator.offer_contender(&to.framework.key, &to.pool);
                 let starvation = &self.allocator.starvation;
-                let bypass = starvation.offer_bypass(shares, &contender, self.now_ms);
+                let stay_ms =
+                    offer_stay_ms(to.framework.is_mesos, self.cache.run_time_of(&to.pool));
+                let leaves_ms = stay_ms.map(|ms| self.now_ms.saturating_add(ms));
+                let bypass = starvation.offer_bypass(shares, &contender, leaves_ms);
                 Resources::min(&amount, &bypass.leave(account, &to.pool, &free))
             });
             let spare = shares.clamp_to_guarantees(
@@ -283,12 +325,16 @@ impl AllocationRound<'_> {
     pub(super) fn is_declined(
         &self,
         to: &OfferRecipient,
-        agent: &ObjectName,
+        target: &ChargeTarget,
         amount: &Resources,
     ) -> bool {
-        let filter_key = (to.framework.key.clone(), to.pool.clone(), agent.clone());
+        let filter_key = (
+            to.framework.key.clone(),
+            to.pool.clone(),
+            target.agent.clone(),
+        );
         let filters = &self.allocator.filters;
-        filters.blocks(&filter_key, amount, self.now_ms)
+        filters.blocks_from(&filter_key, &target.source, amount, self.now_ms)
     }
 }
 

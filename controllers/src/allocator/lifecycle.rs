@@ -17,6 +17,9 @@ use crate::txn;
 /// last at least one second.
 pub(super) const MIN_FILTER_MS: u64 = 1_000;
 
+/// How long a new leader waits for the offers of the previous one to be rescinded.
+const INHERITED_WAIT_MS: u64 = 1_000;
+
 impl Allocator {
     /// Handles a change of an Offer object.
     pub(crate) fn observe_offer(
@@ -101,6 +104,11 @@ impl Allocator {
         });
     }
 
+    /// Delays a new leader's first round. Agents with inherited offers are closed, so tasks would crowd on the others.
+    pub(crate) const fn await_inherited_offers(&mut self) {
+        self.inherited_until_ms = Some(self.now_ms + INHERITED_WAIT_MS);
+    }
+
     /// Proposed → Open. Rescinds the offer if that was requested in the meantime.
     pub(super) fn on_opened(&mut self, key: &ObjectKey) -> Vec<QueuedWrite> {
         let Some(entry) = self.offers.get_mut(key) else {
@@ -125,6 +133,7 @@ impl Allocator {
         refuse_ms: u64,
         now_ms: u64,
     ) -> Vec<QueuedWrite> {
+        self.abandon_displacing(key);
         let touched = self.offers.accept(key, version, launched);
         if let Some(entry) = self.offers.get_mut(key) {
             let is_unused = launched.is_empty() && entry.conversions.is_empty();
@@ -134,7 +143,12 @@ impl Allocator {
             if !is_unused {
                 self.filters.record_accept(&filter_key.0, &entry.pool);
             }
-            self.filters.add(filter_key, entry.remainder(cache), until);
+            self.filters.add(
+                filter_key,
+                &entry.target.source,
+                entry.remainder(cache),
+                until,
+            );
             entry.filter_until_ms = until;
             let outcome = if is_unused {
                 OfferOutcome::Declined
@@ -157,9 +171,25 @@ impl Allocator {
         offer: &CachedOffer,
         main: &ObjectKey,
     ) -> Vec<QueuedWrite> {
+        self.abandon_displacing(&offer.key);
+        let source = |key| self.offers.get(key).map(|it| &it.target.source);
+        if source(&offer.key) != source(main) {
+            self.make_source_a_part(&offer.key);
+            self.make_source_a_part(main);
+        }
         self.offers.merge(&offer.key, main);
         let writes = [self.discard(&offer.key), self.recharge(cache, main)];
         writes.into_iter().flatten().collect()
+    }
+
+    /// Lets an offer of one reservation be merged with those of other sources. It must then be charged again.
+    fn make_source_a_part(&mut self, key: &ObjectKey) {
+        self.charge_offer(key, &Resources::default());
+        if let Some(offer) = self.offers.get_mut(key)
+            && let Some(source) = offer.target.source.take()
+        {
+            offer.reserved.insert(source, offer.resources.clone());
+        }
     }
 
     /// Open or Rescinding → Closed.
@@ -170,8 +200,12 @@ impl Allocator {
                 self.filters
                     .record_decline(&entry.target.framework, &entry.pool, refuse_ms);
             let until = now_ms.saturating_add(refuse_ms);
-            self.filters
-                .add(entry.filter_key(), offer.resources.clone(), until);
+            self.filters.add(
+                entry.filter_key(),
+                &entry.target.source,
+                offer.resources.clone(),
+                until,
+            );
             self.record_outcome(&offer.key, OfferOutcome::Declined, until);
         }
         self.discard(&offer.key).into_iter().collect()
@@ -195,6 +229,7 @@ impl Allocator {
     /// Any phase → Closed. Releases the charge.
     pub(super) fn close_offer(&mut self, key: &ObjectKey) {
         if self.offers.close(key).is_some() {
+            self.abandon_launches(key);
             self.charge_offer(key, &Resources::default());
         }
     }
@@ -274,6 +309,9 @@ impl Allocator {
     /// Rescinds expired offers and offers from earlier leadership terms. Also expires decline
     /// filters and backoffs, and retries failed deletions.
     pub(crate) fn expire(&mut self, now_ms: u64) -> Vec<QueuedWrite> {
+        self.inherited_until_ms.take_if(|until_ms| {
+            *until_ms <= now_ms || !self.offers.iter().any(TrackedOffer::may_be_accepted)
+        });
         let mut over = Vec::new();
         for key in self.offers.pop_expired(now_ms) {
             let Some(entry) = self.offers.get(&key) else {
@@ -283,8 +321,12 @@ impl Allocator {
                 OfferState::Open => {
                     if entry.is_current_term && !entry.must_rescind {
                         let until = now_ms + MIN_FILTER_MS;
-                        self.filters
-                            .add(entry.filter_key(), entry.resources.clone(), until);
+                        self.filters.add(
+                            entry.filter_key(),
+                            &entry.target.source,
+                            entry.resources.clone(),
+                            until,
+                        );
                         self.record_outcome(&key, OfferOutcome::Expired, until);
                     }
                     over.push(key);
@@ -308,15 +350,19 @@ impl Allocator {
             self.ledger.mark_changed(&agent);
             self.dirty = true;
         }
+        for agent in self.external_state.expire(now_ms) {
+            self.ledger.mark_changed(&agent);
+        }
         let backoff_count = self.backoff_until.len();
         self.backoff_until.retain(|_, until| *until > now_ms);
         if self.backoff_until.len() < backoff_count {
             self.external_state.revive_all();
-            self.dirty = true;
+            self.freed = true;
         }
         // Force a round. Otherwise no offers would be made, and the expired timer would keep waking
         // the core.
         self.dirty |= self.external_state.take_expired_backoff(now_ms);
+        self.dirty |= self.external_state.expire_refusals(now_ms);
         let mut writes = self.retry_removals(now_ms);
         writes.extend(over.iter().filter_map(|key| self.rescind(key)));
         writes

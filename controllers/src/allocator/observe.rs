@@ -43,6 +43,7 @@ impl Allocator {
         delta: &ObjectDelta<CachedTask>,
     ) -> Vec<QueuedWrite> {
         self.resolve_binding(&delta.latest().key, delta.new.as_deref());
+        self.resolve_launch(delta);
         let uid = |task: &Arc<CachedTask>| task.meta.uid.clone();
         let replaced = delta.old.as_ref().map(uid) != delta.new.as_ref().map(uid);
         let before = delta.old.as_deref().and_then(task_charge);
@@ -63,6 +64,7 @@ impl Allocator {
             [&delta.old, &delta.new].map(|task| Some(&task.as_ref()?.reserved));
         if replaced || before != after || reserved_before != reserved {
             if let (Some((target, amount)), Some(old)) = (&before, &delta.old) {
+                self.count_running(old, old.pool.as_ref(), false);
                 self.release(
                     target,
                     &old.reserved,
@@ -72,6 +74,7 @@ impl Allocator {
                 self.ledger.remove_task(&target.agent, &old.meta.uid);
             }
             if let (Some((target, amount)), Some(new)) = (&after, &delta.new) {
+                self.count_running(new, new.pool.as_ref(), true);
                 self.charge(
                     target,
                     &new.reserved,
@@ -129,6 +132,7 @@ impl Allocator {
         }
         self.charge_offer(key, &due);
         if settled {
+            self.abandon_launches(key);
             self.delete_settled(key)
         } else {
             None
@@ -168,11 +172,25 @@ impl Allocator {
         self.daemon_holds.observe(delta, self.now_ms);
         self.update_static_reservations(cache, &name);
         self.update_agent_open(cache, &name);
+        let account = self.ledger.account(&name);
         let agent = delta
             .new
             .as_ref()
-            .filter(|_| self.ledger.account(&name).is_open() && !outdated);
+            .filter(|_| account.is_open() && !outdated);
+        let is_alike = delta
+            .old
+            .as_ref()
+            .zip(delta.new.as_ref())
+            .is_some_and(|(old, new)| {
+                (&old.taints, old.unschedulable, &old.drain)
+                    == (&new.taints, new.unschedulable, &new.drain)
+            });
+        let is_alike = is_alike && !outdated && (account.is_open() || account.is_only_cordoned);
         let here = self.offers.on_agent(&name).filter(|entry| {
+            // Pending tasks may tolerate what their framework does not.
+            if is_alike && !entry.fitting.is_empty() {
+                return false;
+            }
             let framework = cache.frameworks.get(&entry.target.framework);
             let recipient = framework.zip(cache.pools.get(&entry.pool));
             let agent =
@@ -214,6 +232,7 @@ impl Allocator {
             let key = ObjectKey::new("", &format!("{name}/{pool}"));
             stale.remove(&key);
             let held = ReservationHold {
+                framework: None,
                 pool: pool.clone(),
                 resources,
                 exclusive: false,
@@ -236,7 +255,10 @@ impl Allocator {
             .offers
             .on_agent(agent)
             .any(|entry| !entry.is_current_term && entry.may_be_accepted());
-        let is_cordoned = fit.filter(|_| !inherited).map(|agent| agent.unschedulable);
+        // A drain cordons its agent only with its first write.
+        let is_cordoned = fit
+            .filter(|_| !inherited)
+            .map(|agent| agent.unschedulable || agent.drain.is_some());
         self.ledger.set_open(agent, is_cordoned == Some(false));
         self.ledger
             .set_only_cordoned(agent, is_cordoned == Some(true));
@@ -253,8 +275,8 @@ impl Allocator {
             .set_default_pool(key, new.map(|framework| &framework.pool));
         if new.is_some_and(|framework| framework.scheduler == Scheduler::External) {
             self.externals.insert(key.clone());
-        } else {
-            self.externals.remove(key);
+        } else if self.externals.remove(key) {
+            self.external_state.forget(key);
         }
         if self.externals.contains(key) && new.is_some_and(|new| new.demand.requirements.shared) {
             self.sharers.insert(key.clone());
@@ -272,8 +294,13 @@ impl Allocator {
         let Some(old) = old else {
             return Vec::new();
         };
-        let same = new.is_some_and(|new| offer_settings(new) == offer_settings(old));
-        if same && new.is_some_and(|new| new.unsuppressed_pools().eq(old.unsuppressed_pools())) {
+        let same =
+            new.is_some_and(|new| !new.meta.deleting && offer_settings(new) == offer_settings(old));
+        let listens_alike = |new: &CachedFramework| {
+            new.can_receive_offers() == old.can_receive_offers()
+                && new.unsuppressed_pools().eq(old.unsuppressed_pools())
+        };
+        if same && new.is_some_and(listens_alike) {
             return Vec::new();
         }
         let unwanted = self.offers.for_framework(key).filter(|entry| {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use manifests::kinds::RunTerms;
 use manifests::resources::Resources;
 
-use super::Allocator;
+use super::{Allocator, TrackedOffer};
 use crate::effect::{QueuedWrite, WriteLane, WriteTag};
 use crate::ledger::{ChargeOwner, ChargeTarget};
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservedParts};
@@ -34,6 +34,8 @@ pub struct PendingBinding {
     pub amount: Resources,
     /// The terms of the run, if there are any.
     terms: Option<Box<RunTerms>>,
+    /// The offers that must be gone before it is sent.
+    displaced: Vec<ObjectKey>,
     /// The task's uid.
     uid: String,
     /// The attempt that is being bound.
@@ -57,6 +59,7 @@ impl PendingBinding {
             amount,
             uid: task.meta.uid.clone(),
             terms: None,
+            displaced: Vec::new(),
             attempt: task.attempt,
             shape_id: task.shape.id,
             has_address: task.has_address(),
@@ -83,6 +86,8 @@ pub struct PendingBindings {
     entries: BTreeMap<ObjectKey, PendingBinding>,
     /// The tasks of each write that has conflicted, and when to send it again at the latest.
     conflicts: Vec<(Vec<ObjectKey>, u64)>,
+    /// The tasks of each write that waits for offers to be rescinded.
+    deferred: Vec<Vec<ObjectKey>>,
 }
 
 impl PendingBindings {
@@ -129,6 +134,16 @@ impl PendingBindings {
         self.conflicts.push((keys.to_vec(), now_ms + wait_ms));
     }
 
+    /// Returns the offers that the bindings of these tasks displace. If there are any, their write waits.
+    pub(super) fn defer_if_displacing(&mut self, tasks: &[Arc<CachedTask>]) -> Vec<ObjectKey> {
+        let keys = tasks.iter().map(|task| &task.key);
+        let offers: Vec<ObjectKey> = displaced_by(&self.entries, keys.clone()).cloned().collect();
+        if !offers.is_empty() {
+            self.deferred.push(keys.cloned().collect());
+        }
+        offers
+    }
+
     /// Returns when the next write is sent again.
     pub(super) fn next_ms(&self) -> Option<u64> {
         self.conflicts.iter().map(|(_, due_ms)| *due_ms).min()
@@ -147,6 +162,14 @@ impl PendingBindings {
     }
 }
 
+fn displaced_by<'a>(
+    entries: &'a BTreeMap<ObjectKey, PendingBinding>,
+    tasks: impl IntoIterator<Item = &'a ObjectKey>,
+) -> impl Iterator<Item = &'a ObjectKey> {
+    let bindings = tasks.into_iter().filter_map(|task| entries.get(task));
+    bindings.flat_map(|binding| &binding.displaced)
+}
+
 impl Allocator {
     /// Records a pending binding and charges it.
     pub(super) fn assume_binding(
@@ -154,7 +177,12 @@ impl Allocator {
         task: &CachedTask,
         target: ChargeTarget,
         amount: Resources,
+        displaced: Vec<ObjectKey>,
     ) {
+        target
+            .pool
+            .iter()
+            .for_each(|pool| self.shares.count_task(pool, true));
         self.charge(
             &target,
             &ReservedParts::new(),
@@ -165,7 +193,10 @@ impl Allocator {
         if task.has_address() {
             self.ledger.charge_address(&target.agent);
         }
-        let pending_binding = PendingBinding::new(task, target, amount);
+        let pending_binding = PendingBinding {
+            displaced,
+            ..PendingBinding::new(task, target, amount)
+        };
         self.pending_bindings
             .entries
             .insert(task.key.clone(), pending_binding);
@@ -174,6 +205,11 @@ impl Allocator {
     /// Removes a pending binding and releases its charge.
     pub(super) fn forget_binding(&mut self, task: &ObjectKey) -> Option<PendingBinding> {
         let pending_binding = self.pending_bindings.entries.remove(task)?;
+        pending_binding
+            .target
+            .pool
+            .iter()
+            .for_each(|pool| self.shares.count_task(pool, false));
         let owner = ChargeOwner::Task(pending_binding.uid.clone());
         self.release(
             &pending_binding.target,
@@ -232,9 +268,13 @@ impl Allocator {
         }
     }
 
-    /// Returns the conflicted writes that are due, and gives up those that cannot be repeated.
+    /// Returns the conflicted and deferred writes that are due, and gives up those that cannot be repeated.
     pub(crate) fn resend_bindings(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
-        let PendingBindings { entries, conflicts } = &mut self.pending_bindings;
+        let PendingBindings {
+            entries,
+            conflicts,
+            deferred,
+        } = &mut self.pending_bindings;
         let has_changed = |key: &ObjectKey| {
             let known = entries.get(key).zip(cache.tasks.get(key));
             known.is_none_or(|(binding, task)| binding.sent_version != task.meta.version)
@@ -242,14 +282,32 @@ impl Allocator {
         let due = conflicts.extract_if(.., |(keys, due_ms)| {
             *due_ms <= self.now_ms || keys.iter().any(has_changed)
         });
+        let is_open = |key: &ObjectKey| {
+            self.offers
+                .get(key)
+                .is_some_and(TrackedOffer::may_be_accepted)
+        };
+        let freed = deferred.extract_if(.., |keys| !displaced_by(entries, &*keys).any(is_open));
         let mut writes = Vec::new();
-        for (keys, _) in Vec::from_iter(due) {
+        for keys in Vec::from_iter(due.map(|(keys, _)| keys).chain(freed)) {
             match self.resend_binding(cache, &keys) {
                 Some(write) => writes.push(write),
                 None => self.abandon_bindings(&keys),
             }
         }
         writes
+    }
+
+    /// Gives up the bindings that would have displaced an offer, because it was accepted after all.
+    pub(super) fn abandon_displacing(&mut self, offer: &ObjectKey) {
+        let PendingBindings {
+            entries, deferred, ..
+        } = &mut self.pending_bindings;
+        let lost = deferred.extract_if(.., |keys| {
+            displaced_by(entries, &*keys).any(|it| it == offer)
+        });
+        let keys: Vec<ObjectKey> = lost.flatten().collect();
+        self.abandon_bindings(&keys);
     }
 
     /// Releases the capacity of rejected bindings, and requeues their tasks.

@@ -67,10 +67,26 @@ impl Allocator {
                 here && exclusive.is_some_and(|r| !is_within(&entry.pool, &r.pool))
             });
         outdated.extend(unwanted.map(|entry| entry.key.clone()));
+        for agent in after.difference(&before) {
+            self.clear_mesos_filters(cache, delta.latest(), agent);
+        }
         if !after.is_subset(&before) {
             outdated.extend(self.offers_beyond_limits());
         }
         self.rescind_all(outdated)
+    }
+
+    /// A Mesos framework gets a new reservation in an offer that is as large as one that it may have declined.
+    fn clear_mesos_filters(
+        &mut self,
+        cache: &ObjectCache,
+        reservation: &CachedReservation,
+        agent: &str,
+    ) {
+        let held = cache.hold_on(reservation, agent);
+        self.filters.clear_agent(agent, |(key, pool, _)| {
+            held.serves(pool, Some(key)) && cache.frameworks.get(key).is_some_and(|it| it.is_mesos)
+        });
     }
 
     /// Returns the offers of unreserved resources to pools that are above a limit, with what is

@@ -3,16 +3,16 @@
 //! The ledger has them as a resource of their own. A task or offer gets them instead of ordinary
 //! CPUs, and its other resources are charged as usual.
 
-use manifests::resources::{CPUS, MEM, Milli, REVOCABLE_CPUS};
+use manifests::resources::{CPUS, MEM, Milli, REVOCABLE_CPUS, Resources};
 
 use super::grant::slice_ports;
 use super::round::{AllocationRound, OfferRecipient};
-use crate::model::{CachedAgent, ObjectName, ReservedParts};
+use crate::model::{CachedAgent, ObjectName, ReservedParts, is_offerable};
 use crate::object_cache::VictimRank;
 use crate::placement::HoldBypass;
 use crate::queue::SchedulingUnit;
 use crate::tracked_offers::TrackedOffer;
-use crate::tracked_offers::size::{cap_to_total, is_offerable};
+use crate::tracked_offers::size::cap_to_total;
 
 impl AllocationRound<'_> {
     /// Returns the unit with requests for revocable CPUs, if it may have those in this pool.
@@ -27,7 +27,9 @@ impl AllocationRound<'_> {
         let is_open = self.cache.pools.get(pool)?.is_revocable;
         let tasks = unit.tasks.iter().map(|task| {
             let has_opted_in = is_open || !VictimRank::from_task(task).non_revocable;
-            let is_task = task.key.placeholder_owner().is_none() && !task.shape.is_critical();
+            let is_task = !task.is_placeholder()
+                && !self.allocator.externals.contains(&task.framework)
+                && !task.shape.is_critical();
             (has_opted_in && is_task)
                 .then(|| task.with_request(task.shape.resources.clone().into_revocable()))
         });
@@ -100,10 +102,12 @@ impl AllocationRound<'_> {
             return false;
         }
         let amount = shown.into_revocable();
-        if self.is_declined(to, &agent.name, &amount) {
+        let target = to.charge_target(&agent.name, None);
+        let Some(amount) = self.undeclined_size(to, &target, amount, &Resources::default(), false)
+        else {
             return false;
-        }
-        let key = self.ensure_draft(to, &to.charge_target(&agent.name, None));
+        };
+        let key = self.ensure_draft(to, &target);
         self.extend_draft(&key, &amount, &ReservedParts::new());
         true
     }

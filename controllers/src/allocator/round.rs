@@ -13,6 +13,7 @@ use foldhash::HashMap;
 use manifests::kinds::Scheduler;
 
 use super::Allocator;
+use super::binding::BindFailure;
 use crate::effect::QueuedWrite;
 use crate::ledger::{ChargeTarget, ResourceSource};
 use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName};
@@ -40,12 +41,16 @@ pub(super) struct AllocationRound<'a> {
     /// The writes that bind the tasks of built-in frameworks to agents.
     pub(super) writes: Vec<QueuedWrite>,
     /// For each (external framework, pool) pair, the agent whose resources were last added to an
-    /// offer. Earlier agents can be skipped, because free capacity only shrinks within a round.
+    /// offer.
     pub(super) last_granted: HashMap<(ObjectKey, ObjectName), ObjectName>,
     /// The (external framework, pool) pairs whose next placeholder did not fit in this round.
     pub(super) unplaced: BTreeSet<(ObjectKey, ObjectName)>,
     /// The offers that were made for placeholders whose size is a guess.
     pub(super) guessed: Vec<(ObjectKey, OfferRecipient)>,
+    /// Whether the last grant was smaller than the agent allows (`offer_sizes.rs`).
+    pub(super) is_last_grant_partial: bool,
+    /// Whether several frameworks or reservations wait.
+    pub(super) is_contested: bool,
     /// Whether any external framework takes part in the round.
     pub(super) has_externals: bool,
     /// Cache of `Ledger::freed_since` by stamp. `None` if the journal overflowed.
@@ -77,14 +82,61 @@ impl OfferRecipient {
 }
 
 impl Allocator {
-    /// Runs one round. Returns the writes that bind tasks and create offers.
+    /// Runs one round. Returns the writes that bind tasks and create offers, and the indexes of the
+    /// nominations that did not fit.
     pub fn run_round(
         &mut self,
         cache: &ObjectCache,
         queue: &mut SchedulingQueue,
         ready: &[ReadyNomination],
         now_ms: u64,
-    ) -> Vec<QueuedWrite> {
+    ) -> (Vec<QueuedWrite>, Vec<usize>) {
+        self.prepare_round(cache, queue, now_ms);
+        self.dirty = false;
+        let is_contested =
+            queue.frameworks().nth(1).is_some() || !cache.placeholders.frameworks.is_empty();
+        let budget =
+            TASKS_MAX.min(PENDING_BINDINGS_MAX.saturating_sub(self.pending_bindings.len()));
+        let mut round = AllocationRound {
+            cache,
+            queue,
+            allocator: self,
+            now_ms,
+            budget,
+            created_offers: Vec::new(),
+            writes: Vec::new(),
+            last_granted: HashMap::default(),
+            unplaced: BTreeSet::new(),
+            guessed: Vec::new(),
+            is_last_grant_partial: false,
+            is_contested,
+            has_externals: false,
+            freed_by_stamp: BTreeMap::new(),
+        };
+        let unplaced = (0..ready.len()).filter(|at| round.place_nominated(&ready[*at]).is_err());
+        let unplaced = unplaced.collect();
+        round.fill();
+        round.complete_guessed_offers();
+        round.back_off_if_no_offers();
+        let AllocationRound {
+            created_offers,
+            mut writes,
+            ..
+        } = round;
+        // Charges that were tried and rolled back during the round free no capacity.
+        self.freed = false;
+        self.last_stamp = self.ledger.stamp();
+        self.free.clone_from(self.ledger.free());
+        writes.extend(
+            created_offers
+                .iter()
+                .filter_map(|key| self.publish(cache, key, is_contested, now_ms)),
+        );
+        (writes, unplaced)
+    }
+
+    /// Updates shares and holds, and unblocks what may fit now.
+    fn prepare_round(&mut self, cache: &ObjectCache, queue: &mut SchedulingQueue, now_ms: u64) {
         self.shares.set_total(self.ledger.total());
         self.shares.update_reserved(&self.ledger);
         self.shares.update_weights(|| {
@@ -111,46 +163,6 @@ impl Allocator {
         if self.last_stamp < self.ledger.stamp() {
             queue.unblock(true);
         }
-        self.dirty = false;
-        let is_contested =
-            queue.frameworks().nth(1).is_some() || !cache.placeholders.frameworks.is_empty();
-        let budget =
-            TASKS_MAX.min(PENDING_BINDINGS_MAX.saturating_sub(self.pending_bindings.len()));
-        let mut round = AllocationRound {
-            cache,
-            queue,
-            allocator: self,
-            now_ms,
-            budget,
-            created_offers: Vec::new(),
-            writes: Vec::new(),
-            last_granted: HashMap::default(),
-            unplaced: BTreeSet::new(),
-            guessed: Vec::new(),
-            has_externals: false,
-            freed_by_stamp: BTreeMap::new(),
-        };
-        for nomination in ready {
-            round.place_nominated(nomination);
-        }
-        round.fill();
-        round.complete_guessed_offers();
-        round.back_off_if_no_offers();
-        let AllocationRound {
-            created_offers,
-            mut writes,
-            ..
-        } = round;
-        // Charges that were tried and rolled back during the round free no capacity.
-        self.freed = false;
-        self.last_stamp = self.ledger.stamp();
-        self.free.clone_from(self.ledger.free());
-        writes.extend(
-            created_offers
-                .iter()
-                .filter_map(|key| self.publish(cache, key, is_contested, now_ms)),
-        );
-        writes
     }
 }
 
@@ -158,8 +170,8 @@ impl AllocationRound<'_> {
     /// Allocates in DRF order until nothing more fits.
     fn fill(&mut self) {
         let waiting: Vec<ObjectKey> = self.queue.active_frameworks().cloned().collect();
-        let mut builtin = self.activate_builtins(&waiting);
         self.activate_externals();
+        let mut placing = self.activate_queues(&waiting);
         let mut hoarders = Vec::new();
         while let Some((key, pool)) = self.allocator.shares.next() {
             let framework = self.cache.queued_framework(&key);
@@ -171,22 +183,27 @@ impl AllocationRound<'_> {
             // backoff or terminating.
             let framework = framework.filter(|of| self.is_eligible(of));
             let framework = framework.cloned();
+            let is_placing = placing.get(&key) == Some(&pool);
             let given = match framework {
                 // The round's task budget is used up. Stop the round, or later frameworks would
                 // take the resources that this framework needs.
-                Some(framework)
-                    if framework.scheduler == Scheduler::Builtin && self.budget == 0 =>
-                {
+                Some(_) if is_placing && self.budget == 0 => {
                     self.allocator.dirty = true;
                     break;
                 }
-                Some(framework) if framework.scheduler == Scheduler::Builtin => {
+                Some(framework) if is_placing => {
                     self.place_within_budget(&framework);
-                    let wants_more = self.activate_builtin(&key, &pool);
-                    builtin -= usize::from(!wants_more && builtin > 0);
-                    wants_more
+                    let wants_more = self.activate_queue(&key, &pool);
+                    if !wants_more {
+                        placing.remove(&key);
+                    }
+                    // An external framework goes on to get offers for tasks that are not known.
+                    wants_more || framework.scheduler == Scheduler::External
                 }
-                Some(_) if builtin == 0 && self.allocator.external_state.offerable.is_empty() => {
+                Some(framework) if framework.scheduler == Scheduler::Builtin => false,
+                Some(_)
+                    if placing.is_empty() && self.allocator.external_state.offerable.is_empty() =>
+                {
                     break;
                 }
 
@@ -202,7 +219,8 @@ impl AllocationRound<'_> {
                         framework,
                         pool: pool.clone(),
                     };
-                    self.offer_for_placeholder(&to, builtin > 0) || self.grant(&to, builtin > 0)
+                    self.offer_for_placeholder(&to, !placing.is_empty())
+                        || self.grant(&to, !placing.is_empty())
                 }
                 None => false,
             };
@@ -211,7 +229,10 @@ impl AllocationRound<'_> {
             }
         }
         if self.budget == 0 {
-            return self.deactivate_builtins(&waiting);
+            for (key, pool) in &placing {
+                self.allocator.shares.deactivate(key, pool);
+            }
+            return;
         }
         while !hoarders.is_empty() {
             hoarders.retain(|to| self.grant(to, false));
@@ -226,27 +247,30 @@ impl AllocationRound<'_> {
             starvation,
             ..
         } = &*self.allocator;
-        !self.queue.is_empty() && demands.is_hoarding(key) && starvation.unit_of(key).is_none()
+        demands.is_hoarding(key)
+            && self.queue.frameworks().next().is_some()
+            && starvation.unit_of(key).is_none()
     }
 
-    /// Enters these frameworks in the DRF order. Returns how many have a unit that is not blocked.
-    fn activate_builtins(&mut self, waiting: &[ObjectKey]) -> usize {
-        let mut count = 0;
+    /// Enters these frameworks in the DRF order. Returns those with a unit that is not blocked, and their pools.
+    fn activate_queues(&mut self, waiting: &[ObjectKey]) -> BTreeMap<ObjectKey, ObjectName> {
+        let mut placing = BTreeMap::new();
         for key in waiting {
-            if let Some((_, pool)) = self.builtin_framework(key) {
-                count += usize::from(self.activate_builtin(key, &pool));
-            } else {
-                // The built-in scheduler cannot serve this framework. A framework or pool change
-                // requeues it.
-                self.queue.deactivate(key);
+            match self.placing_pool(key) {
+                Some(pool) if self.activate_queue(key, &pool) => {
+                    _ = placing.insert(key.clone(), pool)
+                }
+                Some(_) => {}
+                // It cannot be served now. A framework or pool change requeues it.
+                None => self.queue.deactivate(key),
             }
         }
-        count
+        placing
     }
 
     /// Enters the framework in the DRF order with its next unit. Returns false if it has none that
     /// is not blocked.
-    fn activate_builtin(&mut self, key: &ObjectKey, pool: &ObjectName) -> bool {
+    fn activate_queue(&mut self, key: &ObjectKey, pool: &ObjectName) -> bool {
         let Some(unit) = self.queue.next_unit(self.cache, key) else {
             return false;
         };
@@ -266,29 +290,24 @@ impl AllocationRound<'_> {
         guarantee_holds.shrink(self.cache, shares, ledger, pool);
     }
 
-    /// Deactivates the built-in frameworks after a round that ended early.
-    fn deactivate_builtins(&mut self, waiting: &[ObjectKey]) {
-        for key in waiting {
-            if let Some((_, pool)) = self.builtin_framework(key) {
-                self.allocator.shares.deactivate(key, &pool);
-            }
-        }
-    }
-
     /// False if the framework is terminating, or in backoff after a rejected offer.
     fn is_eligible(&self, framework: &CachedFramework) -> bool {
         !framework.meta.deleting && !self.allocator.backoff_until.contains_key(&framework.key)
     }
 
-    /// Returns the framework and its scheduling pool, if the built-in scheduler may serve it now.
-    fn builtin_framework(&self, key: &ObjectKey) -> Option<(Arc<CachedFramework>, ObjectName)> {
-        let framework = self.cache.queued_framework(key)?;
-        let pool = self.cache.scheduling_pool(framework)?;
-        let serves = framework.scheduler == Scheduler::Builtin && !framework.meta.deleting;
-        serves.then(|| (Arc::clone(framework), pool.name.clone()))
+    /// Returns the pool in whose DRF order the framework's queued tasks are placed, if they can be now.
+    fn placing_pool(&self, key: &ObjectKey) -> Option<ObjectName> {
+        let framework = self
+            .cache
+            .queued_framework(key)
+            .filter(|it| self.is_eligible(it))?;
+        let mut pools = framework.unsuppressed_pools();
+        pools
+            .find(|pool| self.cache.usable_pool(framework, pool).is_some())
+            .cloned()
     }
 
-    /// Tries the next unit of a built-in framework. Returns the number of tasks placed, or `None`
+    /// Tries the next unit of a framework. Returns the number of tasks placed, or `None`
     /// if there is no unit to try or the round's budget is used up.
     fn place_within_budget(&mut self, to: &CachedFramework) -> Option<usize> {
         if self.budget == 0 {
@@ -302,27 +321,39 @@ impl AllocationRound<'_> {
 
     /// Places a scheduling unit whose preemption victims have terminated, before other tasks can
     /// take the freed capacity.
-    fn place_nominated(&mut self, nomination: &ReadyNomination) {
+    fn place_nominated(&mut self, nomination: &ReadyNomination) -> Result<(), BindFailure> {
         let framework = self.cache.queued_framework(&nomination.framework);
-        let Some(framework) = framework.filter(|own| self.is_eligible(own)) else {
-            return;
-        };
+        let framework = framework
+            .filter(|own| self.is_eligible(own))
+            .ok_or(BindFailure::Quota)?;
         let waits = |task: &Arc<CachedTask>| {
             let is_queued = matches!(
                 self.queue.position(&task.key),
                 Some(QueuePosition::Queued { .. })
             );
-            // A placeholder never changes, and may have been nominated with a smaller size.
-            is_queued.then(|| Arc::clone(self.cache.tasks.get(&task.key).unwrap_or(task)))
+            // An offer may have been nominated with another size than its task has.
+            let current = self
+                .cache
+                .tasks
+                .get(&task.key)
+                .filter(|_| framework.scheduler == Scheduler::Builtin);
+            is_queued.then(|| Arc::clone(current.unwrap_or(task)))
         };
         // All tasks must still be pending, or the freed capacity no longer matches the request.
         let tasks: Option<Vec<Arc<CachedTask>>> = nomination.unit.tasks.iter().map(waits).collect();
-        if let Some(tasks) = tasks {
-            let unit = SchedulingUnit {
-                tasks,
-                ..nomination.unit.clone()
-            };
-            self.place_assigned(framework, &unit, nomination);
-        }
+        let is_wanted = self
+            .queue
+            .demand(&framework.key, &nomination.unit.class)
+            .count()
+            > 0
+            || framework.scheduler == Scheduler::Builtin;
+        let Some(tasks) = tasks.filter(|_| is_wanted) else {
+            return Ok(());
+        };
+        let unit = SchedulingUnit {
+            tasks,
+            ..nomination.unit.clone()
+        };
+        self.place_assigned(framework, &unit, nomination)
     }
 }

@@ -25,9 +25,14 @@ impl Allocator {
         let Some(agent) = agent.filter(|_| self.sharers.contains(own)) else {
             return Vec::new();
         };
+        let source = &offer.target.source;
+        let held = source
+            .as_ref()
+            .and_then(|key| self.ledger.account(&agent.name).holds().get(key));
         let wants = |other: &CachedFramework| {
             let filter_key = (other.key.clone(), offer.pool.clone(), agent.name.clone());
             !other.meta.deleting
+                && held.is_none_or(|held| held.serves(&offer.pool, Some(&other.key)))
                 && other.unsuppressed_pools().any(|pool| *pool == offer.pool)
                 && cache
                     .pools
@@ -39,7 +44,9 @@ impl Allocator {
                     .minimums(&offer.pool)
                     .iter()
                     .any(|minimum| offer.resources.contains(minimum))
-                && !self.filters.blocks(&filter_key, &offer.resources, now_ms)
+                && !self
+                    .filters
+                    .blocks_from(&filter_key, source, &offer.resources, now_ms)
         };
         // Start after the name of the framework that the offer is made to, and wrap around. The
         // list is capped, so this gives every framework a chance to be included.

@@ -82,7 +82,7 @@ impl Allocator {
         if !overrides_offers {
             return Vec::new();
         }
-        self.filters.clear_agent(agent);
+        self.filters.clear_agent(agent, |_| true);
         if is_charged_twice || !self.ledger.account(agent).is_overcommitted() {
             return Vec::new();
         }

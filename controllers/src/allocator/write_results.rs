@@ -1,7 +1,5 @@
 //! Handles the results of writes that create, rescind or delete offers, or bind tasks.
 
-use manifests::resources::Resources;
-
 use super::lifecycle::MIN_FILTER_MS;
 use super::{Allocator, OfferState};
 use crate::effect::{QueuedWrite, WriteOutcome};
@@ -108,8 +106,8 @@ impl Allocator {
         if !is_deleted(result) {
             self.removal_retries
                 .insert(key.clone(), now_ms + MIN_FILTER_MS);
-        } else if self.offers.close(key).is_some() {
-            self.charge_offer(key, &Resources::default());
+        } else {
+            self.close_offer(key);
             self.drop_if_deleted(cache, key);
         }
     }

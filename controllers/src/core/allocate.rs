@@ -31,7 +31,7 @@ impl ControllerCore {
         if due && self.may_place() {
             self.run_round(now_ms);
             self.allocator.update_daemon_holds(&self.cache);
-            // Nothing must be preempted for a placeholder that has just got an offer.
+            // Nothing must be preempted for a task or placeholder that has just got an offer.
             self.update_demands(now_ms);
             self.preempt(now_ms);
         }
@@ -42,15 +42,12 @@ impl ControllerCore {
         let mut ready = preemptor.take_ready(&mut context);
         let nominated = ready.len();
         ready.extend(preemptor.take_successors(&mut context));
-        let writes = self
-            .allocator
-            .run_round(&self.cache, &mut self.queue, &ready, now_ms);
+        let (writes, unplaced) =
+            self.allocator
+                .run_round(&self.cache, &mut self.queue, &ready, now_ms);
         self.push(writes);
-        for nomination in &ready[..nominated] {
-            let mut tasks = nomination.unit.tasks.iter();
-            if tasks.all(|task| self.queue.position(&task.key).is_some()) {
-                self.preemptor.record_failed_nomination(nomination, now_ms);
-            }
+        for at in unplaced.into_iter().filter(|at| *at < nominated) {
+            self.preemptor.record_failed_nomination(&ready[at], now_ms);
         }
     }
 
@@ -126,6 +123,11 @@ impl ControllerCore {
             self.agent_groups.invalidate();
             self.placeholder_explainer
                 .observe(&CacheChange::Task(delta), now_ms);
+        }
+        if std::mem::take(&mut demands.has_changed_queue) {
+            *dirty = true;
+            self.agent_groups.invalidate();
+            self.explainer.invalidate();
         }
     }
 }

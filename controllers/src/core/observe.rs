@@ -90,6 +90,9 @@ impl ControllerCore {
         let mut writes = self.allocator.observe_task(&self.cache, delta);
         self.hold_for_successor(delta, now_ms);
         let (task, old) = (delta.latest(), delta.old.as_deref());
+        if task.is_pending() {
+            self.dequeue_if_assumed(&task.key);
+        }
         // It may be shorter than the tasks for which its class was blocked.
         if task.run_ms().is_some()
             && !old.is_some_and(CachedTask::is_pending)

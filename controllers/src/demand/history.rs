@@ -4,13 +4,14 @@
 use std::collections::VecDeque;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::feasibility::maintenance_conflict;
 use manifests::kinds::{DemandSource, DemandStatus, OfferOutcome, PastOffer};
-use manifests::resources::Resources;
+use manifests::resources::{CPUS, Milli, Resources};
 
+use super::coverage::OfferedSlot;
+use crate::ledger::Ledger;
 use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, sum_scalars};
 use crate::object_cache::{ObjectCache, ObjectDelta, VictimRank};
-use crate::select::shape_allows;
+use crate::queue::{SchedulingUnit, TaskClass};
 use crate::tracked_offers::TrackedOffer;
 use crate::txn;
 
@@ -69,8 +70,9 @@ struct Launch {
 /// Resources that a framework was offered and did not use.
 #[derive(Debug)]
 struct Declined {
-    agent: ObjectName,
-    resources: Resources,
+    slot: OfferedSlot,
+    /// The gangs that fitted, together with other offers.
+    gangs: Vec<TaskClass>,
     /// When its decline filter expires.
     filter_until_ms: u64,
     /// When the pause began. `None` once the framework may have new needs.
@@ -155,7 +157,7 @@ impl OfferHistory {
     /// Handles a change of one of the framework's tasks.
     pub(super) fn observe_task(&mut self, delta: &ObjectDelta<CachedTask>) {
         let task = delta.latest();
-        if task.executor.as_ref() == Some(&task.key.name) {
+        if task.is_executor() {
             return;
         }
         let [was, is] =
@@ -205,8 +207,20 @@ impl OfferHistory {
         self.declined.iter().any(|one| {
             one.paused_at_ms
                 .is_some_and(|at_ms| now_ms < at_ms + pause_ms)
-                && one.resources.contains(resources)
+                && one.slot.capacity.left.contains(resources)
         })
+    }
+
+    /// Returns the CPUs of the task that it launched last.
+    pub(super) fn launched_cpus(&self) -> Option<Milli> {
+        Some(
+            self.last_launch
+                .as_ref()?
+                .size
+                .clone()?
+                .into_regular()
+                .get(CPUS),
+        )
     }
 
     /// Returns the size of the task that it launched last, with its executor.
@@ -250,9 +264,13 @@ impl OfferHistory {
                 if counts {
                     self.back_off(now_ms);
                 }
+                let gangs = offer
+                    .fitting
+                    .iter()
+                    .filter(|it| matches!(it, TaskClass::Gang(_)));
                 self.record_declined(Declined {
-                    agent: offer.target.agent.clone(),
-                    resources: offer.resources.without_ports(),
+                    slot: OfferedSlot::new(offer, &offer.resources),
+                    gangs: gangs.cloned().collect(),
                     filter_until_ms,
                     paused_at_ms: Some(now_ms),
                     is_remainder: false,
@@ -265,8 +283,8 @@ impl OfferHistory {
     /// Records the part of an accepted offer that its tasks did not take.
     pub(crate) fn record_remainder(&mut self, offer: &TrackedOffer, remainder: &Resources) {
         self.record_declined(Declined {
-            agent: offer.target.agent.clone(),
-            resources: remainder.without_ports(),
+            slot: OfferedSlot::new(offer, remainder),
+            gangs: Vec::new(),
             filter_until_ms: offer.filter_until_ms,
             paused_at_ms: self.last_offers.back().map(|(at_ms, ..)| *at_ms),
             is_remainder: true,
@@ -274,8 +292,17 @@ impl OfferHistory {
     }
 
     fn record_declined(&mut self, new: Declined) {
+        let is_full = self.declined.len() == DECLINED_MAX;
         self.declined.retain(|old| {
-            !new.resources.contains(&old.resources) || old.filter_until_ms > new.filter_until_ms
+            let is_replaced = new
+                .slot
+                .capacity
+                .left
+                .contains(&old.slot.capacity.left.without_ports())
+                && old.filter_until_ms <= new.filter_until_ms
+                && old.gangs.iter().all(|gang| new.gangs.contains(gang));
+            // A task may fit only on the agent of the old one.
+            !is_replaced || !is_full && old.slot.agent != new.slot.agent
         });
         if self.declined.len() == DECLINED_MAX {
             self.declined.pop_front();
@@ -306,12 +333,12 @@ impl OfferHistory {
     /// resources that would fit it. `is_stated` says that it has said that it wants the task.
     pub(super) fn paused_until_ms(
         &self,
-        cache: &ObjectCache,
-        task: &CachedTask,
+        state: (&ObjectCache, &Ledger),
+        unit: &SchedulingUnit,
         is_stated: bool,
     ) -> u64 {
         let pause_ms = self.pause_ms(if is_stated { STATED_MS } else { PAUSE_MS });
-        let ends = self.fitting(cache, task).map(|one| {
+        let ends = self.fitting(state, unit).map(|one| {
             let at_ms = one
                 .paused_at_ms
                 .filter(|_| !(is_stated && one.is_remainder));
@@ -323,19 +350,24 @@ impl OfferHistory {
 
     /// Whether the framework has declined a whole offer that fits the task, and has done nothing
     /// since.
-    pub(super) fn has_declined(&self, cache: &ObjectCache, task: &CachedTask) -> bool {
-        self.fitting(cache, task)
+    pub(super) fn has_declined(
+        &self,
+        state: (&ObjectCache, &Ledger),
+        unit: &SchedulingUnit,
+    ) -> bool {
+        self.fitting(state, unit)
             .any(|one| one.paused_at_ms.is_some() && !one.is_remainder)
     }
 
-    fn fitting(&self, cache: &ObjectCache, task: &CachedTask) -> impl Iterator<Item = &Declined> {
-        self.declined.iter().filter(|one| {
-            fits(
-                cache,
-                task,
-                (&one.agent, &one.resources),
-                one.filter_until_ms,
-            )
+    fn fitting(
+        &self,
+        state: (&ObjectCache, &Ledger),
+        unit: &SchedulingUnit,
+    ) -> impl Iterator<Item = &Declined> {
+        let members = unit.members(state.1.total()).unwrap_or_default();
+        self.declined.iter().filter(move |one| match &members[..] {
+            [only] => one.slot.fits(state, unit, only, one.filter_until_ms),
+            _ => one.gangs.contains(&unit.class),
         })
     }
 
@@ -367,18 +399,4 @@ impl OfferHistory {
             ..DemandStatus::default()
         }
     }
-}
-
-/// Whether the task could be launched at that time with these resources of the agent.
-pub(super) fn fits(
-    cache: &ObjectCache,
-    task: &CachedTask,
-    (agent, resources): (&str, &Resources),
-    now_ms: u64,
-) -> bool {
-    resources.contains(&task.shape.resources.without_ports())
-        && cache.agents.get(agent).is_none_or(|agent| {
-            shape_allows(&task.shape, agent)
-                && maintenance_conflict(&agent.maintenance, task.expected_ms, now_ms).is_none()
-        })
 }

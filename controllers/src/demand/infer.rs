@@ -2,7 +2,7 @@
 //!
 //! | source | tasks |
 //! |---|---|
-//! | its pending Tasks and Pods | those |
+//! | its pending Tasks and Pods | those, which need no placeholders (`pending.rs`) |
 //! | `demand.requested` | as many as it has not launched yet |
 //! | `demand.tasks`, or its pool's `frameworkDemand` | as many as it does not run |
 //! | its Tasks that wait for a parent | none |
@@ -16,31 +16,34 @@ use std::sync::Arc;
 use manifests::kinds::DemandSource;
 use manifests::resources::Resources;
 
-use super::history::{OfferHistory, fits};
+use super::coverage::{OfferCoverage, OfferedSlot};
+use super::history::OfferHistory;
 use super::placeholders::{DemandView, Wanted, template};
 use super::{OwnerDemand, guess, is_guess};
 use crate::ledger::self_and_ancestors;
 use crate::model::{
-    CachedFramework, CachedPool, CachedTask, DeclaredTasks, ObjectName, sum_scalars,
+    CachedFramework, CachedPool, CachedTask, DeclaredTasks, MesosAckState, offerable_size,
+    sum_scalars,
 };
 use crate::preempt::may_preempt;
-use crate::tracked_offers::size::{is_within_demand, offerable_size};
+use crate::queue::{SchedulingUnit, TaskClass};
+use crate::tracked_offers::size::is_within_demand;
 
-/// Maximum number of placeholders of one framework.
-const PLACEHOLDERS_MAX: u32 = 64;
+/// Maximum number of placeholders of one framework, and of the waiting units of one of its classes.
+pub(super) const WAITING_MAX: u32 = 64;
 
 /// A framework that states no count is taken to want one more task for this many that it runs.
 const RUNNING_PER_WANTED: u32 = 4;
 
 /// The inputs of the decision for one framework.
 pub(super) struct Inference<'a> {
-    view: &'a DemandView<'a>,
-    framework: &'a CachedFramework,
+    pub(super) view: &'a DemandView<'a>,
+    pub(super) framework: &'a CachedFramework,
     history: &'a OfferHistory,
-    /// The pools for which it wants offers. There is at least one.
-    pools: Vec<&'a CachedPool>,
-    /// Its offers that are still charged, by agent.
-    offers: Vec<(&'a ObjectName, Resources)>,
+    /// The pools for which it wants offers.
+    pub(super) pools: Vec<&'a CachedPool>,
+    /// Its offers that are still charged.
+    pub(super) coverage: OfferCoverage<'a>,
     /// Whether one of those offers fits a task that it wants.
     is_offered: bool,
     /// The earliest time at which the result changes by itself.
@@ -58,38 +61,35 @@ pub(super) fn wanted(
     let pools = framework
         .unsuppressed_pools()
         .filter_map(|pool| view.cache.usable_pool(framework, pool));
-    let pools: Vec<&CachedPool> = pools.map(Arc::as_ref).collect();
-    let Some(pool) = pools.first().copied().filter(|_| !framework.meta.deleting) else {
-        return Wanted::default();
-    };
+    let is_served = !framework.meta.deleting && !framework.has_dead_scheduler();
+    let pools: Vec<&CachedPool> = pools.filter(|_| is_served).map(Arc::as_ref).collect();
     let history = &mut demand.history;
-    if let Some(requested) = framework.demand.requested.as_ref()
+    if let Some((requested, pool)) = framework.demand.requested.as_ref().zip(pools.first())
         && history.has_declined(
-            view.cache,
-            &template(offerable_size(framework, &pool.name, &requested.size)),
+            (view.cache, view.ledger),
+            &unit_of(&Arc::new(sized_task(framework, pool, &requested.size))),
         )
     {
         history.requested_left = 0;
     }
-    if !history.is_stated && view.queue.delegated(&framework.key).next().is_some() {
+    if !history.is_stated && !view.queue.pending_classes(&framework.key).is_empty() {
         history.shorten_backoff(view.now_ms);
     }
-    let offers = view
-        .offers
-        .for_framework(&framework.key)
-        .filter(|offer| !offer.charged.is_zero());
     let mut inference = Inference {
         view,
         framework,
         history,
         pools,
-        offers: offers
-            .map(|offer| (&offer.target.agent, offer.charged.without_ports()))
-            .collect(),
+        coverage: coverage(view, framework),
         is_offered: false,
         timer_ms: None,
     };
-    let stated = inference.stated();
+    let pending = inference.pending(demand.next_class);
+    let stated = match pending {
+        Some(_) => Some((DemandSource::Pending, Vec::new())),
+        None if inference.pools.is_empty() => return Wanted::default(),
+        None => inference.stated(),
+    };
     let is_stated = stated.is_some();
     let frozen = demand.source.zip(nominated.first());
     // A new leader continues with the guess of the previous one.
@@ -109,10 +109,40 @@ pub(super) fn wanted(
     Wanted {
         may_preempt: may_preempt && source != Some(DemandSource::Agent),
         tasks: tasks.unwrap_or_default(),
+        pending,
         source,
         is_offered,
         timer_ms,
     }
+}
+
+fn coverage<'a>(view: &DemandView<'a>, framework: &CachedFramework) -> OfferCoverage<'a> {
+    let offers = view.offers.for_framework(&framework.key);
+    let charged = offers.filter(|offer| !offer.charged.is_zero());
+    OfferCoverage {
+        cache: view.cache,
+        ledger: view.ledger,
+        slots: charged
+            .map(|it| OfferedSlot::new(it, &it.charged))
+            .collect(),
+        now_ms: view.now_ms,
+    }
+}
+
+/// Returns a task of the framework of which only the size is known.
+fn sized_task(framework: &CachedFramework, pool: &CachedPool, size: &Resources) -> CachedTask {
+    CachedTask {
+        key: framework
+            .key
+            .sibling(&format!("framework/{}/0", framework.key.name)),
+        framework: framework.key.clone(),
+        mesos: framework.is_mesos.then(MesosAckState::default),
+        ..template(offerable_size(framework, &pool.name, size))
+    }
+}
+
+fn unit_of(task: &Arc<CachedTask>) -> SchedulingUnit {
+    SchedulingUnit::single(&TaskClass::Shape((0, 0)), task)
 }
 
 /// The source of a demand, and its tasks.
@@ -121,23 +151,13 @@ type Found = (DemandSource, Vec<Arc<CachedTask>>);
 impl Inference<'_> {
     /// Returns the demand that the framework or its pool has stated, if any. It may have no tasks.
     fn stated(&mut self) -> Option<Found> {
-        let (view, framework, history) = (self.view, self.framework, self.history);
-        let pending = view
-            .queue
-            .delegated(&framework.key)
-            .filter_map(|key| view.cache.tasks.get(key));
-        let pending: Vec<_> = pending
-            .take(PLACEHOLDERS_MAX as usize)
-            .map(|task| self.mirror(task))
-            .collect();
+        let (framework, history) = (self.framework, self.history);
         let requested = framework
             .demand
             .requested
             .as_ref()
             .filter(|_| history.requested_left > 0);
-        let (source, mut tasks) = if !pending.is_empty() {
-            (DemandSource::Pending, pending)
-        } else if let Some(DeclaredTasks { size, count }) = requested {
+        let (source, mut tasks) = if let Some(DeclaredTasks { size, count }) = requested {
             (
                 DemandSource::Requested,
                 self.repeat(size, count.map(|_| history.requested_left)),
@@ -150,7 +170,7 @@ impl Inference<'_> {
             };
             let declared = framework.demand.tasks.as_ref().or_else(of_pool);
             let Some(DeclaredTasks { size, count }) = declared else {
-                return (history.dependants > 0).then_some((DemandSource::Pending, pending));
+                return (history.dependants > 0).then_some((DemandSource::Pending, Vec::new()));
             };
             (
                 DemandSource::Declared,
@@ -161,7 +181,10 @@ impl Inference<'_> {
             )
         };
         tasks.retain(|task| {
-            !self.is_paused(task, true) && !self.take_from_offers(task) && self.may_be_offered(task)
+            let unit = unit_of(task);
+            !self.is_paused(&unit, true)
+                && !self.take_from_offers(&unit)
+                && self.may_be_offered(&unit)
         });
         Some((source, tasks))
     }
@@ -209,11 +232,12 @@ impl Inference<'_> {
             };
             let mut tasks = self.repeat(&size, is_guess(source).then_some(1));
             let task = Arc::clone(tasks.first()?);
-            if self.is_paused(&task, false) {
+            let unit = unit_of(&task);
+            if self.is_paused(&unit, false) {
                 return None;
             }
             // Its response to the offer will show whether it wants more.
-            if self.take_from_offers(&task) || !self.may_be_offered(&task) {
+            if self.take_from_offers(&unit) || !self.may_be_offered(&unit) {
                 tasks.clear();
             }
             tasks.resize(tasks.len().max(nominated), task);
@@ -224,7 +248,7 @@ impl Inference<'_> {
     /// Returns `count` tasks of this size. Without a count, returns as many as fit within a
     /// guarantee, or a number that grows with the running tasks.
     fn repeat(&self, size: &Resources, count: Option<u32>) -> Vec<Arc<CachedTask>> {
-        let mut task = template(offerable_size(self.framework, &self.pools[0].name, size));
+        let mut task = sized_task(self.framework, self.pools[0], size);
         if self.history.launches_revocable() {
             Arc::make_mut(&mut task.shape)
                 .rules
@@ -235,7 +259,7 @@ impl Inference<'_> {
             let growth = (self.history.running / RUNNING_PER_WANTED).max(1);
             growth.max(self.count_within_guarantee(&task.shape.resources))
         });
-        std::iter::repeat_n(Arc::new(task), count.min(PLACEHOLDERS_MAX) as usize).collect()
+        std::iter::repeat_n(Arc::new(task), count.min(WAITING_MAX) as usize).collect()
     }
 
     fn count_within_guarantee(&self, size: &Resources) -> u32 {
@@ -258,46 +282,28 @@ impl Inference<'_> {
             .map_or(0, |count| u32::try_from(count).unwrap_or(u32::MAX))
     }
 
-    /// Returns the pending task, enlarged to the smallest offer that the framework takes.
-    fn mirror(&self, task: &Arc<CachedTask>) -> Arc<CachedTask> {
-        let size = offerable_size(self.framework, &self.pools[0].name, &task.shape.resources);
-        if size == task.shape.resources {
-            return Arc::clone(task);
-        }
-        task.with_request(size)
-    }
-
     fn offered(&self) -> Resources {
-        sum_scalars(self.offers.iter().map(|(_, resources)| resources))
+        sum_scalars(self.coverage.slots.iter().map(|slot| &slot.capacity.left))
     }
 
-    /// Whether `demand.total` allows an offer that fits the task.
-    fn may_be_offered(&self, task: &CachedTask) -> bool {
-        is_within_demand(self.view.offers, self.framework, &task.shape.resources)
+    /// Whether `demand.total` allows offers that fit the unit.
+    pub(super) fn may_be_offered(&self, unit: &SchedulingUnit) -> bool {
+        is_within_demand(self.view.offers, self.framework, &unit.total())
     }
 
-    /// Subtracts the task from the first offer that fits it. Returns false if none does.
-    fn take_from_offers(&mut self, task: &CachedTask) -> bool {
-        let mut offers = self.offers.iter_mut();
-        let found = offers
-            .find(|(agent, left)| fits(self.view.cache, task, (agent, left), self.view.now_ms));
-        let Some((_, left)) = found else {
-            return false;
-        };
-        *left = left.saturating_sub(&task.shape.resources);
-        self.is_offered = true;
-        true
+    fn take_from_offers(&mut self, unit: &SchedulingUnit) -> bool {
+        let fits = self.coverage.take(unit);
+        self.is_offered |= fits;
+        fits
     }
 
-    fn is_paused(&mut self, task: &CachedTask, is_stated: bool) -> bool {
-        self.is_before(
-            self.history
-                .paused_until_ms(self.view.cache, task, is_stated),
-        )
+    pub(super) fn is_paused(&mut self, unit: &SchedulingUnit, is_stated: bool) -> bool {
+        let state = (self.view.cache, self.view.ledger);
+        self.is_before(self.history.paused_until_ms(state, unit, is_stated))
     }
 
     /// Whether that time is yet to come. If so, the demand is updated then.
-    fn is_before(&mut self, at_ms: u64) -> bool {
+    pub(super) fn is_before(&mut self, at_ms: u64) -> bool {
         let is_before = self.view.now_ms < at_ms;
         if is_before {
             self.timer_ms = Some(self.timer_ms.map_or(at_ms, |known| known.min(at_ms)));

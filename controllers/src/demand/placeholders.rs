@@ -6,6 +6,7 @@ use manifests::kinds::{self, DemandSource, Scheduler};
 use manifests::resources::Resources;
 use smol_str::format_smolstr;
 
+use super::pending::PendingDemand;
 use super::{Demands, OwnerDemand, infer, is_guess, reservation};
 use crate::fairness::{FairShares, Shares};
 use crate::ledger::Ledger;
@@ -22,7 +23,7 @@ pub(crate) struct DemandContext<'a> {
     pub queue: &'a mut SchedulingQueue,
     pub ledger: &'a mut Ledger,
     pub shares: &'a mut Shares,
-    pub offers: &'a OfferIndex,
+    pub offers: &'a mut OfferIndex,
     pub preemptor: &'a mut Preemptor,
     pub now_ms: u64,
 }
@@ -44,6 +45,8 @@ pub(super) struct DemandView<'a> {
 pub(super) struct Wanted {
     /// The tasks that its placeholders are to resemble.
     pub(super) tasks: Vec<Arc<CachedTask>>,
+    /// What its pending tasks wait for, if it has any.
+    pub(super) pending: Option<PendingDemand>,
     /// Whether it wants further tasks, which outstanding offers fit.
     pub(super) is_offered: bool,
     pub(super) may_preempt: bool,
@@ -53,17 +56,12 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
-    fn never_preempts(&self, task: &CachedTask) -> bool {
-        !self.may_preempt || task.never_preempts
-    }
-
     /// Removes a task that the placeholder stands for. Returns false if there is none.
     fn take(&mut self, placeholder: &CachedTask) -> bool {
         let found = self.tasks.iter().position(|task| {
             task.shape.is_equivalent(&placeholder.shape)
-                && task.priority == placeholder.priority
                 && self.source.is_some_and(is_guess) == placeholder.is_guess
-                && self.never_preempts(task) == placeholder.never_preempts
+                && self.may_preempt != placeholder.never_preempts
         });
         found.map(|at| self.tasks.remove(at)).is_some()
     }
@@ -100,6 +98,7 @@ impl Demands {
         context: &mut DemandContext<'_>,
     ) -> Vec<ObjectDelta<CachedTask>> {
         let mut deltas = Vec::new();
+        self.outdated.append(&mut context.queue.grown_externals);
         for owner in self.take_due(context.now_ms) {
             let Some(demand) = self.entries.get_mut(&owner) else {
                 continue;
@@ -113,10 +112,17 @@ impl Demands {
                 ),
             };
             let (is_gone, known) = (wanted.is_none(), (deltas.len(), demand.source));
-            let wanted = wanted.unwrap_or_default();
+            let mut wanted = wanted.unwrap_or_default();
+            let pending = wanted.pending.take();
+            let may_preempt = wanted.may_preempt;
             self.timer_ms = self.timer_ms.into_iter().chain(wanted.timer_ms).min();
             demand.replace_placeholders(context, &owner, wanted, &mut deltas);
-            if known != (deltas.len(), demand.source) {
+            let has_changed = demand.apply_pending(context, &owner, pending, may_preempt);
+            self.has_changed_queue |= has_changed;
+            demand
+                .explanation
+                .take_if(|_| demand.placeholders.is_empty() && demand.first_pending.is_none());
+            if has_changed || known != (deltas.len(), demand.source) {
                 self.changed.insert(owner.clone());
             }
             if is_gone {
@@ -257,11 +263,9 @@ impl OwnerDemand {
                 key,
                 framework: owner.clone(),
                 queued_us: i64::try_from(created_ms.saturating_mul(1_000)).unwrap_or(i64::MAX),
-                never_preempts: wanted.never_preempts(like),
+                never_preempts: !wanted.may_preempt,
                 is_guess: wanted.source.is_some_and(is_guess),
-                group: None,
-                pod: None,
-                explanation_hash: None,
+
                 ..CachedTask::clone(like)
             });
             self.placeholders.push(Arc::clone(&new));
@@ -277,7 +281,7 @@ impl OwnerDemand {
             queue.observe(cache, delta, *now_ms);
         }
         self.source = wanted.source.filter(|_| !self.placeholders.is_empty());
-        self.explanation.take_if(|_| self.placeholders.is_empty());
+
         if deltas.len() > known {
             self.request = queue
                 .first_unit(cache, owner)

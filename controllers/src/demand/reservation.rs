@@ -114,11 +114,7 @@ impl Demands {
         resources: Resources,
     ) {
         if let Some(demand) = self.entries.get_mut(owner) {
-            let held = ReservationHold {
-                pool: "".into(),
-                resources,
-                exclusive: false,
-            };
+            let held = ReservationHold::for_no_pool(resources);
             ledger.set_hold(agent, &reservation_hold(owner), Some(held));
             demand.reservation.held_on = Some(agent.clone());
             demand.reservation.held_since = None;

@@ -10,14 +10,15 @@ use kube::Client;
 use manifests::bundle::{
     TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
 };
+use manifests::wire::CONTROLLERS_LEASE;
 use serde_json::json;
 
 use super::send::{Deposed, submit};
 use crate::effect::BatchResponse;
 use crate::write_operation::WriteOperation;
 
-const LEASE_NAME: &str = "stoa-controllers";
-const LEASE_NAMESPACE: &str = "kube-system";
+const LEASE_NAME: &str = CONTROLLERS_LEASE.1;
+const LEASE_NAMESPACE: &str = CONTROLLERS_LEASE.0;
 
 /// The preconditions attached to every write of a controller run.
 #[derive(Clone, Debug)]

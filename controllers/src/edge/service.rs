@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::clock::{MonotonicClock, wall_time};
 use super::fence::{Fence, FenceError};
+use super::reviews::{QueuedReview, REVIEWS_MAX, ReviewInbox};
 use super::send::Deposed;
 use super::{expire, heartbeats, metadata_watch, purge_namespace, send, watch};
 use crate::core::{ControllerCore, CoreSettings};
@@ -46,6 +47,8 @@ pub struct Options {
     pub offer_timeout_ms: u64,
     /// Resources that are excluded from fair sharing.
     pub unshared: BTreeSet<String>,
+    /// Receives the accepts to check.
+    pub reviews: ReviewInbox,
     /// Called after each step with a complete cache, and so at least once a second.
     pub on_step: Arc<dyn Fn() + Send + Sync>,
 }
@@ -60,6 +63,7 @@ impl Options {
             agent_timeout_ms: 75_000,
             offer_timeout_ms: 30_000,
             unshared: BTreeSet::new(),
+            reviews: ReviewInbox::default(),
             on_step: Arc::new(|| {}),
         }
     }
@@ -173,6 +177,7 @@ struct ControllerLoop {
     clock: MonotonicClock,
     core: ControllerCore,
     events: mpsc::Receiver<Event>,
+    reviews: mpsc::Receiver<QueuedReview>,
     inbox: mpsc::Sender<Event>,
     heartbeat_interval: tokio::sync::watch::Sender<Duration>,
     fence: Fence,
@@ -218,6 +223,7 @@ impl ControllerLoop {
         core.allocator.shares.exclude(unshared);
         let deposed = CancellationToken::new();
         Self {
+            reviews: options.reviews.open(),
             options,
             clock,
             core,
@@ -235,6 +241,7 @@ impl ControllerLoop {
         let mut wake_ms: Option<u64> = None;
         let mut batch = Vec::with_capacity(EVENTS_PER_STEP);
         loop {
+            let mut first_review = None;
             let timer = sleep_until(wake_ms, &self.clock);
             tokio::select! {
                 biased;
@@ -247,6 +254,7 @@ impl ControllerLoop {
                 count = self.events.recv_many(&mut batch, EVENTS_PER_STEP) => {
                     assert!(count > 0, "the loop holds a sender itself");
                 }
+                Some(review) = self.reviews.recv() => first_review = Some(review),
                 () = timer => batch.push(Event::Tick),
             }
             if self.clock.was_stepped() {
@@ -255,6 +263,12 @@ impl ControllerLoop {
             let now_ms = self.clock.now_ms();
             for event in batch.drain(..) {
                 self.core.handle(event, now_ms);
+            }
+            // A stream of events must not keep reviews waiting.
+            let queued = std::iter::from_fn(|| self.reviews.try_recv().ok());
+            for (review, respond) in first_review.into_iter().chain(queued).take(REVIEWS_MAX) {
+                // If the request has timed out, its offer is rescinded like that of any accept that never commits.
+                _ = respond.send(self.core.review_launch(review, now_ms));
             }
             let step = self.core.step(now_ms);
             if self.core.is_synced(now_ms) {

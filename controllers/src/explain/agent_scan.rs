@@ -17,6 +17,7 @@ use crate::placement::{
     ColocatedRequest, HoldBypass, PlacementObstacle, PlacementRequest, check_fit, check_suitability,
 };
 use crate::queue::SchedulingUnit;
+use crate::tracked_offers::TrackedOffer;
 
 /// Maximum number of example agents listed per reason.
 const EXAMPLES_MAX: usize = 3;
@@ -103,6 +104,7 @@ impl ClosestAgent {
         let remedy = match obstacle {
             Obstacle::PortTaken(_)
             | Obstacle::NoAddress(_)
+            | Obstacle::MaxRunning(_)
             | Obstacle::Reserved(..)
             | Obstacle::Held(_)
             | Obstacle::Booked(..)
@@ -124,6 +126,7 @@ impl ClosestAgent {
             | Obstacle::MissingCsiDriver(_)
             | Obstacle::NodePort(_)
             | Obstacle::Borrowed(_)
+            | Obstacle::BidTooLow(_)
             | Obstacle::NotOffered(_) => AgentRemedy::Properties,
         };
         let has = if remedy >= AgentRemedy::Size {
@@ -132,7 +135,7 @@ impl ClosestAgent {
             let usable = account
                 .holds()
                 .iter()
-                .filter(|(_, held)| request.may_use_hold(&held.pool));
+                .filter(|(_, held)| request.may_use_hold(held));
             usable.fold(account.free(&None).into_owned(), |most, (key, _)| {
                 Resources::max(&most, &account.free(&Some(key.clone())))
             })
@@ -230,6 +233,13 @@ impl AgentScan {
             }
             *budget -= 1;
             let account = allocator.ledger.account(&agent.name);
+            // Offers are not the cause if the task would not fit without them either.
+            let without =
+                TrackedOffer::account_without(account, allocator.offers.on_agent(&agent.name));
+            let without = without.filter(|it| {
+                !request.is_placeholder && check_fit(cache, agent, it, &request, now_ms).is_err()
+            });
+            let account = without.as_ref().unwrap_or(account);
             let Err(obstacle) = check_fit(cache, agent, account, &request, now_ms) else {
                 self.counts.fits = self.counts.fits.saturating_add(1);
                 continue;
@@ -356,12 +366,11 @@ impl ScanCounts {
 impl ResourceShortage {
     /// Formats the shortage, e.g. `needs 4 cpus, at most 1.5 free`.
     fn describe(&self, qualifier: &str) -> String {
-        let ResourceShortfall {
-            resource,
-            need,
-            have,
-        } = &self.shortfall;
+        let have = &self.shortfall.have;
         let prefix = if self.varies { "at most " } else { "" };
-        format!("needs {need} {resource}, {prefix}{have} {qualifier}")
+        format!(
+            "needs {}, {prefix}{have} {qualifier}",
+            self.shortfall.needed()
+        )
     }
 }

@@ -151,7 +151,7 @@ impl ClassExplanations {
             Some(QueuePosition::Queued { framework, class }) => {
                 matches_class(class_key, framework, class)
             }
-            Some(QueuePosition::Parked(_) | QueuePosition::Delegated) | None => false,
+            Some(QueuePosition::Parked(_)) | None => false,
         };
         (!stays).then(|| task.clone())
     }

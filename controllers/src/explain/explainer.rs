@@ -45,9 +45,6 @@ const EVENT_DELAY_MS: u64 = 3_000;
 /// Minimum interval between recomputations for one class. It grows with the number of agents.
 const RECOMPUTE_INTERVAL_MS: u64 = 1_000;
 
-/// Interval between checks whether a task is still left to an external framework.
-const DELEGATED_INTERVAL_MS: u64 = 10_000;
-
 /// The recomputation interval grows by 1 ms per this many agents, so 50,000 agents add 10 s.
 const AGENTS_PER_MS: u64 = 5;
 
@@ -76,8 +73,9 @@ pub(crate) struct Explainer {
     scan: Option<(ClassKey, AgentScan)>,
     /// Tasks with an explanation write in flight.
     in_flight: BTreeSet<ObjectKey>,
-    /// For the explainer of placeholders: the new explanations of each owner's first class.
-    for_placeholders: Option<Vec<(ObjectKey, Arc<Explanation>)>>,
+    for_placeholders: bool,
+    /// The new explanations of the first class of each external framework or reservation.
+    of_owners: Vec<(ObjectKey, Arc<Explanation>)>,
     /// Why all placement is currently suspended, if it is.
     suspended: Option<Explanation>,
     /// Number of changes so far that may have affected an explanation.
@@ -108,7 +106,7 @@ impl Explainer {
     #[must_use]
     pub(crate) fn for_placeholders() -> Self {
         Self {
-            for_placeholders: Some(Vec::new()),
+            for_placeholders: true,
             ..Self::default()
         }
     }
@@ -146,12 +144,9 @@ impl Explainer {
         }
     }
 
-    /// Returns the new explanations of placeholders, by owner. The owners' reconcilers write them.
-    pub(crate) fn take_placeholder_explanations(&mut self) -> Vec<(ObjectKey, Arc<Explanation>)> {
-        self.for_placeholders
-            .as_mut()
-            .map(std::mem::take)
-            .unwrap_or_default()
+    /// Returns the new explanations of what frameworks and reservations wait for. Their reconcilers write them.
+    pub(crate) fn take_owner_explanations(&mut self) -> Vec<(ObjectKey, Arc<Explanation>)> {
+        std::mem::take(&mut self.of_owners)
     }
 
     /// Invalidates all explanations, after a change that the cache does not show.
@@ -194,7 +189,7 @@ impl Explainer {
                 class_key: None,
                 at_ms: None,
                 // If the task already has an explanation, a previous leader has recorded the Event.
-                event_recorded: task.explanation_hash.is_some() || self.for_placeholders.is_some(),
+                event_recorded: task.explanation_hash.is_some() || self.for_placeholders,
             };
             self.tasks.insert(task.key.clone(), wait);
             self.schedule_visit(&task.key, now_ms + INITIAL_DELAY_MS);
@@ -298,12 +293,6 @@ impl Explainer {
                 self.schedule_visit(key, until_ms.max(now_ms) + INITIAL_DELAY_MS);
                 return None;
             }
-            // Its framework is explained instead, unless that becomes a built-in one.
-            Some(QueuePosition::Delegated) => {
-                self.leave_class(key);
-                self.schedule_visit(key, now_ms + DELEGATED_INTERVAL_MS);
-                return None;
-            }
             // The task is being bound.
             None => {
                 self.leave_class(key);
@@ -338,7 +327,7 @@ impl Explainer {
 
     /// Recomputes the explanations that are due, within the budget of one pass.
     fn recompute(&mut self, view: ExplainContext<'_>) {
-        let mut budget = if self.for_placeholders.is_some() {
+        let mut budget = if self.for_placeholders {
             PLACEHOLDER_AGENTS_MAX
         } else {
             AGENTS_MAX
@@ -413,14 +402,15 @@ impl Explainer {
         self.classes
             .update(class_key, explanation, self.changes, view.now_ms, next_ms);
         let (framework, class) = &**class_key;
-        if let Some(found) = &mut self.for_placeholders
+        if (self.for_placeholders || view.allocator.externals.contains(framework))
             && view
                 .queue
                 .first_unit(view.cache, framework)
                 .is_some_and(|unit| unit.class == *class)
             && let Some(shared) = self.classes.explanation(class_key)
         {
-            found.push((framework.clone(), Arc::clone(&shared.text)));
+            self.of_owners
+                .push((framework.clone(), Arc::clone(&shared.text)));
         }
     }
 }

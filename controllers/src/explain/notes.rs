@@ -202,10 +202,13 @@ fn never_preempts(
     framework: &ObjectKey,
     request: &ScanRequest,
 ) -> &'static str {
+    let mut stored = request
+        .unit
+        .tasks
+        .iter()
+        .filter_map(|it| view.cache.tasks.get(&it.key));
     match view.allocator.demands.source(framework) {
-        _ if request.unit.tasks.iter().any(|task| task.pod.is_some()) => {
-            "it has `preemptionPolicy: Never`"
-        }
+        _ if stored.any(|task| task.never_preempts) => "it has `preemptionPolicy: Never`",
         Some(DemandSource::Agent) => {
             "the size of its tasks is unknown; declare it in `spec.demand.tasks`"
         }

@@ -13,7 +13,7 @@ use crate::txn;
 
 /// Returns the obstacle's cause and a phrase about the agent, such as "is cordoned". Resource
 /// shortages are reported separately, aggregated over all agents.
-pub(super) fn describe_obstacle(
+pub(crate) fn describe_obstacle(
     cache: &ObjectCache,
     allocator: &Allocator,
     namespace: &str,
@@ -27,19 +27,11 @@ pub(super) fn describe_obstacle(
             Cause::DiskPressure,
             "has a disk that is nearly full".to_owned(),
         ),
-        PlacementObstacle::Closed if agent.ends_ms().is_some() => (
-            Cause::Cordoned,
-            "has a host that is about to end".to_owned(),
-        ),
-        PlacementObstacle::Closed if agent.drain.is_some() => {
-            (Cause::Cordoned, "is being drained".to_owned())
-        }
-        PlacementObstacle::Closed if agent.member.is_some() && !agent.unschedulable => (
-            Cause::Cordoned,
-            "is being removed from its group".to_owned(),
-        ),
-        PlacementObstacle::Closed => (Cause::Cordoned, "is cordoned".to_owned()),
+        PlacementObstacle::Closed => (Cause::Cordoned, describe_closed(agent).to_owned()),
         _ if obstacle.is_agent_condition() => (Cause::AgentNotReady, text_of()),
+        PlacementObstacle::MaxRunning(_) | PlacementObstacle::BidTooLow(_) => {
+            (Cause::QuotaLimit, text_of())
+        }
         PlacementObstacle::TakesGuarantees => (Cause::Guaranteed, text_of()),
         PlacementObstacle::Maintenance(_) => (Cause::Cordoned, text_of()),
         PlacementObstacle::GroupElsewhere => (
@@ -80,6 +72,18 @@ pub(super) fn describe_obstacle(
         ),
         PlacementObstacle::TooLarge => (Cause::TooLarge, "is too small".to_owned()),
         PlacementObstacle::Insufficient => (Cause::Insufficient, "is full".to_owned()),
+    }
+}
+
+fn describe_closed(agent: &CachedAgent) -> &'static str {
+    if agent.ends_ms().is_some() {
+        "has a host that is about to end"
+    } else if agent.drain.is_some() {
+        "is being drained"
+    } else if agent.member.is_some() && !agent.unschedulable {
+        "is being removed from its group"
+    } else {
+        "is cordoned"
     }
 }
 
@@ -139,7 +143,12 @@ fn describe_hold(
     } else if hold.namespace.is_empty() {
         format!("has a static reservation for {pool}")
     } else if *hold.namespace == *namespace {
-        format!("reservation {hold} holds resources for {pool}")
+        let framework = cache
+            .reservations
+            .get(hold)
+            .and_then(|it| it.framework.as_ref());
+        let user = framework.map_or(pool, |it| format!("framework {}", it.name));
+        format!("reservation {hold} holds resources for {user}")
     } else {
         "a reservation of another namespace holds resources for another pool".to_owned()
     }

@@ -111,7 +111,7 @@ pub(super) fn precheck(
         );
         return not_found(text);
     }
-    let Some(unit) = queue.peek_unit(cache, framework, class) else {
+    let Some(unit) = queue.all_units(cache, framework, class).next() else {
         let text = super::gangs::describe_incomplete(cache, class);
         return Precheck::Explained(single_cause(Cause::Group, text, None));
     };
@@ -127,7 +127,10 @@ pub(super) fn precheck(
     if let Some(explanation) = tasks.find_map(|task| explain_volumes(cache, &task.shape)) {
         return Precheck::Explained(explanation);
     }
-    prepare_scan(view, cached, unit)
+    match super::external::explain_scheduler(cached, queue.demand(framework, class)) {
+        Some(explanation) => Precheck::Explained(explanation),
+        None => prepare_scan(view, cached, unit),
+    }
 }
 
 /// Returns the agent scan to run, for the first pool whose limits admit the unit if there is one.

@@ -18,6 +18,21 @@ impl Shares {
         }
     }
 
+    /// Returns how many more tasks the caps allow the pool, or `None` if there is no cap. `kept` returns how
+    /// many are set aside at each level.
+    pub(crate) fn tasks_below_cap(
+        &self,
+        pool: &str,
+        kept: impl Fn(&str) -> usize,
+    ) -> Option<usize> {
+        let levels = self.self_and_ancestors(pool).filter_map(|node| {
+            let cap = node.pool.as_ref()?.max_running?;
+            let running = self.running.get(&node.name).copied().unwrap_or(0);
+            Some(cap.saturating_sub(running + kept(&node.name)))
+        });
+        levels.min()
+    }
+
     /// Returns the pool or ancestor whose cap `more` further tasks would exceed, and that cap.
     #[must_use]
     pub(crate) fn exceeded_cap(&self, pool: &str, more: usize) -> Option<(&ObjectName, usize)> {

@@ -1,5 +1,6 @@
 //! `AgentAccount`: the exact resource accounting of one agent.
 
+mod offered;
 mod ports;
 mod volumes;
 
@@ -7,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::resources::{Ranges, Ratio, Resources};
+use manifests::resources::{Ranges, Resources};
 
 pub(crate) use self::volumes::VolumeCharge;
 use self::volumes::VolumeCharges;
@@ -58,6 +59,8 @@ pub struct AgentAccount {
     pub(crate) is_removable: bool,
     /// Scalars charged from unreserved resources.
     unreserved: Resources,
+    /// The part of those that is charged to offers.
+    offered: Resources,
     /// Scalars charged from each reservation.
     charged_by_reservation: BTreeMap<ObjectKey, Resources>,
     /// Charged ports, sorted by owner. Ports are sets of numbers, so they cannot be tracked as sums
@@ -102,6 +105,7 @@ impl AgentAccount {
             is_only_cordoned: false,
             is_removable: false,
             unreserved: Resources::default(),
+            offered: Resources::default(),
             charged_by_reservation: BTreeMap::new(),
             ports: Vec::new(),
             node_ports: Arc::default(),
@@ -163,6 +167,9 @@ impl AgentAccount {
         resources: &Resources,
     ) {
         self.charge_scalars(source, resources);
+        if let (ChargeOwner::Offer(_), None) = (owner, source) {
+            self.offered = self.offered.saturating_add(&resources.without_ports());
+        }
         if !resources.ports().is_empty() {
             let entry = (owner.clone(), source.clone(), resources.ports().clone());
             match self.find_ports(owner, source) {
@@ -196,6 +203,9 @@ impl AgentAccount {
         source: &ResourceSource,
         resources: &Resources,
     ) {
+        if let (ChargeOwner::Offer(_), None) = (owner, source) {
+            self.offered = self.offered.saturating_sub(resources);
+        }
         match source {
             None => self.unreserved = self.unreserved.saturating_sub(&resources.without_ports()),
             Some(reservation) => {
@@ -288,20 +298,9 @@ impl AgentAccount {
             self.uncharged().saturating_sub(&self.unused_holds(None))
         };
         let free = self.without_node_ports(free);
-        self.load = AgentLoad::new(&self.total, &free);
-        std::mem::replace(&mut self.free, free)
-    }
-
-    /// Returns the load: the largest fraction of any resource that is charged or reserved.
-    #[must_use]
-    pub fn load(&self) -> Ratio {
-        self.load.share
-    }
-
-    /// Returns the load after an additional charge of `more` from unreserved resources.
-    #[must_use]
-    pub(crate) fn load_with(&self, more: &Resources) -> Ratio {
-        AgentLoad::new(&self.total, &self.free.saturating_sub(more)).share
+        let before = std::mem::replace(&mut self.free, free);
+        self.load = AgentLoad::new(&self.total, &self.free_or_offered());
+        before
     }
 
     /// Calls `read` with the shape's topology counts. Returns `None` if no other task affects the
@@ -418,6 +417,7 @@ mod tests {
         };
         ledger.set_capacity(&agent, resources("cpus=8;ports=[1-10]"));
         let held = ReservationHold {
+            framework: None,
             pool: "a".into(),
             resources: resources("cpus=3"),
             exclusive: false,

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// Why an affinity or spread rule forbids an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AffinityViolation {
+pub enum AffinityViolation {
     /// The agent lacks the topology key.
     MissingKey(String),
     /// Every agent lacks the topology key.

@@ -237,7 +237,7 @@ impl LoadIndex {
         let mut ceiling = Resources::default();
         let members = level.ranks.iter();
         for account in members.filter_map(|(_, agent)| accounts.get(agent)) {
-            raise_ceiling(&mut ceiling, &account.free_upper_bound());
+            raise_ceiling(&mut ceiling, &account.usable_upper_bound());
         }
         level.ceiling = ceiling;
         level.removals = 0;

@@ -8,7 +8,7 @@ use crate::model::{ObjectKey, ObjectName};
 
 /// Who a soft hold is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum SoftHoldOwner {
+pub enum SoftHoldOwner {
     /// The guarantee of this pool, which does not lend it.
     Guarantee(ObjectName),
     /// The starved task or gang of this framework.

@@ -32,6 +32,7 @@ fn totals_and_load_order_match_the_accounts() {
     assert_eq!(order(&ledger), "c b a");
     assert_eq!(*ledger.free(), resources("cpus=9;mem=22Gi"));
     let held = ReservationHold {
+        framework: None,
         pool: "p".into(),
         resources: resources("cpus=2"),
         exclusive: false,

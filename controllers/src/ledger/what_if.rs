@@ -4,9 +4,38 @@
 use manifests::resources::{Ranges, Resources};
 
 use super::{AgentAccount, ChargeOwner, Ledger, ResourceSource, split_by_source};
-use crate::model::{CachedTask, ObjectKey, ReservationHold, ReservedParts};
+use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold, ReservedParts};
+
+/// Tasks that count for inter-task affinity and topology spread until this is dropped.
+pub(crate) struct AffinityTrial<'a> {
+    ledger: &'a Ledger,
+    added: Vec<(&'a ObjectName, &'a CachedTask)>,
+}
+
+impl<'a> AffinityTrial<'a> {
+    /// Counts a pending task as if it ran on the agent.
+    pub(crate) fn add(&mut self, agent: &'a ObjectName, task: &'a CachedTask) {
+        self.ledger.affinity.add(agent, task);
+        self.added.push((agent, task));
+    }
+}
+
+impl Drop for AffinityTrial<'_> {
+    fn drop(&mut self) {
+        for (agent, task) in &self.added {
+            self.ledger.affinity.remove(agent, &task.meta.uid);
+        }
+    }
+}
 
 impl Ledger {
+    pub(crate) const fn affinity_trial(&self) -> AffinityTrial<'_> {
+        AffinityTrial {
+            ledger: self,
+            added: Vec::new(),
+        }
+    }
+
     /// Returns the account that a new agent with this capacity would have.
     #[must_use]
     pub(crate) fn new_account(&self, total: Resources) -> AgentAccount {

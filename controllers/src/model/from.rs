@@ -170,6 +170,7 @@ impl Cacheable for CachedReservation {
             key: key(&kind.metadata),
             meta: meta(&kind.metadata),
             pool: kind.spec.pool.as_str().into(),
+            framework: (kind.spec.framework).map(|name| key(&kind.metadata).sibling(&name)),
             count: usize::try_from(kind.spec.count).unwrap_or(usize::MAX),
             exclusive: kind.spec.exclusive,
             drain: kind.spec.drain,

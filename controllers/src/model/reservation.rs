@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use manifests::kinds::ReservationStatus;
 use manifests::resources::Resources;
 
-use super::{CachedMeta, ObjectKey, ObjectName, Period};
+use super::{CachedMeta, ObjectKey, ObjectName, Period, is_within};
 
 /// A parsed Reservation.
 #[derive(Clone, Debug, PartialEq)]
@@ -16,6 +16,8 @@ pub struct CachedReservation {
     pub meta: CachedMeta,
     /// The pool that may use the reserved resources.
     pub pool: ObjectName,
+    /// The only framework that may use them, if it names one.
+    pub framework: Option<ObjectKey>,
     /// Number of agents on which to reserve resources.
     pub count: usize,
     /// Whether tasks of other pools are kept off the reservation's agents.
@@ -91,10 +93,30 @@ impl CachedReservation {
 pub struct ReservationHold {
     /// The pool that may use the resources.
     pub pool: ObjectName,
+    /// The only framework of the pool that may use them, if there is one.
+    pub framework: Option<ObjectKey>,
     /// The reserved resources.
     pub resources: Resources,
     /// Whether tasks of other pools are also kept off the agent's unreserved resources.
     pub exclusive: bool,
+}
+
+impl ReservationHold {
+    /// Returns a hold that no pool can use as its reservation.
+    pub(crate) fn for_no_pool(resources: Resources) -> Self {
+        Self {
+            pool: "".into(),
+            framework: None,
+            resources,
+            exclusive: false,
+        }
+    }
+
+    /// Whether a framework may use the resources for this pool.
+    pub(crate) fn serves(&self, pool: &str, framework: Option<&ObjectKey>) -> bool {
+        is_within(pool, &self.pool)
+            && (self.framework.is_none() || self.framework.as_ref() == framework)
+    }
 }
 
 /// The part of a task or offer that each reservation provides.

@@ -160,7 +160,7 @@ pub enum RequeueCause {
 }
 
 /// Whether a Mesos framework has acknowledged a task's status updates, and when the task finished.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MesosAckState {
     /// Whether the framework has acknowledged every status update.
     pub all_acked: bool,
@@ -182,6 +182,16 @@ impl CachedTask {
                 .executor
                 .as_ref()
                 .is_none_or(|own| *own == self.key.name)
+    }
+
+    /// Whether the task is a Mesos executor. Its tasks count against `maxRunning`, and it does not.
+    pub(crate) fn is_executor(&self) -> bool {
+        self.executor.as_ref() == Some(&self.key.name)
+    }
+
+    /// Whether the task is no object, but stands for what a framework or a reservation wants.
+    pub(crate) fn is_placeholder(&self) -> bool {
+        self.meta.version == 0 && self.key.placeholder_owner().is_some()
     }
 
     /// Whether the task holds resources on an agent.

@@ -14,6 +14,19 @@ const STOP_LATENCY_MS: u64 = 1_000;
 /// How long before a reservation starts its resources are no longer offered.
 pub(crate) const OFFER_LEAD_MS: u64 = 30_000;
 
+/// Returns how long after an offer its unknown tasks must be able to stay. Other frameworks can choose
+/// tasks that end before a reservation starts, but a Mesos task has no limit except that of its pool.
+pub(crate) fn offer_stay_ms(is_mesos: bool, pool: RunTime) -> Option<u64> {
+    match is_mesos {
+        true => Some(
+            pool.imposed(None, false)?
+                .ms()
+                .saturating_add(2 * OFFER_LEAD_MS),
+        ),
+        false => Some(OFFER_LEAD_MS),
+    }
+}
+
 impl CachedTask {
     /// Whether a dependency of the task is not met.
     #[must_use]
@@ -70,7 +83,7 @@ impl CachedTask {
     #[must_use]
     pub(crate) fn stay_ms(&self, pool: RunTime, by_eviction: bool) -> Option<u64> {
         if let Some((kind, _)) = self.key.placeholder_owner() {
-            return (kind == "framework").then_some(OFFER_LEAD_MS);
+            return offer_stay_ms(self.mesos.is_some(), pool).filter(|_| kind == "framework");
         }
         let is_evictable = by_eviction && (self.is_revocable() || self.is_movable_service());
         let min_ms = is_evictable.then(|| pool.min.map_or(0, Span::ms));

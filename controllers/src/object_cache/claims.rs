@@ -138,7 +138,7 @@ impl ObjectCache {
         let mut claims = BTreeSet::new();
         for change in changes.iter_mut() {
             if let CacheChange::Task(delta) = change
-                && let Some(resolved) = delta.new.as_ref().and_then(|task| self.resolved(task))
+                && let Some(resolved) = delta.new.as_ref().and_then(|task| self.resolved(task, &[]))
             {
                 delta.new = self.tasks.upsert(resolved).and_then(|delta| delta.new);
             }
@@ -148,7 +148,7 @@ impl ObjectCache {
         let tasks: BTreeSet<ObjectKey> = tasks.map(|task| task.key.clone()).collect();
         for key in tasks {
             let task = self.tasks.get(&key).map(Arc::clone);
-            let resolved = task.and_then(|task| self.resolved(&task));
+            let resolved = task.and_then(|task| self.resolved(&task, &[]));
             let delta = resolved.and_then(|task| self.tasks.upsert(task));
             changes.extend(delta.map(CacheChange::Task));
         }
@@ -188,12 +188,17 @@ impl ObjectCache {
         found
     }
 
-    /// Returns the task with what its claims now require, unless it has that already.
-    fn resolved(&mut self, task: &CachedTask) -> Option<CachedTask> {
+    /// Returns the task with what its claims now require, unless it has that already. `newer` are
+    /// claims that the cache may lack.
+    pub(super) fn resolved(
+        &mut self,
+        task: &CachedTask,
+        newer: &[PersistentVolumeClaim],
+    ) -> Option<CachedTask> {
         let (mut rules, mut new_disk) = (Vec::<ClaimRule>::new(), Milli::default());
         for reference in &task.claims {
             if rules.iter().all(|rule| *rule.name != reference.claim_name) {
-                let (location, size) = self.resolve(task, reference);
+                let (location, size) = self.resolve(task, reference, newer);
                 let name = reference.claim_name.as_str().into();
                 rules.push(ClaimRule { name, location });
                 new_disk = new_disk.checked_add(size).unwrap_or(Milli::MAX);
@@ -215,9 +220,22 @@ impl ObjectCache {
     }
 
     /// Returns where a task can mount a claim, and the disk that it needs for a new Volume.
-    fn resolve(&self, task: &CachedTask, reference: &ClaimReference) -> (ClaimLocation, Milli) {
+    fn resolve(
+        &self,
+        task: &CachedTask,
+        reference: &ClaimReference,
+        newer: &[PersistentVolumeClaim],
+    ) -> (ClaimLocation, Milli) {
         let claim = self.claims.get(&task.key.sibling(&reference.claim_name));
-        let claim = claim.map(|claim| &claim.object);
+        let claim = claim.map(|claim| &claim.object).or_else(|| {
+            let wanted = (Some(&*task.key.namespace), Some(&*reference.claim_name));
+            newer.iter().find(|it| {
+                (
+                    it.metadata.namespace.as_deref(),
+                    it.metadata.name.as_deref(),
+                ) == wanted
+            })
+        });
         let location = claim.ok_or("does not exist".to_owned()).and_then(|claim| {
             let pod_uid = task.pod.as_ref().map(|pod| pod.uid.as_str());
             storage::check_usable(claim, reference, pod_uid)?;

@@ -27,6 +27,7 @@ impl ObjectCache {
         });
         ReservationHold {
             pool: reservation.pool.clone(),
+            framework: reservation.framework.clone(),
             resources,
             exclusive: reservation.exclusive,
         }

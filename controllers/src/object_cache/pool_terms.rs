@@ -1,9 +1,11 @@
 //! The terms that a pool sets for its tasks: their time limits, and what their bids cost.
 
-use manifests::kinds::RunTime;
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use manifests::kinds::{QueuePolicy, RunTerms, RunTime};
 
 use super::ObjectCache;
-use crate::model::{CachedPool, CachedTask, ObjectName, self_and_ancestors};
+use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectName, self_and_ancestors};
 
 impl ObjectCache {
     /// Returns the time limits of the pool, with what it inherits.
@@ -20,6 +22,22 @@ impl ObjectCache {
         Some(task.started_ms.saturating_add(min.ms()))
     }
 
+    /// Returns the terms of a run of the task in the pool. `needed_ms` is when other work needs its capacity.
+    pub(crate) fn run_terms(
+        &self,
+        pool: &CachedPool,
+        task: &CachedTask,
+        needed_ms: Option<u64>,
+    ) -> RunTerms {
+        let needed = needed_ms.and_then(|ms| Timestamp::from_millisecond(ms.try_into().ok()?).ok());
+        let bid_max = self.bid_max(pool, &task.key.namespace);
+        RunTerms {
+            run_time: Some(self.run_time_of(&pool.name)).filter(|it| it.is_limited()),
+            backfill_until: needed.map(MicroTime),
+            price_millionths: bid_max.map(|max| bid_millionths(pool, task).min(max)),
+        }
+    }
+
     /// Returns the highest bid that counts for the namespace, in millionths, or `None` if the pool has no
     /// budget.
     #[must_use]
@@ -31,6 +49,27 @@ impl ObjectCache {
             false => i64::MAX,
         })
     }
+}
+
+/// Returns the task's bid. One that cannot state any bids the reserve price.
+fn bid_millionths(pool: &CachedPool, task: &CachedTask) -> i64 {
+    match task.mesos.is_some() || task.is_placeholder() {
+        true => to_millionths(task.bid.max(pool.reserve_price)),
+        false => to_millionths(task.bid),
+    }
+}
+
+/// Whether the task's bid admits it to the pool.
+pub(crate) fn meets_price(
+    framework: &CachedFramework,
+    pool: &CachedPool,
+    task: &CachedTask,
+) -> bool {
+    let is_priced =
+        [framework.policy, Some(pool.policy)].contains(&Some(QueuePolicy::LimitedPrice));
+    !is_priced
+        || framework.is_reservation()
+        || bid_millionths(pool, task) >= to_millionths(pool.reserve_price)
 }
 
 /// Converts a price to an integer number of millionths, because integers are totally ordered and

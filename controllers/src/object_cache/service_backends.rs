@@ -21,7 +21,7 @@ impl ObjectCache {
                 index.set(key, &key.namespace, wanted);
             }
         }
-        if !self.agent_groups.iter().any(|it| it.object.spec.borrowed) {
+        if !self.borrows_agents() {
             return;
         }
         let mut affected = BTreeSet::new();
@@ -54,6 +54,10 @@ impl ObjectCache {
         }
     }
 
+    pub(super) fn borrows_agents(&self) -> bool {
+        self.agent_groups.iter().any(|it| it.object.spec.borrowed)
+    }
+
     /// Returns the tasks that have the first label of the Service's selector.
     fn candidates_of(&self, service: &RawObject<Service>) -> Vec<ObjectKey> {
         let Some((key, value)) = selector(service).and_then(BTreeMap::first_key_value) else {
@@ -64,7 +68,7 @@ impl ObjectCache {
     }
 
     /// Returns the task with a corrected shape, or `None` if its shape is correct.
-    fn marked(&mut self, task: &CachedTask) -> Option<CachedTask> {
+    pub(super) fn marked(&mut self, task: &CachedTask) -> Option<CachedTask> {
         let index = &self.index.service_selectors;
         let services = index.selecting(&task.key.namespace, &task.labels);
         let is_selected = !services.is_empty();

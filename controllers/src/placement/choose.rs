@@ -11,7 +11,9 @@ use manifests::resources::Ratio;
 
 use super::scoring::{min_penalty, penalty};
 use super::{PlacementRequest, check_fit};
-use crate::ledger::{AgentTier, Ledger, ResourceSource, has_gpus, self_and_ancestors};
+use crate::ledger::{
+    AgentAccount, AgentTier, Ledger, ResourceSource, has_gpus, self_and_ancestors,
+};
 use crate::model::ObjectName;
 use crate::object_cache::ObjectCache;
 use crate::select::required_node_terms;
@@ -27,22 +29,27 @@ const BEST_SCORED_MAX: usize = 16;
 
 /// An agent on which the request fits, with its score.
 #[derive(Debug)]
-struct ScoredAgent {
-    agent: ObjectName,
-    source: ResourceSource,
-    penalty: i64,
+pub(crate) struct ScoredAgent {
+    pub agent: ObjectName,
+    pub source: ResourceSource,
+    pub penalty: i64,
+    /// Whether the request fits only without offers.
+    pub displaces_offers: bool,
     /// The agent's tier, if the search has tiers.
     tier: Option<AgentTier>,
     /// The agent's load after the request is placed on it.
     load: Ratio,
 }
 
+/// Returns an agent's account without the offers that may be rescinded, or `None` if it has none.
+type WithoutOffers<'a> = &'a dyn Fn(&ObjectName) -> Option<AgentAccount>;
+
 /// The state of a search for the best agent.
-#[derive(Debug)]
 struct AgentSearch<'a> {
     cache: &'a ObjectCache,
     ledger: &'a Ledger,
     request: &'a PlacementRequest<'a>,
+    without_offers: WithoutOffers<'a>,
     now_ms: u64,
     /// Lower bound on the penalty of any agent.
     min_penalty: i64,
@@ -74,8 +81,22 @@ pub(crate) fn choose(
     among: Option<&BTreeSet<ObjectName>>,
     now_ms: u64,
 ) -> Option<(ObjectName, ResourceSource)> {
+    let found = choose_without_offers(cache, ledger, request, among, &|_| None, now_ms)?;
+    Some((found.agent, found.source))
+}
+
+/// Like [`choose`], as if some offers were free.
+pub(crate) fn choose_without_offers(
+    cache: &ObjectCache,
+    ledger: &Ledger,
+    request: &PlacementRequest<'_>,
+    among: Option<&BTreeSet<ObjectName>>,
+    without_offers: WithoutOffers<'_>,
+    now_ms: u64,
+) -> Option<ScoredAgent> {
     let mut search = AgentSearch {
         cache,
+        without_offers,
         ledger,
         request,
         now_ms,
@@ -102,7 +123,7 @@ pub(crate) fn choose(
     } else {
         search.scan_by_load();
     }
-    search.best.map(|found| (found.agent, found.source))
+    search.best
 }
 
 /// Returns the agents that the request selects by name, or `None` if it allows any.
@@ -223,7 +244,12 @@ impl AgentSearch<'_> {
         if self.tier.is_some() && self.tier != tier {
             return false;
         }
-        let Ok(source) = check_fit(self.cache, agent, account, self.request, self.now_ms) else {
+        let fit = |account: &AgentAccount| {
+            check_fit(self.cache, agent, account, self.request, self.now_ms).ok()
+        };
+        let beside_offers = fit(account);
+        let displaces_offers = beside_offers.is_none();
+        let Some(source) = beside_offers.or_else(|| fit(&(self.without_offers)(name)?)) else {
             return false;
         };
         if self.reserved_only && source.is_none() {
@@ -237,6 +263,7 @@ impl AgentSearch<'_> {
             agent: name.clone(),
             source,
             penalty: penalty(self.cache, agent, account, self.request, self.now_ms),
+            displaces_offers,
             tier,
             load,
         };

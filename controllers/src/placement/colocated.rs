@@ -73,6 +73,8 @@ impl<'a> ColocatedRequest<'a> {
             expected_ms: self.tasks.iter().filter_map(|task| task.expected_ms).max(),
             has_pool_time_limit: cache.run_time_of(&pool.name).is_limited(),
             bypass,
+            is_placeholder: self.tasks.iter().any(|task| task.is_placeholder()),
+            offered: None,
         }
     }
 
@@ -81,6 +83,13 @@ impl<'a> ColocatedRequest<'a> {
         let mut capacity = self.resources.clone().into_owned();
         capacity.set_ports(capacity.ports().union(&self.ports.fixed));
         capacity
+    }
+
+    /// Whether `capacity` has the resources and all the ports.
+    pub(crate) fn is_within(&self, capacity: &Resources) -> bool {
+        capacity.contains(&self.resources)
+            && capacity.ports().contains(&self.ports.fixed)
+            && self.ports.pick(capacity.ports()).is_some()
     }
 
     /// Whether the two requests are interchangeable in placement.

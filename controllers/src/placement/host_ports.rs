@@ -18,8 +18,12 @@ pub(super) fn taken(
 ) -> Ranges {
     let in_use = account.ports_in_use(&request.ports.fixed);
     let can_share = |number: u16, owner: &ChargeOwner| {
-        let ChargeOwner::Task(uid) = owner else {
-            return false;
+        let uid = match owner {
+            ChargeOwner::Task(uid) => uid,
+            ChargeOwner::Offer(key) => {
+                return request.offered.is_some_and(|it| it.frees_port(key, number));
+            }
+            ChargeOwner::Volume(_) => return false,
         };
         let mut tasks = cache.tasks_on(&agent.name);
         let Some(task) = tasks.find(|task| task.meta.uid == *uid) else {

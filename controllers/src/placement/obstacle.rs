@@ -1,5 +1,6 @@
 //! `PlacementObstacle`: why a request cannot be placed on an agent.
 
+use manifests::accept::{RefusalCause, unsuitable};
 use manifests::feasibility::Infeasibility;
 use manifests::resources::Ranges;
 
@@ -8,7 +9,7 @@ use crate::model::{ObjectKey, ObjectName};
 
 /// Why a request cannot be placed on an agent. Variants are in the order of the checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum PlacementObstacle {
+pub enum PlacementObstacle {
     /// The agent is not ready.
     NotReady,
     /// The agent is under disk pressure.
@@ -53,6 +54,10 @@ pub(crate) enum PlacementObstacle {
     NoAddress(u32),
     /// An inter-task affinity or topology spread rule is violated.
     InterTaskAffinity(AffinityViolation),
+    /// The pool, or an ancestor, runs this many tasks, which is its `maxRunning`.
+    MaxRunning(usize),
+    /// The bid is below the reserve price of this pool.
+    BidTooLow(ObjectName),
 }
 
 impl From<Infeasibility> for PlacementObstacle {
@@ -62,6 +67,39 @@ impl From<Infeasibility> for PlacementObstacle {
 }
 
 impl PlacementObstacle {
+    /// Returns the reason with which an accept is refused.
+    #[must_use]
+    pub fn refusal_cause(&self) -> RefusalCause {
+        self.refusal_cause_and_field().0
+    }
+
+    /// Also returns the field of the task that is to blame, or an empty one.
+    pub(crate) fn refusal_cause_and_field(&self) -> (RefusalCause, &'static str) {
+        match self {
+            Self::NotReady | Self::DiskPressure | Self::Closed | Self::NotOffered(_) => {
+                (RefusalCause::AgentUnavailable, "")
+            }
+            Self::GroupElsewhere => (RefusalCause::IncompleteGang, ""),
+            Self::MissingVolume(_) => (RefusalCause::VolumeUnavailable, "spec.volumes"),
+            Self::UnreachableClaim(_) | Self::MissingCsiDriver(_) => {
+                (RefusalCause::ClaimUnavailable, "")
+            }
+            Self::Infeasible(unmet) => (unsuitable("", unmet).cause, "spec"),
+            Self::Borrowed(_) => (RefusalCause::AgentUnsuitable, "spec"),
+            Self::Maintenance(_) => (RefusalCause::AgentUnsuitable, "spec.expectedDuration"),
+            Self::TooLarge | Self::Insufficient | Self::PortTaken(_) | Self::NodePort(_) => {
+                (RefusalCause::InsufficientResources, "spec.resources")
+            }
+            Self::NoAddress(_) => (RefusalCause::InsufficientResources, "spec.network"),
+            Self::TakesGuarantees | Self::Reserved(..) | Self::Held(_) | Self::Booked(..) => {
+                (RefusalCause::CapacityHeld, "spec.resources")
+            }
+            Self::InterTaskAffinity(_) => (RefusalCause::AffinityViolated, ""),
+            Self::MaxRunning(_) => (RefusalCause::MaxRunningReached, ""),
+            Self::BidTooLow(_) => (RefusalCause::BidTooLow, "spec.bid"),
+        }
+    }
+
     /// Returns true if the task does not suit the agent only while the agent has a condition: no Pod
     /// network, or a shortage of memory or process ids.
     pub(crate) fn is_agent_condition(&self) -> bool {
@@ -96,6 +134,10 @@ impl PlacementObstacle {
             )),
             Self::NoAddress(count) => {
                 Some(format!("has too few of its {count} Pod addresses free"))
+            }
+            Self::MaxRunning(cap) => Some(format!("its pool has reached a maxRunning of {cap}")),
+            Self::BidTooLow(pool) => {
+                Some(format!("its bid is below the reserve price of pool {pool}"))
             }
             Self::Maintenance(when) => Some(when.clone()),
             Self::InterTaskAffinity(violation) => Some(violation.to_string()),

@@ -12,11 +12,10 @@ pub(super) fn find(
     account: &AgentAccount,
     request: &PlacementRequest<'_>,
 ) -> Result<ResourceSource, PlacementObstacle> {
-    let within = |pool: &str| is_within(request.pool, pool);
     let usable = |is_own: bool| {
         let holds = account.holds().iter();
         let holds = holds.filter(move |(_, held)| {
-            within(&held.pool) == is_own && request.may_use_hold(&held.pool)
+            request.owns_hold(held) == is_own && request.may_use_hold(held)
         });
         holds.map(|(key, _)| Some(key.clone()))
     };
@@ -41,7 +40,7 @@ pub(super) fn find(
     let others = account
         .holds()
         .iter()
-        .find(|(_, held)| !request.may_use_hold(&held.pool));
+        .find(|(_, held)| !request.may_use_hold(held));
     if let Some((reservation, held)) = others
         && request.fits(&account.uncharged())
     {
@@ -60,10 +59,7 @@ fn fits_with_unreserved(
     request: &PlacementRequest<'_>,
     source: &ResourceSource,
 ) -> bool {
-    let Some(reservation) = source
-        .as_ref()
-        .filter(|_| request.external_framework().is_none())
-    else {
+    let Some(reservation) = source else {
         return false;
     };
     let unreserved = (request.bypass).leave(account, request.pool, &account.free(&None));
@@ -76,7 +72,7 @@ fn fits_with_unreserved(
 
 /// Checks that soft holds and bookings leave enough of the source's `free` resources for the request.
 /// Within a reservation, only starved tasks that may use it hold capacity.
-fn check_holds(
+pub(super) fn check_holds(
     account: &AgentAccount,
     request: &PlacementRequest<'_>,
     source: &ResourceSource,

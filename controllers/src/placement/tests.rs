@@ -51,6 +51,8 @@ fn request<'a>(shape: &'a TaskShape, pool: &'a str, strategy: Strategy) -> Place
         expected_ms: None,
         has_pool_time_limit: false,
         bypass: HoldBypass::NONE,
+        is_placeholder: false,
+        offered: None,
     }
 }
 
@@ -94,6 +96,7 @@ fn apply_op(
         0 => ledger.set_capacity(&name, amount(cpus, mem)),
         1 => {
             let held = ReservationHold {
+                framework: None,
                 pool: pool.into(),
                 resources: amount(cpus / 2, mem / 2),
                 exclusive: false,

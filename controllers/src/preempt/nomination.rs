@@ -11,7 +11,7 @@ use super::{PreemptionContext, ReadyNomination};
 use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold};
-use crate::object_cache::ObjectCache;
+
 use crate::placement::{ColocatedRequest, HoldBypass, check_agent};
 use crate::queue::SchedulingUnit;
 use crate::tracked_offers::TrackedOffer;
@@ -68,6 +68,9 @@ impl Nomination {
                 pool: plan.pool,
                 unit,
                 agents: plan.agents,
+                only_offers: !plan.offers.is_empty()
+                    && plan.victims.is_empty()
+                    && plan.awaited.is_empty(),
                 // An earlier leader may have evicted the tasks that it waits for.
                 has_victims: !plan.victims.is_empty()
                     || plan.awaited.iter().any(|task| task.is_evicting()),
@@ -96,11 +99,7 @@ impl Nomination {
 
     /// Whether it only waits for offers to be rescinded, on behalf of this framework.
     pub(super) fn rescinds_for(&self, framework: &ObjectKey) -> bool {
-        self.target.framework == *framework && self.needs_only_offers()
-    }
-
-    fn needs_only_offers(&self) -> bool {
-        !self.offers.is_empty() && self.victims.is_empty() && self.awaited.is_empty()
+        self.target.framework == *framework && self.target.only_offers
     }
 
     pub(super) fn victims(&self) -> impl Iterator<Item = &ObjectKey> {
@@ -113,13 +112,28 @@ impl Nomination {
 
     /// Whether all tasks of the unit are still pending with the same request, and their agents can
     /// still take them.
-    pub(super) fn is_wanted(&self, cache: &ObjectCache, ledger: &Ledger, now_ms: u64) -> bool {
+    pub(super) fn is_wanted(&self, context: &PreemptionContext<'_>) -> bool {
+        let PreemptionContext {
+            cache,
+            ledger,
+            queue,
+            now_ms,
+            ..
+        } = context;
+        let ReadyNomination {
+            framework, unit, ..
+        } = &self.target;
+        if queue.has_class(framework, &unit.class)
+            && queue.demand(framework, &unit.class).count() == 0
+        {
+            return false;
+        }
         let is_usable = |task: &Arc<CachedTask>| {
             let agent = cache.agents.get(self.target.agents.get(&task.key)?)?;
             let member = ColocatedRequest::new(vec![task], None)?;
             let request =
                 member.placement(cache, cache.pools.get(&self.target.pool)?, HoldBypass::NONE);
-            check_agent(agent, ledger.account(&agent.name), &request, now_ms).ok()
+            check_agent(agent, ledger.account(&agent.name), &request, *now_ms).ok()
         };
         self.target.unit.tasks.iter().all(|task| {
             let now = cache.queued_task(&task.key);
@@ -134,11 +148,7 @@ impl Nomination {
     /// pool name, so that no pool can use them as its own reservation.
     pub(super) fn add_holds(&self, hold: &ObjectKey, ledger: &mut Ledger, shares: &mut Shares) {
         for (agent, resources) in &self.needed {
-            let held = ReservationHold {
-                pool: "".into(),
-                resources: resources.clone(),
-                exclusive: false,
-            };
+            let held = ReservationHold::for_no_pool(resources.clone());
             ledger.set_hold(agent, hold, Some(held));
         }
         shares.nominate(&self.target.pool, &self.target.unit.total(), true);
@@ -186,7 +196,7 @@ impl Nomination {
             self.all_gone = true;
             // An offer releases its charge as it closes, unless it was accepted in time.
             self.until_ms = now_ms
-                + if self.needs_only_offers() {
+                + if self.target.only_offers {
                     0
                 } else {
                     CAPACITY_TIMEOUT_MS

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | of a framework that is served later | the unit is not an external framework's, or is within a guarantee |
 //! | of any other framework | the unit would otherwise evict a task; or the offer is unused, and the unit's size is known or capacity is held for it |
-//! | of the unit's own framework | it is too small, and is unused or capacity is held for the unit. It is merged into a larger one |
+//! | of the unit's own framework | no pending task counts on it; for a placeholder, if it is too small, and is unused or capacity is held for the unit. It is merged into a larger one |
 //!
 //! An offer to a framework that waited may be protected: it counts as a task that is about to
 //! start, and the unit waits for the response. Only a guarantee or a critical Pod overrides that.
@@ -27,12 +27,6 @@ use crate::placement::{ColocatedRequest, HoldBypass, check_suitability};
 use crate::queue::SchedulingUnit;
 use crate::tracked_offers::{OfferIndex, OfferState, TrackedOffer};
 
-/// An offer that has had no response for this long is *unused*.
-const UNUSED_MS: u64 = 5_000;
-
-/// How long an offer is protected.
-const PROTECTED_MS: u64 = 30_000;
-
 /// Maximum number of offers that one search considers for each task of the unit, and in total.
 const OFFERS_PER_TASK: usize = 16;
 const OFFERS_MAX: usize = 256;
@@ -48,7 +42,7 @@ pub(super) fn next_unused_ms(offers: &OfferIndex, now_ms: u64) -> Option<u64> {
     let times = offers
         .by_expiry()
         .take(OLDEST_MAX)
-        .map(|offer| offer.created_ms + UNUSED_MS);
+        .map(|offer| offer.unused_ms());
     times.filter(|at_ms| now_ms < *at_ms).min()
 }
 
@@ -240,17 +234,23 @@ impl<'a> UnitSearch<'_, 'a> {
         let is_open = |offer: &TrackedOffer| offer.phase == OfferState::Open && is_in_way(offer);
         let is_free = |(cost, _): &OfferVictim<'a>| *cost == OfferCost::Free;
         let count = OFFERS_MAX.min(OFFERS_PER_TASK * self.unit.tasks.len());
+        // A task may need all the small offers of an agent.
+        let with_neighbours = |first: Vec<OfferVictim<'a>>| {
+            let agents = BTreeSet::from_iter(first.iter().map(|(_, it)| &it.target.agent));
+            let all = agents.into_iter().flat_map(|agent| offers.on_agent(agent));
+            self.costed(all, is_open).filter(is_free).collect()
+        };
         if !self.is_external() {
-            return self
-                .costed(offers.iter(), is_open)
-                .filter(is_free)
-                .take(count)
-                .collect();
+            let free = self.costed(offers.iter(), is_open).filter(is_free);
+            return with_neighbours(free.take(count).collect());
         }
         // Thousands of frameworks may wait, so each examines only its own offers and the oldest.
-        let own = offers
-            .for_framework(&self.framework.key)
-            .take(OFFERS_PER_TASK);
+        let own = offers.for_framework(&self.framework.key);
+        let own = own.take(if self.is_guess() {
+            OFFERS_PER_TASK
+        } else {
+            usize::MAX
+        });
         let others = offers
             .by_expiry()
             .filter(|offer| offer.target.framework != self.framework.key);
@@ -263,10 +263,8 @@ impl<'a> UnitSearch<'_, 'a> {
                     || self.is_unused(offer)
                     || offer.target.framework == self.framework.key
             });
-        self.costed(some, is_open)
-            .filter(is_free)
-            .take(count)
-            .collect()
+        let free = self.costed(some, is_open).filter(is_free);
+        with_neighbours(free.take(count).collect())
     }
 
     /// Returns the offers that may be in the unit's way. If there are too many, those that suffice
@@ -375,7 +373,7 @@ impl<'a> UnitSearch<'_, 'a> {
     }
 
     fn is_unused(&self, offer: &TrackedOffer) -> bool {
-        offer.created_ms + UNUSED_MS <= self.context.now_ms
+        offer.unused_ms() <= self.context.now_ms
     }
 
     /// Returns what rescinding the offer costs, or `None` if it is not to be had.
@@ -394,17 +392,18 @@ impl<'a> UnitSearch<'_, 'a> {
             ..
         } = &*self.context;
         let is_own = offer.target.framework == own.framework;
-        if is_own && offer.charged.contains(total) {
+        let is_known = !self.unit.is_placeholder();
+        if is_own && (!offer.fitting.is_empty() || !is_known && offer.charged.contains(total)) {
             // It is for another task of the framework.
             return None;
         }
-        if !offer.may_be_accepted() {
+        if !offer.may_be_accepted() || offer.is_reviewed {
             return Some(OfferCost::Protected);
         }
         if offer.must_rescind || self.unit.is_critical() {
             return Some(OfferCost::Free);
         }
-        if offer.is_protected && !is_own && *now_ms < offer.created_ms + PROTECTED_MS {
+        if offer.is_protected_at(*now_ms) && !is_own {
             let is_owed =
                 is_within_guarantee(cache, shares, &offer.pool, &own.pool, &offer.charged);
             return (!is_owed).then_some(if is_guaranteed {
@@ -422,7 +421,7 @@ impl<'a> UnitSearch<'_, 'a> {
         let is_free = match shares.precedence(own, &theirs).filter(|_| !is_own) {
             Some(Precedence::Guarantee) => true,
             Some(_) if !self.is_external() => true,
-            None if is_own => is_starved || self.is_unused(offer),
+            None if is_own => is_known || is_starved || self.is_unused(offer),
             // A framework that may want nothing takes no offer from one that may be slow.
             Some(_) | None => self.is_unused(offer) && (is_starved || !self.is_guess()),
         };

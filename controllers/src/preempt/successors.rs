@@ -53,11 +53,7 @@ impl Preemptor {
         self.sequence += 1;
         let key = ObjectKey::new("", &format!("promise-successor-{}", self.sequence));
         let resources = old.charged_resources().without_ports();
-        let held = ReservationHold {
-            pool: "".into(),
-            resources: resources.clone(),
-            exclusive: false,
-        };
+        let held = ReservationHold::for_no_pool(resources.clone());
         context.ledger.set_hold(agent, &key, Some(held));
         context.shares.nominate(pool, &resources, true);
         let until_ms = context.now_ms + SUCCESSOR_MS;
@@ -106,6 +102,7 @@ impl Preemptor {
                 unit,
                 agents: BTreeMap::new(),
                 has_victims: false,
+                only_offers: false,
             }));
             true
         });

@@ -1,16 +1,16 @@
 //! `FrameworkQueue`: the pending tasks of one framework, by class.
 
+mod units;
+
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use manifests::kinds::{GroupPlacement, PodGang};
 use manifests::resources::{Ratio, Resources};
 
+use super::TaskClass;
 use super::rank::{ClassRank, QueueOrder, TaskRank};
-use super::{SchedulingUnit, TaskClass};
 use crate::model::{CachedTask, ObjectKey, TaskShape};
-use crate::object_cache::{ObjectCache, sort_pod_group};
 
 /// The pending tasks of one framework.
 #[derive(Debug)]
@@ -26,6 +26,38 @@ pub(super) struct FrameworkQueue {
     blocked: BTreeMap<ClassRank, Arc<FrameworkClass>>,
     /// The most recently assigned class number.
     last_number: u64,
+    /// Whether its tasks preempt nothing, because its scheduler has left freed capacity unused.
+    pub(super) is_in_backoff: bool,
+}
+
+/// Which units of a class wait for capacity. Only those are placed, and hold or preempt anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClassDemand {
+    /// All, for the built-in scheduler.
+    All,
+    /// All, but they are an external framework's placeholders, and are tried only when it is next for an offer.
+    Placeholders,
+    /// This many tasks or gangs of an external framework. Offers fit the others, or it wants none for them.
+    Units(usize),
+    /// None, because their scheduler has offers that fit them.
+    Offered,
+    /// None, because their scheduler has left such an offer unused.
+    Declined,
+}
+
+impl ClassDemand {
+    /// Returns the number of units that wait for capacity.
+    pub(crate) const fn count(self) -> usize {
+        match self {
+            Self::All | Self::Placeholders => usize::MAX,
+            Self::Units(count) => count,
+            Self::Offered | Self::Declined => 0,
+        }
+    }
+
+    const fn stays_blocked(self) -> bool {
+        matches!(self, Self::Placeholders) || self.count() == 0
+    }
 }
 
 /// Identifies one class of a framework. Shared by the tasks of the class.
@@ -46,6 +78,7 @@ struct ClassQueue {
     /// The class's key in `active` or `blocked`. `None` while it is being modified.
     rank_key: Option<ClassRank>,
     is_blocked: bool,
+    demand: ClassDemand,
     /// The ledger stamp at which no agent had enough capacity for the class. It is kept when the
     /// class is unblocked, so that the next attempt checks only the agents that have freed capacity
     /// since then.
@@ -69,6 +102,7 @@ impl FrameworkQueue {
             active: BTreeMap::new(),
             blocked: BTreeMap::new(),
             last_number: 0,
+            is_in_backoff: false,
         }
     }
 
@@ -104,6 +138,11 @@ impl FrameworkQueue {
     ) -> (Arc<FrameworkClass>, TaskRank) {
         let rank = self.order.rank(task, arrival);
         let share = self.order.share(&task.shape, total);
+        let demand = match self.order.is_external() {
+            false => ClassDemand::All,
+            true if task.is_placeholder() => ClassDemand::Placeholders,
+            true => ClassDemand::Units(0),
+        };
         let last = &mut self.last_number;
         let class_queue = self.class_queues.entry(class.clone()).or_insert_with(|| {
             *last += 1;
@@ -117,6 +156,7 @@ impl FrameworkQueue {
                 share,
                 rank_key: None,
                 is_blocked: false,
+                demand,
                 failed_at_stamp: None,
                 since_ms: now_ms,
             }
@@ -163,8 +203,7 @@ impl FrameworkQueue {
             self.blocked.remove(&head);
         }
         change(class_queue);
-        // An external framework is served when it is next for an offer.
-        class_queue.is_blocked |= self.order.is_external();
+        class_queue.is_blocked |= class_queue.demand.stays_blocked();
         let Some(rank) = first_rank(&self.tasks, class_queue.number) else {
             self.class_queues.remove(class);
             return;
@@ -212,7 +251,11 @@ impl FrameworkQueue {
 
     /// Unblocks all classes, or only those that were blocked by capacity.
     pub(super) fn unblock(&mut self, capacity_only: bool) {
-        if self.order.is_external() {
+        if self
+            .class_queues
+            .values()
+            .all(|it| it.demand.stays_blocked())
+        {
             return;
         }
         if !capacity_only {
@@ -224,7 +267,8 @@ impl FrameworkQueue {
             let Some(class_queue) = self.class_queues.get_mut(&class_key.class) else {
                 continue;
             };
-            class_queue.is_blocked = capacity_only && class_queue.failed_at_stamp.is_none();
+            class_queue.is_blocked = capacity_only && class_queue.failed_at_stamp.is_none()
+                || class_queue.demand.stays_blocked();
             let side = if class_queue.is_blocked {
                 &mut self.blocked
             } else {
@@ -263,10 +307,16 @@ impl FrameworkQueue {
         self.blocked.values().map(|class_key| &class_key.class)
     }
 
-    /// Returns the first `count` classes, blocked or not, each with the time of its last progress.
+    /// Returns the first `count` classes that wait for capacity, blocked or not, each with the time of its
+    /// last progress.
     pub(super) fn first_classes(&self, count: usize) -> Vec<(&TaskClass, u64)> {
         let sides = [&self.active, &self.blocked].into_iter();
-        let mut first: Vec<_> = sides.flat_map(|side| side.iter().take(count)).collect();
+        let waits = |(_, key): &(_, &Arc<FrameworkClass>)| {
+            self.demand(&key.class).is_some_and(|it| it.count() > 0)
+        };
+        let mut first: Vec<_> = sides
+            .flat_map(|side| side.iter().filter(waits).take(count))
+            .collect();
         first.sort_unstable_by_key(|(rank, _)| **rank);
         let first = first
             .into_iter()
@@ -350,68 +400,30 @@ impl FrameworkQueue {
         tasks.map(|(_, key)| key)
     }
 
-    /// Returns the next unit of a class, or `None` for an incomplete gang.
-    pub(super) fn next_unit(
-        &self,
-        cache: &ObjectCache,
-        class: &TaskClass,
-    ) -> Option<SchedulingUnit> {
-        let found = |key: &ObjectKey| cache.queued_task(key).cloned();
-        let unit = |tasks: Vec<Arc<CachedTask>>, together, pinned_agent| {
-            (!tasks.is_empty()).then(|| SchedulingUnit {
-                class: class.clone(),
-                tasks,
-                colocated: together,
-                pinned_agent,
-            })
-        };
-        let one = || self.tasks(class).take(1).filter_map(found).collect();
-        match class {
-            TaskClass::Shape(_) => unit(one(), false, None),
-            TaskClass::Pinned(group, _) => {
-                let mut colocated = cache.members_of(group).filter(|member| member.is_active());
-                match colocated.find_map(|member| member.agent.clone()) {
-                    Some(agent) => unit(one(), false, Some(agent)),
-                    // No member of the group is running, so place all queued members together.
-                    None => unit(
-                        self.colocated(group).filter_map(found).collect(),
-                        true,
-                        None,
-                    ),
-                }
+    /// Returns which units of the class wait for capacity.
+    pub(super) fn demand(&self, class: &TaskClass) -> Option<ClassDemand> {
+        Some(self.class_queues.get(class)?.demand)
+    }
+
+    /// Whether any unit waits for capacity.
+    pub(super) fn has_demand(&self) -> bool {
+        self.class_queues.values().any(|it| it.demand.count() > 0)
+    }
+
+    /// Changes the demand of a class. One that had none is tried on all agents.
+    pub(super) fn set_demand(&mut self, class: &TaskClass, demand: ClassDemand) {
+        self.update_class(class, |class_queue| {
+            if std::mem::replace(&mut class_queue.demand, demand).count() == 0 {
+                class_queue.unblock();
             }
-            TaskClass::Gang(group) => {
-                let first = cache.queued_task(self.tasks(class).next()?)?;
-                if first.gang_size().is_some() {
-                    let size = cache
-                        .missing_in_gang(first)
-                        .filter(|size| *size <= PodGang::SIZE_MAX as usize)?;
-                    let pods = self.tasks(class).filter_map(|key| cache.queued_task(key));
-                    let mut pods: Vec<_> = pods.collect();
-                    if first.pod_group().is_some() {
-                        sort_pod_group(&mut pods);
-                    }
-                    let pods = pods.get(..size)?.iter().copied().cloned();
-                    return unit(pods.collect(), false, None);
-                }
-                let group = cache.groups.get(group)?;
-                // An evicted gang waits for the members that are still stopping.
-                let returns = |member: &&Arc<CachedTask>| {
-                    member.is_pending()
-                        || member.retry_at_ms.is_some()
-                        || member.is_active() && member.is_evicting()
-                };
-                let size = if group.has_started() {
-                    cache.members_of(&group.key).filter(returns).count()
-                } else {
-                    group.gang_size()
-                };
-                let complete = self.tasks(class).count() >= size;
-                let together = group.placement == GroupPlacement::SameAgent;
-                let members = || self.tasks(class).filter_map(found).collect();
-                complete.then(|| unit(members(), together, None)).flatten()
-            }
-        }
+        });
+    }
+
+    /// Returns all classes, in order.
+    pub(super) fn ordered_classes(&self) -> Vec<&TaskClass> {
+        let mut all: Vec<_> = self.active.iter().chain(&self.blocked).collect();
+        all.sort_by_key(|(rank, _)| **rank);
+        all.into_iter().map(|(_, key)| &key.class).collect()
     }
 }
 

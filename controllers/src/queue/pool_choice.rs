@@ -2,14 +2,14 @@
 
 use std::cmp::Reverse;
 
-use manifests::kinds::{QueuePolicy, Scheduler};
+use manifests::kinds::Scheduler;
 use manifests::resources::Resources;
 
 use super::{SchedulingQueue, SchedulingUnit};
 use crate::fairness::Shares;
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedFramework, ObjectName};
-use crate::object_cache::{ObjectCache, to_millionths};
+use crate::object_cache::{ObjectCache, meets_price};
 
 impl SchedulingQueue {
     /// Returns the pools that may be charged for the scheduling unit, best first. The best pool has
@@ -18,7 +18,7 @@ impl SchedulingQueue {
     /// order in which the framework lists them.
     ///
     /// A pool is excluded if its reserve price exceeds the unit's bid. A gang's bid is the lowest
-    /// bid among its tasks. External frameworks and reservations do not bid.
+    /// bid among its tasks.
     #[must_use]
     pub(crate) fn candidate_pools(
         cache: &ObjectCache,
@@ -27,19 +27,16 @@ impl SchedulingQueue {
         framework: &CachedFramework,
         unit: &SchedulingUnit,
     ) -> Vec<ObjectName> {
-        let bid = unit.tasks.iter().map(|task| to_millionths(task.bid)).min();
-        let own = framework.policy == Some(QueuePolicy::LimitedPrice);
         let affordable = |pool: &&ObjectName| {
-            cache.usable_pool(framework, pool).is_some_and(|pool| {
-                let priced = own || pool.policy == QueuePolicy::LimitedPrice;
-                match framework.scheduler {
-                    Scheduler::External => !framework.demand.suppressed_pools.contains(&pool.name),
-                    Scheduler::Builtin => {
-                        !priced
-                            || framework.is_reservation()
-                            || bid >= Some(to_millionths(pool.reserve_price))
-                    }
-                }
+            let is_suppressed = framework.scheduler == Scheduler::External
+                && framework.demand.suppressed_pools.contains(*pool);
+            let usable = cache
+                .usable_pool(framework, pool)
+                .filter(|_| !is_suppressed);
+            usable.is_some_and(|pool| {
+                unit.tasks
+                    .iter()
+                    .all(|task| meets_price(framework, pool, task))
             })
         };
         let pools = framework.all_pools().filter(affordable);

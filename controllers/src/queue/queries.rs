@@ -20,8 +20,6 @@ pub enum QueuePosition<'a> {
     },
     /// Delayed until this time, in Unix milliseconds.
     Parked(u64),
-    /// Left to an external framework.
-    Delegated,
 }
 
 impl SchedulingQueue {
@@ -35,17 +33,16 @@ impl SchedulingQueue {
                 class: &class_key.class,
             }),
             QueueEntryState::Parked(at_ms) => Some(QueuePosition::Parked(*at_ms)),
-            QueueEntryState::Delegated(_) => Some(QueuePosition::Delegated),
+
             QueueEntryState::Claimed | QueueEntryState::Detached => None,
         }
     }
 
-    /// Returns the pending tasks of an external framework, oldest first.
-    pub(crate) fn delegated(&self, framework: &ObjectKey) -> impl Iterator<Item = &ObjectKey> {
-        self.delegated
+    /// Returns the number of the framework's queued tasks.
+    pub(crate) fn task_count(&self, framework: &ObjectKey) -> usize {
+        self.frameworks
             .get(framework)
-            .into_iter()
-            .flat_map(|tasks| tasks.values())
+            .map_or(0, FrameworkQueue::len)
     }
 
     /// Returns the first unit of the framework, blocked or not.
@@ -76,9 +73,13 @@ impl SchedulingQueue {
         queue.is_some_and(|queue| queue.tasks(class).next().is_some())
     }
 
-    /// Returns the frameworks that have queued tasks.
+    /// Returns the frameworks that wait for capacity.
     pub(crate) fn frameworks(&self) -> impl Iterator<Item = &ObjectKey> {
-        self.frameworks.keys()
+        let waiting = self
+            .frameworks
+            .iter()
+            .filter(|(_, queue)| queue.has_demand());
+        waiting.map(|(framework, _)| framework)
     }
 
     /// Returns the framework's blocked classes, in order.
@@ -128,24 +129,37 @@ impl SchedulingQueue {
         queue.is_some_and(|queue| queue.is_ahead(class, other))
     }
 
-    /// Returns the units of a class in order, without dequeuing them.
+    /// Returns the units of a class that wait for capacity, in order, without dequeuing them.
     pub(crate) fn peek_units<'a>(
         &'a self,
         cache: &'a ObjectCache,
         framework: &ObjectKey,
         class: &'a TaskClass,
     ) -> impl Iterator<Item = SchedulingUnit> + 'a {
-        let queue = self.frameworks.get(framework);
-        let queue = queue.filter(|_| matches!(class, TaskClass::Shape(_)));
-        let later = queue
+        let count = self.demand(framework, class).count();
+        self.all_units(cache, framework, class).take(count)
+    }
+
+    /// Like [`Self::peek_units`], and also those that wait for an external scheduler.
+    pub(crate) fn all_units<'a>(
+        &'a self,
+        cache: &'a ObjectCache,
+        framework: &ObjectKey,
+        class: &'a TaskClass,
+    ) -> impl Iterator<Item = SchedulingUnit> + use<'a> {
+        self.frameworks
+            .get(framework)
             .into_iter()
-            .flat_map(|queue| queue.tasks(class).skip(1));
-        let later = later
-            .filter_map(|key| cache.queued_task(key))
-            .map(|task| SchedulingUnit::single(class, task));
-        self.peek_unit(cache, framework, class)
-            .into_iter()
-            .chain(later)
+            .flat_map(move |queue| {
+                let later = queue
+                    .tasks(class)
+                    .skip(1)
+                    .take_while(move |_| matches!(class, TaskClass::Shape(_)));
+                let later = later.filter_map(|key| cache.queued_task(key));
+                let later =
+                    later.map(|task| queue.as_offered(cache, SchedulingUnit::single(class, task)));
+                queue.next_unit(cache, class).into_iter().chain(later)
+            })
     }
 
     /// Describes a queued unit for the DRF order.
@@ -206,7 +220,7 @@ impl SchedulingQueue {
         queue.map_or((0, 0), |queue| (queue.tasks_ahead(class, max), queue.len()))
     }
 
-    /// Returns the next unit of a class without dequeuing it.
+    /// Returns the first of [`Self::peek_units`].
     #[must_use]
     pub fn peek_unit(
         &self,
@@ -214,6 +228,6 @@ impl SchedulingQueue {
         framework: &ObjectKey,
         class: &TaskClass,
     ) -> Option<SchedulingUnit> {
-        self.frameworks.get(framework)?.next_unit(cache, class)
+        self.peek_units(cache, framework, class).next()
     }
 }

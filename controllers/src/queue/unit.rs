@@ -48,6 +48,11 @@ impl SchedulingUnit {
         Some(Self::single(&self.class, &Arc::new(task)))
     }
 
+    /// Whether it stands for what a framework or a reservation wants.
+    pub(crate) fn is_placeholder(&self) -> bool {
+        self.tasks.first().is_some_and(|task| task.is_placeholder())
+    }
+
     /// Whether all tasks are critical Pods.
     #[must_use]
     pub(crate) fn is_critical(&self) -> bool {

@@ -161,6 +161,7 @@ impl DefragReconciler {
         // report the capacity as held for a task.
         let hold = ObjectKey::new("", &format!("promise-move-{}", self.sequence));
         let held = ReservationHold {
+            framework: None,
             pool: "".into(),
             resources: waiting.map(resources_to_hold).unwrap_or_default(),
             exclusive: waiting.is_none(),

@@ -10,7 +10,9 @@ use manifests::resources::Resources;
 
 use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, Ledger, is_within};
-use crate::model::{CachedPool, CachedTask, ObjectKey, ObjectName, TaskShape, sum_scalars};
+use crate::model::{
+    CachedPool, CachedTask, ObjectKey, ObjectName, ReservationHold, TaskShape, sum_scalars,
+};
 use crate::object_cache::ObjectCache;
 use crate::placement::{
     ColocatedRequest, GangTopology, HoldBypass, PackingResult, PackingSlot, check_suitability, pack,
@@ -247,7 +249,9 @@ impl<'a> ForecastInput<'a> {
             .any(|task| task.framework.placeholder_owner().is_some());
         let is_others = move |pool: &str| is_reservation || !is_within(&self.pool.name, pool);
         let holds = account.holds().iter();
-        let others = holds.filter(move |(_, held)| !held.pool.is_empty() && is_others(&held.pool));
+        let others = holds.filter(move |(_, held)| {
+            !held.pool.is_empty() && (is_reservation || !self.may_use(held))
+        });
         let bookings = account.bookings_before(self.bypass.leaves_ms);
         let booked = bookings.filter(|_| self.awaits_bookings);
         let booked = booked.map(move |it| {
@@ -272,7 +276,12 @@ impl<'a> ForecastInput<'a> {
             .reservation
             .as_ref()
             .and_then(|key| account?.holds().get(key));
-        held.is_none_or(|held| is_within(&self.pool.name, &held.pool))
+        held.is_none_or(|held| self.may_use(held))
+    }
+
+    fn may_use(&self, held: &ReservationHold) -> bool {
+        let task = self.members.first().and_then(|member| member.tasks.first());
+        held.serves(&self.pool.name, task.map(|task| &task.framework))
     }
 
     /// Returns when tasks of the pool `level` will have released `excess`.

@@ -122,6 +122,10 @@ impl StarvationHolds {
         let is_queued = |starved: &StarvedUnit| {
             let position = starved.task().and_then(|task| queue.position(task));
             matches!(position, Some(QueuePosition::Queued { class, .. }) if *class == starved.unit.class)
+                && queue
+                    .demand(&starved.contender.framework, &starved.unit.class)
+                    .count()
+                    > 0
         };
         if now_ms < self.next_plan_ms && self.units.iter().all(is_queued) {
             self.due_ms = (!queue.is_empty()).then_some(self.next_plan_ms);

@@ -6,12 +6,20 @@ use manifests::kinds::{Conversion, Launched};
 use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
 
-use crate::ledger::ChargeTarget;
+use crate::ledger::{AgentAccount, ChargeOwner, ChargeTarget};
 use crate::model::{ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
+use crate::placement::OfferedCapacity;
+use crate::queue::TaskClass;
 
 /// The framework, pool and agent that a decline filter applies to.
 pub(crate) type FilterKey = (ObjectKey, ObjectName, ObjectName);
+
+/// An offer that has had no response for this long is *unused*.
+const UNUSED_MS: u64 = 5_000;
+
+/// How long an offer is protected.
+const PROTECTED_MS: u64 = 30_000;
 
 /// The allocator's view of an offer's lifecycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +74,18 @@ pub struct TrackedOffer {
     pub is_protected: bool,
     /// Whether tasks were preempted or capacity was held for the offer.
     pub was_freed: bool,
+    /// If tasks of its own framework may have been preempted for it: the priority of the task that it is for.
+    pub(crate) freed_for_priority: Option<i32>,
+    /// The part of `resources` that is held or booked for other work, and when that needs it.
+    pub(crate) held: Option<Box<(Resources, u64)>>,
+    /// The classes of the pending tasks that count on it.
+    pub(crate) fitting: Vec<TaskClass>,
+    /// How many Mesos tasks it is sized for under its pool's `maxRunning`.
+    pub(crate) task_slots: usize,
+    /// Whether an accept of it has been allowed, and so may commit at any moment.
+    pub(crate) is_reviewed: bool,
+    /// The uids of the tasks of such accepts.
+    pub(crate) assumed: BTreeSet<String>,
     /// When the decline filter on the rest of the accepted offer expires.
     pub filter_until_ms: u64,
     /// Expiry time.
@@ -116,6 +136,12 @@ impl TrackedOffer {
             created_ms: 0,
             is_protected: false,
             was_freed: false,
+            freed_for_priority: None,
+            held: None,
+            fitting: Vec::new(),
+            task_slots: 0,
+            is_reviewed: false,
+            assumed: BTreeSet::new(),
             filter_until_ms: 0,
             expires_ms: 0,
             must_rescind: false,
@@ -146,6 +172,52 @@ impl TrackedOffer {
     #[must_use]
     pub(crate) fn is_for(&self, framework: &ObjectKey) -> bool {
         self.target.framework == *framework || self.shared_with.contains(framework)
+    }
+
+    /// Returns from when the offer is unused.
+    pub(crate) const fn unused_ms(&self) -> u64 {
+        self.created_ms + UNUSED_MS
+    }
+
+    /// Whether the offer still counts as a task that is about to start.
+    pub(crate) const fn is_protected_at(&self, now_ms: u64) -> bool {
+        self.is_protected && now_ms < self.created_ms + PROTECTED_MS
+    }
+
+    /// Whether the allocator has decided to rescind the offer.
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.must_rescind || self.phase == OfferState::Rescinding || !self.is_current_term
+    }
+
+    /// Returns the capacity in which tasks must fit, if the offer has this much left.
+    pub(crate) fn capacity(&self, left: &Resources) -> OfferedCapacity {
+        OfferedCapacity {
+            offers: vec![self.key.clone()],
+            left: left.clone(),
+            other_ports: Default::default(),
+            held: self
+                .held
+                .as_ref()
+                .map(|held| held.0.clone())
+                .unwrap_or_default(),
+        }
+    }
+
+    /// Returns a copy of the account without these offers, or `None` if there are none.
+    pub(crate) fn account_without<'a>(
+        account: &AgentAccount,
+        offers: impl Iterator<Item = &'a Self>,
+    ) -> Option<AgentAccount> {
+        offers.fold(None, |known, offer| {
+            let owner = ChargeOwner::Offer(offer.key.clone());
+            let sources = (&offer.charged_reserved, &offer.target.source);
+            Some(
+                known
+                    .as_ref()
+                    .unwrap_or(account)
+                    .without_charge(&owner, sources, &offer.charged),
+            )
+        })
     }
 
     /// Whether the offer can still be accepted.

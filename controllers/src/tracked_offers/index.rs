@@ -37,7 +37,7 @@ impl OfferIndex {
         self.entries.get(key)
     }
 
-    /// Returns the offer for modification. Its charge target must not be changed.
+    /// Returns the offer for modification. Its framework and agent must not be changed.
     pub fn get_mut(&mut self, key: &ObjectKey) -> Option<&mut TrackedOffer> {
         self.entries.get_mut(key)
     }
@@ -252,12 +252,9 @@ impl OfferIndex {
         }
     }
 
-    /// Returns the offers with the target's framework, agent and source. The pool is ignored,
-    /// because a task that a Stoa release up to cc235a3 bound to its agent may have no pool.
+    /// Returns the offers with the target's framework and agent. The task may have taken from several sources.
     fn matching_offers(&self, target: &ChargeTarget) -> BTreeSet<ObjectKey> {
-        let same = |entry: &&TrackedOffer| {
-            entry.is_for(&target.framework) && entry.target.source == target.source
-        };
+        let same = |entry: &&TrackedOffer| entry.is_for(&target.framework);
         let beside = self.on_agent(&target.agent).filter(same);
         beside.map(|entry| entry.key.clone()).collect()
     }

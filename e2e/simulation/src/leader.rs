@@ -8,6 +8,7 @@ use controllers::effect::{BatchId, BatchResponse, Effect, WriteRejection};
 use controllers::event::Event;
 use controllers::model::ResourceType;
 use controllers::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
+use manifests::accept::{LaunchReview, LaunchVerdict};
 use manifests::bundle::{Transaction, TransactionGuard};
 use manifests::wire::HeartbeatAges;
 use serde_json::Value;
@@ -113,6 +114,12 @@ impl LeaderControllers {
     fn handle(&mut self, event: Event, now_ms: u64) {
         self.controllers.handle(event, self.clock.local_ms(now_ms));
         self.wake_ms[0] = Some(now_ms);
+    }
+
+    pub(crate) fn review_launch(&mut self, review: LaunchReview, now_ms: u64) -> LaunchVerdict {
+        self.wake_ms[0] = Some(now_ms);
+        self.controllers
+            .review_launch(review, self.clock.local_ms(now_ms))
     }
 
     pub(crate) fn on_update(

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use apiserver::{MemoryApiServer, MemoryReconcilers, MemoryRestoreWrite};
 use client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
+use manifests::accept::{LaunchReview, LaunchVerdict};
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
 use objects::status::StatusError;
 use objects::user::{AGENTS, MASTERS, User};
@@ -22,6 +23,9 @@ const SYSTEM_NAMESPACE: &str = "kube-system";
 
 /// The label `app` of the webhook's own objects, which it does not intercept.
 pub(crate) const WEBHOOK: &str = "webhook";
+
+/// The call from the API server to the leader's allocator.
+pub(crate) type LaunchReviewFn<'a> = &'a mut dyn FnMut(LaunchReview) -> LaunchVerdict;
 
 /// One version of an object.
 #[derive(Debug)]
@@ -250,6 +254,7 @@ impl SimulatedServer {
         &mut self,
         request: &SentTransaction,
         now: Timestamp,
+        reviewer: LaunchReviewFn<'_>,
     ) -> (TransactionResponse, Vec<KeyChange>) {
         if let Some(results) = self.applied.get(&(request.client, request.id)) {
             return (Ok(Arc::clone(results)), Vec::new());
@@ -271,7 +276,7 @@ impl SimulatedServer {
         let transaction = request.transaction.clone();
         match self
             .api
-            .commit(&user, transaction, now, self.requests.into())
+            .commit_reviewed(&user, transaction, now, self.requests.into(), reviewer)
         {
             Ok((results, changes)) => {
                 let id = (request.client, request.id);

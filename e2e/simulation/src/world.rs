@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use apiserver::MemoryRestoreWrite;
 use client::ListWatchUpdate;
+use manifests::accept::LaunchVerdict;
 use manifests::bundle::{Transaction, TransactionOperation, TransactionVerb};
 use manifests::wire::AgentInventory;
 use serde_json::{Value, json};
@@ -340,7 +341,14 @@ impl<C: CommitChecker> SimulatedWorld<C> {
     fn serve(&mut self, request: &SentTransaction) -> Result<TransactionResponse, String> {
         let clock = self.replicas.clock_for(request.client, &mut self.network);
         let now = timestamp(clock.local_ms(self.network.now_ms));
-        let (response, changes) = self.server.serve(request, now);
+        let mut is_reviewed = false;
+        let (response, changes) = self.server.serve(request, now, &mut |review| {
+            is_reviewed = true;
+            match &mut self.replicas.controllers {
+                Some(leader) => leader.review_launch(review, self.network.now_ms),
+                None => LaunchVerdict::Unavailable,
+            }
+        });
         self.summary.transactions += 1;
         self.trace(|| describe(request, &response, changes.len()));
         // The server validates a write before it checks the epoch, and a deposed leader's is stale.
@@ -354,6 +362,7 @@ impl<C: CommitChecker> SimulatedWorld<C> {
         if let Err(status) = &response
             && !(may_be_forbidden && status.code == 403)
             && !is_deposed
+            && !(is_reviewed && status.code == 503)
             && !matches!(status.code, 404 | 409)
             && !(self.server.api.are_webhooks_down && matches!(status.code, 403 | 500))
         {

@@ -54,6 +54,59 @@ fn only_one_concurrent_accept_of_an_offer_succeeds() {
 }
 
 #[test]
+fn concurrent_accepts_through_different_servers_keep_an_anti_affinity() {
+    host::run_test(async || {
+        let config = ClusterConfig::new(3, 2).with_stable_leader();
+        let cluster = TestCluster::start(config.resources("cpus=2;mem=4Gi")).await?;
+        let clients = cluster.clients().await?;
+        cluster
+            .stoa(&["label", "agents", "a1", "a2", "rack=r1"])
+            .await?
+            .ok()?;
+        objects::create_pool(&clients[0], "racers", 1.0).await?;
+        objects::create(
+            &clients[0],
+            &objects::external_framework("racers", "racers"),
+        )
+        .await?;
+        let api: Api<Offer> = Api::namespaced(clients[0].clone(), objects::NAMESPACE);
+        let offers: [Offer; 2] = wait::until("an offer of each agent", TIMEOUT, async || {
+            let list = api.list(&ListParams::default()).await?.items;
+            list.try_into()
+                .map_err(|list| TestError::new(format!("{list:?}")))
+        })
+        .await?;
+
+        let labels = json!({"app": "db"});
+        let term = json!({"topologyKey": "rack", "labelSelector": {"matchLabels": labels}});
+        let rule = json!({"requiredDuringSchedulingIgnoredDuringExecution": [term]});
+        let launch = async |at: usize| {
+            let mut task = sleeping_task(&format!("db-{at}"), "1");
+            task["metadata"]["labels"] = labels.clone();
+            task["spec"]["affinity"] = json!({"podAntiAffinity": rule});
+            send_accept(
+                &clients[at + 1],
+                &offers[at].name_any(),
+                json!({"tasks": [task]}),
+            )
+            .await
+        };
+        let (left, right) = tokio::join!(launch(0), launch(1));
+        let mut responses = [left?, right?];
+        responses.sort_by_key(|(code, _)| *code);
+        let [(code, _), (_, refusal)] = &responses;
+        assert_eq!(*code, 200, "{responses:?}");
+        assert_eq!(
+            refusal["details"]["causes"][0]["reason"], "AffinityViolated",
+            "{refusal}"
+        );
+        assert_eq!(objects::list_tasks(&clients[0]).await?.len(), 1);
+        cluster.finish();
+        Ok(())
+    });
+}
+
+#[test]
 fn accepting_more_than_offered_is_rejected() {
     host::run_test(async || {
         let cluster =
@@ -149,11 +202,19 @@ async fn accept_as(
     task: &str,
     cpus: &str,
 ) -> TestResult<(u16, Value)> {
-    let path = format!("/apis/stoa.dev/v1/namespaces/default/offers/{offer}/accept");
+    let body = json!({"framework": framework, "tasks": [sleeping_task(task, cpus)]});
+    send_accept(client, offer, body).await
+}
+
+fn sleeping_task(name: &str, cpus: &str) -> Value {
     let resources = json!({"cpus": cpus, "mem": "64Mi"});
     let spec = json!({"command": ["/bin/sleep", "600"], "resources": resources});
-    let tasks = json!([{"metadata": {"name": task}, "spec": spec}]);
-    let body = json!({"framework": framework, "tasks": tasks}).to_string();
+    json!({"metadata": {"name": name}, "spec": spec})
+}
+
+async fn send_accept(client: &Client, offer: &str, body: Value) -> TestResult<(u16, Value)> {
+    let path = format!("/apis/stoa.dev/v1/namespaces/default/offers/{offer}/accept");
+    let body = body.to_string();
     let response = connect::send_body(client, "POST", &path, "application/json", body).await?;
     Ok((response.status.as_u16(), response.json()))
 }

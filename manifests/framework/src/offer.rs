@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kube::ResourceExt;
-use manifests::accept::{POOL_ANNOTATION, check_agent, check_pool};
-use manifests::feasibility::AgentProperties;
-use manifests::kinds::{AbilitySet, Offer, OfferSpec, Task};
+use manifests::accept::{POOL_ANNOTATION, check_offer, check_pool};
+use manifests::kinds::{Offer, OfferSpec, Task};
 use manifests::ports;
 use manifests::resources::Resources;
 
@@ -86,16 +85,16 @@ impl AgentOffer {
     /// Returns true if [`Self::accept`] would succeed.
     #[must_use]
     pub fn fits(&self, unit: &TaskUnit) -> bool {
-        self.free_after(unit).is_ok()
+        self.free_after(&self.free, unit).is_ok()
     }
 
     /// Launches all tasks of a unit on this agent. It can be called for several units.
     ///
     /// # Errors
-    /// The rule by which the server would refuse it. Only the server knows claims, quotas and policies,
+    /// The rule by which the server would refuse it. Only the server knows storage, other tasks, quotas and policies,
     /// and what has changed since the offer: see [`crate::FrameworkScheduler::on_refusal`].
     pub fn accept(&mut self, unit: &TaskUnit) -> Result<(), AcceptRefusal> {
-        self.free = self.free_after(unit)?;
+        self.free = self.free_after(&self.free, unit)?;
         self.tasks.extend(unit.tasks.iter().cloned());
         unit.is_launched.set(true);
         Ok(())
@@ -115,11 +114,32 @@ impl AgentOffer {
         self.spec.resources = self.free.to_list();
     }
 
-    fn free_after(&self, unit: &TaskUnit) -> Result<Resources, AcceptRefusal> {
+    /// Like [`Self::accept`], with the resources of another offer of the agent too, such as the unreserved
+    /// ones beside a reservation. The other offer is then empty.
+    ///
+    /// # Errors
+    /// As for `accept`; or the offers differ in their agent, pool or kind of CPUs.
+    pub fn accept_with(&mut self, other: &mut Self, unit: &TaskUnit) -> Result<(), AcceptRefusal> {
+        let [own, theirs] = [&self.spec, &other.spec].map(|it| (&it.agent, &it.pool, it.revocable));
+        if own != theirs || other.declined_for.is_some() {
+            return Err(RefusalCause::Invalid.because("the offers cannot be combined"));
+        }
+        self.free = self.free_after(&self.free.saturating_add(&other.free), unit)?;
+        self.names.append(&mut other.names);
+        self.tasks
+            .extend(unit.tasks.iter().cloned().chain(other.tasks.drain(..)));
+        self.is_joint |= other.is_joint;
+        other.free = Resources::default();
+        other.decline(Duration::ZERO);
+        unit.is_launched.set(true);
+        Ok(())
+    }
+
+    fn free_after(&self, free: &Resources, unit: &TaskUnit) -> Result<Resources, AcceptRefusal> {
         unit.check()?;
         unit.check_agent(&self.spec.agent)?;
         let mut tasks = unit.tasks();
-        tasks.try_fold(self.free.clone(), |free, task| self.take(&free, task, unit))
+        tasks.try_fold(free.clone(), |free, task| self.take(&free, task, unit))
     }
 
     /// Returns what one task of a unit leaves of `free`.
@@ -138,28 +158,23 @@ impl AgentOffer {
         }
         let requested = task.spec.resources.exact();
         let requested = requested.map_err(|all| resource_refusal(RefusalCause::Invalid, &all))?;
-        let taken = ports::allocate(&task.spec, requested, free, &unit.fixed_ports)
+        // Only the server knows whether a fixed port outside the offer is free.
+        let mut usable = free.clone();
+        if !unit.fixed_ports.is_empty() {
+            let offered = self.spec.resources.exact().unwrap_or_default();
+            let known = offered
+                .ports()
+                .union(&ports::fixed_ports(self.tasks.iter().map(|it| &it.spec)));
+            usable.set_ports(free.ports().union(&unit.fixed_ports.difference(&known)));
+        }
+        let taken = ports::allocate(&task.spec, requested, &usable, &unit.fixed_ports)
             .map_err(|all| resource_refusal(RefusalCause::InsufficientResources, &all))?;
         self.check_suits(task)?;
         Ok(free.saturating_sub(&taken.resources))
     }
 
     fn check_suits(&self, task: &Task) -> Result<(), AcceptRefusal> {
-        // A framework gets offers only from agents whose taints it tolerates.
-        let agent = AgentProperties {
-            name: &self.spec.agent,
-            attributes: &self.attributes,
-            abilities: AbilitySet::without(&self.spec.missing_abilities),
-            taints: &[],
-            conditions: &[],
-        };
-        check_agent(
-            &agent,
-            self.spec.maintenance.as_slice(),
-            &task.spec,
-            [&[], &[]],
-            self.now,
-        )?;
+        check_offer(&self.spec, &self.attributes, &task.spec, self.now)?;
         let pool = task.annotations().get(POOL_ANNOTATION);
         check_pool(&task.spec, pool.map(String::as_str), &self.spec.pool)?;
         self.refused

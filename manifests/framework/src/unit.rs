@@ -84,14 +84,16 @@ impl TaskUnit {
         self.blocked.clone().map_or(Ok(()), Err)
     }
 
-    /// Launches the unit on the first offer that it fits. If there is none, and a gang may use several
-    /// agents, each task goes to the first offer that it fits.
+    /// Launches the unit on the first offer that it fits. If there is none, it tries each reserved offer
+    /// together with another of its agent. Failing that, if a gang may use several agents,
+    /// each task goes to the first offer that it fits.
     ///
     /// # Errors
     /// The refusal of the last offer. No offer has changed.
     pub fn first_fit(&self, offers: &mut [AgentOffer]) -> Result<(), AcceptRefusal> {
         self.check()?;
         match first_success(offers.iter_mut().map(|offer| offer.accept(self))) {
+            Err(_) if self.combine(offers) => Ok(()),
             Err(_) if self.tasks.len() > 1 && self.colocation.is_none() => self.spread(offers),
             accepted => accepted,
         }
@@ -105,6 +107,16 @@ impl TaskUnit {
             }) if own != offered => Err(gang.needs_one_agent()),
             Some(_) | None => Ok(()),
         }
+    }
+
+    fn combine(&self, offers: &mut [AgentOffer]) -> bool {
+        (0..offers.len()).any(|first| {
+            offers[first].spec().reservation.is_some()
+                && (0..offers.len()).any(|second| {
+                    let pair = offers.get_disjoint_mut([first, second]);
+                    pair.is_ok_and(|[own, other]| own.accept_with(other, self).is_ok())
+                })
+        })
     }
 
     fn spread(&self, offers: &mut [AgentOffer]) -> Result<(), AcceptRefusal> {

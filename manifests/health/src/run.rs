@@ -156,7 +156,7 @@ fn pending(status: &TaskStatus, since: Option<Timestamp>, now: Timestamp) -> Hea
     // Only a run that has failed is followed by a backoff.
     if is_backoff.unwrap_or(status.not_before.is_some()) {
         Health::problem(CRASH_LOOP)
-    } else if status.waiting.is_some() {
+    } else if refusal.is_some() {
         Health::problem("Unschedulable")
     } else {
         Health::after_grace("Pending", since, now)

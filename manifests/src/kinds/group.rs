@@ -63,7 +63,7 @@ pub struct TaskGroupSpec {
     /// Whether the tasks must run on the same agent. Default Spread.
     #[serde(default)]
     pub placement: GroupPlacement,
-    /// Keeps the tasks in one rack, zone or other domain. Only the built-in scheduler reads it.
+    /// Keeps the tasks in one rack, zone or other domain. Only the built-in scheduler reads `preferred`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topology: Option<GroupTopology>,
     /// The Tasks, TaskGroups and Jobs of this namespace that must end before the group's tasks are created.

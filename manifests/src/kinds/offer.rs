@@ -206,8 +206,8 @@ pub struct Acceptance {
     /// The tasks to launch. Each is either the name of a Pending task or a complete new task.
     #[serde(default)]
     pub tasks: Vec<AcceptedTask>,
-    /// Additional open offers for the same framework, agent and pool. The tasks may use their
-    /// combined resources.
+    /// Additional open offers for the same framework, agent and pool, reserved or not. The tasks may
+    /// use their combined resources, and take the reserved ones first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub offers: Vec<String>,
     /// Reservations and Volumes that earlier operations of the same transaction have created or

@@ -27,6 +27,10 @@ use crate::resources::ResourceList;
     selectable = ".spec.pool",
     validation = kube::core::Rule::new("self.spec.pool == oldSelf.spec.pool")
         .message("pool is immutable; create another reservation instead"),
+    validation = kube::core::Rule::new(
+        "has(self.spec.framework) == has(oldSelf.spec.framework) && (!has(self.spec.framework) || self.spec.framework == oldSelf.spec.framework)"
+    )
+    .message("framework is immutable; create another reservation instead"),
     printcolumn(name = "Pool", type_ = "string", json_path = ".spec.pool"),
     printcolumn(name = "Count", type_ = "integer", json_path = ".spec.count"),
     printcolumn(name = "Bound", type_ = "integer", json_path = ".status.bound"),
@@ -40,6 +44,11 @@ pub struct ReservationSpec {
     /// The pool (and its children) that may use the resources.
     #[schemars(length(min = 1))]
     pub pool: String,
+    /// The only framework that may use the resources, in the reservation's namespace. Immutable. If
+    /// unset, every framework of the pool may.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub framework: Option<String>,
     /// The number of agents to reserve on. Default 1.
     #[serde(default = "one")]
     #[schemars(range(min = 1, max = 10_000))]

@@ -289,6 +289,7 @@ pub const CHANGES: &[SpecChangeRule] = &[
         note: "Create another reservation.",
         ..immutable("Reservation", "pool")
     },
+    immutable("Reservation", "framework"),
     future_only(
         "Reservation",
         "count",

@@ -23,6 +23,8 @@ pub struct ResourceShortfall {
     pub need: String,
     /// The available amount, formatted.
     pub have: String,
+    /// Whether `need` and `have` list port numbers instead of amounts.
+    pub lists_ports: bool,
 }
 
 /// An error in resource arithmetic.
@@ -250,6 +252,7 @@ impl Resources {
                 resource: name.to_owned(),
                 need: amount_text(name, need),
                 have: amount_text(name, available.get(name)),
+                lists_ports: false,
             })
             .collect();
         let missing = self.ports.difference(&available.ports);
@@ -264,6 +267,7 @@ impl Resources {
                 resource: PORTS.to_owned(),
                 need: self.ports.to_string(),
                 have,
+                lists_ports: true,
             });
         }
         if shortfalls.is_empty() {
@@ -342,13 +346,21 @@ impl fmt::Display for Resources {
     }
 }
 
+impl ResourceShortfall {
+    /// Returns what is needed: `4 cpus`, `2 ports` or `port 8080`.
+    #[must_use]
+    pub fn needed(&self) -> String {
+        match (self.lists_ports, self.need.contains(['-', ','])) {
+            (true, true) => format!("ports {}", self.need),
+            (true, false) => format!("port {}", self.need),
+            (false, _) => format!("{} {}", self.need, self.resource),
+        }
+    }
+}
+
 /// `needs 4 cpus, 1.5 free`.
 impl fmt::Display for ResourceShortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "needs {} {}, {} free",
-            self.need, self.resource, self.have
-        )
+        write!(f, "needs {}, {} free", self.needed(), self.have)
     }
 }

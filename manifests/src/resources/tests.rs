@@ -234,7 +234,7 @@ fn shortfalls_are_reported() {
         [
             "needs 4 cpus, 1.5 free",
             "needs 1 gpus, 0 free",
-            "needs 1-3 ports, 2 free"
+            "needs ports 1-3, 2 free"
         ]
     );
     let error = of("cpus=1").checked_sub(&of("cpus=2")).unwrap_err();

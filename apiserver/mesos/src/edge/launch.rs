@@ -4,7 +4,7 @@
 mod executors;
 mod operation_results;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base64::Engine;
@@ -99,6 +99,7 @@ impl SchedulerCallContext<'_> {
         let info = self.stream.with_session(|session| session.info().clone());
         let (id, namespace) = (&self.stream.framework, &self.caller.namespace);
         let mut refused = BTreeMap::new();
+        let mut dropped = BTreeSet::new();
         let mut attempts = ATTEMPTS_MAX;
         for _ in 0..ATTEMPTS_MAX + operations.len() + accept::task_infos(operations).len() * 2 {
             let framework = accept::LaunchingFramework {
@@ -106,6 +107,7 @@ impl SchedulerCallContext<'_> {
                 info: &info,
                 namespace,
                 refused: &refused,
+                dropped: &dropped,
             };
             let mut plan = accept::plan(framework, specs, operations, &executors, now_s());
             let rejections = std::mem::take(&mut plan.rejections);
@@ -131,6 +133,10 @@ impl SchedulerCallContext<'_> {
                     if !self.delete_if_terminal(&name).await? {
                         refused.insert(name, "Task has duplicate ID".to_owned());
                     }
+                }
+                AcceptFailure::Dropped(more) => {
+                    dropped.extend(more.keys().cloned());
+                    refused.extend(more);
                 }
                 AcceptFailure::Refused(more) if !more.is_empty() => refused.extend(more),
                 AcceptFailure::Outdated

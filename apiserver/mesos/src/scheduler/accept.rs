@@ -45,6 +45,8 @@ pub(crate) struct LaunchingFramework<'a> {
     pub namespace: &'a str,
     /// The objects whose writes the server has rejected in an earlier attempt, with its reasons.
     pub refused: &'a BTreeMap<String, String>,
+    /// The tasks among them that may start later or elsewhere.
+    pub dropped: &'a BTreeSet<String>,
 }
 
 /// The annotation on an executor's Task that holds the `FrameworkInfo` as JSON.
@@ -95,6 +97,9 @@ struct AcceptPlanner<'a> {
     agent: &'a str,
     resolved_executors: &'a BTreeMap<String, ResolvedExecutor>,
     refused: &'a BTreeMap<String, String>,
+    dropped: &'a BTreeSet<String>,
+    /// Whether the task or group that is being planned has failed because of one of those.
+    is_dropped: bool,
     /// The pool that the offers are allocated to.
     pool: &'a str,
     /// The offered resources that are still unused.
@@ -128,6 +133,8 @@ pub(crate) fn plan(
         agent,
         resolved_executors,
         refused: framework.refused,
+        dropped: framework.dropped,
+        is_dropped: false,
         pool,
         remaining,
         now_s,
@@ -135,6 +142,7 @@ pub(crate) fn plan(
         names: BTreeSet::new(),
     };
     for operation in operations {
+        planner.is_dropped = false;
         match operation.type_.as_str() {
             "LAUNCH" | "LAUNCH_GROUP" if operation.id.is_some() => {
                 planner.reject_launch_with_id(operation)
@@ -159,6 +167,7 @@ impl AcceptPlanner<'_> {
     }
 
     fn launch(&mut self, info: &TaskInfo) {
+        self.is_dropped = false;
         if let Err(message) = self.add(info.clone(), LaunchOperation::Single) {
             self.reject(info, "REASON_TASK_INVALID", &message);
         }
@@ -166,8 +175,14 @@ impl AcceptPlanner<'_> {
 
     fn reject(&mut self, info: &TaskInfo, reason: &str, message: &str) {
         let ids = (&*info.task_id, Some(&*info.agent_id));
-        let status = mesos::status::from_master(ids, "TASK_ERROR", reason, message, self.now_s);
-        self.plan.rejections.push(events::update(status));
+        let (state, reason) = match self.is_dropped {
+            true => ("TASK_DROPPED", "REASON_INVALID_OFFERS"),
+            false => ("TASK_ERROR", reason),
+        };
+        let status = mesos::status::from_master(ids, state, reason, message, self.now_s);
+        let status =
+            mesos::status::for_framework(status, FrameworkCapabilities::from_info(self.info));
+        self.plan.rejections.extend(status.map(events::update));
     }
 
     /// Adds a task to the plan. Also adds the task's executor if it is not running yet.

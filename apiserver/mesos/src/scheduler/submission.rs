@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use client::FailureStatus;
+use kube::core::response::StatusCause;
 use manifests::accept::RefusalCause;
 use manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
@@ -51,6 +52,8 @@ pub(crate) enum AcceptFailure {
     NameTaken(String),
     /// These objects cannot be written, for these reasons. The others may be.
     Refused(BTreeMap<String, String>),
+    /// These tasks are valid, but cannot start on the agent now, for these reasons.
+    Dropped(BTreeMap<String, String>),
     /// An offer can no longer be accepted.
     InvalidOffers,
 }
@@ -114,10 +117,18 @@ impl AcceptSubmission {
             .iter()
             .filter_map(|task| task.metadata.as_ref()?.name.as_ref());
         let names: Vec<&String> = names.collect();
-        let named = failure.fields.iter().filter_map(|field| {
+        let task_at = |field: &String| {
             let (number, _) = field.split_once("tasks[")?.1.split_once(']')?;
             names.get(number.parse::<usize>().ok()?).copied()
-        });
+        };
+        let temporary = failure.causes.iter().filter(|it| is_temporary(it));
+        let dropped =
+            temporary.filter_map(|it| Some((task_at(&it.field)?.clone(), it.message.clone())));
+        let dropped: BTreeMap<String, String> = dropped.collect();
+        if !dropped.is_empty() {
+            return AcceptFailure::Dropped(dropped);
+        }
+        let named = failure.fields.iter().filter_map(task_at);
         match named.collect::<Vec<_>>().as_slice() {
             [name] if is_taken => AcceptFailure::NameTaken((*name).clone()),
             [] if is_stale || failure.reason == "Invalid" => AcceptFailure::InvalidOffers,
@@ -130,6 +141,19 @@ impl AcceptSubmission {
             ),
             named => refuse(named.to_vec()),
         }
+    }
+}
+
+/// Whether other tasks are in the way. Frameworks give up on a task that gets TASK_ERROR.
+fn is_temporary(cause: &StatusCause) -> bool {
+    match RefusalCause::from_reason(&cause.reason) {
+        Some(
+            RefusalCause::AffinityViolated
+            | RefusalCause::CapacityHeld
+            | RefusalCause::MaxRunningReached,
+        ) => true,
+        Some(RefusalCause::InsufficientResources) => cause.field.ends_with("spec.network"),
+        Some(_) | None => false,
     }
 }
 

@@ -23,7 +23,8 @@ impl StagedTxn {
         stamp_ms: u64,
     ) -> Result<PreparedCommit, StatusError> {
         let sealer = self.data_key()?;
-        let epochs = self.epochs.iter().map(|epoch| TxnGuard::Epoch(*epoch));
+        let epochs = self.epochs.iter().chain(&self.allocator_epoch);
+        let epochs = epochs.map(|epoch| TxnGuard::Epoch(*epoch));
         let reads = self
             .touched
             .iter()
@@ -119,7 +120,7 @@ pub struct PreparedCommit {
 }
 
 impl PreparedCommit {
-    /// True if the guard that failed was the one on the leader's epoch.
+    /// True if the guard that failed was one that the client has put on the leader's epoch.
     #[must_use]
     pub fn is_epoch_guard(&self, guard: usize) -> bool {
         guard < self.epochs

@@ -8,14 +8,13 @@ pub(crate) mod placement;
 
 pub(crate) mod gang;
 
-mod agent;
-
 mod body;
 
 mod conversion;
 
 mod fit;
 mod mesos_origin;
+mod review;
 
 use std::sync::Arc;
 
@@ -29,7 +28,6 @@ use objects::status::{StatusCause, StatusError};
 use objects::{keys, metadata, object};
 use serde_json::{Value, json};
 
-use self::agent::OfferedAgent;
 use self::mesos_origin::MesosOrigin;
 use super::paired::claim_binding::bind_claims;
 use super::{PlannedResult, create, versions};
@@ -37,11 +35,10 @@ use crate::plugins::parent;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
-/// Binds the tasks in the body to the offer's agent.
+/// Binds the tasks in the body to the offer's agent. The allocator checks their placement before the commit.
 ///
 /// # Errors
-/// 400 for an invalid body; 404 or 409 if offers, tasks or the agent have changed; 422 if tasks do not
-/// fit or the agent does not suit them, with one cause for each.
+/// 400 for an invalid body; 404 or 409 if offers or tasks have changed; 422 if they do not belong together.
 pub(crate) fn accept(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
@@ -54,7 +51,6 @@ pub(crate) fn accept(
         .ok_or_else(StatusError::no_such_resource)?;
     let (mut acceptance, mut warnings) = body::acceptance(write, &tasks)?;
     let additional = additional_offers(staged, write, &acceptance, context)?;
-    let namespace = write.namespace.as_deref();
     let acceptor = acceptance
         .framework
         .as_ref()
@@ -79,7 +75,7 @@ pub(crate) fn accept(
     conversion::record_operations(staged, write, acceptor, &acceptance.operations);
     let accepted = AcceptedOffers {
         converted,
-        agent: OfferedAgent::read(staged, &offer.spec, (namespace, acceptor)),
+        terms: &context.launch_terms,
         offer: &offer,
         additional: &additional,
         acceptor,
@@ -87,7 +83,14 @@ pub(crate) fn accept(
     let is_running = |executor: &str| launch.is_running(staged, executor);
     let mut bound = bind::bind(&accepted, found, &is_running, &acceptance, context.now)
         .map_err(|refusal| bind_failure(write, refusal))?;
-    warnings.append(&mut bound.warnings);
+    let reviewed = std::mem::take(&mut bound.reviewed);
+    review::record(
+        staged,
+        &accepted,
+        context.operation,
+        &bound.available,
+        reviewed,
+    );
     store(staged, write, context, bound)?;
     Ok(PlannedResult::stored(write, 200, write.key(), warnings))
 }

@@ -311,6 +311,7 @@ pub fn run(
             context.staged_admission = Some(AdmissionSnapshot::with_staged_policies(staged));
         }
         follows_configuration = is_configuration;
+        context.operation = Some(n);
         match run_write(staged, write, context) {
             Ok(result) => results.push(result),
             // Continue, so that the webhooks for all operations are called concurrently.

@@ -1,5 +1,11 @@
-//! An accept has the checks of a binding, and reports mistakes as other writes do.
+//! An accept follows the allocator's verdict, and reports mistakes as other writes do.
 
+use std::collections::{BTreeMap, VecDeque};
+use std::future::ready;
+use std::sync::Mutex;
+
+use futures::FutureExt;
+use manifests::accept::{LaunchRefusal, LaunchVerdict, RefusalCause};
 use objects::params::Params;
 use objects::status::StatusError;
 use serde_json::{Value, json};
@@ -37,93 +43,54 @@ fn names(all: &[&str]) -> Value {
 }
 
 #[tokio::test]
-async fn the_agent_must_suit_the_task() {
+async fn under_an_earlier_leader_a_task_must_keep_to_its_offer() {
     let fixture = EngineFixture::start().await;
-    let rack =
-        |rack| json!({"constraints": [{"attribute": "rack", "operator": "In", "values": [rack]}]});
-    let term = json!({"matchExpressions": [{"key": "zone", "operator": "Exists"}]});
-    let required =
-        json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}});
-    let tolerate = |key| json!({"tolerations": [{"key": key, "operator": "Exists"}]});
-    let (racked, cordoned) = (
-        json!({"attributes": {"rack": "r1"}}),
-        json!({"unschedulable": true}),
-    );
-    let tainted = json!({"taints": [{"key": "gpu", "effect": "NoSchedule"}]});
-    let soon = json!({"maintenance": [{"from": "2026-01-01T01:00:00Z"}]});
-    let down = json!({"maintenance": [{"from": "2026-01-01T00:00:00Z"}]});
-    for (agent, spec, code, text) in [
-        (&racked, rack("r1"), 200, ""),
-        (&racked, rack("r2"), 422, "tasks[0].spec.constraints"),
+    let on = |agent| json!({"constraints": [{"attribute": "agent", "operator": "In", "values": [agent]}]});
+    accept(&fixture, launch(on("a1")), "").await.unwrap();
+    for (spec, field) in [
+        (on("a2"), "tasks[0].spec.constraints"),
         (
-            &racked,
-            json!({"affinity": {"nodeAffinity": required}}),
-            422,
-            "tasks[0].spec.affinity",
+            json!({"resources": {"cpus": "99"}}),
+            "tasks[0].spec.resources",
         ),
         (
-            &racked,
-            json!({"initProcess": false, "image": "i"}),
-            422,
-            "agent a1 cannot run Pods",
+            json!({"ports": [{"containerPort": 8080}]}),
+            "tasks[0].spec.resources",
         ),
-        (&tainted, json!({}), 409, "has the taint gpu:NoSchedule"),
-        (&tainted, tolerate("gpu"), 200, ""),
-        (&cordoned, json!({}), 409, "agent a1 is cordoned"),
-        (
-            &cordoned,
-            tolerate("node.kubernetes.io/unschedulable"),
-            200,
-            "",
-        ),
-        (&soon, json!({"expectedDuration": "10m"}), 200, ""),
-        (
-            &soon,
-            json!({"expectedDuration": "2h"}),
-            422,
-            "tasks[0].spec.expectedDuration",
-        ),
-        (&down, json!({}), 409, "is down for maintenance"),
     ] {
-        fixture
-            .create("agents", named("a1", agent.clone()))
-            .await
-            .unwrap();
-        let refused = accept(&fixture, launch(spec.clone()), "").await.err();
-        let found = refused
-            .as_ref()
-            .map_or((200, ""), |own| (own.code(), own.message()));
+        let refused = accept(&fixture, launch(spec), "").await.unwrap_err();
         assert!(
-            found.0 == code && found.1.contains(text),
-            "{agent} {spec}: {found:?}"
+            refused.code() == 422 && refused.message().contains(field),
+            "{refused}"
         );
-        fixture.delete("agents", "a1", json!({})).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn the_tolerations_of_the_framework_and_the_pool_count() {
+async fn a_verdict_of_an_earlier_epoch_commits_nothing() {
     let fixture = EngineFixture::start().await;
-    let taints = ["a", "b"].map(|key| json!({"key": key, "effect": "NoSchedule"}));
-    fixture
-        .create("agents", named("a1", json!({"taints": taints})))
-        .await
-        .unwrap();
-    let tolerate = |key| json!([{"key": key, "operator": "Exists"}]);
-    let framework = json!({"pool": "p", "scheduler": "External", "tolerations": tolerate("a")});
-    fixture
-        .create("frameworks", named("f", framework))
-        .await
-        .unwrap();
-    let refused = accept(&fixture, launch(json!({})), "").await.unwrap_err();
-    assert!(refused.message().contains("taint b:"), "{refused}");
-    let pool = named("p", json!({"tolerations": tolerate("b")}));
-    fixture.create("resourcepools", pool).await.unwrap();
-    accept(&fixture, launch(json!({})), "").await.unwrap();
+    let epoch = fixture.engine.store().leadership().borrow().epoch;
+    let refusal = RefusalCause::OfferEnded.because("the offer is being withdrawn");
+    let verdicts = Mutex::new(VecDeque::from([
+        LaunchVerdict::Allowed {
+            epoch: epoch - 1,
+            terms: BTreeMap::new(),
+        },
+        LaunchVerdict::Unavailable,
+        LaunchVerdict::Refused(vec![LaunchRefusal { launch: 0, refusal }]),
+    ]));
+    let next = move |_| ready(verdicts.lock().unwrap().pop_front().unwrap()).boxed();
+    fixture.engine.allocator.connect(Box::new(next));
+    fixture.create("tasks", task("x")).await.unwrap();
+    let refused = accept(&fixture, names(&["x"]), "").await.unwrap_err();
+    assert_eq!(refused.code(), 409, "{refused}");
+    assert!(refused.message().ends_with("being withdrawn"), "{refused}");
+    let task = fixture.get("tasks", "x").await.unwrap();
+    assert_eq!(task["spec"]["agent"], Value::Null);
 }
 
 #[tokio::test]
-async fn mistakes_and_unchecked_rules_are_reported() {
+async fn mistakes_are_reported() {
     let fixture = EngineFixture::start().await;
     let mut entry = launch(json!({}));
     entry["tasks"][0]["metadata"]["lables"] = json!({});
@@ -141,13 +108,7 @@ async fn mistakes_and_unchecked_rules_are_reported() {
         let strict = accept(&fixture, body, "fieldValidation=Strict").await;
         assert_eq!(strict.unwrap_err().code(), 400);
     }
-    let host = "kubernetes.io/hostname";
-    let spread = json!([{"maxSkew": 1, "topologyKey": host, "whenUnsatisfiable": "DoNotSchedule"}]);
     for (spec, expected) in [
-        (
-            json!({"topologySpreadConstraints": spread}),
-            "tasks[0].spec.topologySpreadConstraints: an accept",
-        ),
         (
             json!({"resources": {"mem": 128}}),
             "tasks[0]: spec.resources.mem: 128 is 128 bytes",

@@ -33,6 +33,7 @@ fn example(kind: &str, field: &str) -> (&'static str, Value, Value) {
             json!({"topology": {"required": "rack"}}),
         ),
         ("Framework", "pool") => ("frameworks", json!({"pool": "p"}), json!({"pool": "q"})),
+        ("Reservation", "framework") => of_reservation(json!({"framework": "f"})),
         ("Reservation", "pool") => of_reservation(json!({"pool": "q"})),
         ("Task", "pool") => of_task(json!({"pool": "other"})),
         ("Task", "executor") => (

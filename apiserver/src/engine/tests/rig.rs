@@ -175,6 +175,8 @@ impl EngineFixture {
             ..limits
         };
         let store = store(directory.path(), &stop, limits).await;
+        // No allocator runs, so the leader responds to a review as one of release 0.3.0 does.
+        store.set_leader_handler(Arc::new(|_| Box::pin(async { bytes::Bytes::new() })));
         let engine = ApiEngine::new(store, AuthorizationMode::open());
         let user = User::new("admin", MASTERS);
         Self {

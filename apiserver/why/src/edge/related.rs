@@ -3,7 +3,7 @@
 use health::UnmetDependency;
 use jiff::Timestamp;
 use kube::Client;
-use manifests::kinds::{Agent, Framework, QueuePolicy, Reservation, ResourcePool, Scheduler, Task};
+use manifests::kinds::{Agent, Framework, QueuePolicy, Reservation, ResourcePool, Task};
 use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
 use serde::de::DeserializeOwned;
@@ -64,10 +64,6 @@ impl<'a> RelatedObjects<'a> {
         let Some(primary_pool) = levels.first() else {
             return Vec::new();
         };
-        // An external framework launches its tasks in an order of its own.
-        if framework.spec.scheduler == Scheduler::External {
-            return levels.iter().map(pool::usage_line).collect();
-        }
         let bids = queue::policy(&framework, primary_pool) == QueuePolicy::LimitedPrice;
         let total = if bids {
             self.total_resources().await

@@ -17,6 +17,8 @@ pub(crate) fn describe(reservation: &Reservation) -> Vec<String> {
         "reservation/{name} is {phase}: {chosen} for pool {}",
         spec.pool
     )];
+    let owner = spec.framework.iter();
+    lines.extend(owner.map(|name| format!("only framework/{name} may use it")));
     if let Some(start) = spec.starts_at.as_ref().filter(|_| status.is_ahead()) {
         let end = spec
             .expires_at

@@ -9,6 +9,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use manifests::duration::Span;
+
 use manifests::kinds::{
     API_VERSION, Framework, Reservation, ResourcePool, Scheduler, Task, TaskGroup,
 };
@@ -132,9 +133,10 @@ impl QueueListingBuilder {
             item.set_cause("Gated", message.unwrap_or_default());
             return None;
         }
-        if framework.is_some_and(|it| it.spec.scheduler == Scheduler::External) {
-            item.set_cause("External", "it waits for its framework to launch it");
-            return None;
+        let refusal = status.and_then(|it| it.waiting.as_ref()?.refusals.first());
+        if refusal.is_none() && framework.is_some_and(|it| it.spec.scheduler == Scheduler::External)
+        {
+            item.cause = "External".to_owned();
         }
         let not_before = status.and_then(|it| it.not_before.as_ref());
         if not_before.is_some_and(|at| at.0 > self.now)

@@ -4,7 +4,9 @@ use health::UnmetDependency;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use manifests::explain::Explanation;
-use manifests::kinds::{Framework, Reservation, Scheduler, Task, TaskGroup, TaskSpec};
+use manifests::kinds::{
+    DemandSource, Framework, Reservation, Scheduler, Task, TaskGroup, TaskSpec,
+};
 use manifests::resources::{ResourceList, Resources};
 use manifests::{dependency, sizes};
 
@@ -94,11 +96,12 @@ impl QueueItem {
         Some(item)
     }
 
-    /// Returns the item of an external framework that has demand.
+    /// Returns the item of an external framework whose demand is not that of its pending tasks.
     pub(super) fn of_demand(framework: &Framework) -> Option<Self> {
         let status = framework.status.as_ref()?;
         let is_external = framework.spec.scheduler == Scheduler::External;
         let demand = status.demand.as_ref();
+        let demand = demand.filter(|it| it.source != Some(DemandSource::Pending));
         let demand = demand.filter(|it| is_external && it.count > 0)?;
         let mut item = Self::new("framework", &framework.metadata, &demand.size, demand.count);
         item.framework.clone_from(&item.name);

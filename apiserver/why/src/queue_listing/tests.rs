@@ -124,3 +124,24 @@ fn a_timeline_is_bounded_and_shows_only_declared_ends() {
     assert_eq!(found["omitted"], 11);
     assert_eq!(found["agents"][1]["omitted"], 1);
 }
+
+#[test]
+fn an_external_task_is_listed_once_and_with_its_own_cause() {
+    let framework = read(
+        "{metadata: {name: f, namespace: ns}, spec: {pool: p, scheduler: External}, \
+         status: {demand: {source: Pending, size: {cpus: 100}, count: 4}}}",
+    );
+    let context = QueueContext {
+        frameworks: [(("ns".to_owned(), "f".to_owned()), framework)].into(),
+        ..QueueContext::default()
+    };
+    let mut builder = QueueListingBuilder::new(&QueueQuery::default(), context, now());
+    let waiting = "waiting: {summary: s, refusals: [{agents: 1, cause: Volume, detail: d}]}";
+    builder.add_task(&task("a", "", waiting));
+    builder.add_task(&task("b", "", "waiting: {summary: s}"));
+    let only = |all: CompetingQueues, _| vec![0; all.queues[0].requests.len()];
+    assert_eq!(
+        lines(&builder.finish(&only).0),
+        ["1 task/a cpus 1 Volume", "2 task/b cpus 1 External"]
+    );
+}

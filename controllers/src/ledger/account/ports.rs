@@ -60,6 +60,13 @@ impl AgentAccount {
         union_all(charged).intersection(ports)
     }
 
+    /// Like [`Self::ports_in_use`], without offers.
+    pub(crate) fn ports_of_tasks(&self, ports: &Ranges) -> Ranges {
+        let charges = self.ports.iter().take_while(|_| !ports.is_empty());
+        let of_tasks = charges.filter(|(owner, ..)| matches!(owner, ChargeOwner::Task(_)));
+        union_all(of_tasks.map(|(.., some)| some)).intersection(ports)
+    }
+
     /// Returns the tasks and offers that are charged for a port.
     pub(crate) fn owners_of_port(&self, number: u16) -> impl Iterator<Item = &ChargeOwner> {
         let port = Ranges::new([(number, number)]);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use manifests::resources::Resources;
 
 use super::{PlanDraft, Victim, VictimSearch};
-use crate::ledger::{AgentAccount, ChargeOwner, is_within};
+use crate::ledger::{AgentAccount, ChargeOwner};
 use crate::model::{CachedAgent, CachedTask, ObjectName, sum_scalars};
 use crate::placement::{
     ColocatedRequest, GangTopology, PackingResult, PackingSlot, PlacementRequest, check_fit,
@@ -332,8 +332,9 @@ impl<'a> VictimSearch<'a> {
             .tasks
             .iter()
             .all(|task| is_critical_daemon(&task.shape));
+        let framework = self.unit.tasks.first().map(|task| &task.framework);
         let others = account.holds().iter().filter(|(_, held)| {
-            !is_within(pool, &held.pool) && (held.pool.is_empty() || !is_daemon)
+            !held.serves(pool, framework) && (held.pool.is_empty() || !is_daemon)
         });
         let mut parts: Vec<Resources> = others
             .map(|(key, held)| {

@@ -170,6 +170,7 @@ fn resize_parent(
         return account.clone();
     };
     let held = ReservationHold {
+        framework: None,
         resources: resize(&held.resources),
         ..held.clone()
     };

@@ -61,14 +61,20 @@ impl<'a> ReservationOrigin<'a> {
                 reservation.pool, parent.pool
             ));
         }
+        if parent.framework.is_some() && parent.framework != reservation.framework {
+            return Err(format!(
+                "{named} is for one framework, so `framework` must name the same"
+            ));
+        }
         let shortfalls = reservation.resources.fits_in(&parent.resources).err();
         match shortfalls
             .as_ref()
             .and_then(|shortfalls| shortfalls.first())
         {
             Some(short) => Err(format!(
-                "needs {} {}, and {named} holds {} on each agent",
-                short.need, short.resource, short.have
+                "needs {}, and {named} holds {} on each agent",
+                short.needed(),
+                short.have
             )),
             None => Ok(Self::Parent(parent)),
         }
@@ -113,7 +119,7 @@ impl<'a> ReservationOrigin<'a> {
         match shortfalls.into_iter().next() {
             Some(short) => Err(ReservationObstacle::ParentExhausted(
                 parent.key.clone(),
-                short,
+                Box::new(short),
             )),
             None => Ok(()),
         }

@@ -40,7 +40,7 @@ pub(super) enum ReservationObstacle {
     /// The parent reservation is not on the agent.
     ParentAbsent(ObjectKey),
     /// The parent reservation has too few resources left on the agent.
-    ParentExhausted(ObjectKey, ResourceShortfall),
+    ParentExhausted(ObjectKey, Box<ResourceShortfall>),
     /// A pool's limit would be exceeded.
     Limit(LimitExceeded),
     /// Another reservation has the resources during this period.
@@ -106,15 +106,14 @@ impl ReservationObstacle {
             Self::Shared(other) => format!("is shared with {}", reservation(other)),
             Self::Offered => "has outstanding offers".to_owned(),
             Self::ForeignTask(task) => format!("still runs {}", task.describe("task", namespace)),
-            Self::TooSmall(s) => format!("needs {} {}, {} in total", s.need, s.resource, s.have),
+            Self::TooSmall(s) => format!("needs {}, {} in total", s.needed(), s.have),
             Self::Insufficient(short) => short.to_string(),
             Self::Guaranteed => "is needed for the guarantees of other pools".to_owned(),
             Self::Held => "keeps its free capacity for a guarantee or a waiting task".to_owned(),
             Self::ParentAbsent(parent) => format!("is not held by {}", reservation(parent)),
             Self::ParentExhausted(parent, s) => format!(
-                "needs {} {}, of which {} has {} left there",
-                s.need,
-                s.resource,
+                "needs {}, of which {} has {} left there",
+                s.needed(),
                 reservation(parent),
                 s.have
             ),

@@ -6,7 +6,7 @@ use manifests::resources::{Ratio, Resources};
 use super::{StarvationHolds, StarvedUnit};
 use crate::fairness::{Contender, Precedence, Shares};
 use crate::ledger::is_within;
-use crate::model::{CachedPool, OFFER_LEAD_MS};
+use crate::model::CachedPool;
 use crate::object_cache::ObjectCache;
 use crate::placement::HoldBypass;
 use crate::queue::{SchedulingQueue, SchedulingUnit};
@@ -80,13 +80,18 @@ impl StarvationHolds {
     }
 
     /// Returns the bypass for offers to an external framework.
-    pub(crate) fn offer_bypass(&self, shares: &Shares, to: &Contender, now_ms: u64) -> HoldBypass {
+    pub(crate) fn offer_bypass(
+        &self,
+        shares: &Shares,
+        to: &Contender,
+        leaves_ms: Option<u64>,
+    ) -> HoldBypass {
         let later = self.units.iter().filter(|starved| {
             starved.contender.framework != to.framework
                 && goes_before(shares, to, Ratio::ZERO, starved)
         });
         HoldBypass {
-            leaves_ms: Some(now_ms.saturating_add(OFFER_LEAD_MS)),
+            leaves_ms,
             starved: later
                 .map(|starved| starved.contender.framework.clone())
                 .collect(),

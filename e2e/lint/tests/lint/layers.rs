@@ -87,6 +87,7 @@ const TABLES: &[LayerTable] = &[
         &[
             &[
                 "ids",
+                "launches",
                 "service_ranges",
                 "duration",
                 "csr_pem",

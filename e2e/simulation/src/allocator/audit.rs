@@ -28,7 +28,7 @@ pub(super) use runs::attempt_violation;
 
 use super::server::{key_of, parse_resources, spec, state};
 use controllers::core::ControllerCore;
-use controllers::model::{CachedAgent, ObjectKey, ObjectName};
+use controllers::model::{CachedAgent, CachedTask, ObjectKey, ObjectName};
 
 /// Resources of an agent that are in use or could be taken. A claim comes from an active task, an
 /// open offer, or an in-flight offer or binding.
@@ -40,6 +40,8 @@ pub struct ResourceClaim {
     /// The pool that is charged. `None` means the framework's default pool.
     pool: Option<ObjectName>,
     reservation: Option<ObjectKey>,
+    /// What each reservation provides, if there are several sources.
+    parts: Vec<(Option<ObjectKey>, Resources)>,
     resources: Resources,
 }
 
@@ -53,7 +55,8 @@ impl ResourceClaim {
             return Some(claim);
         }
         let resources = as_charged(parse_resources(&process["resources"]).ok()?, process);
-        Some(Self { resources, ..claim })
+        let reserved = process["reserved"].as_object().into_iter().flatten();
+        Some(Self { resources, ..claim }.with_parts(reserved.map(|(key, part)| (&**key, part))))
     }
 
     /// Returns a Volume's claim, or `None` if nothing is allocated to it yet.
@@ -70,10 +73,10 @@ impl ResourceClaim {
     pub(crate) fn from_offer(offer: &Value) -> Option<Self> {
         let phase = offer["status"]["phase"].as_str().unwrap_or("Open");
         let claim = Self::new(offer).filter(|_| phase == "Open")?;
-        Some(Self {
-            resources: as_charged(claim.resources.clone(), &offer["spec"]),
-            ..claim
-        })
+        let resources = as_charged(claim.resources.clone(), &offer["spec"]);
+        let reserved = offer["spec"]["reserved"].as_array().into_iter().flatten();
+        let parts = reserved.filter_map(|it| Some((it["reservation"].as_str()?, &it["resources"])));
+        Some(Self { resources, ..claim }.with_parts(parts))
     }
 
     /// Returns the claim that this binding would create, or `None` if the server will reject the
@@ -96,12 +99,35 @@ impl ResourceClaim {
         })
     }
 
+    fn with_parts<'a>(mut self, parts: impl Iterator<Item = (&'a str, &'a Value)>) -> Self {
+        self.parts = parts
+            .filter_map(|(key, part)| Some((ObjectKey::parse(key), parse_resources(part).ok()?)))
+            .collect();
+        self.reservation.take_if(|_| !self.parts.is_empty());
+        self
+    }
+
+    /// Returns what it takes from each source.
+    fn by_source(&self) -> impl Iterator<Item = (&Option<ObjectKey>, Resources)> {
+        let parts = self
+            .parts
+            .iter()
+            .map(|(source, part)| (source, part.clone()));
+        let rest = parts
+            .clone()
+            .fold(self.resources.clone(), |rest, (_, part)| {
+                rest.saturating_sub(&part)
+            });
+        parts.chain([(&self.reservation, rest)])
+    }
+
     fn new(object: &Value) -> Option<Self> {
         let (key, spec) = (key_of(object), &object["spec"]);
         Some(Self {
             agent: spec["agent"].as_str()?.into(),
             framework: key.sibling(spec["framework"].as_str()?),
             pool: spec["pool"].as_str().map(ObjectName::from),
+            parts: Vec::new(),
             reservation: spec["reservation"].as_str().and_then(ObjectKey::parse),
             resources: parse_resources(&spec["resources"]).ok()?,
             key,
@@ -200,9 +226,10 @@ impl<'a> AccountingAuditor<'a> {
         if entry.is_some_and(|entry| entry.must_rescind) {
             return;
         }
-        let task = self.core.cache.tasks.get(&offer.key);
-        let rules = task.and_then(|task| task.shape.rules.as_deref());
-        let mut tolerations = rules.into_iter().flat_map(|rules| &rules.tolerations);
+        let rules = self
+            .tasks_for(offer)
+            .filter_map(|task| task.shape.rules.as_deref());
+        let mut tolerations = rules.flat_map(|rules| &rules.tolerations);
         let tolerates_cordon =
             tolerations.any(|one| one.key.as_deref() == Some("node.kubernetes.io/unschedulable"));
         let violation = match self.core.cache.agents.get(&offer.agent) {
@@ -234,10 +261,9 @@ impl<'a> AccountingAuditor<'a> {
         );
         for claim in &self.agents[&agent.name] {
             add(&mut taken, &claim.resources);
-            add(
-                from.entry(&claim.reservation).or_default(),
-                &claim.resources,
-            );
+            for (source, part) in claim.by_source() {
+                add(from.entry(source).or_default(), &part);
+            }
         }
         let reservations = self.core.cache.reservations.iter();
         let here = reservations.filter(|r| r.status.agents.iter().any(|a| **a == *agent.name));
@@ -267,10 +293,23 @@ impl<'a> AccountingAuditor<'a> {
         Some(format!("of more {name} than {} has left", agent.name))
     }
 
-    /// Returns a task's static ports, which need not be in the agent's advertised range.
+    /// Returns the task of a binding, or the tasks for which an offer may have been made.
+    fn tasks_for<'o>(
+        &self,
+        offer: &'o ResourceClaim,
+    ) -> impl Iterator<Item = &'a CachedTask> + use<'a, 'o> {
+        let tasks = &self.core.cache.tasks;
+        let bound = tasks.get(&offer.key);
+        let all = bound.is_none().then(|| tasks.iter()).into_iter().flatten();
+        let own = all.filter(|task| task.framework == offer.framework);
+        own.chain(bound).map(|task| &**task)
+    }
+
+    /// Returns their static ports, which need not be in the agent's advertised range.
     fn static_ports(&self, offer: &ResourceClaim) -> Ranges {
-        let task = self.core.cache.tasks.get(&offer.key);
-        task.map_or_else(Ranges::default, |task| task.shape.ports.fixed.clone())
+        self.tasks_for(offer).fold(Ranges::default(), |all, task| {
+            all.union(&task.shape.ports.fixed)
+        })
     }
 
     /// Reports an offer that exceeds a limit of its pool or an ancestor.
@@ -318,9 +357,18 @@ impl<'a> AccountingAuditor<'a> {
             let claims = self.agents.get(name).cloned().unwrap_or_default();
             let mut sources: BTreeMap<&Option<ObjectKey>, Resources> = BTreeMap::new();
             let mut all = Resources::default();
-            for claim in claims {
-                for sum in [&mut all, sources.entry(&claim.reservation).or_default()] {
-                    match sum.checked_add(&claim.resources) {
+            let parts = claims
+                .iter()
+                .flat_map(|claim| claim.by_source().map(move |part| (claim, part)));
+            for (claim, (source, mut part)) in parts {
+                // No accept of a withdrawn offer is allowed, so a task may have one of its ports.
+                let offer = self.core.allocator.offers.get(&claim.key);
+                if !self.quiescent && offer.is_some_and(|it| it.must_rescind) {
+                    part = part.without_ports();
+                }
+
+                for sum in [&mut all, sources.entry(source).or_default()] {
+                    match sum.checked_add(&part) {
                         Ok(more) => *sum = more,
                         Err(twice) => self
                             .violations

@@ -284,9 +284,7 @@ impl ElasticHistory {
             .map(key_of)
             .collect();
         for offer in open {
-            server
-                .reply(&offer, "decline", json!({"refuseSeconds": 20}))
-                .ok();
+            server.decline(&offer, json!({"refuseSeconds": 20})).ok();
         }
     }
 

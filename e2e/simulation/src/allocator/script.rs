@@ -372,6 +372,7 @@ fn reservation(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
         "exclusive": from.flag("exclusive"),
         "drain": from.flag("drain"),
         "from": from.text("from"),
+        "framework": from.text("framework"),
         "startsAt": from.text("starts").map(parse_unix_time).transpose()?,
         "expiresAt": from.text("expires").map(parse_unix_time).transpose()?,
         "agentSelector": { "matchAttributes": selector(from)? },

@@ -5,6 +5,7 @@ mod verbs;
 
 use std::collections::BTreeMap;
 
+use client::FailureStatus;
 use controllers::effect::{BatchResponse, WriteRejection};
 use controllers::event::Event;
 use controllers::model::ObjectKey;
@@ -18,6 +19,7 @@ pub(super) use simulator::server::key_of;
 use simulator::server::{ServerModel, WatchedObjects, rejection};
 
 use super::audit::{ResourceClaim, attempt_violation};
+use crate::server::LaunchReviewFn;
 use verbs::VerbServer;
 
 /// What executes the writes of a scenario.
@@ -144,23 +146,35 @@ impl ScenarioServer {
         };
     }
 
-    /// Sends `accept` or `decline` for an offer.
-    pub(super) fn reply(
-        &mut self,
-        offer: &ObjectKey,
-        verb: &str,
-        body: Value,
-    ) -> Result<(), WriteRejection> {
+    /// Starts a new leader's epoch, by which the commit of an accept is guarded.
+    pub(super) fn set_epoch(&mut self, epoch: u64) {
+        if let BackendState::Verbs(verbs) = &mut self.backend {
+            verbs.api.epoch = epoch;
+        }
+    }
+
+    pub(super) fn decline(&mut self, offer: &ObjectKey, body: Value) -> Result<(), WriteRejection> {
         match self.backend_now() {
-            BackendState::Model(model) if verb == "accept" => {
-                model.write(|model| offers::accept(model, offer, &body))?
-            }
             BackendState::Model(model) => {
                 model.write(|model| offers::decline(model, offer, &body))?
             }
-            BackendState::Verbs(verbs) => verbs.reply(offer, verb, body)?,
+            BackendState::Verbs(verbs) => verbs.decline(offer, body)?,
         }
-        for resource in ["offers", "tasks"] {
+        self.update_claim("offers", offer);
+        Ok(())
+    }
+
+    /// Accepts offers in one transaction, each with its request body.
+    pub(super) fn accept(
+        &mut self,
+        accepts: &[(ObjectKey, Value)],
+        reviewer: LaunchReviewFn<'_>,
+    ) -> Result<(), FailureStatus> {
+        match self.backend_now() {
+            BackendState::Model(model) => offers::accept_all(model, accepts, reviewer)?,
+            BackendState::Verbs(verbs) => verbs.accept(accepts, reviewer)?,
+        }
+        for resource in ["offers", "tasks", "volumes"] {
             for key in self.all(resource).map(key_of).collect::<Vec<_>>() {
                 self.update_claim(resource, &key);
             }

@@ -70,6 +70,7 @@ impl ControllerSimulation {
         };
         let mut server = ScenarioServer::new(backend);
         server.now_ms = START_MS;
+        server.set_epoch(settings.epoch);
         Self {
             core: ControllerCore::new(settings),
             server,
@@ -105,6 +106,7 @@ impl ControllerSimulation {
             ..self.settings
         };
         self.core = ControllerCore::new(self.settings);
+        self.server.set_epoch(epoch);
         self.term_start_ms = self.now_ms;
         self.sent.clear();
         self.responses.clear();

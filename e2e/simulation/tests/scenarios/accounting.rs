@@ -144,9 +144,10 @@ fn a_task_whose_run_was_never_observed_runs_again() {
 #[test]
 fn an_acceptance_wins_a_race_with_a_rescind() {
     let mut sim = cluster(ScenarioBackend::Model);
+    accept(&mut sim, "t");
+    // The offer expires before the watch shows the acceptance.
     sim.set_clock(sim.now_ms() + 30_000);
     sim.step().unwrap();
-    accept(&mut sim, "t");
     sim.run_until_idle().unwrap();
     assert_eq!(free(&sim), "cpus 3");
     assert!(

@@ -225,10 +225,10 @@ fn a_new_weight_redistributes_the_offers() {
          s on n2: cpus 1 Open
          e on n3: cpus 1 Open
          s on n4: cpus 1 Open
-         e on n1: cpus 1 Open
-         s on n2: cpus 1 Open
-         s on n3: cpus 1 Open
-         s on n4: cpus 1 Open",
+         e on n3: cpus 1 Open
+         s on n4: cpus 1 Open
+         s on n1: cpus 1 Open
+         s on n2: cpus 1 Open",
     );
 }
 

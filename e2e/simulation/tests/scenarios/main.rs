@@ -13,6 +13,7 @@ mod demand;
 mod dependencies;
 mod drains;
 mod external;
+mod external_tasks;
 mod gang_topology;
 mod gangs;
 mod host_ends;

@@ -70,7 +70,7 @@ fn a_limit_applies_to_external_frameworks_across_all_agents() {
          pass 6000
          show offers",
         "e on n1: cpus 3 Open
-         e on n1: cpus 1 Open",
+         e on n2: cpus 1 Open",
     );
 }
 

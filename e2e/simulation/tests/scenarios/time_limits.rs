@@ -83,8 +83,8 @@ fn an_external_framework_gets_no_offer_at_the_cap() {
          show offers
          finish t
          show offers",
-        "f on n1: cpus 2 Open
-         f on n2: cpus 2 Open",
+        "f on n2: cpus 2 Open
+         f on n1: cpus 2 Open",
     );
 }
 

@@ -250,3 +250,22 @@ fn reserving_and_killing_can_be_repeated_in_every_round() {
     it.pending("a", &json!({"killed": true}));
     assert!(it.step(0).is_empty());
 }
+
+#[test]
+fn a_task_gets_reserved_and_unreserved_resources_and_a_port_outside_them() {
+    let mut it = SchedulerSessionFixture::new();
+    it.offer("rest", "a1", 1);
+    let spec = json!({"framework": "f", "pool": "p", "agent": "a1", "resources": {"cpus": 2}});
+    let reserved = object("reserved", spec, &json!({"reservation": "default/r"}));
+    it.session
+        .on_offer(&ListWatchUpdate::Item(from_value(&reserved).unwrap()));
+    it.pending(
+        "db",
+        &json!({"resources": {"cpus": 3}, "ports": [{"containerPort": 5432}]}),
+    );
+    let requests = it.session.step(&mut it.scheduler, at(0));
+    let operations = Vec::from_iter(requests.iter().flat_map(|it| &it.operations));
+    assert_eq!(operations.len(), 1);
+    assert_eq!(operations[0].target.name, "reserved");
+    assert_eq!(operations[0].body["offers"], json!(["rest"]));
+}

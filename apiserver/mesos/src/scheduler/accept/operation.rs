@@ -21,7 +21,8 @@ impl AcceptPlanner<'_> {
     ) -> Result<(), String> {
         let both = std::iter::once(&*task).chain(started.as_deref());
         let mut names = both.filter_map(|one| one.metadata.as_ref()?.name.as_ref());
-        if let Some(reason) = names.find_map(|name| self.refused.get(name)) {
+        if let Some((name, reason)) = names.find_map(|name| self.refused.get_key_value(name)) {
+            self.is_dropped = self.dropped.contains(name);
             return Err(reason.clone());
         }
         let mut remaining = self.remaining.clone();

@@ -28,6 +28,7 @@ pub(super) fn framework() -> LaunchingFramework<'static> {
         info: Box::leak(Box::default()),
         namespace: "default",
         refused: const { &BTreeMap::new() },
+        dropped: const { &BTreeSet::new() },
     }
 }
 
@@ -153,4 +154,31 @@ fn operations_apply_in_order_and_a_rejected_write_drops_what_depends_on_it() {
     assert_eq!(run([&launch, &reserve], &BTreeMap::new()), (0, 1, 1));
     let refused = BTreeMap::from([("mesos-a1-db-2".to_owned(), "forbidden".to_owned())]);
     assert_eq!(run([&reserve, &launch], &refused), (0, 0, 2));
+}
+
+#[test]
+fn a_task_that_may_start_later_is_lost_and_the_others_start() {
+    let task = |id| info(id, 0.1, &json!({"command": {"value": "true"}}));
+    let launch =
+        json!({"type": "LAUNCH", "launch": {"task_infos": [task("1"), task("2"), task("3")]}});
+    let [dropped, invalid] = ["1", "2"].map(|id| names::task(framework().id, id));
+    let framework = LaunchingFramework {
+        refused: &BTreeMap::from([dropped.clone(), invalid].map(|name| (name, String::new()))),
+        dropped: &BTreeSet::from([dropped]),
+        ..framework()
+    };
+    let plan = plan(
+        framework,
+        &[offer()],
+        &[launch.into()],
+        &BTreeMap::new(),
+        0.0,
+    );
+    let states = plan
+        .rejections
+        .iter()
+        .map(|it| &it["update"]["status"]["state"]);
+    // Only a partition-aware framework gets TASK_DROPPED.
+    assert_eq!(Vec::from_iter(states), ["TASK_LOST", "TASK_ERROR"]);
+    assert_eq!(plan.tasks.len(), 1);
 }

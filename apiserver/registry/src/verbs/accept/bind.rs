@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use manifests::accept::{self, AcceptRefusal, POOL_ANNOTATION, RefusalCause};
+use manifests::accept::{self, AcceptRefusal, POOL_ANNOTATION, RefusalCause, ReviewedTask};
 use manifests::codec;
 use manifests::kinds::{
-    Acceptance, Launched, OfferPhase, OfferSpec, OfferStatus, RunTerms, TaskSpec, TaskStatus,
+    Acceptance, Launched, OfferPhase, OfferSpec, OfferStatus, RunTerms, Task, TaskSpec, TaskStatus,
 };
 use manifests::resources::Resources;
 use manifests::schema::FieldErrorReason;
@@ -15,7 +15,6 @@ use objects::metadata;
 use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
-use super::agent::{self, OfferedAgent};
 use super::fit;
 
 use super::placement::{TaskPlacement, status_before};
@@ -49,6 +48,10 @@ impl StoredOffer {
         metadata::text(&self.object, "name")
     }
 
+    pub(super) fn namespace(&self) -> &str {
+        metadata::text(&self.object, "namespace")
+    }
+
     pub(super) fn with_status(&self, status: Value) -> Value {
         let mut offer = Value::clone(&self.object);
         offer["status"] = status;
@@ -69,10 +72,22 @@ pub(crate) struct AcceptedOffers<'a> {
     pub additional: &'a [StoredOffer],
     /// The framework that accepts.
     pub acceptor: &'a str,
-    /// The offers' agent, unless it has been deleted. The controllers then mark its tasks as lost.
-    pub agent: Option<OfferedAgent>,
+    /// The terms that the allocator has given to tasks, by uid.
+    pub terms: &'a BTreeMap<String, RunTerms>,
     /// What Reservations and Volumes take from the offers.
     pub converted: super::conversion::ConvertedResources,
+}
+
+impl AcceptedOffers<'_> {
+    pub(super) fn all(&self) -> impl Iterator<Item = &StoredOffer> {
+        std::iter::once(self.offer).chain(self.additional)
+    }
+
+    /// Whether the offers have different reservations, or only some have one.
+    pub(super) fn mixes_sources(&self) -> bool {
+        self.all()
+            .any(|it| it.spec.reservation != self.offer.spec.reservation)
+    }
 }
 
 /// Offers and tasks after the binding.
@@ -85,8 +100,10 @@ pub(crate) struct BindResult {
     pub tasks: Vec<Value>,
     /// The gangs of those tasks.
     pub gangs: BTreeSet<LaunchedGang>,
-    /// For the client.
-    pub warnings: Vec<String>,
+    /// The tasks before the binding, for the allocator.
+    pub reviewed: Vec<ReviewedTask>,
+    /// What the offers leave for the tasks.
+    pub available: Resources,
 }
 
 /// Why nothing is bound.
@@ -120,12 +137,32 @@ impl TaskToBind {
     pub(super) fn name(&self) -> &str {
         metadata::text(&self.task, "name")
     }
+
+    /// Returns the bound task, and its description for the allocator.
+    fn bind(self, placement: &TaskPlacement<'_>, now: Timestamp) -> (Value, ReviewedTask) {
+        let metadata = codec::from_value(&self.task["metadata"]).unwrap_or_default();
+        let bound = placement.bind(self.task, &self.spec, &self.before, now);
+        let status = Some(TaskStatus {
+            attempt: self.before.attempt,
+            ..TaskStatus::default()
+        });
+        let ports = placement.allocation.resources.ports();
+        let reviewed = ReviewedTask {
+            task: Task {
+                metadata,
+                spec: self.spec,
+                status,
+            },
+            ports: (!ports.is_empty()).then(|| ports.to_string()),
+        };
+        (bound, reviewed)
+    }
 }
 
 /// Binds the tasks to the offer's agent. `is_running` says whether an executor runs there already.
 ///
 /// # Errors
-/// An offer is not open, a task is not pending, or the tasks do not fit or suit the agent.
+/// An offer is not open, a task is not pending, or they do not belong together.
 pub(crate) fn bind(
     accepted: &AcceptedOffers<'_>,
     tasks: Vec<Value>,
@@ -146,50 +183,56 @@ pub(crate) fn bind(
     let offered_resources = fit::offered_total(accepted, &mut causes);
     check_acceptor(accepted, &mut causes);
     check_tasks(accepted, &tasks, &mut causes);
-    if let Some(agent) = &accepted.agent {
-        causes.extend(agent.check(&tasks, now)?);
-    }
     let converted = &accepted.converted;
     let available = offered_resources
         .checked_add(&converted.freed)
         .unwrap_or_default();
     let available = available.saturating_sub(&converted.taken);
-    let taken = fit::allocate(&available, &tasks, is_running, &mut causes);
+    let taken = fit::allocate(available.ports(), &tasks, is_running, &mut causes);
     if !causes.is_empty() {
         return Err(BindError::Invalid(causes));
     }
     let offers = mark_accepted(accepted, &offered_resources, &tasks, acceptance);
-    let namespace = metadata::text(&accepted.offer.object, "namespace");
+    let namespace = accepted.offer.namespace();
     let gangs = tasks
         .iter()
         .filter_map(|it| LaunchedGang::of(namespace, &it.spec));
-    let (gangs, warnings) = (gangs.collect(), agent::unchecked_rules(&tasks));
-    let (offered, unreserved) = (&accepted.offer.spec, BTreeMap::new());
-    let terms = RunTerms {
+    let gangs = gangs.collect();
+    let offered = &accepted.offer.spec;
+    let usual_terms = RunTerms {
         run_time: offered.run_time,
         ..RunTerms::default()
     };
-    let mut wanted = acceptance.tasks.iter();
-    let tasks = tasks.into_iter().zip(&taken).map(|(task, allocation)| {
-        let reserved = wanted.next().map_or(&unreserved, |wanted| &wanted.reserved);
+    let common_source = offered
+        .reservation
+        .as_ref()
+        .filter(|_| !accepted.mixes_sources());
+    let all = tasks
+        .into_iter()
+        .zip(&taken)
+        .zip(fit::reserved_parts(accepted, acceptance, &taken));
+    let bound = all.map(|((task, allocation), reserved)| {
         let only = reserved.keys().next().filter(|_| reserved.len() == 1);
+        let terms = accepted.terms.get(metadata::text(&task.task, "uid"));
         let placement = TaskPlacement {
             agent: &offered.agent,
-            reservation: only.or(offered.reservation.as_ref()).map(String::as_str),
-            reserved,
+            reservation: only.or(common_source).map(String::as_str),
+            reserved: &reserved,
             pool: Some(&offered.pool),
             is_revocable: offered.revocable,
-            terms: &terms,
+            terms: terms.unwrap_or(&usual_terms),
             reason: "OfferAccepted",
             allocation,
         };
-        placement.bind(task.task, &task.spec, &task.before, now)
+        task.bind(&placement, now)
     });
+    let (tasks, reviewed) = bound.unzip();
     Ok(BindResult {
         offers,
-        tasks: tasks.collect(),
+        tasks,
         gangs,
-        warnings,
+        reviewed,
+        available,
     })
 }
 
@@ -204,7 +247,7 @@ impl BindError {
         )
     }
 
-    pub(super) fn stale_task(n: usize, refusal: AcceptRefusal) -> Self {
+    fn stale_task(n: usize, refusal: AcceptRefusal) -> Self {
         Self::Stale(refusal.at(format!("tasks[{n}]")))
     }
 }
@@ -354,7 +397,7 @@ mod tests {
     fn accept(offer: &Value, tasks: Vec<Value>) -> Result<BindResult, BindError> {
         let accepted = AcceptedOffers {
             converted: Default::default(),
-            agent: None,
+            terms: &BTreeMap::new(),
             offer: &StoredOffer::decode(Arc::new(offer.clone())).unwrap(),
             additional: &[],
             acceptor: "f",
@@ -479,20 +522,10 @@ mod tests {
                 vec![with("/spec/killed", true.into(), task("x", "1"))],
                 true,
             ),
-            (offer(), vec![task("x", "2.001")], false),
             (offer(), vec![task("x", "1"), task("x", "1")], false),
             (
                 offer(),
                 vec![with("/spec/framework", "g".into(), task("x", "1"))],
-                false,
-            ),
-            (
-                offer(),
-                vec![with(
-                    "/spec/resources",
-                    json!({"ports": "111"}),
-                    task("x", "1"),
-                )],
                 false,
             ),
             (

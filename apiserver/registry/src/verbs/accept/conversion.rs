@@ -125,7 +125,7 @@ impl<'a> OfferedObjects<'a> {
         let reserved = offers.iter().flat_map(|offer| &offer.reserved);
         let sources = reserved
             .map(|part| part.reservation.clone())
-            .chain(first.reservation);
+            .chain(offers.iter().filter_map(|offer| offer.reservation.clone()));
         let of_volumes = volumes().filter_map(|volume| volume.spec.reservation.clone());
         Self {
             staged,

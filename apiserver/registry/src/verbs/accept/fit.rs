@@ -1,15 +1,13 @@
-//! Checks that tasks fit into the offered resources, and that their executors exist.
-//!
-//! A task that does not fit takes nothing from the others and gets its own cause. The same request
-//! succeeds without the tasks that the causes name.
+//! Gives tasks their ports and their parts of reservations, and checks that their executors exist. Whether
+//! they fit is the allocator's decision.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::accept::RefusalCause;
-use manifests::kinds::{OfferSpec, Task, TaskSpec, TaskStatus};
+use manifests::accept::AcceptRefusal;
+use manifests::kinds::{Acceptance, OfferSpec, Task, TaskSpec, TaskStatus};
 use manifests::lifecycle::TaskState;
 use manifests::ports::{self, TaskAllocation};
-use manifests::resources::{Ranges, ResourceShortfall, Resources};
+use manifests::resources::{Ranges, ResourceList, ResourceShortfall, Resources};
 use manifests::schema::FieldErrorReason;
 use objects::status::StatusCause;
 
@@ -30,7 +28,6 @@ pub(super) fn offered_total(
             ("agent", offer.spec.agent != first.agent),
             ("pool", offer.spec.pool != first.pool),
             ("kind of CPUs", offer.spec.revocable != first.revocable),
-            ("reservation", offer.spec.reservation != first.reservation),
         ];
         if !names.insert(name) {
             causes.push(StatusCause::new(
@@ -51,15 +48,48 @@ pub(super) fn offered_total(
     available
 }
 
+/// Returns what each reservation provides for each task: as the request says, or else the reserved
+/// resources first. Offers of one source need no parts.
+pub(super) fn reserved_parts(
+    accepted: &AcceptedOffers<'_>,
+    acceptance: &Acceptance,
+    taken: &[TaskAllocation],
+) -> Vec<BTreeMap<String, ResourceList>> {
+    let mut parts = vec![BTreeMap::new(); taken.len()];
+    for (own, wanted) in parts.iter_mut().zip(&acceptance.tasks) {
+        own.clone_from(&wanted.reserved);
+    }
+    if !accepted.mixes_sources() || parts.iter().any(|own| !own.is_empty()) {
+        return parts;
+    }
+    let mut left = BTreeMap::<&String, Resources>::new();
+    for StoredOffer { spec, .. } in accepted.all() {
+        if let Some(reservation) = &spec.reservation {
+            let sum = left.entry(reservation).or_default();
+            *sum = sum.saturating_add(&spec.resources.exact().unwrap_or_default());
+        }
+    }
+    for (own, allocation) in parts.iter_mut().zip(taken) {
+        let mut needed = allocation.resources.clone();
+        for (reservation, free) in &mut left {
+            let part = Resources::min(&needed, free);
+            needed = needed.saturating_sub(&part);
+            *free = free.saturating_sub(&part);
+            own.extend((!part.is_zero()).then(|| ((*reservation).clone(), part.to_list())));
+        }
+    }
+    parts
+}
+
 /// Allocates resources to each task, and returns what each takes, in the same order. Executors go
 /// first, because other tasks depend on them.
 pub(super) fn allocate(
-    available: &Resources,
+    offered: &Ranges,
     tasks: &[TaskToBind],
     is_running: &dyn Fn(&str) -> bool,
     causes: &mut Vec<StatusCause>,
 ) -> Vec<TaskAllocation> {
-    let mut left = available.clone();
+    let mut left = offered.clone();
     let kept = ports::fixed_ports(tasks.iter().map(|task| &task.spec));
     let mut taken = vec![TaskAllocation::default(); tasks.len()];
     let named = tasks.iter().filter_map(|it| it.spec.executor.as_deref());
@@ -70,7 +100,7 @@ pub(super) fn allocate(
     for (n, task) in first.into_iter().chain(others) {
         match fit(&task.spec, &left, &kept, &executors) {
             Ok(own) => {
-                left = left.saturating_sub(&own.resources);
+                left = left.difference(own.resources.ports());
                 if let Some(slot) = taken.get_mut(n) {
                     *slot = own;
                 }
@@ -87,10 +117,10 @@ pub(super) fn allocate(
     taken
 }
 
-/// Returns what the task takes from the remaining resources.
+/// Returns what the task takes, with dynamic ports from `left`.
 fn fit(
     task: &TaskSpec,
-    left: &Resources,
+    left: &Ranges,
     kept: &Ranges,
     executors: &BTreeSet<&str>,
 ) -> Result<TaskAllocation, StatusCause> {
@@ -112,17 +142,8 @@ fn fit(
         let path = format!("spec.resources.{}", keys.join(","));
         StatusCause::invalid_because(path, texts.join("; "))
     })?;
-    take(task, requested, left, kept).map_err(|shortfalls| {
-        let shortfalls: Vec<String> = shortfalls
-            .iter()
-            .map(ResourceShortfall::to_string)
-            .collect();
-        let text = format!("{} of what was offered", shortfalls.join("; "));
-        invalid_cause(
-            "spec.resources",
-            &RefusalCause::InsufficientResources.because(text),
-        )
-    })
+    take(task, requested, left, kept)
+        .map_err(|all| invalid_cause("", &AcceptRefusal::shortfall(&all)))
 }
 
 /// Allocates a task's resources and ports. A default executor also publishes the ports of its
@@ -130,16 +151,17 @@ fn fit(
 fn take(
     task: &TaskSpec,
     requested: Resources,
-    left: &Resources,
+    left: &Ranges,
     kept: &Ranges,
 ) -> Result<TaskAllocation, Vec<ResourceShortfall>> {
-    if !task.is_default_executor() {
-        return ports::allocate(task, requested, left, kept);
-    }
-    let of_tasks = ports::fixed_ports([task]).difference(requested.ports());
-    let mut left = left.clone();
-    left.set_ports(left.ports().union(&of_tasks));
-    let mut own = ports::allocate(task, requested, &left, kept)?;
+    let of_tasks = match task.is_default_executor() {
+        true => ports::fixed_ports([task]).difference(requested.ports()),
+        false => Ranges::default(),
+    };
+    // A fixed port need not be offered.
+    let mut available = requested.clone();
+    available.set_ports(left.union(kept));
+    let mut own = ports::allocate(task, requested, &available, kept)?;
     let charged = own.resources.ports().difference(&of_tasks);
     own.resources.set_ports(charged);
     Ok(own)
@@ -194,7 +216,7 @@ mod tests {
     fn accept(additional: &[StoredOffer], tasks: Vec<Value>) -> Result<Vec<Value>, Vec<String>> {
         let accepted = AcceptedOffers {
             converted: Default::default(),
-            agent: None,
+            terms: &BTreeMap::new(),
             offer: &stored(offer("o", "a1", "1-2")),
             additional,
             acceptor: "f",
@@ -251,22 +273,22 @@ mod tests {
     }
 
     #[test]
-    fn each_task_that_does_not_fit_is_named_and_takes_nothing_from_the_others() {
+    fn a_task_needs_an_executor_that_runs_or_is_launched_with_it() {
         let gone = |executor: &str| {
             format!(
                 "Not found: executor {executor:?} does not run on the agent, and is not launched with the task; a revocable offer needs one on revocable CPUs"
             )
         };
         let table = [
-            (vec![task("x", "3", None), task("y", "2", None)],
-             vec!["tasks[0].spec.resources: Invalid value: needs 3 cpus, 2 free of what was offered".to_owned()]),
-            (vec![task("x", "1", Some("e1")), task("e1", "1", None)], vec![]),
+            (
+                vec![task("x", "1", Some("e1")), task("e1", "1", None)],
+                vec![],
+            ),
             (vec![task("x", "1", Some("e9"))], vec![]),
-            (vec![task("x", "1", Some("y")), task("y", "1", None)],
-             vec![format!("tasks[0].spec.executor: {}", gone("y"))]),
-            (vec![task("x", "1", Some("e1")), task("y", "1", None), task("e1", "3", None)],
-             vec!["tasks[2].spec.resources: Invalid value: needs 3 cpus, 1 free of what was offered".to_owned(),
-                  format!("tasks[0].spec.executor: {}", gone("e1"))]),
+            (
+                vec![task("x", "1", Some("y")), task("y", "1", None)],
+                vec![format!("tasks[0].spec.executor: {}", gone("y"))],
+            ),
         ];
         for (tasks, expected) in table {
             let text = json!(tasks).to_string();
@@ -286,7 +308,7 @@ mod tests {
         let accept = |tasks: Vec<Value>| {
             let accepted = AcceptedOffers {
                 converted: Default::default(),
-                agent: None,
+                terms: &BTreeMap::new(),
                 offer: &stored(offer("o", "a1", "100-110")),
                 additional: &[],
                 acceptor: "f",
@@ -352,8 +374,9 @@ mod tests {
             "network": {"mode": "Bridge"}, "ports": [port(1), port(2)],
         });
         let executor: TaskSpec = serde_json::from_value(executor).unwrap();
-        let (own, none) = (executor.resources.exact().unwrap(), Ranges::default());
-        let taken = fit(&executor, &own, &none, &BTreeSet::new()).unwrap();
+        let own = executor.resources.exact().unwrap();
+        let kept = ports::fixed_ports([&executor]);
+        let taken = fit(&executor, own.ports(), &kept, &BTreeSet::new()).unwrap();
         assert_eq!((taken.resources, taken.ports.len()), (own, 2));
     }
 }

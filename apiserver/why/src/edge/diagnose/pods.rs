@@ -63,11 +63,6 @@ impl Diagnosis<'_> {
             let errors = Vec::from_iter(unexplained.iter().map(|line| LogLine::new(line)));
             let lacks = task.status.as_ref().map_or(&[][..], |it| &it.not_enforced);
             lines.extend(references::missing_on_host(lacks, &errors));
-            lines.extend(
-                Box::pin(self.external_wait(&task))
-                    .await
-                    .unwrap_or_default(),
-            );
             lines.extend(Box::pin(self.blocking_claims(&task)).await);
         }
         // An old Pod can be in the way on its agent, or hold a lock on a shared claim.

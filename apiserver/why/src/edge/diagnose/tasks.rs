@@ -1,10 +1,10 @@
-//! Follows a group to its tasks, and a pending task to its external framework.
+//! Follows a group to its tasks, and an external framework to its offers.
 
 use health::UnmetDependency;
-use manifests::kinds::{Framework, Offer, OfferPhase, Scheduler, Task, TaskGroup};
+use manifests::kinds::{Framework, Offer, OfferPhase, Task, TaskGroup};
 use manifests::lifecycle::TaskState;
 
-use super::{Diagnosis, nested};
+use super::Diagnosis;
 use crate::edge::read::{self, ReadResult};
 use crate::explain;
 use crate::explain::framework::{FrameworkOffers, lacks_gpu_capability};
@@ -17,10 +17,6 @@ impl Diagnosis<'_> {
         let mut lines = explain::task(task);
         if !UnmetDependency::of_task(task).is_empty() {
             return lines;
-        }
-        if let Some(mut wait) = self.external_wait(task).await {
-            lines[0] = format!("{} is pending: {}", explain::label(task), wait.remove(0));
-            lines.extend(wait);
         }
         let (health, state) = (health::of_task(task, self.now), explain::state(task));
         if state == TaskState::Running {
@@ -41,22 +37,6 @@ impl Diagnosis<'_> {
             );
         }
         lines
-    }
-
-    /// If an external framework has yet to launch the task, returns a line that says so, followed by
-    /// what blocks the framework's offers.
-    pub(super) async fn external_wait(self, task: &Task) -> Option<Vec<String>> {
-        let is_gated = task.spec.pod.as_ref().is_some_and(|pod| pod.gated);
-        if explain::state(task) != TaskState::Pending || is_gated {
-            return None;
-        }
-        let name = &task.spec.framework;
-        let framework = self.get::<Framework>("apis/stoa.dev/v1", "frameworks", name);
-        let framework = framework.await.ok().flatten();
-        let framework = framework.filter(|it| it.spec.scheduler == Scheduler::External)?;
-        let obstacles = Box::pin(self.offers_of(framework)).await.obstacles();
-        let wait = format!("it waits for the external framework {name} to launch it");
-        Some([vec![wait], nested(obstacles)].concat())
     }
 
     /// Reads the objects that explain an external framework's offers.

@@ -1,13 +1,33 @@
 //! `accept` and `decline` on the server model. `stoa simulate` has no external frameworks.
 
+use std::collections::BTreeMap;
+
+use client::FailureStatus;
 use controllers::effect::WriteRejection;
-use controllers::model::ObjectKey;
-use manifests::resources::Resources;
+use controllers::model::{AGENT_FINALIZER, ObjectKey};
+use controllers::txn;
+use manifests::accept::{LaunchRefusal, LaunchReview, LaunchVerdict, OfferLaunch, ReviewedTask};
+use manifests::kinds::{Process, RunTerms, Task, TaskStatus};
+use manifests::lifecycle::{self, TaskState};
+use manifests::resources::{Ranges, Resources};
 use manifests::{codec, ports};
 use serde_json::{Value, json};
-use simulator::server::{ServerModel, check_preconditions, invalid, rejection};
+use simulator::server::{ServerModel, check_preconditions, invalid, key_of, rejection};
 
-use super::{parse_resources, spec};
+use super::{parse_resources, state};
+use crate::server::LaunchReviewFn;
+
+/// What the offers of one accept have left, by reservation.
+type OfferedSources = BTreeMap<Option<String>, Resources>;
+
+/// A task that is stored as bound once the allocator has allowed it.
+struct ModelLaunch {
+    object: Value,
+    reviewed: ReviewedTask,
+    process: Process,
+    /// The terms of its offer. The allocator's replace them.
+    terms: RunTerms,
+}
 
 pub(super) fn decline(
     server: &mut ServerModel,
@@ -19,78 +39,205 @@ pub(super) fn decline(
     server.store("offers", key, offer)
 }
 
-/// Accepts an offer: binds the existing tasks that the body names, and creates the inline ones.
-pub(super) fn accept(
+/// Accepts offers, all or none: binds the existing tasks that a body names, and creates the inline ones.
+pub(super) fn accept_all(
+    server: &mut ServerModel,
+    accepts: &[(ObjectKey, Value)],
+    reviewer: LaunchReviewFn<'_>,
+) -> Result<(), FailureStatus> {
+    let mut refusals = Vec::new();
+    let written = server.write(|server| {
+        let mut review = LaunchReview::default();
+        let mut tasks = Vec::new();
+        for (key, body) in accepts {
+            tasks.extend(accept(server, key, body, &mut review)?);
+        }
+        match (!tasks.is_empty()).then(|| reviewer(review)) {
+            None => Ok(()),
+            Some(LaunchVerdict::Allowed { terms, .. }) => tasks
+                .into_iter()
+                .try_for_each(|task| task.store(server, &terms)),
+            Some(LaunchVerdict::Refused(all)) => {
+                refusals = all;
+                Err(invalid(&refusals[0].refusal))
+            }
+            Some(LaunchVerdict::Unavailable) => Err(rejection(503, "the allocator is not ready")),
+        }
+    });
+    written.map_err(|WriteRejection { code, message, .. }| {
+        let causes = refusals.iter().map(|LaunchRefusal { refusal, .. }| {
+            json!({ "reason": refusal.cause.reason(), "message": refusal.message, "field": refusal.field })
+        });
+        let status = json!({ "message": message, "details": { "causes": Value::from_iter(causes) } });
+        FailureStatus::from_response(code, status.to_string().as_bytes())
+    })
+}
+
+/// Stores the offers as accepted, and adds their tasks to the review.
+fn accept(
     server: &mut ServerModel,
     key: &ObjectKey,
     body: &Value,
-) -> Result<(), WriteRejection> {
+    review: &mut LaunchReview,
+) -> Result<Vec<ModelLaunch>, WriteRejection> {
     let mut stored = open_offer(server, key)?;
     let offer = offer_for(&stored, &body["framework"])?;
-    let all = accept_additional_offers(server, key, &offer, body)?;
-    let mut offered = offer["spec"].clone();
-    offered["terms"] = json!({ "runTime": offer["spec"]["runTime"] });
-    let binding = codec::from_value(&offered).map_err(invalid)?;
-    let mut left = all.clone();
+    let additional: Vec<String> = codec::from_value(&body["offers"]).unwrap_or_default();
+    let mut sources = accept_additional_offers(server, key, &offer, &additional)?;
+    let resources = sum(&sources).to_list();
+    let mut found = Vec::new();
+    for wanted in body["tasks"].as_array().into_iter().flatten() {
+        let object = task_to_launch(server, key, &offer, wanted)?;
+        let task: Task = codec::from_value(&object).map_err(invalid)?;
+        found.push((object, task));
+    }
+    let fixed = ports::fixed_ports(found.iter().map(|(_, task)| &task.spec));
+    let mut tasks = Vec::new();
     let mut launched = Vec::new();
-    let all_wanted = body["tasks"].as_array().into_iter().flatten();
-    let tasks = all_wanted
-        .clone()
-        .map(|one| task_to_launch(server, key, &offer, one));
-    let specs = tasks.filter_map(|found| spec(&found.ok()?.1));
-    let kept = ports::fixed_ports(&specs.collect::<Vec<_>>());
-    for wanted in all_wanted {
-        let (name, task) = task_to_launch(server, key, &offer, wanted)?;
-        if task["spec"]["framework"] != offer["spec"]["framework"] {
-            return Err(rejection(
-                409,
-                &format!("task {name} is of another framework"),
-            ));
-        }
-        let requested = parse_resources(&task["spec"]["resources"])?;
-        let taken = server.bind(&name, task, &binding, &|spec| {
-            let taken = ports::allocate(spec, requested.clone(), &left, &kept);
-            taken.map_err(|shortfalls| invalid(format!("{shortfalls:?}")))
-        })?;
-        left = left.saturating_sub(&taken.resources);
-        let task = server.require("tasks", &name)?;
-        let (uid, attempt) = (&task["metadata"]["uid"], &task["status"]["attempt"]);
-        launched.push(json!({ "name": &*name.name, "uid": uid, "attempt": attempt }));
+    for (object, task) in found {
+        let attempt = task.status.as_ref().map_or(0, |status| status.attempt);
+        launched.push(
+            json!({ "name": task.metadata.name, "uid": task.metadata.uid, "attempt": attempt }),
+        );
+        tasks.push(ModelLaunch::plan(
+            object,
+            task,
+            &offer,
+            &mut sources,
+            &fixed,
+        )?);
     }
     stored["status"] = json!({
         "phase": "Accepted", "launched": launched, "refuseSeconds": body["refuseSeconds"],
-        "accepted": all.to_list(), "acceptedBy": body["framework"],
+        "accepted": resources, "acceptedBy": body["framework"],
     });
-    server.store("offers", key, stored)
+    server.store("offers", key, stored)?;
+    review
+        .launches
+        .extend((!tasks.is_empty()).then(|| OfferLaunch {
+            namespace: key.namespace.to_string(),
+            offers: [vec![key.name.to_string()], additional].concat(),
+            agent_version: agent_version(server, &offer).unwrap_or(0),
+            resources,
+            tasks: tasks.iter().map(|task| task.reviewed.clone()).collect(),
+            ..OfferLaunch::default()
+        }));
+    Ok(tasks)
 }
 
-/// Accepts the additional offers that the body names. Returns the total resources of all
-/// offers.
+impl ModelLaunch {
+    /// Takes the task's resources from the offers, the reserved ones first. Whether they suffice is
+    /// the allocator's decision. The `fixed` ports of the accept's tasks need not be offered.
+    fn plan(
+        mut object: Value,
+        mut task: Task,
+        offer: &Value,
+        sources: &mut OfferedSources,
+        fixed: &Ranges,
+    ) -> Result<Self, WriteRejection> {
+        let requested = parse_resources(&object["spec"]["resources"])?;
+        let mut available = requested.clone();
+        available.set_ports(sum(sources).ports().union(fixed));
+        let taken = ports::allocate(&task.spec, requested, &available, fixed);
+        let taken = taken.map_err(|shortfalls| invalid(&shortfalls[0]))?;
+        let before = task.status.take().unwrap_or_default();
+        let mut process = lifecycle::process_at_bind(&task.spec, &before);
+        taken.record_ports(&mut process);
+        process.revocable = offer["spec"]["revocable"] == true;
+        let is_mixed = sources.len() > 1;
+        let mut needed = taken.resources.clone();
+        for (source, left) in sources.iter_mut().rev() {
+            let part = Resources::min(&needed, left);
+            needed = needed.saturating_sub(&part);
+            *left = left.saturating_sub(&part);
+            let reservation = source.clone().filter(|_| is_mixed && !part.is_zero());
+            process
+                .reserved
+                .extend(reservation.map(|it| (it, part.to_list())));
+        }
+        for field in ["agent", "pool", "reservation"] {
+            object["spec"][field] = offer["spec"][field].clone();
+        }
+        if is_mixed {
+            let only = process
+                .reserved
+                .keys()
+                .next()
+                .filter(|_| process.reserved.len() == 1);
+            object["spec"]["reservation"] = json!(only);
+        }
+        object["status"] = json!({ "state": TaskState::Staging, "attempt": before.attempt });
+        task.status = Some(TaskStatus {
+            attempt: before.attempt,
+            ..TaskStatus::default()
+        });
+        let ports = taken.resources.ports();
+        let ports = (!ports.is_empty()).then(|| ports.to_string());
+        let run_time = codec::from_value(&offer["spec"]["runTime"]).map_err(invalid)?;
+        Ok(Self {
+            object,
+            reviewed: ReviewedTask { task, ports },
+            process,
+            terms: RunTerms {
+                run_time,
+                ..RunTerms::default()
+            },
+        })
+    }
+
+    fn store(
+        mut self,
+        server: &mut ServerModel,
+        terms: &BTreeMap<String, RunTerms>,
+    ) -> Result<(), WriteRejection> {
+        let Task { metadata, spec, .. } = self.reviewed.task;
+        let terms = metadata.uid.and_then(|uid| terms.get(&uid));
+        terms
+            .unwrap_or(&self.terms)
+            .record(&spec, &mut self.process);
+        let others = metadata.finalizers.iter().flatten().map(String::as_str);
+        let others = others.filter(|it| *it != AGENT_FINALIZER);
+        self.object["metadata"]["finalizers"] = others.chain([AGENT_FINALIZER]).collect();
+        self.object["status"]["process"] = json!(self.process);
+        server.store("tasks", &key_of(&self.object), self.object)
+    }
+}
+
+/// Accepts the additional offers with these names. Returns the resources of all offers.
 fn accept_additional_offers(
     server: &mut ServerModel,
     key: &ObjectKey,
     offer: &Value,
-    body: &Value,
-) -> Result<Resources, WriteRejection> {
-    let mut all = parse_resources(&offer["spec"]["resources"])?;
-    let names = body["offers"].as_array().into_iter().flatten();
-    for name in names.filter_map(Value::as_str) {
+    names: &[String],
+) -> Result<OfferedSources, WriteRejection> {
+    let source = |offer: &Value| offer["spec"]["reservation"].as_str().map(str::to_owned);
+    let resources = |offer: &Value| parse_resources(&offer["spec"]["resources"]);
+    let mut all = OfferedSources::from([(source(offer), resources(offer)?)]);
+    for name in names {
         let other = key.sibling(name);
         let mut part = open_offer(server, &other)?;
-        let mut fields = ["framework", "pool", "agent", "reservation"].into_iter();
+        let mut fields = ["framework", "pool", "agent"].into_iter();
         if let Some(field) = fields.find(|field| part["spec"][*field] != offer["spec"][*field]) {
-            return Err(rejection(
-                422,
-                &format!("offer {name} is of another {field}"),
-            ));
+            return Err(invalid(format!("offer {name} is of another {field}")));
         }
-        all = all
-            .checked_add(&parse_resources(&part["spec"]["resources"])?)
-            .map_err(|twice| rejection(422, &twice.to_string()))?;
+        let total = all.entry(source(&part)).or_default();
+        *total = total.checked_add(&resources(&part)?).map_err(invalid)?;
         part["status"] = json!({ "phase": "Accepted", "acceptedWith": &*key.name });
         server.store("offers", &other, part)?;
     }
     Ok(all)
+}
+
+fn sum(sources: &OfferedSources) -> Resources {
+    sources
+        .values()
+        .fold(Resources::default(), |sum, part| sum.saturating_add(part))
+}
+
+fn agent_version(server: &ServerModel, offer: &Value) -> Option<u64> {
+    let key = ObjectKey::new("", offer["spec"]["agent"].as_str()?);
+    let agent = server.objects.get("agents", &key)?;
+    agent["metadata"]["resourceVersion"].as_str()?.parse().ok()
 }
 
 fn framework<'a>(server: &'a ServerModel, key: &ObjectKey, offer: &Value) -> Option<&'a Value> {
@@ -113,7 +260,7 @@ fn task_to_launch(
     offer_key: &ObjectKey,
     offer: &Value,
     wanted: &Value,
-) -> Result<(ObjectKey, Value), WriteRejection> {
+) -> Result<Value, WriteRejection> {
     if let Some(name) = wanted["name"].as_str() {
         let key = offer_key.sibling(name);
         let task = server.require("tasks", &key)?;
@@ -121,7 +268,15 @@ fn task_to_launch(
             &task,
             &json!({ "resourceVersion": wanted["resourceVersion"] }),
         )?;
-        return Ok((key, task));
+        if state(&task) != TaskState::Pending
+            || task["spec"]["framework"] != offer["spec"]["framework"]
+        {
+            return Err(rejection(
+                409,
+                &format!("task {key} is no pending task of this framework"),
+            ));
+        }
+        return Ok(task);
     }
     let name = wanted["metadata"]["name"].as_str();
     let key = offer_key.sibling(name.ok_or_else(|| rejection(422, "a task has no name"))?);
@@ -131,7 +286,11 @@ fn task_to_launch(
     let mut task = json!({
         "apiVersion": "stoa.dev/v1",
         "kind": "Task",
-        "metadata": { "namespace": &*key.namespace, "name": &*key.name },
+        "metadata": {
+            "namespace": &*key.namespace, "name": &*key.name, "labels": wanted["metadata"]["labels"],
+            "uid": format!("uid-{}-{}", server.objects.revision, key.name),
+            "creationTimestamp": txn::format_time(server.now_ms),
+        },
         "spec": wanted["spec"],
     });
     task["spec"]["framework"] = offer["spec"]["framework"].clone();
@@ -144,7 +303,7 @@ fn task_to_launch(
             "name": metadata["name"], "uid": metadata["uid"],
         }]);
     }
-    Ok((key, task))
+    Ok(task)
 }
 
 /// Returns a copy of the offer that names `acceptor` as its framework. `acceptor` is null if the

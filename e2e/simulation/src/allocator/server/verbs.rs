@@ -4,17 +4,19 @@
 use std::sync::LazyLock;
 
 use apiserver::MemoryApiServer;
+use client::FailureStatus;
 use controllers::effect::{BatchResponse, WriteRejection};
 use controllers::model::ObjectKey;
 use controllers::object_cache::RESOURCE_TYPES;
 use jiff::{SignedDuration, Timestamp};
+use manifests::accept::LaunchVerdict;
 use manifests::bundle::TransactionVerb::{self, Create, Delete, Patch, Update};
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget};
 use objects::user::{MASTERS, User};
 use serde_json::{Value, json};
 use simulator::server::{WatchedObjects, key_of, rejection};
 
-use crate::server::{StoredChange, definitions, failure_status};
+use crate::server::{LaunchReviewFn, StoredChange, definitions, failure_status};
 use crate::transport::timestamp;
 
 type VerbResult = Result<(), WriteRejection>;
@@ -22,7 +24,7 @@ type VerbResult = Result<(), WriteRejection>;
 #[derive(Debug)]
 pub(super) struct VerbServer {
     pub objects: WatchedObjects,
-    api: MemoryApiServer,
+    pub api: MemoryApiServer,
     now: Timestamp,
 }
 
@@ -97,15 +99,32 @@ impl VerbServer {
         )])
     }
 
-    pub(super) fn reply(&mut self, offer: &ObjectKey, verb: &str, body: Value) -> VerbResult {
-        let path = format!("offers/{verb}");
-        self.send(vec![request(Create, &path, offer, without_nulls(body))])
+    pub(super) fn decline(&mut self, offer: &ObjectKey, body: Value) -> VerbResult {
+        self.send(vec![request(
+            Create,
+            "offers/decline",
+            offer,
+            without_nulls(body),
+        )])
+    }
+
+    pub(super) fn accept(
+        &mut self,
+        accepts: &[(ObjectKey, Value)],
+        reviewer: LaunchReviewFn<'_>,
+    ) -> Result<(), FailureStatus> {
+        let requests = accepts.iter().map(|(offer, body)| {
+            request(Create, "offers/accept", offer, without_nulls(body.clone()))
+        });
+        self.send_reviewed(requests.collect(), reviewer)
     }
 
     pub(super) fn transact(&mut self, operations: &[TransactionOperation]) -> BatchResponse {
-        match self.commit(&User::controllers(), operations.to_vec()) {
+        match self.commit(&User::controllers(), operations.to_vec(), &mut |_| {
+            LaunchVerdict::Unavailable
+        }) {
             Ok(results) => BatchResponse::applied(&results),
-            Err(rejection) => BatchResponse::Rejected(rejection),
+            Err(status) => BatchResponse::Rejected(status.into()),
         }
     }
 
@@ -121,9 +140,17 @@ impl VerbServer {
     }
 
     fn send(&mut self, operations: Vec<TransactionOperation>) -> VerbResult {
+        Ok(self.send_reviewed(operations, &mut |_| LaunchVerdict::Unavailable)?)
+    }
+
+    fn send_reviewed(
+        &mut self,
+        operations: Vec<TransactionOperation>,
+        reviewer: LaunchReviewFn<'_>,
+    ) -> Result<(), FailureStatus> {
         // Virtual time stands still between writes, but their times order the queue.
         self.now += SignedDuration::from_micros(1);
-        self.commit(&User::new("admin", MASTERS), operations)
+        self.commit(&User::new("admin", MASTERS), operations, reviewer)
             .map(drop)
     }
 
@@ -131,18 +158,14 @@ impl VerbServer {
         &mut self,
         user: &User,
         operations: Vec<TransactionOperation>,
-    ) -> Result<Vec<Value>, WriteRejection> {
+        reviewer: LaunchReviewFn<'_>,
+    ) -> Result<Vec<Value>, FailureStatus> {
         let transaction = Transaction::new(Vec::new(), operations);
         let seed = self.api.revision().into();
-        let committed = self.api.commit(user, transaction, self.now, seed);
-        let (results, changes) = committed.map_err(|error| {
-            let status = failure_status(&error);
-            WriteRejection {
-                operation_index: status.operation_index(),
-                code: status.code,
-                message: status.message,
-            }
-        })?;
+        let committed = self
+            .api
+            .commit_reviewed(user, transaction, self.now, seed, reviewer);
+        let (results, changes) = committed.map_err(|error| failure_status(&error))?;
         for change in changes.into_iter().filter_map(StoredChange::new) {
             let (resource, object) = (&change.object.plural, change.object.decode());
             let recorded =
@@ -165,9 +188,10 @@ fn request(
     let (resource, subresource) = path.split_once('/').unzip();
     let resource = resource.unwrap_or(path);
     let watched = RESOURCE_TYPES.iter().find(|it| it.plural == resource);
+    let stated = body["apiVersion"].as_str().unwrap_or("v1");
     TransactionOperation {
         target: TransactionTarget {
-            api_version: watched.map_or("v1", |it| &it.api_version).to_owned(),
+            api_version: watched.map_or(stated, |it| &it.api_version).to_owned(),
             resource: resource.to_owned(),
             namespace: Some(key.namespace.to_string()),
             name: key.name.to_string(),

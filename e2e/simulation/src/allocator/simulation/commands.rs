@@ -1,5 +1,6 @@
 //! Executes scenario commands: object writes, task reports, replies to offers and heartbeats.
 
+use client::FailureStatus;
 use controllers::event::Event;
 use controllers::model::ObjectKey;
 use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
@@ -83,8 +84,21 @@ impl ControllerSimulation {
         verb: &str,
         body: Value,
     ) -> Result<(), ScenarioProblem> {
-        let replied = self.server.reply(offer, verb, body);
+        let replied = match verb {
+            "accept" => self.accept(&[(offer.clone(), body)]).map_err(Into::into),
+            _decline => self.server.decline(offer, body),
+        };
         replied.map_err(ScenarioProblem::Rejected)
+    }
+
+    /// Accepts offers in one transaction, each with its request body. The core reviews the launch
+    /// with the events that it has received so far.
+    ///
+    /// # Errors
+    /// The refusal, with its causes.
+    pub fn accept(&mut self, accepts: &[(ObjectKey, Value)]) -> Result<(), FailureStatus> {
+        let reviewer = &mut |review| self.core.review_launch(review, self.now_ms);
+        self.server.accept(accepts, reviewer)
     }
 
     fn reply_to_offer(&mut self, response: &OfferReply) -> Result<(), ScenarioProblem> {
@@ -110,7 +124,7 @@ impl ControllerSimulation {
         let open: Vec<&Value> = self.server.all("offers").filter(open).collect();
         let like = |offer: &&&Value| {
             let same = |field: &&str| offer["spec"][*field] == open[0]["spec"][*field];
-            ["framework", "pool", "reservation"].iter().all(same)
+            ["framework", "pool"].iter().all(same)
         };
         open.iter()
             .filter(like)

@@ -1,0 +1,126 @@
+//! `PlannedLaunches`: the tasks that the accepts of a request bind. The plan commits only if the leader's
+//! allocator allows them (decision 071).
+
+use jiff::Timestamp;
+use manifests::accept::{
+    AcceptRefusal, LaunchRefusal, LaunchReview, OfferLaunch, RefusalCause, check_offer,
+};
+use manifests::kinds::{GROUP, OfferSpec};
+use manifests::resources::Ranges;
+use objects::status::{GroupResource, StatusCause, StatusError};
+
+/// What a plan launches.
+#[derive(Debug, Default)]
+pub struct PlannedLaunches {
+    /// The request to the allocator.
+    pub review: LaunchReview,
+    /// One for each of its launches.
+    pub(crate) accepts: Vec<PlannedAccept>,
+}
+
+/// Where an accept is in its request.
+#[derive(Debug)]
+pub(crate) struct PlannedAccept {
+    /// The index of its operation, if the request is a transaction.
+    pub operation: Option<usize>,
+    /// The name and the spec of the offer in its URL.
+    pub name: String,
+    pub offer: OfferSpec,
+    /// Whether its offers have different reservations.
+    pub mixes_sources: bool,
+}
+
+impl PlannedLaunches {
+    /// Whether the plan launches nothing.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.accepts.is_empty()
+    }
+
+    /// Returns the failure of the first accept that is refused.
+    #[must_use]
+    pub fn failure(&self, refusals: &[LaunchRefusal]) -> StatusError {
+        let first = refusals.iter().map(|it| it.launch).min();
+        let Some(accept) = first.and_then(|at| self.accepts.get(at)) else {
+            return StatusError::internal("the allocator has refused an unknown accept");
+        };
+        let own = refusals.iter().filter(|it| Some(it.launch) == first);
+        let own: Vec<&AcceptRefusal> = own.map(|it| &it.refusal).collect();
+        let causes = own.iter().map(|it| cause(it)).collect();
+        let failure = match own.iter().find(|it| is_conflict(it)) {
+            Some(stale) => {
+                let offers = GroupResource::new(GROUP, "offers");
+                StatusError::conflict(&offers, &accept.name, &stale.message).with_causes(causes)
+            }
+            None => StatusError::invalid(GROUP, "Offer", &accept.name, causes),
+        };
+        match accept.operation {
+            Some(n) => failure.with_path_prefix(&format!("operations[{n}]")),
+            None => failure,
+        }
+    }
+
+    /// Stands in for a leader of release 0.3.0 during an upgrade. That leader reviews nothing, and charges
+    /// only what it has offered, so the tasks must keep to what their offers show.
+    #[must_use]
+    pub fn check_for_earlier_leader(&self, now: Timestamp) -> Vec<LaunchRefusal> {
+        let all = self.accepts.iter().zip(&self.review.launches).enumerate();
+        all.flat_map(|(at, (accept, launch))| accept.check(at, launch, now))
+            .collect()
+    }
+}
+
+impl PlannedAccept {
+    fn check(&self, at: usize, launch: &OfferLaunch, now: Timestamp) -> Vec<LaunchRefusal> {
+        if self.mixes_sources {
+            let text =
+                "offers of different reservations can be combined once the leader is upgraded";
+            let refusal = RefusalCause::Invalid.because(text).at("offers");
+            return vec![LaunchRefusal {
+                launch: at,
+                refusal,
+            }];
+        }
+        let mut attributes = self.offer.labels.clone();
+        attributes.extend(self.offer.attributes.clone());
+        let mut left = launch.resources.exact().unwrap_or_default();
+        let mut refusals = Vec::new();
+        for (n, reviewed) in launch.tasks.iter().enumerate() {
+            let spec = &reviewed.task.spec;
+            let mut taken = spec.resources.exact().unwrap_or_default();
+            let ports = reviewed
+                .ports
+                .as_ref()
+                .and_then(|it| it.parse::<Ranges>().ok());
+            taken.set_ports(ports.unwrap_or_default());
+            let fits = taken
+                .fits_in(&left)
+                .map_err(|all| AcceptRefusal::shortfall(&all));
+            match fits.and_then(|()| check_offer(&self.offer, &attributes, spec, now)) {
+                Ok(()) => left = left.saturating_sub(&taken),
+                Err(refusal) => refusals.push(LaunchRefusal::of_task(at, n, refusal)),
+            }
+        }
+        refusals
+    }
+}
+
+/// Whether the cluster has changed since the offer (409), as opposed to a task that does not fit it (422).
+const fn is_conflict(refusal: &AcceptRefusal) -> bool {
+    matches!(
+        refusal.cause,
+        RefusalCause::OfferEnded
+            | RefusalCause::TaskNotPending
+            | RefusalCause::AgentUnavailable
+            | RefusalCause::ClaimUnavailable
+    )
+}
+
+fn cause(refusal: &AcceptRefusal) -> StatusCause {
+    let mut cause = StatusCause::invalid_because(refusal.field.clone(), refusal);
+    cause.reason = refusal.cause.reason();
+    if is_conflict(refusal) {
+        cause.message.clone_from(&refusal.message);
+    }
+    cause
+}

@@ -1,0 +1,117 @@
+//! Has the leader's allocator check what a plan launches (decision 071).
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use manifests::accept::{LaunchReview, LaunchVerdict};
+use manifests::codec;
+use objects::status::StatusError;
+use registry::staged_txn::StagedTxn;
+
+use super::ApiEngine;
+use super::write::{ReplanReason, WriteJob};
+
+/// Distinguishes a review from the other requests to the leader.
+const PREFIX: &[u8] = b"review ";
+
+/// Passes a review to the allocator of this process.
+pub type LaunchReviewer =
+    Box<dyn Fn(LaunchReview) -> BoxFuture<'static, LaunchVerdict> + Send + Sync>;
+
+/// This server's connection to its allocator. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct LocalAllocator(Arc<OnceLock<LaunchReviewer>>);
+
+impl std::fmt::Debug for LocalAllocator {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LocalAllocator")
+    }
+}
+
+impl LocalAllocator {
+    pub(crate) fn connect(&self, reviewer: LaunchReviewer) {
+        self.0.get_or_init(|| reviewer);
+    }
+
+    /// Responds to another replica. Returns `None` if the request is no review.
+    pub(crate) fn serve(&self, payload: &[u8]) -> Option<BoxFuture<'static, Bytes>> {
+        let review = codec::from_slice(payload.strip_prefix(PREFIX)?).ok();
+        let pending = self
+            .0
+            .get()
+            .zip(review)
+            .map(|(reviewer, review)| reviewer(review));
+        Some(Box::pin(async move {
+            let verdict = match pending {
+                Some(pending) => pending.await,
+                None => LaunchVerdict::Unavailable,
+            };
+            serde_json::to_vec(&verdict)
+                .expect("a verdict is plain data")
+                .into()
+        }))
+    }
+}
+
+impl ApiEngine {
+    /// Returns the allocator's verdict on the plan's launches.
+    ///
+    /// # Errors
+    /// 503 without a leader.
+    pub(super) async fn review_launches(
+        &self,
+        job: &WriteJob<'_>,
+        staged: &mut StagedTxn,
+    ) -> Result<LaunchVerdict, StatusError> {
+        let launches = &mut staged.launches;
+        launches.review.dry_run = job.request.dry_run;
+        let leadership = *self.store.leadership().borrow();
+        if let Some(reviewer) = self.allocator.0.get().filter(|_| leadership.is_local) {
+            return Ok(reviewer(std::mem::take(&mut launches.review)).await);
+        }
+        let mut payload = PREFIX.to_vec();
+        serde_json::to_writer(&mut payload, &launches.review).map_err(StatusError::internal)?;
+        let response = match self.store.call_leader(payload.into()).await {
+            // A review writes nothing, so one that was cut off by a change of leader can be repeated.
+            Err(store::TxnError::Timeout) => return Ok(LaunchVerdict::Unavailable),
+            response => response?,
+        };
+        if !response.is_empty() {
+            return codec::from_slice(&response).map_err(StatusError::internal);
+        }
+        let refusals = launches.check_for_earlier_leader(job.request.now);
+        Ok(match refusals.is_empty() {
+            true => LaunchVerdict::Allowed {
+                epoch: leadership.epoch,
+                terms: Default::default(),
+            },
+            false => LaunchVerdict::Refused(refusals),
+        })
+    }
+}
+
+impl WriteJob<'_> {
+    /// Prepares an allowed plan for its commit, or returns why it must be planned again.
+    ///
+    /// # Errors
+    /// The refusal.
+    pub(crate) fn apply_verdict(
+        &mut self,
+        staged: &mut StagedTxn,
+        verdict: LaunchVerdict,
+    ) -> Result<Option<ReplanReason>, StatusError> {
+        match verdict {
+            LaunchVerdict::Allowed { terms, .. } if terms != self.launch_terms => {
+                self.launch_terms = terms;
+                Ok(Some(ReplanReason::NewTerms))
+            }
+            LaunchVerdict::Allowed { epoch, .. } => {
+                staged.require_allocator(epoch);
+                Ok(None)
+            }
+            LaunchVerdict::Refused(refusals) => Err(staged.launches.failure(&refusals)),
+            LaunchVerdict::Unavailable => Ok(Some(ReplanReason::NoVerdict)),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Decodes the body of a call into a write or a transaction.
+
+use std::sync::Arc;
+
+use manifests::bundle::Transaction;
+use objects::body::{self, ParsedBody, RawBody};
+use objects::params::{FieldValidation, Params};
+use objects::status::StatusError;
+use objects::user::User;
+use registry::ids;
+use registry::verbs::{self, apply, patch, transaction};
+use registry::write::{ObjectWrite, Options, WriteAction};
+
+use super::{BODY_BYTES_MAX, TRANSACTION_BYTES_MAX};
+use crate::call::{RequestVerb, ResourceCall};
+
+/// Returns the transaction of a request, and the seed that its request id gives it.
+pub(crate) fn decode_transaction(
+    user: &User,
+    body: &RawBody,
+) -> Result<(Transaction, Option<u128>), StatusError> {
+    let input = parse_body(body, TRANSACTION_BYTES_MAX)?;
+    let has_id = input.value["requestId"].is_string();
+    let seed = has_id.then(|| ids::transaction_seed(&user.name, &input.value));
+    Ok((transaction::decode(input.value)?, seed))
+}
+
+pub(super) fn is_dry_run(write: &ObjectWrite) -> bool {
+    match &write.action {
+        WriteAction::Create if write.subresource == "eviction" => {
+            verbs::eviction::options(&write.input.value).is_ok_and(|options| options.is_dry_run())
+        }
+        WriteAction::Delete(options) => options.is_dry_run(),
+        WriteAction::Create
+        | WriteAction::Update
+        | WriteAction::RewriteMember
+        | WriteAction::Patch(_)
+        | WriteAction::Apply => false,
+    }
+}
+
+pub(super) fn parse_body(body: &RawBody, bytes_max: usize) -> Result<ParsedBody, StatusError> {
+    if body.bytes.len() > bytes_max {
+        let text = format!("Request entity too large: limit is {bytes_max}");
+        return Err(StatusError::too_large(text));
+    }
+    body::parse(body)
+}
+
+pub(crate) fn parse(call: &ResourceCall) -> Result<ObjectWrite, StatusError> {
+    let mut write = ObjectWrite {
+        action: WriteAction::Create,
+        resource: Arc::clone(&call.resource),
+        namespace: call.namespace.clone().filter(|_| call.resource.namespaced),
+        name: call.name.clone().unwrap_or_default(),
+        subresource: call.subresource.clone().unwrap_or_default(),
+        input: ParsedBody::default(),
+        validation: call.params.field_validation,
+    };
+    if call.verb == RequestVerb::Patch {
+        patch::check_media(&write, call.body.media)?;
+        apply::check_options(&call.params, call.body.media)?;
+    }
+    write.input = parse_body(&call.body, BODY_BYTES_MAX)?;
+    write.action = action(call.verb, &call.body, &write.input, &call.params)?;
+    if matches!(write.action, WriteAction::Delete(_)) {
+        write.validation = FieldValidation::Ignore;
+    }
+    Ok(write)
+}
+
+fn action(
+    verb: RequestVerb,
+    body: &RawBody,
+    input: &ParsedBody,
+    params: &Params,
+) -> Result<WriteAction, StatusError> {
+    Ok(match verb {
+        RequestVerb::Update => WriteAction::Update,
+        RequestVerb::Patch => WriteAction::Patch(body.media),
+        RequestVerb::Delete => WriteAction::Delete(Options::parse(&input.value, params)?),
+        RequestVerb::Create
+        | RequestVerb::Get
+        | RequestVerb::List
+        | RequestVerb::DeleteCollection => WriteAction::Create,
+    })
+}

@@ -1,0 +1,221 @@
+//! Lets the built-in scheduler place a task as if offers were free. Its binding is assumed at once, and is
+//! sent when the offers in its way have been rescinded.
+//!
+//! | an offer gives way to a task | if |
+//! |---|---|
+//! | that fits nowhere else | it is unused or its framework is served later, and nothing suggests that it will be accepted |
+//! | that would go to a more loaded agent | capacity is not scarce, and nothing suggests that it will be accepted |
+//! | that would lose a preference | capacity is not scarce |
+//!
+//! The preemptor handles the remaining cases (`preempt/offer_victims.rs`).
+
+use std::cell::{Cell, LazyCell};
+use std::collections::BTreeSet;
+
+use manifests::kinds::Scheduler;
+
+use super::binding::{BindContext, PlacementCause};
+use super::round::AllocationRound;
+use crate::ledger::{AgentAccount, ResourceSource};
+use crate::model::{ObjectKey, ObjectName};
+use crate::placement::{PlacementRequest, ScoredAgent, choose, choose_without_offers};
+use crate::tracked_offers::TrackedOffer;
+
+/// What a task must gain for an offer to give way: the rows of the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DisplacementCost {
+    Nothing,
+    Load,
+    Preference,
+}
+
+/// Where a request goes.
+pub(super) struct ChosenAgent {
+    pub agent: ObjectName,
+    pub source: ResourceSource,
+    /// The offers that must be rescinded first.
+    pub displaced: Vec<ObjectKey>,
+}
+
+impl From<(ObjectName, ResourceSource)> for ChosenAgent {
+    fn from((agent, source): (ObjectName, ResourceSource)) -> Self {
+        Self {
+            agent,
+            source,
+            displaced: Vec::new(),
+        }
+    }
+}
+
+impl AllocationRound<'_> {
+    /// Returns the best agent for the request.
+    pub(super) fn choose_agent(
+        &self,
+        context: &BindContext<'_>,
+        request: &PlacementRequest<'_>,
+        among: Option<&BTreeSet<ObjectName>>,
+    ) -> Option<ChosenAgent> {
+        let ledger = &self.allocator.ledger;
+        if !self.may_displace(context) {
+            return choose(self.cache, ledger, request, among, self.now_ms).map(Into::into);
+        }
+        let highest_met = Cell::new(DisplacementCost::Nothing);
+        let search = |max: DisplacementCost, among| {
+            let without = |agent: &ObjectName| {
+                let costed = self.costed_offers(context, agent);
+                let costed =
+                    costed.inspect(|(cost, _)| highest_met.set(highest_met.get().max(*cost)));
+                let offers = costed
+                    .filter(|(cost, _)| *cost <= max)
+                    .map(|(_, offer)| offer);
+                TrackedOffer::account_without(ledger.account(agent), offers)
+            };
+            let found =
+                choose_without_offers(self.cache, ledger, request, among, &without, self.now_ms);
+            Some((max, found?))
+        };
+        let mut best = search(DisplacementCost::Nothing, among)?;
+        if among.is_some() {
+            best = search(DisplacementCost::Nothing, None)?;
+        }
+        let is_scarce = self.is_scarce(context);
+        if highest_met.get() > DisplacementCost::Nothing && !is_scarce {
+            best = search(DisplacementCost::Load, None).unwrap_or(best);
+            let preferred = search(DisplacementCost::Preference, None);
+            best = preferred
+                .filter(|(_, it)| it.penalty < best.1.penalty)
+                .unwrap_or(best);
+        }
+        let (
+            max,
+            ScoredAgent {
+                agent,
+                source,
+                displaces_offers,
+                ..
+            },
+        ) = best;
+        let costed = self
+            .costed_offers(context, &agent)
+            .filter(|(cost, _)| displaces_offers && *cost <= max);
+        let offers = Vec::from_iter(costed.map(|(_, offer)| offer));
+        // Scarce capacity is shared in DRF order, which is right again once the offer is no longer charged.
+        if is_scarce && offers.iter().any(|offer| offer.is_withdrawn()) {
+            return None;
+        }
+        let displaced = offers.iter().map(|offer| offer.key.clone()).collect();
+        Some(ChosenAgent {
+            agent,
+            source,
+            displaced,
+        })
+    }
+
+    /// Returns the agent's account without the offers that give way to the unit anyway, if it has any.
+    pub(super) fn account_for(
+        &self,
+        context: &BindContext<'_>,
+        agent: &ObjectName,
+    ) -> Option<AgentAccount> {
+        let costed = self
+            .may_displace(context)
+            .then(|| self.costed_offers(context, agent))?;
+        let free = costed.filter(|(cost, _)| *cost == DisplacementCost::Nothing);
+        TrackedOffer::account_without(self.allocator.ledger.account(agent), free.map(|(_, it)| it))
+    }
+
+    fn may_displace(&self, context: &BindContext<'_>) -> bool {
+        !self.allocator.offers.is_empty()
+            && context.cause == PlacementCause::Order
+            && context.framework.scheduler == Scheduler::Builtin
+            && !context.framework.is_reservation()
+    }
+
+    /// Whether the framework's queue could take more than half of what no task uses. An offer that gave way
+    /// would then not be made up for.
+    fn is_scarce(&self, context: &BindContext<'_>) -> bool {
+        let ledger = &self.allocator.ledger;
+        let units = self
+            .queue
+            .task_count(&context.framework.key)
+            .div_ceil(context.unit.tasks.len());
+        context.total.scalars().any(|(name, each)| {
+            let idle = ledger.free().get(name).as_u128() + ledger.offered().get(name).as_u128();
+            units > 1 && 2 * each.as_u128() * units as u128 > idle
+        })
+    }
+
+    /// Returns the agent's offers that may give way.
+    fn costed_offers<'s>(
+        &'s self,
+        context: &'s BindContext<'s>,
+        agent: &'s ObjectName,
+    ) -> impl Iterator<Item = (DisplacementCost, &'s TrackedOffer)> {
+        let allocator = &*self.allocator;
+        let BindContext {
+            framework,
+            pool,
+            unit,
+            ..
+        } = context;
+        let own = LazyCell::new(|| {
+            self.queue
+                .contender(&allocator.shares, &framework.key, &pool.name, unit)
+        });
+        let offers = allocator.offers.on_agent(agent);
+        let open = offers.filter(|it| it.may_be_accepted() && !it.is_reviewed);
+        open.filter_map(move |offer| {
+            let theirs = &offer.target.framework;
+            let is_served_later = || {
+                let theirs = allocator.offer_contender(theirs, &offer.pool);
+                allocator.shares.precedence(&own, &theirs).is_some()
+            };
+            let cost = if offer.is_withdrawn() {
+                DisplacementCost::Nothing
+            } else if offer.is_protected_at(self.now_ms) {
+                // A slow scheduler does not lose the offer for its pending tasks again and again.
+                let is_kept =
+                    !offer.fitting.is_empty() && allocator.external_state.is_contended(agent);
+                (!is_kept && !offer.was_freed).then_some(DisplacementCost::Preference)?
+            } else if offer.unused_ms() <= self.now_ms {
+                DisplacementCost::Nothing
+            } else if allocator.demands.has_launched(theirs) {
+                DisplacementCost::Preference
+            } else if !offer.is_draft && is_served_later() {
+                DisplacementCost::Nothing
+            } else {
+                DisplacementCost::Load
+            };
+            Some((cost, offer))
+        })
+    }
+
+    /// Queues the bindings of a placed unit, or else rescinds the offers that they wait for.
+    pub(super) fn send_bindings(&mut self, context: &BindContext<'_>) {
+        let allocator = &mut *self.allocator;
+        let tasks = &context.unit.tasks;
+        let displaced = allocator.pending_bindings.defer_if_displacing(tasks);
+        if displaced.is_empty() {
+            for binding in tasks
+                .iter()
+                .filter_map(|it| allocator.pending_bindings.get(&it.key))
+            {
+                allocator
+                    .external_state
+                    .record_binding(&binding.target.agent, self.now_ms);
+            }
+            return self.writes.push(allocator.binding_write(tasks));
+        }
+        let offers = displaced.iter().filter_map(|key| allocator.offers.get(key));
+        for agent in BTreeSet::from_iter(
+            offers
+                .filter(|it| !it.is_withdrawn())
+                .map(|it| &it.target.agent),
+        ) {
+            allocator
+                .external_state
+                .record_displacement(agent, self.now_ms);
+        }
+        self.writes.extend(allocator.rescind_all(displaced));
+    }
+}

@@ -1,0 +1,331 @@
+//! Checks the accepts of one request with the built-in placement check: the agent is fixed, and the offers
+//! count as free (decision 071).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use manifests::kinds::{GroupPlacement, RunTerms};
+use manifests::lifecycle::TaskState;
+use manifests::resources::{Ranges, ResourceShortfall, Resources};
+
+use super::Allocator;
+use super::assumed_launches::AssumedLaunch;
+use crate::effect::QueuedWrite;
+use crate::model::{CachedAgent, CachedPool, CachedTask, ObjectKey};
+use crate::object_cache::{ObjectCache, meets_price};
+use crate::placement::{
+    ColocatedRequest, HoldBypass, OfferedCapacity, PlacementObstacle, check_fit,
+};
+use crate::preempt::nomination_hold;
+use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit, TaskClass};
+use crate::tracked_offers::TrackedOffer;
+
+/// How long an allowed accept has to commit. Its offer is then rescinded, which settles the outcome.
+const COMMIT_TIMEOUT_MS: u64 = 10_000;
+
+/// How often the tasks that an affinity refuses are checked, so that a long chain of them cannot stall the allocator.
+const PASSES_MAX: usize = 16;
+
+/// One accept during its check.
+#[derive(Debug)]
+pub(crate) struct CheckedLaunch {
+    pub agent: Arc<CachedAgent>,
+    pub pool: Arc<CachedPool>,
+    capacity: OfferedCapacity,
+    /// When other work needs the held part of the offers.
+    needed_ms: Option<u64>,
+    /// The priority of the task for which the offers were freed, until such a task is allowed.
+    freed_for_priority: Option<i32>,
+    /// Each task, and the ports that it would be charged.
+    pub tasks: Vec<(Arc<CachedTask>, Ranges)>,
+}
+
+/// Why a task of an accept is refused.
+#[derive(Debug)]
+pub(crate) enum LaunchObstacle {
+    /// It is launched in another way.
+    NotPending,
+    /// It needs more than the others leave.
+    Shortfall(Vec<ResourceShortfall>),
+    Placement(PlacementObstacle),
+}
+
+/// The index of an accept, and of a task in it.
+type LaunchIndex = (usize, usize);
+
+/// Whether the offer gives way to a task that needs one of its ports. Ports that no task uses are free, and
+/// most of them are in some offer.
+fn yields_ports(offer: &TrackedOffer) -> bool {
+    let is_reserved =
+        offer.target.source.is_some() || offer.reserved.values().any(|it| !it.ports().is_empty());
+    offer.may_be_accepted() && !offer.is_reviewed && !offer.was_freed && !is_reserved
+}
+
+impl Allocator {
+    /// Starts the check of an accept of these offers, which leave `resources` for its tasks.
+    ///
+    /// # Errors
+    /// The index of an offer that has ended, or is being rescinded.
+    pub(crate) fn start_launch(
+        &self,
+        cache: &ObjectCache,
+        keys: Vec<ObjectKey>,
+        resources: Resources,
+    ) -> Result<CheckedLaunch, usize> {
+        let offers = keys.iter().enumerate().map(|(at, key)| {
+            let offer = self.offers.get(key);
+            offer
+                .filter(|it| it.may_be_accepted() && !it.is_withdrawn())
+                .ok_or(at)
+        });
+        let offers: Vec<&TrackedOffer> = offers.collect::<Result<_, _>>()?;
+        let place = offers.first().and_then(|it| {
+            cache
+                .agents
+                .get(&it.target.agent)
+                .zip(cache.pools.get(&it.pool))
+        });
+        let (agent, pool) = place.ok_or(0_usize)?;
+        let held = offers.iter().filter_map(|it| it.held.as_deref());
+        let awaited = offers.iter().filter(|it| !it.fitting.is_empty());
+        let others = self
+            .offers
+            .on_agent(&agent.name)
+            .filter(|it| yields_ports(it) && !keys.contains(&it.key));
+        let other_ports = others.fold(Ranges::default(), |all, it| all.union(it.charged.ports()));
+        Ok(CheckedLaunch {
+            agent: Arc::clone(agent),
+            pool: Arc::clone(pool),
+            needed_ms: held.clone().map(|(_, at_ms)| *at_ms).min(),
+            freed_for_priority: awaited.filter_map(|it| it.freed_for_priority).min(),
+            capacity: OfferedCapacity {
+                offers: keys,
+                left: resources,
+                other_ports,
+                held: held.fold(Resources::default(), |sum, (part, _)| {
+                    sum.saturating_add(part)
+                }),
+            },
+            tasks: Vec::new(),
+        })
+    }
+
+    /// Returns the terms of the runs that have a price or use held capacity, by uid. Unless this is a dry
+    /// run, the tasks are then assumed.
+    ///
+    /// # Errors
+    /// The refused tasks. They take nothing from the others.
+    pub(crate) fn check_launches(
+        &mut self,
+        state: (&ObjectCache, &SchedulingQueue),
+        launches: &mut [CheckedLaunch],
+        dry_run: bool,
+    ) -> Result<BTreeMap<String, RunTerms>, BTreeMap<LaunchIndex, LaunchObstacle>> {
+        let offers = launches.iter().flat_map(|it| &it.capacity.offers);
+        let offers: Vec<ObjectKey> = offers.cloned().collect();
+        // Only one accept of an offer can commit, so earlier ones are not in the way of this one.
+        let earlier = Vec::from_iter(offers.iter().flat_map(|key| self.take_launches(key)));
+        let mut terms = BTreeMap::new();
+        let refused = self.assume_all(state, launches, &mut terms);
+        for key in &offers {
+            match refused.is_empty() && !dry_run {
+                true => self.await_commit(key),
+                false => drop(self.take_launches(key)),
+            }
+        }
+        for launch in earlier {
+            if !self.is_assumed(&launch.task) {
+                self.assume_launch(launch);
+            }
+        }
+        if refused.is_empty() {
+            Ok(terms)
+        } else {
+            Err(refused)
+        }
+    }
+
+    /// Rescinds the other offers whose ports the tasks of an allowed accept take.
+    pub(crate) fn rescind_for_ports(&mut self, launch: &CheckedLaunch) -> Vec<QueuedWrite> {
+        let outdated = self.offers.on_agent(&launch.agent.name).filter(|offer| {
+            let mut taken = launch.tasks.iter().map(|(_, ports)| ports);
+            taken.any(|ports| !ports.intersection(offer.charged.ports()).is_empty())
+                && yields_ports(offer)
+        });
+        self.rescind_all(outdated.map(|offer| offer.key.clone()).collect())
+    }
+
+    fn await_commit(&mut self, key: &ObjectKey) {
+        self.set_task_slots(key, 0);
+        if let Some(offer) = self.offers.get_mut(key).filter(|it| !it.is_reviewed) {
+            offer.is_reviewed = true;
+            self.external_state.record_launch(&offer.target.framework);
+            self.offers.set_expiry(key, self.now_ms + COMMIT_TIMEOUT_MS);
+        }
+    }
+
+    fn assume_all(
+        &mut self,
+        state: (&ObjectCache, &SchedulingQueue),
+        launches: &mut [CheckedLaunch],
+        terms: &mut BTreeMap<String, RunTerms>,
+    ) -> BTreeMap<LaunchIndex, LaunchObstacle> {
+        let all = launches.iter().enumerate();
+        let mut left =
+            Vec::from_iter(all.flat_map(|(at, it)| (0..it.tasks.len()).map(move |n| (at, n))));
+        // Tasks need their executor, and freed capacity goes first to the task that it was freed for.
+        // The accepts take turns, as a spread requires.
+        left.sort_by_key(|&(at, n)| {
+            let (task, _) = &launches[at].tasks[n];
+            let is_awaited = launches[at]
+                .freed_for_priority
+                .is_some_and(|it| it <= task.priority);
+            (!task.is_executor(), !is_awaited, n)
+        });
+        let mut refused = BTreeMap::new();
+
+        // An affinity or a spread may hold once later tasks are placed.
+        for _ in 0..PASSES_MAX {
+            let before = left.len();
+            left.retain(|&(at, n)| match self.check_task(state, &launches[at], n) {
+                Ok(()) => {
+                    terms.extend(self.assume_checked(state.0, &mut launches[at], n));
+                    refused.remove(&(at, n));
+                    false
+                }
+                Err(obstacle) => {
+                    let may_pass = matches!(
+                        obstacle,
+                        LaunchObstacle::Placement(PlacementObstacle::InterTaskAffinity(_))
+                    );
+                    refused.insert((at, n), obstacle);
+                    may_pass
+                }
+            });
+            if left.len() == before {
+                break;
+            }
+        }
+        refused
+    }
+
+    fn check_task(
+        &self,
+        (cache, queue): (&ObjectCache, &SchedulingQueue),
+        launch: &CheckedLaunch,
+        n: usize,
+    ) -> Result<(), LaunchObstacle> {
+        let (task, ports) = &launch.tasks[n];
+        let known = cache
+            .tasks
+            .get(&task.key)
+            .filter(|it| it.meta.uid == task.meta.uid);
+        let is_launched = known
+            .is_some_and(|it| it.state != TaskState::Pending || it.attempt > task.attempt)
+            || self.is_assumed(task)
+            || self.pending_bindings.get(&task.key).is_some();
+        let member = ColocatedRequest::new(vec![task], None).filter(|_| !is_launched);
+        let member = member.ok_or(LaunchObstacle::NotPending)?;
+        let bypass = self.launch_bypass((cache, queue), launch, task);
+        let mut request = member.placement(cache, &launch.pool, &bypass);
+        request.offered = Some(&launch.capacity);
+        request.is_in_gang &= cache
+            .group_of(task)
+            .is_none_or(|it| it.placement != GroupPlacement::SameAgent);
+        let account = self.ledger.account(&launch.agent.name);
+        let pool = &launch.pool;
+        // Offered ports may have gone to another accept. `check_fit` looks only at the fixed ones.
+        let taken = account.ports_of_tasks(&ports.difference(&task.shape.ports.fixed));
+        let obstacle = match check_fit(cache, &launch.agent, account, &request, self.now_ms) {
+            Err(PlacementObstacle::Insufficient | PlacementObstacle::TooLarge) => {
+                return Err(LaunchObstacle::Shortfall(
+                    request.shortfalls(&launch.capacity.usable(account)),
+                ));
+            }
+            Err(obstacle) => obstacle,
+            Ok(_) if !taken.is_empty() => PlacementObstacle::PortTaken(taken),
+            Ok(_)
+                if request
+                    .framework
+                    .is_some_and(|it| !meets_price(it, pool, task)) =>
+            {
+                PlacementObstacle::BidTooLow(pool.name.clone())
+            }
+            // Otherwise the victim of a preemption could return, and be evicted again.
+            Ok(_)
+                if launch
+                    .freed_for_priority
+                    .is_some_and(|it| task.priority < it) =>
+            {
+                PlacementObstacle::Reserved(nomination_hold("offer"), "".into())
+            }
+            Ok(_) => match self.shares.exceeded_cap(&pool.name, 1) {
+                Some((_, cap)) if !task.is_executor() => PlacementObstacle::MaxRunning(cap),
+                Some(_) | None => return Ok(()),
+            },
+        };
+        Err(LaunchObstacle::Placement(obstacle))
+    }
+
+    /// Returns the holds that do not keep the task from the held part of its offers.
+    fn launch_bypass(
+        &self,
+        (cache, queue): (&ObjectCache, &SchedulingQueue),
+        launch: &CheckedLaunch,
+        task: &Arc<CachedTask>,
+    ) -> HoldBypass {
+        if launch.needed_ms.is_none() {
+            return HoldBypass::default();
+        }
+        let class = match queue.position(&task.key) {
+            Some(QueuePosition::Queued { class, .. }) => class,
+            Some(QueuePosition::Parked(_)) | None => &TaskClass::Shape((0, 0)),
+        };
+        let unit = SchedulingUnit::single(class, task);
+        HoldBypass {
+            guarantees: true,
+            daemons: true,
+            ..(self.starvation).bypass(
+                (cache, &self.shares, queue),
+                &launch.pool,
+                &unit,
+                self.now_ms,
+            )
+        }
+    }
+
+    /// Returns the task's uid and terms, unless they are those of every task in the offer.
+    fn assume_checked(
+        &mut self,
+        cache: &ObjectCache,
+        launch: &mut CheckedLaunch,
+        n: usize,
+    ) -> Option<(String, RunTerms)> {
+        let (task, numbers) = &launch.tasks[n];
+        let capacity = &mut launch.capacity;
+        let needed_ms = launch
+            .needed_ms
+            .filter(|_| !capacity.held_part(&task.shape.resources).is_zero());
+        let mut ports = Resources::default();
+        ports.set_ports(numbers.clone());
+        capacity.left = capacity
+            .left
+            .saturating_sub(&task.shape.resources)
+            .saturating_sub(&ports);
+        launch.freed_for_priority = None;
+        self.assume_launch(AssumedLaunch {
+            task: Arc::clone(task),
+            offer: capacity.offers.first()?.clone(),
+            agent: launch.agent.name.clone(),
+            pool: launch.pool.name.clone(),
+            ports,
+        });
+        let has_terms = needed_ms.is_some() || launch.pool.budget.is_some();
+        has_terms.then(|| {
+            (
+                task.meta.uid.clone(),
+                cache.run_terms(&launch.pool, task, needed_ms),
+            )
+        })
+    }
+}

@@ -1,0 +1,184 @@
+//! Serves the tasks and placeholders of external frameworks and reservations (`demand.rs`). A unit is placed
+//! like a built-in one. Its capacity then becomes an offer, or is held for its reservation.
+
+use std::collections::BTreeMap;
+
+use manifests::kinds::Preemption;
+use manifests::resources::Resources;
+
+use super::binding::{BindContext, BindFailure, PlacementCause};
+use super::grant::slice_ports;
+use super::round::{AllocationRound, OfferRecipient};
+use crate::ledger::ChargeTarget;
+use crate::model::{ObjectKey, ReservedParts, is_offerable};
+use crate::tracked_offers::size::{cap_to_total, is_within_demand};
+
+impl AllocationRound<'_> {
+    /// Offers the framework what its next placeholder needs, on the agent that suits it best.
+    /// Returns false if it does not fit, or if an ordinary offer does as well: when no capacity is
+    /// held for it, and either nothing competes for the rest of the agent or its size is a guess.
+    pub(super) fn offer_for_placeholder(
+        &mut self,
+        to: &OfferRecipient,
+        is_contested: bool,
+    ) -> bool {
+        let key = &to.framework.key;
+        let unit = match self.allocator.starvation.unit_of(key) {
+            Some(starved) => Some(starved.unit.clone()),
+            None if is_contested && self.allocator.demands.known_size(key).is_some() => {
+                self.queue.first_unit(self.cache, key)
+            }
+            None => None,
+        };
+        let unit =
+            unit.filter(|it| it.is_placeholder() && !self.unplaced.contains(&to.client_key()));
+        unit.is_some_and(|unit| {
+            let is_placed = self
+                .place_in_order(&to.framework, &to.pool, &unit, None)
+                .is_ok();
+            self.unplaced.extend((!is_placed).then(|| to.client_key()));
+            is_placed
+        })
+    }
+
+    /// Turns the pending binding of a reservation's placeholder into a hold.
+    pub(super) fn hold_for_reservation(&mut self, context: &BindContext<'_>) {
+        for (target, amount) in self.take_bindings(context) {
+            let allocator = &mut *self.allocator;
+            allocator.demands.hold_for(
+                &target.framework,
+                &mut allocator.ledger,
+                &target.agent,
+                amount,
+            );
+        }
+    }
+
+    /// Forgets the unit's pending bindings. Returns what they have taken from each agent and source.
+    fn take_bindings(&mut self, context: &BindContext<'_>) -> BTreeMap<ChargeTarget, Resources> {
+        let mut parts = BTreeMap::<ChargeTarget, Resources>::new();
+        let tasks = context.unit.tasks.iter();
+        for binding in tasks.filter_map(|task| self.allocator.forget_binding(&task.key)) {
+            let sum = parts.entry(binding.target).or_default();
+            *sum = sum.saturating_add(&binding.amount);
+        }
+        parts
+    }
+
+    /// Turns the pending bindings of an external framework's unit into offers.
+    pub(super) fn offer_for_unit(&mut self, context: &BindContext<'_>) -> Result<(), BindFailure> {
+        let needed_ms = self.backfill_until_ms(context);
+        let parts = self.take_bindings(context);
+        let framework = self.cache.frameworks.get(&context.framework.key);
+        let to = OfferRecipient {
+            framework: framework.ok_or(BindFailure::Quota)?.clone(),
+            pool: context.pool.name.clone(),
+        };
+        let is_guessed = context.unit.tasks.iter().any(|task| task.is_guess);
+        let is_in_order = context.cause == PlacementCause::Order;
+        let is_unwanted = |(target, amount): (&ChargeTarget, &Resources)| {
+            !is_offerable(
+                &self.with_ports(target, amount),
+                to.framework.demand.requirements.minimums(&to.pool),
+            ) || is_in_order && self.is_declined(&to, target, amount)
+                || self.would_refuse_again(&to, &target.agent)
+        };
+        // Under a cap, an offer of a guessed size may fit more Mesos tasks than can start.
+        let slots = self.allocator.free_task_slots(&to.framework, &to.pool);
+        if !is_within_demand(&self.allocator.offers, &to.framework, context.total)
+            || slots.is_some_and(|slots| is_in_order && (slots == 0 || is_guessed))
+            || parts.iter().any(is_unwanted)
+        {
+            return Err(BindFailure::Capacity);
+        }
+        for (target, amount) in parts {
+            let key = self.offer_part(&to, target, &amount);
+            self.mark_for_unit(&key, context);
+            self.mark_held(&key, &amount, needed_ms);
+            self.guessed.extend(is_guessed.then(|| (key, to.clone())));
+        }
+        Ok(())
+    }
+
+    /// Adds some free ports, because the scheduler may launch other tasks than expected.
+    fn with_ports(&self, target: &ChargeTarget, amount: &Resources) -> Resources {
+        let account = self.allocator.ledger.account(&target.agent);
+        let mut amount = amount.clone();
+        amount.set_ports(
+            amount
+                .ports()
+                .union(&slice_ports(account.total(), &account.free(&None))),
+        );
+        amount
+    }
+
+    fn offer_part(
+        &mut self,
+        to: &OfferRecipient,
+        mut target: ChargeTarget,
+        amount: &Resources,
+    ) -> ObjectKey {
+        // A Mesos framework gets its reservations in one offer with the unreserved resources.
+        let source = target.source.take_if(|_| to.framework.is_mesos);
+        let account = self.allocator.ledger.account(&target.agent);
+        let reserved = source.map(|key| {
+            let part = Resources::min(amount, &account.free(&Some(key.clone())));
+            (key, part)
+        });
+        let key = self.ensure_draft(to, &target);
+        let has_ports = self
+            .allocator
+            .offers
+            .get(&key)
+            .is_some_and(|it| !it.resources.ports().is_empty());
+        let amount = match has_ports && !to.framework.is_mesos {
+            true => amount.clone(),
+            false => self.with_ports(&target, amount),
+        };
+        self.extend_draft(&key, &amount, &ReservedParts::from_iter(reserved));
+        key
+    }
+
+    fn mark_for_unit(&mut self, key: &ObjectKey, context: &BindContext<'_>) {
+        let BindContext { unit, cause, .. } = context;
+        let allocator = &mut *self.allocator;
+        let Some(offer) = allocator.offers.get_mut(key) else {
+            return;
+        };
+        let is_preempting = *cause == PlacementCause::Preemption;
+        offer.was_freed |= is_preempting
+            || allocator
+                .starvation
+                .unit_of(&context.framework.key)
+                .is_some();
+        offer.is_protected |= offer.was_freed
+            || unit.is_placeholder()
+            || self.is_contested
+            || allocator.external_state.is_contended(&offer.target.agent);
+        if unit.is_placeholder() {
+            return;
+        }
+        offer.fitting.push(unit.class.clone());
+        if is_preempting && context.pool.preemption == Preemption::LowerPriority {
+            offer.freed_for_priority = Some(unit.priority());
+        }
+    }
+
+    /// Adds what is left on their agents to the offers that were made for a guessed size. The true
+    /// size may need more, or other resources.
+    pub(super) fn complete_guessed_offers(&mut self) {
+        let guessed: Vec<(ObjectKey, OfferRecipient)> = std::mem::take(&mut self.guessed);
+        for (key, to) in guessed {
+            let offer = self.allocator.offers.get(&key);
+            let Some((target, base)) =
+                offer.map(|offer| (offer.target.clone(), offer.resources.clone()))
+            else {
+                continue;
+            };
+            let more: Resources = self.allowed_amount(&to, &target, &base).unwrap_or_default();
+            let more = cap_to_total(&self.allocator.offers, &to.framework, &more);
+            self.mark_booked(&key, &target, &more);
+            self.extend_draft(&key, &more, &ReservedParts::new());
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Responds to a server that is about to commit accepts.
+
+use manifests::accept::{
+    AcceptRefusal, LaunchRefusal, LaunchReview, LaunchVerdict, OfferLaunch, RefusalCause,
+    unsuitable,
+};
+
+use super::ControllerCore;
+use crate::allocator::{CheckedLaunch, LaunchObstacle};
+use crate::explain::describe_obstacle;
+use crate::model::{CachedAgent, CachedTask, ObjectKey};
+use crate::placement::PlacementObstacle;
+
+impl ControllerCore {
+    /// Checks the placement of the tasks that a request would launch. A step must follow.
+    pub fn review_launch(&mut self, review: LaunchReview, now_ms: u64) -> LaunchVerdict {
+        self.allocator.set_time(now_ms);
+        let dry_run = review.dry_run;
+        let mut launches = match self.parse_review(review, now_ms) {
+            Ok(launches) => launches,
+            Err(verdict) => return verdict,
+        };
+        let state = (&self.cache, &self.queue);
+        let refused = match self.allocator.check_launches(state, &mut launches, dry_run) {
+            Ok(terms) => {
+                for (task, _) in launches.iter().flat_map(|it| &it.tasks) {
+                    self.dequeue_if_assumed(&task.key);
+                }
+                for launch in launches.iter().filter(|_| !dry_run) {
+                    let writes = self.allocator.rescind_for_ports(launch);
+                    self.push(writes);
+                }
+                return LaunchVerdict::Allowed {
+                    epoch: self.epoch,
+                    terms,
+                };
+            }
+            Err(refused) => refused,
+        };
+        let refusals = refused.into_iter().map(|((at, n), obstacle)| {
+            let CheckedLaunch {
+                agent, pool, tasks, ..
+            } = &launches[at];
+            let (task, _) = &tasks[n];
+            if let (LaunchObstacle::Placement(obstacle), false) = (&obstacle, dry_run) {
+                self.allocator.record_refusal(task, &pool.name, obstacle);
+            }
+            LaunchRefusal::of_task(at, n, self.describe_refusal(agent, task, &obstacle))
+        });
+        LaunchVerdict::Refused(refusals.collect())
+    }
+
+    /// A task that is being launched waits for nothing.
+    pub(super) fn dequeue_if_assumed(&mut self, key: &ObjectKey) {
+        if let Some(task) = self.cache.tasks.get(key)
+            && task.is_pending()
+            && self.allocator.is_assumed(task)
+        {
+            self.queue.claim(task);
+            self.allocator.demands.invalidate(&task.framework);
+        }
+    }
+
+    fn parse_review(
+        &mut self,
+        review: LaunchReview,
+        now_ms: u64,
+    ) -> Result<Vec<CheckedLaunch>, LaunchVerdict> {
+        // Before the first step, every offer is one of an earlier leader, and is refused at once.
+        if self.synced && !self.cache.is_complete() {
+            return Err(LaunchVerdict::Unavailable);
+        }
+        let mut all = Vec::new();
+        for (at, launch) in review.launches.into_iter().enumerate() {
+            let mut checked = self.start_launch(at, &launch)?;
+            for reviewed in launch.tasks {
+                let task = self.cache.parse_reviewed(
+                    reviewed.task,
+                    &review.claims,
+                    &launch.new_volumes,
+                    now_ms,
+                );
+                let known = self.cache.tasks.get(&task.key);
+                if known.is_some_and(|it| it.meta.uid == task.meta.uid && it.attempt < task.attempt)
+                {
+                    return Err(LaunchVerdict::Unavailable);
+                }
+                let ports = reviewed.ports.and_then(|text| text.parse().ok());
+                checked.tasks.push((task, ports.unwrap_or_default()));
+            }
+            all.push(checked);
+        }
+        Ok(all)
+    }
+
+    fn start_launch(
+        &self,
+        at: usize,
+        launch: &OfferLaunch,
+    ) -> Result<CheckedLaunch, LaunchVerdict> {
+        let keys = launch
+            .offers
+            .iter()
+            .map(|name| ObjectKey::new(&launch.namespace, name));
+        let resources = launch.resources.exact().unwrap_or_default();
+        let ended = match self
+            .allocator
+            .start_launch(&self.cache, keys.collect(), resources)
+        {
+            Ok(checked) if checked.agent.meta.version < launch.agent_version => {
+                return Err(LaunchVerdict::Unavailable);
+            }
+            Ok(checked) => return Ok(checked),
+            Err(ended) => ended,
+        };
+        let field = ended.checked_sub(1).map(|n| format!("offers[{n}]"));
+        let refusal = RefusalCause::OfferEnded.because("the offer is being withdrawn");
+        Err(LaunchVerdict::Refused(vec![LaunchRefusal {
+            launch: at,
+            refusal: refusal.at(field.unwrap_or_default()),
+        }]))
+    }
+
+    fn describe_refusal(
+        &self,
+        agent: &CachedAgent,
+        task: &CachedTask,
+        obstacle: &LaunchObstacle,
+    ) -> AcceptRefusal {
+        let ObjectKey { namespace, name } = &task.key;
+        match obstacle {
+            LaunchObstacle::NotPending => RefusalCause::TaskNotPending
+                .because(format!("task {name} is being launched by another request")),
+            LaunchObstacle::Shortfall(all) => AcceptRefusal::shortfall(all),
+            LaunchObstacle::Placement(PlacementObstacle::Infeasible(unmet)) => {
+                unsuitable(&agent.name, unmet)
+            }
+            LaunchObstacle::Placement(obstacle) => {
+                let (_, phrase) =
+                    describe_obstacle(&self.cache, &self.allocator, namespace, obstacle, agent);
+                let (cause, field) = obstacle.refusal_cause_and_field();
+                let text = format!("task {name} cannot start on agent {}: {phrase}", agent.name);
+                cause.because(text).at(field)
+            }
+        }
+    }
+}

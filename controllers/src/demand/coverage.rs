@@ -1,0 +1,159 @@
+//! `OfferCoverage`: which waiting units fit in a framework's offers, by the check that an accept must pass.
+
+use manifests::resources::Resources;
+
+use crate::ledger::Ledger;
+use crate::model::ObjectName;
+use crate::object_cache::ObjectCache;
+use crate::placement::{
+    ColocatedRequest, HoldBypass, OfferedCapacity, PackingResult, PackingSlot, check_fit, pack,
+};
+use crate::queue::{SchedulingUnit, TaskClass};
+use crate::tracked_offers::TrackedOffer;
+
+/// Resources that are offered, or were.
+#[derive(Debug)]
+pub(super) struct OfferedSlot {
+    pub agent: ObjectName,
+    pool: ObjectName,
+    pub capacity: OfferedCapacity,
+    /// The classes of the units that have taken a part.
+    pub classes: Vec<TaskClass>,
+}
+
+impl OfferedSlot {
+    pub(super) fn new(offer: &TrackedOffer, left: &Resources) -> Self {
+        Self {
+            agent: offer.target.agent.clone(),
+            pool: offer.pool.clone(),
+            capacity: offer.capacity(left),
+            classes: Vec::new(),
+        }
+    }
+
+    /// Whether the member of a unit could be launched with what is left. Its ports must be a part of that,
+    /// because most schedulers use no others.
+    pub(super) fn fits(
+        &self,
+        (cache, ledger): (&ObjectCache, &Ledger),
+        unit: &SchedulingUnit,
+        member: &ColocatedRequest<'_>,
+        now_ms: u64,
+    ) -> bool {
+        if !member.is_within(&self.capacity.left) {
+            return false;
+        }
+        let account = ledger.account(&self.agent);
+        let agent = cache
+            .agents
+            .get(&self.agent)
+            .filter(|_| account.is_open() || account.is_only_cordoned);
+        // A group that has removed a declined agent must not start another like it.
+        let Some((agent, pool)) = agent.zip(cache.pools.get(&self.pool)) else {
+            return true;
+        };
+        let run_time = cache.run_time_of(&self.pool);
+        let bypass = HoldBypass {
+            guarantees: true,
+            daemons: true,
+            starved: unit
+                .tasks
+                .iter()
+                .take(1)
+                .map(|it| it.framework.clone())
+                .collect(),
+            ends_ms: unit.ends_ms(run_time, now_ms),
+            leaves_ms: unit.leaves_ms(run_time, true, now_ms),
+        };
+        let mut request = member.placement(cache, pool, &bypass);
+        request.offered = Some(&self.capacity);
+        check_fit(cache, agent, account, &request, now_ms).is_ok()
+    }
+}
+
+/// What a framework's offers have left after the units so far.
+pub(super) struct OfferCoverage<'a> {
+    pub cache: &'a ObjectCache,
+    pub ledger: &'a Ledger,
+    pub slots: Vec<OfferedSlot>,
+    pub now_ms: u64,
+}
+
+impl OfferCoverage<'_> {
+    /// Subtracts the unit from the first offers that fit it. Returns false if they do not.
+    pub(super) fn take(&mut self, unit: &SchedulingUnit) -> bool {
+        let Some(members) = unit
+            .members(self.ledger.total())
+            .filter(|_| !self.slots.is_empty())
+        else {
+            return false;
+        };
+        if self.assign(unit, &members, &[]) {
+            return true;
+        }
+        if members.len() == 1 {
+            return false;
+        }
+        let state = (self.cache, self.ledger);
+        let slots = self.slots.iter().filter_map(|slot| {
+            let agent = state.0.agents.get(&slot.agent)?;
+            let fits = |member: &ColocatedRequest<'_>| slot.fits(state, unit, member, self.now_ms);
+            PackingSlot::new(agent, slot.capacity.left.without_ports(), &members, fits)
+        });
+        let packed = pack(&members, &Vec::from_iter(slots));
+        matches!(packed, PackingResult::Packed(agents) if self.assign(unit, &members, &agents))
+    }
+
+    /// Gives each member the first offer that fits it, on its agent in `agents` if it has one; all or none.
+    fn assign(
+        &mut self,
+        unit: &SchedulingUnit,
+        members: &[ColocatedRequest<'_>],
+        agents: &[&ObjectName],
+    ) -> bool {
+        let state = (self.cache, self.ledger);
+        let mut trial = state.1.affinity_trial();
+        let mut taken = Vec::new();
+        let mut left = Vec::from_iter(members.iter().enumerate());
+        let mut before = usize::MAX;
+        // A member may fit once those after it are placed.
+        while left.len() < before {
+            before = left.len();
+            left.retain(|(at, member)| {
+                let found = self.slots.iter_mut().enumerate().find(|(_, slot)| {
+                    agents.get(*at).is_none_or(|agent| **agent == slot.agent)
+                        && slot.fits(state, unit, member, self.now_ms)
+                });
+                let Some((index, slot)) = found else {
+                    return true;
+                };
+                let rest = slot
+                    .capacity
+                    .left
+                    .saturating_sub(&member.with_static_ports());
+                taken.push((index, std::mem::replace(&mut slot.capacity.left, rest)));
+                if let Some(agent) = state
+                    .0
+                    .agents
+                    .get(&slot.agent)
+                    .filter(|_| members.len() > 1)
+                {
+                    member
+                        .tasks
+                        .iter()
+                        .for_each(|task| trial.add(&agent.name, task));
+                }
+                false
+            });
+        }
+        for (index, earlier) in taken.into_iter().rev() {
+            let slot = &mut self.slots[index];
+            if !left.is_empty() {
+                slot.capacity.left = earlier;
+            } else if slot.classes.last() != Some(&unit.class) {
+                slot.classes.push(unit.class.clone());
+            }
+        }
+        left.is_empty()
+    }
+}

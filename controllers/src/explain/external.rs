@@ -1,0 +1,43 @@
+//! Explains a task that waits for its external scheduler, and not for capacity.
+
+use manifests::explain::Explanation;
+use manifests::kinds::Scheduler;
+
+use crate::model::CachedFramework;
+use crate::queue::ClassDemand;
+
+/// The explanation has no refusals, because no agent refuses the task.
+pub(super) fn explain_scheduler(
+    framework: &CachedFramework,
+    demand: ClassDemand,
+) -> Option<Explanation> {
+    if framework.scheduler != Scheduler::External {
+        return None;
+    }
+    let (state, remedy) = if framework.has_ended() {
+        ("has ended", "the Framework to be created again")
+    } else if framework.has_dead_scheduler() || !framework.can_receive_offers() {
+        ("has no running scheduler", "a scheduler to start")
+    } else if framework.unsuppressed_pools().next().is_none() {
+        ("has suppressed offers", "its scheduler to revive offers")
+    } else if demand == ClassDemand::Offered {
+        (
+            "was offered capacity that fits it, and has not launched it",
+            "its scheduler to accept an offer",
+        )
+    } else if demand == ClassDemand::Declined {
+        (
+            "has left an offer unused that fits it",
+            "a later offer, or its scheduler to revive offers",
+        )
+    } else {
+        return None;
+    };
+    let name = &framework.key.name;
+    let remedy = format!("{remedy}; see `stoa why framework/{name}`");
+    Some(Explanation {
+        summary: format!("framework {name} {state}"),
+        waits_for: Some(remedy),
+        ..Explanation::default()
+    })
+}

@@ -1,0 +1,105 @@
+//! Forms the next scheduling unit of a class.
+
+use std::sync::Arc;
+
+use manifests::kinds::{GroupPlacement, PodGang};
+
+use super::FrameworkQueue;
+use crate::model::{CachedTask, ObjectKey, offerable_size};
+use crate::object_cache::{ObjectCache, sort_pod_group};
+use crate::queue::{SchedulingUnit, TaskClass};
+
+impl FrameworkQueue {
+    /// Returns the next unit of a class, or `None` for an incomplete gang.
+    pub(in crate::queue) fn next_unit(
+        &self,
+        cache: &ObjectCache,
+        class: &TaskClass,
+    ) -> Option<SchedulingUnit> {
+        Some(self.as_offered(cache, self.form_unit(cache, class)?))
+    }
+
+    /// Enlarges an external framework's tasks to the smallest offer that it takes, and applies its backoff.
+    pub(in crate::queue) fn as_offered(
+        &self,
+        cache: &ObjectCache,
+        mut unit: SchedulingUnit,
+    ) -> SchedulingUnit {
+        let first = unit
+            .tasks
+            .first()
+            .filter(|it| self.order.is_external() && !it.is_placeholder());
+        let Some(framework) = first.and_then(|it| cache.frameworks.get(&it.framework)) else {
+            return unit;
+        };
+        for (at, task) in unit.tasks.iter_mut().enumerate() {
+            let size = offerable_size(framework, &framework.pool, &task.shape.resources);
+            if size != task.shape.resources && (at == 0 || !unit.colocated) {
+                *task = task.with_request(size);
+            }
+            if self.is_in_backoff {
+                Arc::make_mut(task).never_preempts = true;
+            }
+        }
+        unit
+    }
+
+    fn form_unit(&self, cache: &ObjectCache, class: &TaskClass) -> Option<SchedulingUnit> {
+        let found = |key: &ObjectKey| cache.queued_task(key).cloned();
+        let unit = |tasks: Vec<Arc<CachedTask>>, together, pinned_agent| {
+            (!tasks.is_empty()).then(|| SchedulingUnit {
+                class: class.clone(),
+                tasks,
+                colocated: together,
+                pinned_agent,
+            })
+        };
+        let one = || self.tasks(class).take(1).filter_map(found).collect();
+        match class {
+            TaskClass::Shape(_) => unit(one(), false, None),
+            TaskClass::Pinned(group, _) => {
+                let mut colocated = cache.members_of(group).filter(|member| member.is_active());
+                match colocated.find_map(|member| member.agent.clone()) {
+                    Some(agent) => unit(one(), false, Some(agent)),
+                    // No member of the group is running, so place all queued members together.
+                    None => unit(
+                        self.colocated(group).filter_map(found).collect(),
+                        true,
+                        None,
+                    ),
+                }
+            }
+            TaskClass::Gang(group) => {
+                let first = cache.queued_task(self.tasks(class).next()?)?;
+                if first.gang_size().is_some() {
+                    let size = cache
+                        .missing_in_gang(first)
+                        .filter(|size| *size <= PodGang::SIZE_MAX as usize)?;
+                    let pods = self.tasks(class).filter_map(|key| cache.queued_task(key));
+                    let mut pods: Vec<_> = pods.collect();
+                    if first.pod_group().is_some() {
+                        sort_pod_group(&mut pods);
+                    }
+                    let pods = pods.get(..size)?.iter().copied().cloned();
+                    return unit(pods.collect(), false, None);
+                }
+                let group = cache.groups.get(group)?;
+                // An evicted gang waits for the members that are still stopping.
+                let returns = |member: &&Arc<CachedTask>| {
+                    member.is_pending()
+                        || member.retry_at_ms.is_some()
+                        || member.is_active() && member.is_evicting()
+                };
+                let size = if group.has_started() {
+                    cache.members_of(&group.key).filter(returns).count()
+                } else {
+                    group.gang_size()
+                };
+                let complete = self.tasks(class).count() >= size;
+                let together = group.placement == GroupPlacement::SameAgent;
+                let members = || self.tasks(class).filter_map(found).collect();
+                complete.then(|| unit(members(), together, None)).flatten()
+            }
+        }
+    }
+}
