@@ -20,6 +20,7 @@ mod host_ends;
 mod language;
 mod lost;
 mod mesos;
+mod obstacles;
 mod offer_victims;
 mod placement;
 mod pod_groups;
