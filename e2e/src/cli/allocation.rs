@@ -29,6 +29,9 @@ pub(crate) struct Args {
     /// Check the promises about reservations, backfill, dependencies and budgets instead.
     #[arg(long, requires = "promises")]
     time: bool,
+    /// Check the promises about offers and accepts instead.
+    #[arg(long, requires = "promises", conflicts_with = "time")]
+    offers: bool,
     /// Run histories of AgentGroups, with provisioners and faults, instead.
     #[arg(long, conflicts_with_all = ["mutants", "promises"])]
     agent_groups: bool,
@@ -141,6 +144,7 @@ pub(super) fn first_failure(
 fn check_promises(args: &Args, from: u64, to: u64) -> ExitCode {
     let (flag, case_of): (_, fn(u64) -> PromiseCase) = match args.time {
         true => (" --time", PromiseCase::in_time),
+        false if args.offers => (" --offers", PromiseCase::of_offers),
         false => ("", PromiseCase::new),
     };
     if to - from == 1 {

@@ -5,13 +5,14 @@
 //!
 //! `pairs.rs` checks each promise for every pair of kinds of workload, on small clusters. The
 //! properties listed here check Tasks and TaskGroups alone, in deep pool trees and against
-//! exhaustive searches.
+//! exhaustive searches. `offers.rs` checks what external schedulers can and cannot do.
 
 mod cluster;
 mod fairness;
 mod gangs;
 mod generate;
 mod guarantees;
+mod offers;
 mod pairs;
 mod placement;
 mod report;
@@ -23,6 +24,7 @@ use std::fmt;
 
 use crate::allocator::rng::ScenarioRng;
 use cluster::{PromiseCluster, PromiseResult};
+use offers::OFFER_PROMISES;
 use pairs::PairCase;
 pub use report::PromiseReport;
 
@@ -74,8 +76,9 @@ const TREE_INTERVAL: u64 = 20;
 #[derive(Clone, Copy, Debug)]
 pub struct PromiseCase {
     seed: u64,
-    /// `None` for Tasks in a pool tree.
+    /// `None` for Tasks in a pool tree, and for offers.
     pair: Option<PairCase>,
+    is_about_offers: bool,
 }
 
 /// The result of a [`PromiseCase`].
@@ -93,14 +96,32 @@ impl PromiseCase {
     pub fn new(seed: u64) -> Self {
         let is_pair = !(seed + 1).is_multiple_of(TREE_INTERVAL);
         let pair = is_pair.then(|| pairs::nth(seed - seed / TREE_INTERVAL));
-        Self { seed, pair }
+        Self {
+            seed,
+            pair,
+            is_about_offers: false,
+        }
     }
 
     /// Returns the case of a seed among the promises about time.
     #[must_use]
     pub fn in_time(seed: u64) -> Self {
         let pair = Some(pairs::nth_in_time(seed));
-        Self { seed, pair }
+        Self {
+            seed,
+            pair,
+            is_about_offers: false,
+        }
+    }
+
+    /// Returns the case of a seed among the promises about offers, which take turns.
+    #[must_use]
+    pub fn of_offers(seed: u64) -> Self {
+        Self {
+            seed,
+            pair: None,
+            is_about_offers: true,
+        }
     }
 
     /// Runs the scenario.
@@ -108,14 +129,16 @@ impl PromiseCase {
     pub fn run(self) -> PromiseOutcome {
         match self.pair {
             Some((promise, pair)) => promise.run(pair, self.seed),
-            None => run_in_tree(self.seed / TREE_INTERVAL),
+            None if self.is_about_offers => run_nth(&OFFER_PROMISES, self.seed),
+            None => run_nth(&PROMISES, self.seed / TREE_INTERVAL),
         }
     }
 
     fn promise(self) -> &'static str {
         match self.pair {
             Some((promise, _)) => promise.name,
-            None => tree_promise(self.seed / TREE_INTERVAL).0,
+            None if self.is_about_offers => nth(&OFFER_PROMISES, self.seed).0,
+            None => nth(&PROMISES, self.seed / TREE_INTERVAL).0,
         }
     }
 }
@@ -124,6 +147,7 @@ impl fmt::Display for PromiseCase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.pair {
             Some((promise, pair)) => write!(f, "{} ({pair})", promise.name),
+            None if self.is_about_offers => f.write_str(self.promise()),
             None => write!(f, "{} (pool tree)", self.promise()),
         }
     }
@@ -134,19 +158,20 @@ impl fmt::Display for PromiseCase {
 /// # Errors
 /// Returns the property, how it was violated, and the steps of the scenario.
 pub fn check(seed: u64) -> Result<(), String> {
-    let PromiseOutcome { violation, steps } = run_in_tree(seed);
+    let PromiseOutcome { violation, steps } = run_nth(&PROMISES, seed);
     violation.map_or(Ok(()), |violation| {
-        let (promise, _) = tree_promise(seed);
+        let (promise, _) = nth(&PROMISES, seed);
         Err(format!("{promise}: {violation}\n{}", steps.join("\n")))
     })
 }
 
-fn tree_promise(seed: u64) -> (&'static str, PromiseCheck) {
-    PROMISES[usize::try_from(seed % PROMISES.len() as u64).unwrap_or_default()]
+fn nth(promises: &[(&'static str, PromiseCheck)], seed: u64) -> (&'static str, PromiseCheck) {
+    promises[usize::try_from(seed % promises.len() as u64).unwrap_or_default()]
 }
 
-fn run_in_tree(seed: u64) -> PromiseOutcome {
-    let (mut cluster, (_, property)) = (PromiseCluster::default(), tree_promise(seed));
+fn run_nth(promises: &[(&'static str, PromiseCheck)], seed: u64) -> PromiseOutcome {
+    let mut cluster = PromiseCluster::default();
+    let (_, property) = nth(promises, seed);
     PromiseOutcome {
         violation: property(&mut cluster, &mut ScenarioRng(seed)).err(),
         steps: cluster.steps,

@@ -70,3 +70,37 @@ fn promises_about_time_hold() {
     }
     assert_eq!(report.first_failure(), None, "{report}");
 }
+
+/// The quick tier's seeds of the promises about offers end here.
+const QUICK_OFFER_SEEDS: u64 = 12;
+
+/// Returns the steps of all seeds.
+fn check_offers(seeds: std::ops::Range<u64>) -> String {
+    let mut report = PromiseReport::default();
+    let mut steps = std::collections::BTreeMap::new();
+    for seed in seeds {
+        let case = PromiseCase::of_offers(seed);
+        let outcome = case.run();
+        report.record(case, outcome.violation);
+        steps.insert(seed, outcome.steps.join("\n"));
+    }
+    if let Some(seed) = report.first_failure() {
+        panic!("{report}\nseed {seed}:\n{}", steps[&seed]);
+    }
+    steps.into_values().collect()
+}
+
+#[test]
+fn promises_about_offers_hold() {
+    let steps = check_offers(0..QUICK_OFFER_SEEDS);
+    for step in ["launched", "refused", "the leader changes"] {
+        assert!(steps.contains(step), "no seed has the step `{step}`");
+    }
+}
+
+#[test]
+#[ignore = "system tier: large input"]
+fn promises_about_offers_hold_on_more_seeds() {
+    let seeds = std::env::var("STOA_SEEDS").map(|text| simulation::parse_seeds(&text).unwrap());
+    check_offers(seeds.unwrap_or(QUICK_OFFER_SEEDS..600));
+}

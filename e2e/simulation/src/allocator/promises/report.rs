@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::PromiseCase;
+use super::offers::OFFER_PROMISES;
 use super::pairs::{PAIR_PROMISES, PairKind, TIME_PROMISES, WorkloadPair};
 
 /// The most kinds of violation that are listed for one promise.
@@ -81,10 +82,8 @@ impl PromiseReport {
                 writeln!(f, "  {} seeds, such as {first:?}: {violation}", seeds.len())
             })
     }
-}
 
-impl fmt::Display for PromiseReport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_tables(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
             "{:<56}{:>12}{:>12}",
@@ -103,6 +102,24 @@ impl fmt::Display for PromiseReport {
             if self.count(|case| case.promise() == promise.name).0 > 0 {
                 self.write_pairs(f, Some(promise.name))?;
                 self.write_violations(f, promise.name)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for PromiseReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.count(|case| case.is_about_offers).1 == 0 {
+            self.write_tables(f)?;
+        } else {
+            for (promise, _) in OFFER_PROMISES {
+                writeln!(
+                    f,
+                    "{promise:<56}{}",
+                    self.cell(|case| case.promise() == promise)
+                )?;
+                self.write_violations(f, promise)?;
             }
         }
         let (failed, runs) = self.count(|_| true);
