@@ -20,6 +20,8 @@ pub(super) enum DroppedLaunch {
     Task(Arc<CachedTask>),
     /// A group, although this pool had that many tasks left below its cap.
     BeyondCap(ObjectName, Option<usize>),
+    /// A task of any external framework, because it would not end before a reservation starts.
+    Booked,
 }
 
 const fn is_hidden(obstacle: &PlacementObstacle) -> bool {
@@ -30,6 +32,14 @@ const fn is_hidden(obstacle: &PlacementObstacle) -> bool {
 }
 
 impl ExternalOfferState {
+    /// Whether the framework has lately tried to use booked capacity for a task that runs too long.
+    pub(super) fn overruns_bookings(&self, framework: &ObjectKey) -> bool {
+        matches!(
+            self.refused.get(framework),
+            Some((DroppedLaunch::Booked, _))
+        )
+    }
+
     /// A launch shows that the framework can use what the cap leaves.
     pub(super) fn record_launch(&mut self, framework: &ObjectKey) {
         if let Some((DroppedLaunch::BeyondCap(..), _)) = self.refused.get(framework) {
@@ -40,26 +50,27 @@ impl ExternalOfferState {
 }
 
 impl Allocator {
-    /// Remembers a refused task, if it is a Mesos task that its framework will launch again.
+    /// Remembers a refused task, if its framework would launch it again on a like offer.
     pub(crate) fn record_refusal(
         &mut self,
         task: &Arc<CachedTask>,
         pool: &ObjectName,
         obstacle: &PlacementObstacle,
     ) {
-        let dropped = if let PlacementObstacle::MaxRunning(_) = obstacle {
+        let is_mesos = task.mesos.is_some();
+        let dropped = if let PlacementObstacle::Booked(..) = obstacle {
+            DroppedLaunch::Booked
+        } else if is_mesos && let PlacementObstacle::MaxRunning(_) = obstacle {
             DroppedLaunch::BeyondCap(pool.clone(), self.shares.tasks_below_cap(pool, |_| 0))
-        } else if is_hidden(obstacle) {
+        } else if is_mesos && is_hidden(obstacle) {
             DroppedLaunch::Task(Arc::clone(task))
         } else {
             return;
         };
-        if task.mesos.is_some() {
-            let refusal = (dropped, self.now_ms + REFUSAL_MS);
-            self.external_state
-                .refused
-                .insert(task.framework.clone(), refusal);
-        }
+        let refusal = (dropped, self.now_ms + REFUSAL_MS);
+        self.external_state
+            .refused
+            .insert(task.framework.clone(), refusal);
     }
 }
 
@@ -67,7 +78,7 @@ impl AllocationRound<'_> {
     /// Whether the framework's last dropped launch would be dropped on this agent too.
     pub(super) fn would_refuse_again(&self, to: &OfferRecipient, agent: &ObjectName) -> bool {
         match self.allocator.external_state.refused.get(&to.framework.key) {
-            None => false,
+            None | Some((DroppedLaunch::Booked, _)) => false,
             Some((DroppedLaunch::Task(task), _)) => self
                 .obstacle_on(agent, &to.pool, task)
                 .as_ref()

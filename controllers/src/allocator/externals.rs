@@ -44,7 +44,7 @@ pub(super) struct ExternalOfferState {
     displacements: VecDeque<(u64, ObjectName)>,
     /// For each of those agents, the end of its last one, and whether it is contended.
     displaced_on: BTreeMap<ObjectName, (u64, bool)>,
-    /// What was dropped last for each Mesos framework, and until when it counts.
+    /// What was dropped last for each framework, and until when it counts.
     pub(super) refused: BTreeMap<ObjectKey, (DroppedLaunch, u64)>,
     /// External frameworks are skipped until this time.
     backoff_until_ms: Option<u64>,

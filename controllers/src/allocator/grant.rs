@@ -289,8 +289,12 @@ impl AllocationRound<'_> {
             let unheld = has_holds.then(|| {
                 let contender = self.allocator.offer_contender(&to.framework.key, &to.pool);
                 let starvation = &self.allocator.starvation;
-                let stay_ms =
-                    offer_stay_ms(to.framework.is_mesos, self.cache.run_time_of(&to.pool));
+                let is_unlimited = to.framework.is_mesos
+                    || self
+                        .allocator
+                        .external_state
+                        .overruns_bookings(&to.framework.key);
+                let stay_ms = offer_stay_ms(is_unlimited, self.cache.run_time_of(&to.pool));
                 let leaves_ms = stay_ms.map(|ms| self.now_ms.saturating_add(ms));
                 let bypass = starvation.offer_bypass(shares, &contender, leaves_ms);
                 Resources::min(&amount, &bypass.leave(account, &to.pool, &free))

@@ -14,10 +14,10 @@ const STOP_LATENCY_MS: u64 = 1_000;
 /// How long before a reservation starts its resources are no longer offered.
 pub(crate) const OFFER_LEAD_MS: u64 = 30_000;
 
-/// Returns how long after an offer its unknown tasks must be able to stay. Other frameworks can choose
-/// tasks that end before a reservation starts, but a Mesos task has no limit except that of its pool.
-pub(crate) fn offer_stay_ms(is_mesos: bool, pool: RunTime) -> Option<u64> {
-    match is_mesos {
+/// Returns how long after an offer its unknown tasks must be able to stay. Most frameworks can choose
+/// tasks that end before a reservation starts. Unlimited tasks, such as those of Mesos, have only their pool's limit.
+pub(crate) fn offer_stay_ms(is_unlimited: bool, pool: RunTime) -> Option<u64> {
+    match is_unlimited {
         true => Some(
             pool.imposed(None, false)?
                 .ms()

@@ -318,6 +318,27 @@ fn a_mesos_framework_gets_no_offer_on_which_its_task_would_be_dropped_again() {
 }
 
 #[test]
+fn booked_capacity_is_not_offered_again_after_a_refusal() {
+    let mut sim = played(
+        "pool a
+         pool b
+         agent n1 cpus=4
+         reservation r pool=b cpus=3 starts=5000
+         pass 1000
+         framework e pool=a external",
+    );
+    let accept: SimScenario = "accept n1 tasks=t cpus=2".parse().unwrap();
+    let refused = sim.execute(&accept.commands[0].1).unwrap_err().to_string();
+    assert!(refused.contains("reservation default/r"), "{refused}");
+    play(&mut sim, "decline n1\npass 6000");
+    let offered = sim
+        .server
+        .all("offers")
+        .map(|it| &it["spec"]["resources"]["cpus"]);
+    assert_eq!(Vec::from_iter(offered), ["1"]);
+}
+
+#[test]
 fn a_task_may_use_a_port_of_another_offer_but_not_that_of_a_task() {
     let mut sim = played(
         "pool a

@@ -59,10 +59,12 @@ pub(super) fn ends_the_wait(scenario: &mut PairScenario) -> PromiseResult {
     scenario.add_agents(1, 4)?;
     scenario.set_pool(PARENT, &json!({}))?;
     scenario.set_pool(WAITER_POOL, &json!({}))?;
+    let waiter = scenario.waiter(2, 1);
     let waiter = PairWorkload {
         pool: WAITER_POOL,
-        expected_s: Some(WINDOW_END_S),
-        ..scenario.waiter(2, 1)
+        // The allocator can give advice only on a duration that it knows.
+        expected_s: waiter.has_pending_tasks().then_some(WINDOW_END_S),
+        ..waiter
     };
     let (barriers, shortage) = choose_obstacles(scenario, &waiter);
     let occupier = scenario.occupier(

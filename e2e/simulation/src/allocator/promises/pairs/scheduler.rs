@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use controllers::txn;
+use manifests::accept::RefusalCause;
 use manifests::resources::Resources;
 use serde_json::{Value, json};
 
@@ -216,6 +217,7 @@ impl SimScheduler {
         let parts = offers.iter().map(|name| &self.offers[name].resources);
         let mut left = parts.fold(Resources::default(), |sum, part| sum.saturating_add(part));
         let (mut pending, mut tasks) = (pending(workload, Some(cluster)).into_iter(), Vec::new());
+        let earlier_units = workload.units.len();
         // The server rejects a task that is expected to run into a maintenance window.
         let is_too_long = self.offers[&offers[0]].has_window
             && workload.has_pending_tasks()
@@ -231,10 +233,10 @@ impl SimScheduler {
             }
             left = left.saturating_sub(&size);
         }
-        let (verb, replied) = match tasks.len() {
+        let verb = match tasks.len() {
             0 if self.hoards => return Ok(()),
-            0 => ("decline", offers),
-            _launched => ("accept", &offers[..1]),
+            0 => "decline",
+            _launched => "accept",
         };
         cluster.log(&format!(
             "{} {verb}s on {}",
@@ -242,10 +244,31 @@ impl SimScheduler {
         ));
         self.offers.retain(|name, _| !offers.contains(name));
         let body = json!({ "tasks": tasks, "offers": offers[1..], "refuseSeconds": REFUSE_S });
-        replied.iter().try_for_each(|offer| {
+        if !tasks.is_empty() {
+            let Err(refusal) = cluster
+                .sim
+                .accept(&[(object_key("offers", &offers[0]), body.clone())])
+            else {
+                return Ok(());
+            };
+            // An offer does not show what a reservation has booked. Any other refusal is a fault.
+            let is_booked = cluster
+                .sim
+                .server
+                .all("reservations")
+                .any(|it| it["spec"]["startsAt"].is_string());
+            let held = RefusalCause::CapacityHeld.reason();
+            let is_held = refusal.causes.iter().any(|it| it.reason == held);
+            if !is_booked || !is_held || workload.kind == PairKind::Mesos {
+                return Err(refusal.message);
+            }
+            cluster.log(&format!("it declines after `{}`", refusal.message));
+            workload.units.truncate(earlier_units);
+        }
+        offers.iter().try_for_each(|offer| {
             let sent = cluster
                 .sim
-                .reply(&object_key("offers", offer), verb, body.clone());
+                .reply(&object_key("offers", offer), "decline", body.clone());
             sent.map_err(|problem| problem.to_string())
         })
     }

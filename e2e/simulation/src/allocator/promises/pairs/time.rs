@@ -111,10 +111,14 @@ fn bids_are_charged_once(scenario: &mut PairScenario) -> PromiseResult {
     let mut tasks = 0;
     for workload in [scenario.occupier(2, 1), scenario.waiter(2, 1)] {
         tasks += match workload.kind {
-            PairKind::Task | PairKind::Deployment | PairKind::DaemonSet => 1,
+            PairKind::Task
+            | PairKind::Deployment
+            | PairKind::DaemonSet
+            | PairKind::External
+            | PairKind::Mesos => 1,
             PairKind::Gang => 2,
-            // These have no bids.
-            PairKind::Reservation | PairKind::External | PairKind::Mesos => 0,
+            // It has no bid.
+            PairKind::Reservation => 0,
         };
         // Tasks of the pool would use its reservation.
         let is_reservation = workload.kind == PairKind::Reservation;
