@@ -206,7 +206,12 @@ impl Nomination {
             let account = ledger
                 .get(agent)
                 .map(|account| account.with_hold(hold, None));
-            account.is_some_and(|account| account.free(&None).contains(capacity))
+            account.is_some_and(|account| {
+                // A fixed port outside the agent's range is never among its free resources.
+                let mut needed = capacity.clone();
+                needed.set_ports(capacity.ports().intersection(account.total().ports()));
+                account.free(&None).contains(&needed)
+            })
         };
         let within_limits =
             || shares.is_nominated_within_limits(&self.target.pool, &self.target.unit.total());

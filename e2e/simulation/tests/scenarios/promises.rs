@@ -104,3 +104,9 @@ fn promises_about_offers_hold_on_more_seeds() {
     let seeds = std::env::var("STOA_SEEDS").map(|text| simulation::parse_seeds(&text).unwrap());
     check_offers(seeds.unwrap_or(QUICK_OFFER_SEEDS..600));
 }
+
+/// An offer is rescinded for a task whose fixed port is outside the agent's range.
+#[test]
+fn a_nomination_does_not_wait_for_a_port_that_the_agent_never_has_free() {
+    check_offers(7338..7339);
+}
