@@ -25,6 +25,8 @@ mod claims;
 
 mod service_backends;
 
+mod shape_labels;
+
 mod placeholders;
 
 mod failures;
@@ -51,6 +53,7 @@ impl ObjectCache {
         let mut changes = self.stow(watched, now_ms);
         self.resolve_claims(&mut changes);
         self.mark_service_backends(&mut changes);
+        self.update_shape_labels(&mut changes);
         for change in &changes {
             if let CacheChange::Task(delta) = change {
                 self.index.observe(delta);

@@ -1,6 +1,6 @@
 //! `AffinityIndex`: which tasks are on which agents, for inter-task affinity and topology spread.
 //!
-//! Only tasks with labels or anti-affinity are indexed, grouped by `AffinityProfile`. The
+//! Tasks are grouped by `AffinityProfile`. Those without labels count too, since `{}` selects them. The
 //! `TopologyCounts` of a task shape are computed on first use and then updated incrementally.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,9 +85,7 @@ impl AffinityIndex {
     pub(super) fn add(&self, agent: &ObjectName, task: &CachedTask) -> bool {
         let affinity = task.shape.rules.as_ref().and_then(|w| w.affinity.as_ref());
         let avoids = affinity.is_some_and(|affinity| affinity.pod_anti_affinity.is_some());
-        if task.labels.is_empty() && !avoids {
-            return false;
-        }
+
         let mut state = self.state();
         let state = &mut *state;
         let known = state.tasks.get(&task.meta.uid);

@@ -217,7 +217,8 @@ impl TopologyCounts {
         let among = affinity.is_some_and(|affinity| {
             affinity.pod_affinity.is_some() || affinity.pod_anti_affinity.is_some()
         });
-        (among || !rules.spread.is_empty() || !rules.labels.is_empty()).then_some(rules)
+        let is_selectable = rules.may_be_avoided || !rules.labels.is_empty();
+        (among || is_selectable || !rules.spread.is_empty()).then_some(rules)
     }
 
     /// Returns the number of domain entries, as a measure of memory use.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
+use crate::select::matches_labels;
 use k8s_openapi::api::core::v1::{
     Affinity, NodeSelectorTerm, PodAffinityTerm, Toleration, TopologySpreadConstraint,
 };
@@ -51,6 +52,8 @@ pub struct PlacementRules {
     pub namespace: ObjectName,
     /// The task's labels, limited to those that the selector of some placement rule uses.
     pub labels: BTreeMap<String, String>,
+    /// Whether the anti-affinity of some task may select it for labels that it lacks.
+    pub may_be_avoided: bool,
     /// Affinity and anti-affinity to agents and tasks.
     pub affinity: Option<Affinity>,
     /// Topology spread constraints.
@@ -217,13 +220,17 @@ pub struct ShapeInterner {
     recent_labels: BTreeSet<Arc<BTreeMap<String, String>>>,
     /// Label keys that appear in the anti-affinity selector of some task.
     anti_affinity_keys: BTreeSet<String>,
+    /// The namespaces in which such a selector matches a task without labels.
+    avoiding_namespaces: BTreeSet<ObjectName>,
+    /// The size of those two sets when pending tasks were last updated.
+    applied_selectors: usize,
 }
 
 impl ShapeInterner {
     /// Records the task's anti-affinity label keys, and copies into its shape only the labels that
     /// some rule's selector uses. Tasks that differ only in other labels thus share a shape. If the
     /// task has no rules and no other task's rule uses its labels, its shape has no labels.
-    pub(super) fn attach_labels(
+    pub(crate) fn attach_labels(
         &mut self,
         shape: &mut TaskShape,
         namespace: &ObjectName,
@@ -237,6 +244,11 @@ impl ShapeInterner {
             terms.as_deref()
         });
         let required = required.into_iter().flatten();
+        let mut selectors = required.clone().map(|term| term.label_selector.as_ref());
+        if selectors.any(|it| matches_labels(it, &ShapeLabels::new())) {
+            self.avoiding_namespaces.insert(namespace.clone());
+        }
+        let may_be_avoided = self.avoiding_namespaces.contains(namespace);
         let capacity = ANTI_AFFINITY_KEYS_MAX.saturating_sub(self.anti_affinity_keys.len());
         let anti_affinity_keys = required.flat_map(term_keys).cloned();
         self.anti_affinity_keys
@@ -247,11 +259,18 @@ impl ShapeInterner {
         let kept =
             kept.filter(|(key, _)| self.anti_affinity_keys.contains(*key) || own.contains(*key));
         let kept: ShapeLabels = kept.map(|(k, v)| (k.clone(), v.clone())).collect();
-        if chooses || !kept.is_empty() {
+        if chooses || may_be_avoided || !kept.is_empty() {
             let rules = shape.rules.get_or_insert_default();
             rules.namespace = namespace.clone();
             rules.labels = kept;
+            rules.may_be_avoided = may_be_avoided;
         }
+    }
+
+    /// Whether [`Self::attach_labels`] keeps more than at the last call.
+    pub(crate) fn take_new_selectors(&mut self) -> bool {
+        let count = self.anti_affinity_keys.len() + self.avoiding_namespaces.len();
+        std::mem::replace(&mut self.applied_selectors, count) != count
     }
 
     /// Returns the shared instance that is equal to `shape`.

@@ -140,7 +140,10 @@ impl ObjectCache {
             if let CacheChange::Task(delta) = change
                 && let Some(resolved) = delta.new.as_ref().and_then(|task| self.resolved(task, &[]))
             {
-                delta.new = self.tasks.upsert(resolved).and_then(|delta| delta.new);
+                delta.new = self
+                    .tasks
+                    .replace_derived(resolved)
+                    .and_then(|delta| delta.new);
             }
             claims.extend(self.affected_claims(change));
         }
@@ -149,7 +152,7 @@ impl ObjectCache {
         for key in tasks {
             let task = self.tasks.get(&key).map(Arc::clone);
             let resolved = task.and_then(|task| self.resolved(&task, &[]));
-            let delta = resolved.and_then(|task| self.tasks.upsert(task));
+            let delta = resolved.and_then(|task| self.tasks.replace_derived(task));
             changes.extend(delta.map(CacheChange::Task));
         }
     }

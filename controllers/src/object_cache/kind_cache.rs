@@ -118,6 +118,17 @@ impl<T: HasMeta> Default for KindCache<T> {
 }
 
 impl<T: HasMeta> KindCache<T> {
+    /// Replaces an object with one that is derived from it. A list that lacks it still deletes it.
+    pub(super) fn replace_derived(&mut self, value: T) -> Option<ObjectDelta<T>> {
+        let (_, cached) = self.entries.get_mut(value.key())?;
+        let new = Arc::new(value);
+        let old = Some(std::mem::replace(cached, Arc::clone(&new)));
+        Some(self.update_indexes(ObjectDelta {
+            old,
+            new: Some(new),
+        }))
+    }
+
     /// Whether a list has completed.
     #[must_use]
     pub(crate) fn synced(&self) -> bool {

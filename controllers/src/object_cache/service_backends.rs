@@ -29,7 +29,10 @@ impl ObjectCache {
             if let CacheChange::Task(delta) = change
                 && let Some(marked) = delta.new.as_ref().and_then(|task| self.marked(task))
             {
-                delta.new = self.tasks.upsert(marked).and_then(|delta| delta.new);
+                delta.new = self
+                    .tasks
+                    .replace_derived(marked)
+                    .and_then(|delta| delta.new);
             }
             if let CacheChange::Service(delta) = change {
                 for service in delta.versions() {
@@ -49,7 +52,7 @@ impl ObjectCache {
         for key in affected {
             let task = self.tasks.get(&key).map(Arc::clone);
             let marked = task.and_then(|task| self.marked(&task));
-            let delta = marked.and_then(|task| self.tasks.upsert(task));
+            let delta = marked.and_then(|task| self.tasks.replace_derived(task));
             changes.extend(delta.map(CacheChange::Task));
         }
     }
