@@ -40,7 +40,7 @@ use crate::edge::transport::agent_client::AgentProxy;
 use crate::edge::transport::in_process_client::InProcessClient;
 use crate::edge::transport::listener::ApiListener;
 use crate::edge::usage_history::{self, UsageHistoryHandle};
-use crate::engine::launch_review::LaunchReviewer;
+use crate::engine::launch_review::{LaunchReviewer, ScoreSource};
 use crate::hub::{WatchHub, WatchHubFeeder};
 use crate::pki::CaSet;
 use crate::reconcilers::StoreReconcilers;
@@ -387,9 +387,13 @@ impl Handle {
         self.api.context().controllers.monitor(name)
     }
 
-    /// Connects the allocator that checks accepts while this server leads.
-    pub fn connect_allocator(&self, reviewer: LaunchReviewer) {
-        self.api.context().engine.allocator.connect(reviewer);
+    /// Connects the allocator that checks accepts and scores offers while this server leads.
+    pub fn connect_allocator(&self, reviewer: LaunchReviewer, scores: ScoreSource) {
+        self.api
+            .context()
+            .engine
+            .allocator
+            .connect(reviewer, scores);
     }
 
     /// Returns why clients should not use this server, or `None` if it is ready.

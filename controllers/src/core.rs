@@ -10,6 +10,7 @@ mod allocate;
 mod heartbeats;
 mod observe;
 mod review;
+mod scores;
 mod write_results;
 
 use self::heartbeats::HeartbeatInbox;

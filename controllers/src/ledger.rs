@@ -27,6 +27,7 @@ pub(crate) use load_index::{AgentTier, LoadBucket, has_gpus};
 pub(crate) use soft_hold::SoftHold;
 pub use soft_hold::SoftHoldOwner;
 pub(crate) use topology_counts::TopologyCounts;
+pub(crate) use topology_counts::peers::PeerEffect;
 pub(crate) use topology_counts::planned::PlannedCounts;
 
 pub(crate) use crate::model::is_within;

@@ -22,7 +22,7 @@ use manifests::kinds::{Ability, Constraint, Scheduler, Strategy};
 use manifests::ports::HostPortRequest;
 use manifests::resources::{CPUS, MEM, PORTS, Ranges, ResourceShortfall, Resources};
 
-pub(crate) use choose::{ScoredAgent, choose, choose_without_offers};
+pub(crate) use choose::{ScoredAgent, agent_cost, choose, choose_without_offers, penalty_cost};
 pub(crate) use colocated::ColocatedRequest;
 pub(crate) use hold_bypass::HoldBypass;
 pub use obstacle::PlacementObstacle;

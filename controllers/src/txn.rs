@@ -156,7 +156,7 @@ pub(crate) fn condition_time(ms: u64) -> Time {
 }
 
 /// Converts Unix milliseconds, saturating at the latest time.
-pub(crate) fn timestamp(ms: u64) -> jiff::Timestamp {
+pub fn timestamp(ms: u64) -> jiff::Timestamp {
     i64::try_from(ms)
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())

@@ -2,6 +2,8 @@
 
 mod gang;
 mod review;
+mod scores;
+mod wait_reasons;
 
 use std::collections::BTreeMap;
 
@@ -11,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::gang::{GangId, GangMember};
 pub use self::review::{LaunchRefusal, LaunchReview, LaunchVerdict, OfferLaunch, ReviewedTask};
+pub use self::scores::{AgentScore, CostStep, PlacementScores, ScoredTask};
+pub use self::wait_reasons::WaitReasons;
 use crate::dependency::{WorkKind, first_unmet};
 use crate::duration::Span;
 use crate::feasibility::{AgentProperties, Infeasibility, TaskRequirements, maintenance_conflict};

@@ -15,6 +15,7 @@ pub(crate) mod health;
 mod heartbeat;
 mod image_archives;
 mod ingress_secrets;
+mod scores;
 
 pub(crate) mod aggregation;
 pub(crate) mod inventory;

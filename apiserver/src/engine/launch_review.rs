@@ -1,10 +1,10 @@
-//! Has the leader's allocator check what a plan launches (decision 071).
+//! Has the leader's allocator check what a plan launches (decision 071), and score offers (decision 072).
 
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use manifests::accept::{LaunchReview, LaunchVerdict};
+use manifests::accept::{LaunchReview, LaunchVerdict, PlacementScores};
 use manifests::codec;
 use objects::status::StatusError;
 use registry::staged_txn::StagedTxn;
@@ -12,16 +12,21 @@ use registry::staged_txn::StagedTxn;
 use super::ApiEngine;
 use super::write::{ReplanReason, WriteJob};
 
-/// Distinguishes a review from the other requests to the leader.
+/// These distinguish a review and a request for scores from the other requests to the leader.
 const PREFIX: &[u8] = b"review ";
+const SCORES_PREFIX: &[u8] = b"scores ";
 
 /// Passes a review to the allocator of this process.
 pub type LaunchReviewer =
     Box<dyn Fn(LaunchReview) -> BoxFuture<'static, LaunchVerdict> + Send + Sync>;
 
+/// Requests the scores of the framework with this namespace and name from the allocator of this process.
+pub type ScoreSource =
+    Box<dyn Fn(&str, &str) -> BoxFuture<'static, Option<PlacementScores>> + Send + Sync>;
+
 /// This server's connection to its allocator. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct LocalAllocator(Arc<OnceLock<LaunchReviewer>>);
+pub(crate) struct LocalAllocator(Arc<OnceLock<(LaunchReviewer, ScoreSource)>>);
 
 impl std::fmt::Debug for LocalAllocator {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -30,18 +35,26 @@ impl std::fmt::Debug for LocalAllocator {
 }
 
 impl LocalAllocator {
-    pub(crate) fn connect(&self, reviewer: LaunchReviewer) {
-        self.0.get_or_init(|| reviewer);
+    pub(crate) fn connect(&self, reviewer: LaunchReviewer, scores: ScoreSource) {
+        self.0.get_or_init(|| (reviewer, scores));
     }
 
-    /// Responds to another replica. Returns `None` if the request is no review.
+    /// Responds to another replica. Returns `None` if the request is not for the allocator.
     pub(crate) fn serve(&self, payload: &[u8]) -> Option<BoxFuture<'static, Bytes>> {
+        if let Some(key) = payload.strip_prefix(SCORES_PREFIX) {
+            let (namespace, name) = str::from_utf8(key).ok()?.split_once('/')?;
+            let pending = self.0.get().map(|(_, source)| source(namespace, name))?;
+            let encode = |scores| serde_json::to_vec(&scores).ok();
+            return Some(Box::pin(async move {
+                pending.await.and_then(encode).unwrap_or_default().into()
+            }));
+        }
         let review = codec::from_slice(payload.strip_prefix(PREFIX)?).ok();
         let pending = self
             .0
             .get()
             .zip(review)
-            .map(|(reviewer, review)| reviewer(review));
+            .map(|((reviewer, _), review)| reviewer(review));
         Some(Box::pin(async move {
             let verdict = match pending {
                 Some(pending) => pending.await,
@@ -55,6 +68,21 @@ impl LocalAllocator {
 }
 
 impl ApiEngine {
+    /// Returns a framework's `PlacementScores` as JSON.
+    ///
+    /// # Errors
+    /// 503 without an allocator that has them.
+    pub(crate) async fn scores(&self, namespace: &str, name: &str) -> Result<Bytes, StatusError> {
+        let payload = [SCORES_PREFIX, format!("{namespace}/{name}").as_bytes()].concat();
+        let response = self.store.call_leader(payload.into()).await?;
+        if response.is_empty() {
+            return Err(StatusError::unavailable(
+                "the leader's allocator is starting, or is of release 0.3.0",
+            ));
+        }
+        Ok(response)
+    }
+
     /// Returns the allocator's verdict on the plan's launches.
     ///
     /// # Errors
@@ -67,7 +95,7 @@ impl ApiEngine {
         let launches = &mut staged.launches;
         launches.review.dry_run = job.request.dry_run;
         let leadership = *self.store.leadership().borrow();
-        if let Some(reviewer) = self.allocator.0.get().filter(|_| leadership.is_local) {
+        if let Some((reviewer, _)) = self.allocator.0.get().filter(|_| leadership.is_local) {
             return Ok(reviewer(std::mem::take(&mut launches.review)).await);
         }
         let mut payload = PREFIX.to_vec();

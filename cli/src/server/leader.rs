@@ -18,7 +18,11 @@ pub(super) async fn run_controllers(
     shutdown: CancellationToken,
 ) {
     let reviews = options.reviews.clone();
-    handle.connect_allocator(Box::new(move |review| reviews.review(review)));
+    let scores = options.reviews.clone();
+    handle.connect_allocator(
+        Box::new(move |review| reviews.review(review)),
+        Box::new(move |namespace, name| scores.score(namespace, name)),
+    );
     let mut leadership = handle.leadership();
     let mut last_epoch = None;
     while !shutdown.is_cancelled() {

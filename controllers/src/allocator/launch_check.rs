@@ -11,10 +11,11 @@ use manifests::resources::{Ranges, ResourceShortfall, Resources};
 use super::Allocator;
 use super::assumed_launches::AssumedLaunch;
 use crate::effect::QueuedWrite;
+use crate::ledger::AgentAccount;
 use crate::model::{CachedAgent, CachedPool, CachedTask, ObjectKey};
 use crate::object_cache::{ObjectCache, meets_price};
 use crate::placement::{
-    ColocatedRequest, HoldBypass, OfferedCapacity, PlacementObstacle, check_fit,
+    ColocatedRequest, HoldBypass, OfferedCapacity, PlacementObstacle, PlacementRequest, check_fit,
 };
 use crate::preempt::nomination_hold;
 use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit, TaskClass};
@@ -31,7 +32,7 @@ const PASSES_MAX: usize = 16;
 pub(crate) struct CheckedLaunch {
     pub agent: Arc<CachedAgent>,
     pub pool: Arc<CachedPool>,
-    capacity: OfferedCapacity,
+    pub capacity: OfferedCapacity,
     /// When other work needs the held part of the offers.
     needed_ms: Option<u64>,
     /// The priority of the task for which the offers were freed, until such a task is allowed.
@@ -59,6 +60,24 @@ fn yields_ports(offer: &TrackedOffer) -> bool {
     let is_reserved =
         offer.target.source.is_some() || offer.reserved.values().any(|it| !it.ports().is_empty());
     offer.may_be_accepted() && !offer.is_reviewed && !offer.was_freed && !is_reserved
+}
+
+impl CheckedLaunch {
+    /// Adds the missing amounts to a lack of resources.
+    pub(crate) fn obstacle(
+        &self,
+        account: &AgentAccount,
+        request: &PlacementRequest<'_>,
+        found: PlacementObstacle,
+    ) -> LaunchObstacle {
+        match matches!(
+            found,
+            PlacementObstacle::Insufficient | PlacementObstacle::TooLarge
+        ) {
+            true => LaunchObstacle::Shortfall(request.shortfalls(&self.capacity.usable(account))),
+            false => LaunchObstacle::Placement(found),
+        }
+    }
 }
 
 impl Allocator {
@@ -237,12 +256,7 @@ impl Allocator {
         // Offered ports may have gone to another accept. `check_fit` looks only at the fixed ones.
         let taken = account.ports_of_tasks(&ports.difference(&task.shape.ports.fixed));
         let obstacle = match check_fit(cache, &launch.agent, account, &request, self.now_ms) {
-            Err(PlacementObstacle::Insufficient | PlacementObstacle::TooLarge) => {
-                return Err(LaunchObstacle::Shortfall(
-                    request.shortfalls(&launch.capacity.usable(account)),
-                ));
-            }
-            Err(obstacle) => obstacle,
+            Err(obstacle) => return Err(launch.obstacle(account, &request, obstacle)),
             Ok(_) if !taken.is_empty() => PlacementObstacle::PortTaken(taken),
             Ok(_)
                 if request

@@ -8,7 +8,7 @@ use manifests::accept::{
 use super::ControllerCore;
 use crate::allocator::{CheckedLaunch, LaunchObstacle};
 use crate::explain::describe_obstacle;
-use crate::model::{CachedAgent, CachedTask, ObjectKey};
+use crate::model::{CachedAgent, ObjectKey};
 use crate::placement::PlacementObstacle;
 
 impl ControllerCore {
@@ -45,7 +45,9 @@ impl ControllerCore {
             if let (LaunchObstacle::Placement(obstacle), false) = (&obstacle, dry_run) {
                 self.allocator.record_refusal(task, &pool.name, obstacle);
             }
-            LaunchRefusal::of_task(at, n, self.describe_refusal(agent, task, &obstacle))
+            let subject = format!("task {}", task.key.name);
+            let refusal = self.describe_refusal(agent, &task.key.namespace, &subject, &obstacle);
+            LaunchRefusal::of_task(at, n, refusal)
         });
         LaunchVerdict::Refused(refusals.collect())
     }
@@ -121,16 +123,17 @@ impl ControllerCore {
         }]))
     }
 
-    fn describe_refusal(
+    /// `subject` is how the message calls the task.
+    pub(super) fn describe_refusal(
         &self,
         agent: &CachedAgent,
-        task: &CachedTask,
+        namespace: &str,
+        subject: &str,
         obstacle: &LaunchObstacle,
     ) -> AcceptRefusal {
-        let ObjectKey { namespace, name } = &task.key;
         match obstacle {
             LaunchObstacle::NotPending => RefusalCause::TaskNotPending
-                .because(format!("task {name} is being launched by another request")),
+                .because(format!("{subject} is being launched by another request")),
             LaunchObstacle::Shortfall(all) => AcceptRefusal::shortfall(all),
             LaunchObstacle::Placement(PlacementObstacle::Infeasible(unmet)) => {
                 unsuitable(&agent.name, unmet)
@@ -139,7 +142,7 @@ impl ControllerCore {
                 let (_, phrase) =
                     describe_obstacle(&self.cache, &self.allocator, namespace, obstacle, agent);
                 let (cause, field) = obstacle.refusal_cause_and_field();
-                let text = format!("task {name} cannot start on agent {}: {phrase}", agent.name);
+                let text = format!("{subject} cannot start on agent {}: {phrase}", agent.name);
                 cause.because(text).at(field)
             }
         }

@@ -1,41 +1,75 @@
-//! `ReviewInbox`: passes the accepts that servers are about to commit to the running allocator.
+//! `ReviewInbox`: passes the accepts that servers are about to commit, and requests for scores, to the running allocator.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::BoxFuture;
-use manifests::accept::{LaunchReview, LaunchVerdict};
+use manifests::accept::{LaunchReview, LaunchVerdict, PlacementScores};
 use tokio::sync::{mpsc, oneshot};
+
+use crate::core::ControllerCore;
+use crate::model::ObjectKey;
 
 /// Further reviews wait in their requests.
 pub(super) const REVIEWS_MAX: usize = 64;
 
-pub(super) type QueuedReview = (LaunchReview, oneshot::Sender<LaunchVerdict>);
+/// Is called with the core and the time.
+pub(super) type QueuedReview = Box<dyn FnOnce(&mut ControllerCore, u64) + Send>;
 
 /// The way to whichever run of the controllers is current. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct ReviewInbox(Arc<Mutex<Option<mpsc::Sender<QueuedReview>>>>);
+pub struct ReviewInbox {
+    sender: Arc<Mutex<Option<mpsc::Sender<QueuedReview>>>>,
+    /// Queues one request for scores at a time, so that many cannot delay accepts or allocation.
+    scoring: Arc<tokio::sync::Mutex<()>>,
+}
 
 impl ReviewInbox {
     /// Returns the allocator's verdict, which is `Unavailable` if none runs.
     #[must_use]
     pub fn review(&self, review: LaunchReview) -> BoxFuture<'static, LaunchVerdict> {
+        let verdict = self
+            .clone()
+            .call(|core, now_ms| core.review_launch(review, now_ms));
+        Box::pin(async move { verdict.await.unwrap_or(LaunchVerdict::Unavailable) })
+    }
+
+    /// Returns a framework's scores, if an allocator runs.
+    #[must_use]
+    pub fn score(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> BoxFuture<'static, Option<PlacementScores>> {
+        let key = ObjectKey::new(namespace, name);
+        let inbox = self.clone();
+        Box::pin(async move {
+            let _turn = Arc::clone(&inbox.scoring).lock_owned().await;
+            inbox
+                .call(move |core, now_ms| core.score_offers(&key, now_ms))
+                .await?
+        })
+    }
+
+    async fn call<T: Send + 'static>(
+        self,
+        run: impl FnOnce(&mut ControllerCore, u64) -> T + Send + 'static,
+    ) -> Option<T> {
         let sender = self
-            .0
+            .sender
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .clone();
-        let verdict = async move {
-            let (respond, response) = oneshot::channel();
-            sender?.send((review, respond)).await.ok()?;
-            response.await.ok()
-        };
-        Box::pin(async move { verdict.await.unwrap_or(LaunchVerdict::Unavailable) })
+            .clone()?;
+        let (respond, response) = oneshot::channel();
+        // If a review has timed out, its offer is rescinded like that of any accept that never commits.
+        let queued: QueuedReview = Box::new(|core, now_ms| _ = respond.send(run(core, now_ms)));
+        sender.send(queued).await.ok()?;
+        response.await.ok()
     }
 
     /// Directs further reviews to a new run.
     pub(super) fn open(&self) -> mpsc::Receiver<QueuedReview> {
         let (sender, receiver) = mpsc::channel(REVIEWS_MAX);
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        *self.sender.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
         receiver
     }
 }

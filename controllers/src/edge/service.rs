@@ -266,9 +266,9 @@ impl ControllerLoop {
             }
             // A stream of events must not keep reviews waiting.
             let queued = std::iter::from_fn(|| self.reviews.try_recv().ok());
-            for (review, respond) in first_review.into_iter().chain(queued).take(REVIEWS_MAX) {
-                // If the request has timed out, its offer is rescinded like that of any accept that never commits.
-                _ = respond.send(self.core.review_launch(review, now_ms));
+            let reviews = first_review.into_iter().chain(queued).take(REVIEWS_MAX);
+            for review in Vec::from_iter(reviews) {
+                review(&mut self.core, now_ms);
             }
             let step = self.core.step(now_ms);
             if self.core.is_synced(now_ms) {

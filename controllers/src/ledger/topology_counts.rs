@@ -1,6 +1,7 @@
 //! `TopologyCounts`: inter-task affinity, anti-affinity and topology spread. For one task shape,
 //! counts the matching tasks in each topology domain (rack, zone or agent).
 
+pub(super) mod peers;
 pub(super) mod planned;
 
 use std::collections::{BTreeMap, BTreeSet};

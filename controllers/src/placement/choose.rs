@@ -14,7 +14,7 @@ use super::{PlacementRequest, check_fit};
 use crate::ledger::{
     AgentAccount, AgentTier, Ledger, ResourceSource, has_gpus, self_and_ancestors,
 };
-use crate::model::ObjectName;
+use crate::model::{CachedAgent, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::select::required_node_terms;
 
@@ -94,20 +94,7 @@ pub(crate) fn choose_without_offers(
     without_offers: WithoutOffers<'_>,
     now_ms: u64,
 ) -> Option<ScoredAgent> {
-    let mut search = AgentSearch {
-        cache,
-        without_offers,
-        ledger,
-        request,
-        now_ms,
-        min_penalty: min_penalty(cache, ledger, request),
-        reserved_only: false,
-        avoids_gpus: has_gpus(ledger.total()) && !has_gpus(request.resources),
-        tier: None,
-        compared: 0,
-        best_scored: 0,
-        best: None,
-    };
+    let mut search = AgentSearch::new(cache, ledger, request, without_offers, now_ms);
     let mut shapes = request.shapes.iter();
     let has_topology_rules =
         shapes.any(|shape| ledger.with_topology_counts(cache, shape, |_| ()).is_some());
@@ -124,6 +111,37 @@ pub(crate) fn choose_without_offers(
         search.scan_by_load();
     }
     search.best
+}
+
+/// Returns a penalty on the scale of [`agent_cost`], on which it outweighs all tiers and loads.
+pub(crate) fn penalty_cost(penalty: i64) -> f64 {
+    8.0 * penalty as f64
+}
+
+/// Returns the agent's place in the order of [`choose`] as a number, and what each such request adds to it.
+pub(crate) fn agent_cost(
+    (cache, ledger): (&ObjectCache, &Ledger),
+    agent: &CachedAgent,
+    request: &PlacementRequest<'_>,
+    now_ms: u64,
+) -> (f64, f64) {
+    let search = AgentSearch::new(cache, ledger, request, &|_| None, now_ms);
+    let account = ledger.account(&agent.name);
+    let tier = search.has_tiers().then(|| AgentTier::of(account));
+    let sign = match search.strategy(tier) {
+        Strategy::Spread => 1.0,
+        Strategy::Pack => -1.0,
+    };
+    let rank = tier.map_or(0, |it| {
+        4 * u8::from(it.has_gpus) + 2 * u8::from(it.is_removable)
+    });
+    let penalty = penalty_cost(penalty(cache, agent, account, request, now_ms));
+    let load = account.load_with(request.resources).to_f64();
+    let share = request.resources.dominant_share(account.total());
+    (
+        penalty + f64::from(rank) + sign * load,
+        sign * share.map_or(0.0, |(_, it)| it.to_f64()),
+    )
 }
 
 /// Returns the agents that the request selects by name, or `None` if it allows any.
@@ -153,7 +171,30 @@ fn agents_by_name(request: &PlacementRequest<'_>) -> Option<BTreeSet<ObjectName>
     Some(names)
 }
 
-impl AgentSearch<'_> {
+impl<'a> AgentSearch<'a> {
+    fn new(
+        cache: &'a ObjectCache,
+        ledger: &'a Ledger,
+        request: &'a PlacementRequest<'a>,
+        without_offers: WithoutOffers<'a>,
+        now_ms: u64,
+    ) -> Self {
+        Self {
+            cache,
+            without_offers,
+            ledger,
+            request,
+            now_ms,
+            min_penalty: min_penalty(cache, ledger, request),
+            reserved_only: false,
+            avoids_gpus: has_gpus(ledger.total()) && !has_gpus(request.resources),
+            tier: None,
+            compared: 0,
+            best_scored: 0,
+            best: None,
+        }
+    }
+
     /// Visits agents in order of preference until no later one can be better.
     fn scan_by_load(&mut self) {
         self.reserved_only = true;

@@ -153,6 +153,12 @@ impl GangMember {
         self.is_earlier && self.state.is_active()
     }
 
+    /// Returns true if it runs or has succeeded.
+    #[must_use]
+    pub fn has_started(&self) -> bool {
+        self.state.is_active() || self.state == TaskState::Finished
+    }
+
     /// Returns how many of the members count towards the size of a gang of Pods.
     #[must_use]
     pub fn started_count(members: &[Self]) -> usize {

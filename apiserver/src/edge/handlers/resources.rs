@@ -17,7 +17,7 @@ use objects::user::{RequestAttributes, User};
 
 use super::{
     agent_images, aggregation, claim_transfer, exec, explanations, overview, reviews,
-    sandbox_files, stoa_routes, view, watch,
+    sandbox_files, scores, stoa_routes, view, watch,
 };
 use crate::ambient;
 use crate::call::{EngineReply, RequestVerb, ResourceCall};
@@ -124,6 +124,13 @@ fn substitute_permission(path: &ResourcePath, attributes: &mut RequestAttributes
     // Whoever may get an object may have it explained.
     if explanations::serves(path) {
         attributes.subresource.clear();
+    }
+    // Scores predict the refusals of accepts, so the roles of existing schedulers cover them.
+    if scores::serves(path) {
+        attributes.verb = "create".to_owned();
+        attributes.resource = "offers".to_owned();
+        attributes.subresource = "accept".to_owned();
+        attributes.name.clear();
     }
     if sandbox_files::page(path).is_some() {
         (attributes.verb, attributes.subresource) = ("create".to_owned(), "exec".to_owned());

@@ -24,7 +24,8 @@ use super::resources::{RequestInfo, header_text};
 use super::{
     agent_config, agent_images, agent_proxy, ca_rotation, claim_transfer, csi, heartbeat,
     image_archives, ingress_secrets, inventory, join, manifest_review, mesos_access, node_proxy,
-    pod_proxy, sandbox_files, saved_logs, search, self_service, token_request, top, usage_history,
+    pod_proxy, sandbox_files, saved_logs, scores, search, self_service, token_request, top,
+    usage_history,
 };
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
@@ -93,6 +94,7 @@ pub(crate) fn serves(path: &ResourcePath) -> bool {
         || usage::serves(path)
         || path.is_proxy()
         || top::serves(path)
+        || scores::serves(path)
 }
 
 fn is_token_request(path: &ResourcePath) -> bool {
@@ -122,6 +124,9 @@ pub(crate) async fn handle(
     }
     if usage::serves(path) {
         return usage::handle(context, &info).await;
+    }
+    if scores::serves(path) {
+        return scores::handle(context, &info).await;
     }
     if top::serves(path) {
         return top::handle(context, &info).await;

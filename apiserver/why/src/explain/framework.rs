@@ -3,6 +3,7 @@
 //! The causes come from the allocator (`status.demand` and the condition `Offered`), which words them
 //! for the readers of the framework's namespace.
 
+use manifests::accept::WaitReasons;
 use manifests::codec;
 use manifests::condition::Condition;
 use manifests::explain::Explanation;
@@ -17,6 +18,8 @@ use super::pool::{self, format_resources};
 use super::{count, details, first_names};
 
 const OFFERED: &str = "Offered";
+
+const REASONS_MAX: usize = 10;
 
 /// Without it, a Mesos framework gets no offers from agents with GPUs.
 const GPU_CAPABILITY: &str = "GPU_RESOURCES";
@@ -73,6 +76,19 @@ pub(crate) fn lost_scheduler(framework: &Framework) -> Option<Vec<String>> {
     Some(vec![summary, outcome])
 }
 
+/// Returns the reasons that the scheduler gives for the most tasks.
+fn scheduler_reasons(framework: &Framework) -> impl Iterator<Item = String> {
+    let mut all = Vec::from_iter(WaitReasons::of(framework).0);
+    all.sort_by_key(|(_, tasks)| std::cmp::Reverse(tasks.len()));
+    all.into_iter().take(REASONS_MAX).map(|(reason, tasks)| {
+        let subject = match &tasks[..] {
+            [only] => format!("task/{only}"),
+            _ => count(tasks.len(), "task"),
+        };
+        super::pod::one_line(&format!("its scheduler says of {subject}: {reason}"))
+    })
+}
+
 impl FrameworkOffers {
     /// Says whether the framework gets offers and what blocks them, starting with a one-line summary.
     fn obstacles(&self) -> Vec<String> {
@@ -89,6 +105,7 @@ impl FrameworkOffers {
         if !lines.iter().any(|line| line.contains(GPU_CAPABILITY)) {
             lines.extend(self.gpu_note());
         }
+        lines.extend(scheduler_reasons(&self.framework));
         lines.extend(self.outstanding());
         lines.extend(self.demand().and_then(backoff));
         lines

@@ -297,7 +297,13 @@ fn non_discovery_requests() -> Vec<IsolationRequest> {
     let of_cluster = apiserver::CLUSTER_ROUTES.map(|route| route.replace('/', "/a1/"));
     let of_usage = ["usage", "usage/tasks", "usage/agents", "usage/pools"].map(str::to_owned);
     let routes = of_tasks.chain(of_cluster).chain(of_usage);
-    let routes = routes.chain(["resourcepools/default/whatif?weight=2".to_owned()]);
+    let routes = routes.chain(
+        [
+            "resourcepools/default/whatif?weight=2",
+            "frameworks/x/scores",
+        ]
+        .map(str::to_owned),
+    );
     let paths = [
         "/metrics",
         "/stoa/v1/snapshot",

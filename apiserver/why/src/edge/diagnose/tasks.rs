@@ -1,6 +1,7 @@
 //! Follows a group to its tasks, and an external framework to its offers.
 
 use health::UnmetDependency;
+use manifests::accept::WaitReasons;
 use manifests::kinds::{Framework, Offer, OfferPhase, Task, TaskGroup};
 use manifests::lifecycle::TaskState;
 
@@ -22,6 +23,9 @@ impl Diagnosis<'_> {
         if state == TaskState::Running {
             lines[0] += &explain::health_suffix(&health);
         }
+        if state == TaskState::Pending {
+            lines.splice(1..1, Box::pin(self.scheduler_reason(task)).await);
+        }
         lines.extend(explain::health_notes(task, &health, self.now));
         // The log of an unreachable task would take the whole timeout.
         let has_log = !matches!(&*health.reason, "Unschedulable" | "Pending" | "Unreachable");
@@ -37,6 +41,17 @@ impl Diagnosis<'_> {
             );
         }
         lines
+    }
+
+    /// Returns the reason that the task's external scheduler gives for its wait.
+    async fn scheduler_reason(self, task: &Task) -> Option<String> {
+        let framework = self.get("apis/stoa.dev/v1", "frameworks", &task.spec.framework);
+        let reasons = WaitReasons::of(&framework.await.ok()??);
+        let reason = reasons.of_task(task.metadata.name.as_deref()?)?;
+        Some(format!(
+            "its scheduler says: {}",
+            explain::pod::one_line(reason)
+        ))
     }
 
     /// Reads the objects that explain an external framework's offers.
