@@ -7,7 +7,9 @@ use client::Reflector;
 use jiff::Timestamp;
 use kube::ResourceExt;
 use manifests::accept::{GangId, GangMember, check_pending};
-use manifests::kinds::{GroupPlacement, Offer, Reservation, Task, TaskGroup, TaskStatus};
+use manifests::kinds::{
+    GroupPlacement, Offer, Reservation, Task, TaskGroup, TaskStatus, VolumeObject,
+};
 
 use crate::unit::GangColocation;
 use crate::{AcceptRefusal, RefusalCause, TaskState, TaskUnit};
@@ -20,6 +22,7 @@ pub(crate) struct FrameworkCache {
     pub(crate) tasks: Reflector<Arc<Task>, String>,
     pub(crate) groups: Reflector<TaskGroup, String>,
     pub(crate) reservations: Reflector<Reservation, String>,
+    pub(crate) volumes: Reflector<VolumeObject, String>,
 }
 
 impl FrameworkCache {
@@ -28,6 +31,7 @@ impl FrameworkCache {
             && self.tasks.is_synced()
             && self.groups.is_synced()
             && self.reservations.is_synced()
+            && self.volumes.is_synced()
     }
 
     /// Returns the units of the pending tasks, oldest first.

@@ -2,24 +2,29 @@
 #![expect(clippy::disallowed_methods, reason = "this module reads the clock")]
 
 mod lease;
+mod signals;
 
 use std::time::Duration;
 
 use client::edge::failover::{self, ServerEndpoint};
 use client::edge::proxy;
 use client::proxy::Proxy;
-use client::transaction::{PATH, WrittenObjects};
-use client::{Api, ApiRequestError, Backoff, ObjectWatcher, TransactionOutcome, kubeconfig};
+use client::transaction::{PATH, TransactionResponseBody};
+use client::{
+    Api, ApiRequestError, Backoff, ListWatchUpdate, ObjectWatcher, TransactionOutcome, kubeconfig,
+};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use jiff::Timestamp;
 use kube::config::{InferConfigError, Kubeconfig};
-use kube::{Client, Config};
+use kube::{Client, Config, Resource};
+use manifests::accept::PlacementScores;
 use manifests::bundle::Transaction;
+use manifests::codec::{self, JsonFields};
 use manifests::kinds::{self, Framework};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
-use self::lease::SchedulerLease;
+use self::lease::{BLOCKING_MAX, SchedulerLease};
 use crate::FrameworkScheduler;
 use crate::request::DriverRequest;
 use crate::session::DriverSession;
@@ -34,6 +39,12 @@ const BATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// The longest time between two rounds. A backoff ends without a change.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+
+/// After this time a round starts without scores.
+const SCORES_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The longest wait for the last write of an instance that stops.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Transactions in flight.
 const CONCURRENCY: usize = 16;
@@ -118,6 +129,9 @@ impl Driver {
     /// Calls the scheduler until it [finishes](crate::Round::finish), whenever this instance holds the Lease
     /// `scheduler-FRAMEWORK`. Another instance takes that over 15 seconds after its holder was killed.
     ///
+    /// On SIGTERM or SIGINT it releases the Lease, so that another instance takes over at once, and then the process
+    /// exits with 128 plus the signal's number. A program that handles the signal itself uses [`Self::run_until`].
+    ///
     /// # Errors
     /// The Framework is missing, ended or not external, or a permission is missing.
     pub fn run<'a>(
@@ -125,24 +139,55 @@ impl Driver {
         scheduler: &'a mut (dyn FrameworkScheduler + Send),
     ) -> BoxFuture<'a, Result<(), DriverError>> {
         Box::pin(async move {
-            let mut framework = self.read_framework(START_TIMEOUT).await?;
-            loop {
-                let mut lease = SchedulerLease::new(&self.client, &framework);
-                lease.acquire().await?;
-                tracing::info!(self.framework, "this instance is active");
-                let ended = tokio::select! {
-                    biased;
-                    () = lease.hold() => None,
-                    ended = Box::pin(self.serve(scheduler)) => Some(ended),
-                };
-                lease.release().await;
-                if let Some(ended) = ended {
-                    return ended;
-                }
-                tracing::warn!(self.framework, "cannot renew the lease; no longer active");
-                framework = self.read_framework(Duration::MAX).await?;
-            }
+            // By then the program has installed its own handlers.
+            self.read_framework(START_TIMEOUT).await?;
+            signals::delay_exit(|signalled| self.run_until(scheduler, signalled)).await
         })
+    }
+
+    /// Like [`Self::run`], but leaves signals alone. Once `stop` completes, it releases the Lease and returns.
+    ///
+    /// # Errors
+    /// As for `run`.
+    pub fn run_until<'a>(
+        &'a self,
+        scheduler: &'a mut (dyn FrameworkScheduler + Send),
+        stop: impl Future<Output = ()> + Send + 'a,
+    ) -> BoxFuture<'a, Result<(), DriverError>> {
+        Box::pin(async move {
+            let framework = self.read_framework(START_TIMEOUT).await?;
+            let mut lease = SchedulerLease::new(&self.client, &framework);
+            let ended = tokio::select! {
+                biased;
+                () = stop => Ok(()),
+                ended = Box::pin(self.serve_while_active(scheduler, &mut lease)) => ended,
+            };
+            if lease.is_held() {
+                let handover = DriverSession::new(&framework).handover();
+                let _may_fail = timeout(HANDOVER_TIMEOUT, self.submit(&handover)).await;
+            }
+            lease.release().await;
+            ended
+        })
+    }
+
+    async fn serve_while_active(
+        &self,
+        scheduler: &mut (dyn FrameworkScheduler + Send),
+        lease: &mut SchedulerLease,
+    ) -> Result<(), DriverError> {
+        loop {
+            lease.acquire().await?;
+            tracing::info!(self.framework, "this instance is active");
+            tokio::select! {
+                biased;
+                () = lease.hold() => {}
+                ended = Box::pin(self.serve(scheduler)) => return ended,
+            }
+            lease.release().await;
+            scheduler.on_warning("cannot renew the Lease; this instance is no longer active");
+            *lease = SchedulerLease::new(&self.client, &self.read_framework(Duration::MAX).await?);
+        }
     }
 
     async fn read_framework(&self, timeout: Duration) -> Result<Framework, DriverError> {
@@ -186,6 +231,8 @@ impl Driver {
         let mut tasks = ObjectWatcher::selected(&self.client, namespace, &own, BACKOFF);
         let mut groups = ObjectWatcher::selected(&self.client, namespace, "", BACKOFF);
         let mut reservations = ObjectWatcher::selected(&self.client, namespace, "", BACKOFF);
+        let mut volumes = ObjectWatcher::selected(&self.client, namespace, "", BACKOFF);
+        let mut may_read_volumes = true;
         let mut due = Instant::now();
         let mut delay = BATCH_DELAY;
         while !session.is_finished {
@@ -194,13 +241,20 @@ impl Driver {
                 next = tasks.next() => next.map(|it| session.on_task(&it, scheduler)),
                 next = groups.next() => next.map(|it| session.on_group(&it)),
                 next = reservations.next() => next.map(|it| session.on_reservation(&it)),
+                next = volumes.next(), if may_read_volumes => match next {
+                    // A role that was written for release 0.3.0 need not cover them.
+                    Err(error) if error.code() == Some(403) => {
+                        scheduler.on_warning(&format!("rounds show no Volumes: {error}"));
+                        session.on_volume(&ListWatchUpdate::Synced(String::new()));
+                        may_read_volumes = false;
+                        Ok(())
+                    }
+                    next => next.map(|it| session.on_volume(&it)),
+                },
                 () = sleep_until(due) => {
-                    let started = Instant::now();
-                    let requests = session.step(scheduler, Timestamp::now());
-                    // Rounds take at most half of the time, so that the watches keep up.
-                    delay = started.elapsed().max(BATCH_DELAY);
-                    self.send(requests, &mut session, scheduler).await;
-                    due = Instant::now() + delay.max(ROUND_INTERVAL);
+                    // The watches catch up after a long round.
+                    delay = self.run_round(&mut session, scheduler).await.clamp(BATCH_DELAY, ROUND_INTERVAL);
+                    due = Instant::now() + ROUND_INTERVAL;
                     continue;
                 }
             };
@@ -213,37 +267,89 @@ impl Driver {
         Ok(())
     }
 
+    /// Returns the time that it took to decide.
+    async fn run_round(
+        &self,
+        session: &mut DriverSession,
+        scheduler: &mut (dyn FrameworkScheduler + Send),
+    ) -> Duration {
+        let now = Timestamp::now();
+        let started = Instant::now();
+        let scores = match session.wants_scores(now) {
+            true => self.read_scores().await.unwrap_or_default(),
+            false => PlacementScores::default(),
+        };
+        let scored = Instant::now();
+        let mut requests = session.step(scheduler, scores, now);
+        session.round_time = scored.elapsed();
+        let elapsed = started.elapsed();
+        if session.round_time >= BLOCKING_MAX {
+            scheduler.on_warning(&format!(
+                "a round took {} s; after {} s it may outlast its Lease and its offers, and launch nothing",
+                session.round_time.as_secs(), BLOCKING_MAX.as_secs()));
+        }
+        while !requests.is_empty() {
+            requests = self.send(requests, session, scheduler).await;
+        }
+        elapsed
+    }
+
+    /// Without scores, as from a server of release 0.3.0, the accept still checks the rules.
+    async fn read_scores(&self) -> Option<PlacementScores> {
+        let frameworks = kube::core::Request::new(Framework::url_path(&(), Some(&self.namespace)));
+        let request = frameworks.get_subresource("scores", &self.framework).ok()?;
+        let response = timeout(SCORES_TIMEOUT, client::request(&self.client, request))
+            .await
+            .ok()?;
+        response
+            .inspect_err(|error| tracing::debug!(%error, "cannot read the scores"))
+            .ok()
+    }
+
+    /// Returns the requests to send next.
     async fn send(
         &self,
         requests: Vec<DriverRequest>,
         session: &mut DriverSession,
         scheduler: &mut (dyn FrameworkScheduler + Send),
-    ) {
-        let submit = |request: DriverRequest| async move {
-            let transaction = Transaction::new(Vec::new(), request.operations.clone());
-            let outcome = client::submit_as::<WrittenObjects>(
-                &self.client,
-                PATH,
-                transaction,
-                BACKOFF,
-                |_| true,
-            );
-            (request, outcome.await)
-        };
+    ) -> Vec<DriverRequest> {
+        let submit = |request: DriverRequest| async move { (self.submit(&request).await, request) };
         let mut responses = stream::iter(requests)
             .map(submit)
             .buffer_unordered(CONCURRENCY);
-        while let Some((request, outcome)) = responses.next().await {
+        let mut retries = Vec::new();
+        while let Some((outcome, request)) = responses.next().await {
+            let now = Timestamp::now();
             match outcome {
-                TransactionOutcome::Applied(_) => session.on_applied(&request, Timestamp::now()),
+                TransactionOutcome::Applied(ServerWarnings(warnings)) => {
+                    session.on_applied(&request, now);
+                    for text in warnings {
+                        session.warn(text, scheduler, now);
+                    }
+                }
                 TransactionOutcome::Rejected(failure) => {
-                    session.on_rejected(&request, &failure, scheduler, Timestamp::now())
+                    retries.extend(session.on_rejected(request, &failure, scheduler, now))
                 }
                 TransactionOutcome::Unknown(_) => {
                     unreachable!("it is retried until the lease is lost")
                 }
             }
         }
+        retries
+    }
+
+    async fn submit(&self, request: &DriverRequest) -> TransactionOutcome<ServerWarnings> {
+        let transaction = Transaction::new(Vec::new(), request.operations.clone());
+        client::submit_as(&self.client, PATH, transaction, BACKOFF, |_| true).await
+    }
+}
+
+/// All that the driver needs of a transaction's result.
+struct ServerWarnings(Vec<String>);
+
+impl TransactionResponseBody for ServerWarnings {
+    fn decode(json: &str) -> serde_json::Result<Self> {
+        codec::from_str(JsonFields::of(json).value_of("warnings").unwrap_or("[]")).map(Self)
     }
 }
 

@@ -3,19 +3,19 @@
 //! ```no_run
 //! use stoa_framework::{Driver, DriverError, Round, FrameworkScheduler};
 //!
-//! struct FirstFit;
+//! struct BestFit;
 //!
-//! impl FrameworkScheduler for FirstFit {
+//! impl FrameworkScheduler for BestFit {
 //!     fn schedule(&mut self, round: &mut Round<'_>) {
 //!         for unit in &round.pending {
-//!             unit.first_fit(&mut round.offers).ok();
+//!             unit.best_fit(&mut round.offers).ok();
 //!         }
 //!     }
 //! }
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), DriverError> {
-//!     Driver::connect("mine").await?.run(&mut FirstFit).await
+//!     Driver::connect("mine").await?.run(&mut BestFit).await
 //! }
 //! ```
 //!
@@ -26,14 +26,22 @@
 //! The crate uses only the API: it links neither the server nor the agent. It needs the role `edit`
 //! in the framework's namespace.
 //!
-//! Start reading at [`Round`] and [`AgentOffer`]. Everything outside `edge` is pure and has unit tests.
-//! The example `largest_first` runs in the tests of whole clusters.
+//! Start reading at [`Round`] and [`TaskUnit`], and test with [`testing`]. Everything outside `edge` is pure
+//! and has unit tests. The examples run in the tests of whole clusters.
 
 mod round;
 
 mod offer;
 
 mod unit;
+
+mod search;
+
+mod scores;
+
+mod change;
+
+pub mod testing;
 
 mod cache;
 
@@ -43,6 +51,7 @@ mod session;
 
 mod edge;
 
+pub use change::FrameworkObject;
 pub use edge::{Driver, DriverError};
 pub use kube::{self, ResourceExt};
 pub use manifests::accept::{AcceptRefusal, RefusalCause};
@@ -52,6 +61,9 @@ pub use manifests::{kinds, resources};
 pub use offer::AgentOffer;
 pub use round::Round;
 pub use unit::TaskUnit;
+pub use {jiff, serde_json};
+#[doc(hidden)]
+pub use {request::DriverRequest, session::DriverSession};
 
 /// Decides which tasks of a framework run where. Its methods must not block.
 pub trait FrameworkScheduler {
@@ -67,8 +79,25 @@ pub trait FrameworkScheduler {
     fn on_deleted(&mut self, _task: &Task) {}
 
     /// Called when the server has refused the task, offer or reservation of this name. A refused task
-    /// does not fit that agent for ten seconds, and the others of its accept return in the next round.
+    /// does not fit that agent for ten seconds, and the other units of its accept are launched without it.
     fn on_refusal(&mut self, name: &str, refusal: &AcceptRefusal) {
-        tracing::warn!(name, cause = ?refusal.cause, "refused: {refusal}");
+        let is_routine = matches!(
+            refusal.cause,
+            RefusalCause::OfferEnded | RefusalCause::MaxRunningReached
+        );
+        if is_routine || tracing::dispatcher::has_been_set() {
+            tracing::warn!(name, cause = ?refusal.cause, "refused: {refusal}");
+        } else {
+            self.on_warning(&format!("{name} was refused: {refusal}"));
+        }
+    }
+
+    /// Called with the server's warnings, each at most once a minute, and with the driver's, such as for a round
+    /// that has outlasted its offers. By default they go to `tracing`, or without a subscriber to standard error.
+    fn on_warning(&mut self, message: &str) {
+        match tracing::dispatcher::has_been_set() {
+            true => tracing::warn!("{message}"),
+            false => eprintln!("warning: {message}"),
+        }
     }
 }

@@ -11,6 +11,8 @@ use manifests::kinds::{Offer, OfferSpec, Task};
 use manifests::ports;
 use manifests::resources::Resources;
 
+use crate::change::LaunchChanges;
+use crate::scores::RoundScores;
 use crate::{AcceptRefusal, RefusalCause, TaskUnit};
 
 /// An offer takes no further unit once it has this many tasks, so that its accept fits in a transaction.
@@ -39,16 +41,27 @@ pub struct AgentOffer {
     spec: OfferSpec,
     /// What constraints match.
     attributes: BTreeMap<String, String>,
+    namespace: String,
     now: Timestamp,
     /// The names of the Offers.
     pub(crate) names: Vec<String>,
     pub(crate) free: Resources,
-    pub(crate) tasks: Vec<Arc<Task>>,
+    pub(crate) launches: Vec<PlannedLaunch>,
+    pub(crate) scores: Arc<RoundScores>,
     /// Whether it has only a part of some gang.
     pub(crate) is_joint: bool,
     pub(crate) declined_for: Option<Duration>,
     /// What the server has lately refused on this agent, by the task's name.
     pub(crate) refused: BTreeMap<String, AcceptRefusal>,
+}
+
+/// A task of an accept.
+#[derive(Debug)]
+pub(crate) struct PlannedLaunch {
+    pub(crate) task: Arc<Task>,
+    /// The first task of its unit, whose address identifies that.
+    pub(crate) unit: Arc<Task>,
+    pub(crate) changes: LaunchChanges,
 }
 
 impl AgentOffer {
@@ -63,7 +76,9 @@ impl AgentOffer {
             now,
             names: vec![offer.name_any()],
             free: offer.spec.resources.exact().unwrap_or_default(),
-            tasks: Vec::new(),
+            launches: Vec::new(),
+            scores: Arc::default(),
+            namespace: offer.namespace().unwrap_or_default(),
             is_joint: false,
             declined_for: None,
             refused: BTreeMap::new(),
@@ -74,6 +89,17 @@ impl AgentOffer {
     #[must_use]
     pub const fn spec(&self) -> &OfferSpec {
         &self.spec
+    }
+
+    /// Returns an attribute of the agent, or a label of its Node.
+    #[must_use]
+    pub fn attribute(&self, name: &str) -> Option<&str> {
+        self.attributes.get(name).map(String::as_str)
+    }
+
+    /// Returns the tasks that this round has launched with the offer.
+    pub fn launched(&self) -> impl Iterator<Item = &Task> {
+        self.launches.iter().map(|it| &*it.task)
     }
 
     /// Returns the resources that the accepted tasks leave.
@@ -95,7 +121,7 @@ impl AgentOffer {
     /// and what has changed since the offer: see [`crate::FrameworkScheduler::on_refusal`].
     pub fn accept(&mut self, unit: &TaskUnit) -> Result<(), AcceptRefusal> {
         self.free = self.free_after(&self.free, unit)?;
-        self.tasks.extend(unit.tasks.iter().cloned());
+        unit.tasks.iter().for_each(|task| self.push(task, unit));
         unit.is_launched.set(true);
         Ok(())
     }
@@ -120,19 +146,39 @@ impl AgentOffer {
     /// # Errors
     /// As for `accept`; or the offers differ in their agent, pool or kind of CPUs.
     pub fn accept_with(&mut self, other: &mut Self, unit: &TaskUnit) -> Result<(), AcceptRefusal> {
-        let [own, theirs] = [&self.spec, &other.spec].map(|it| (&it.agent, &it.pool, it.revocable));
-        if own != theirs || other.declined_for.is_some() {
+        if !self.may_absorb(other) {
             return Err(RefusalCause::Invalid.because("the offers cannot be combined"));
         }
-        self.free = self.free_after(&self.free.saturating_add(&other.free), unit)?;
+        self.free_after(&self.free.saturating_add(&other.free), unit)?;
+        self.absorb(other);
+        self.accept(unit)
+    }
+
+    pub(crate) fn may_absorb(&self, other: &Self) -> bool {
+        let [own, theirs] = [&self.spec, &other.spec].map(|it| (&it.agent, &it.pool, it.revocable));
+        own == theirs && other.declined_for.is_none()
+    }
+
+    /// Takes over the other offer's resources and launches.
+    pub(crate) fn absorb(&mut self, other: &mut Self) {
+        self.free = self.free.saturating_add(&std::mem::take(&mut other.free));
         self.names.append(&mut other.names);
-        self.tasks
-            .extend(unit.tasks.iter().cloned().chain(other.tasks.drain(..)));
+        self.launches.append(&mut other.launches);
         self.is_joint |= other.is_joint;
-        other.free = Resources::default();
         other.decline(Duration::ZERO);
-        unit.is_launched.set(true);
-        Ok(())
+    }
+
+    /// Records a launch whose resources are taken already.
+    pub(crate) fn push(&mut self, task: &Arc<Task>, unit: &TaskUnit) {
+        self.scores.count(task, &self.spec.agent, 1);
+        let changes = unit
+            .changes_of(task)
+            .map(|it| it.on(&self.spec, &self.namespace));
+        self.launches.push(PlannedLaunch {
+            task: Arc::clone(task),
+            unit: Arc::clone(&unit.tasks[0]),
+            changes: changes.unwrap_or_default(),
+        });
     }
 
     fn free_after(&self, free: &Resources, unit: &TaskUnit) -> Result<Resources, AcceptRefusal> {
@@ -152,7 +198,7 @@ impl AgentOffer {
         if self.declined_for.is_some() {
             return Err(RefusalCause::OfferEnded.because("the offer is declined"));
         }
-        if self.tasks.len() >= TASKS_MAX {
+        if self.launches.len() >= TASKS_MAX {
             return Err(RefusalCause::InsufficientResources
                 .because(format!("the offer has {TASKS_MAX} tasks already")));
         }
@@ -164,13 +210,27 @@ impl AgentOffer {
             let offered = self.spec.resources.exact().unwrap_or_default();
             let known = offered
                 .ports()
-                .union(&ports::fixed_ports(self.tasks.iter().map(|it| &it.spec)));
+                .union(&ports::fixed_ports(self.launched().map(|it| &it.spec)));
             usable.set_ports(free.ports().union(&unit.fixed_ports.difference(&known)));
         }
         let taken = ports::allocate(&task.spec, requested, &usable, &unit.fixed_ports)
             .map_err(|all| resource_refusal(RefusalCause::InsufficientResources, &all))?;
         self.check_suits(task)?;
-        Ok(free.saturating_sub(&taken.resources))
+        let Some(changes) = unit.changes_of(task) else {
+            return Ok(free.saturating_sub(&taken.resources));
+        };
+        if self.spec.revocable
+            || self.spec.reservation.is_some() && changes.reservations().next().is_some()
+        {
+            return Err(RefusalCause::AgentUnsuitable.because(
+                "the new objects need resources that are neither reserved nor revocable",
+            ));
+        }
+        let total = changes.total(taken.resources);
+        total
+            .fits_in(&usable)
+            .map_err(|all| AcceptRefusal::shortfall(&all))?;
+        Ok(free.saturating_sub(&total))
     }
 
     fn check_suits(&self, task: &Task) -> Result<(), AcceptRefusal> {

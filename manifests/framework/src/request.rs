@@ -6,27 +6,33 @@ use client::FailureStatus;
 use kube::core::response::StatusCause;
 use kube::{Resource, ResourceExt};
 use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::{Acceptance, AcceptedTask, Offer, Refusal, Task};
+use manifests::kinds::{Acceptance, AcceptedTask, Framework, Offer, Refusal};
+use manifests::resources::Resources;
 use manifests::wire::DYNAMIC_ADMISSION_CAUSE;
 use serde_json::{Value, json};
 
+use crate::offer::PlannedLaunch;
 use crate::{AcceptRefusal, AgentOffer, RefusalCause};
 
 /// The shortest filter that the allocator has. Offers are suppressed when they are not wanted.
 const REFUSE: Duration = Duration::from_secs(1);
 
 /// One transaction.
-#[derive(Debug)]
-pub(crate) struct DriverRequest {
-    pub(crate) operations: Vec<TransactionOperation>,
-    /// For accepts: the offer of each operation.
+#[derive(Debug, Default)]
+pub struct DriverRequest {
+    /// Its writes. Those that go with launches come before the accepts.
+    pub operations: Vec<TransactionOperation>,
+    /// The offer of each accept.
     pub(crate) accepted: Vec<AgentOffer>,
+    /// Whether it is the rest of a refused accept.
+    pub(crate) is_retry: bool,
 }
 
 /// One cause of a rejection, with the indexes that its field names.
 #[derive(Debug)]
 pub(crate) struct LocatedRefusal {
-    pub(crate) operation: Option<usize>,
+    /// The index in [`DriverRequest::accepted`].
+    pub(crate) accept: Option<usize>,
     pub(crate) task: Option<usize>,
     /// The index in [`AgentOffer::names`].
     pub(crate) offer: usize,
@@ -40,9 +46,13 @@ impl DriverRequest {
         verb: TransactionVerb,
         body: Value,
     ) -> Self {
+        Self::of(operation::<K>(namespace, name, verb, body))
+    }
+
+    pub(crate) fn of(operation: TransactionOperation) -> Self {
         Self {
-            operations: vec![operation::<K>(namespace, name, verb, body)],
-            accepted: Vec::new(),
+            operations: vec![operation],
+            ..Self::default()
         }
     }
 
@@ -50,26 +60,51 @@ impl DriverRequest {
         let body = json!(Refusal {
             refuse_seconds: refuse_seconds(offer)
         });
-        Self {
-            operations: vec![response(namespace, name, "decline", body)],
-            accepted: Vec::new(),
-        }
+        Self::of(response(namespace, name, "decline", body))
     }
 
-    pub(crate) fn accept(namespace: &str, accepted: Vec<AgentOffer>) -> Self {
-        let operations = accepted.iter().map(|offer| {
+    pub(crate) fn accept(framework: &Framework, accepted: Vec<AgentOffer>) -> Self {
+        let namespace = &framework.namespace().unwrap_or_default();
+        let launches = accepted.iter().flat_map(|offer| &offer.launches);
+        let changes = launches
+            .flat_map(|it| &it.changes.0)
+            .map(|it| it.operation(framework));
+        let accepts = accepted.iter().map(|offer| {
+            let changes = offer.launches.iter().flat_map(|it| &it.changes.0);
             let acceptance = Acceptance {
-                tasks: offer.tasks.iter().map(|it| accepted_task(it)).collect(),
+                tasks: offer
+                    .launches
+                    .iter()
+                    .map(|it| accepted_task(namespace, it))
+                    .collect(),
                 offers: offer.names[1..].to_vec(),
+                conversions: changes.filter_map(|it| it.conversion()).collect(),
                 refuse_seconds: refuse_seconds(offer),
                 ..Acceptance::default()
             };
             response(namespace, &offer.names[0], "accept", json!(acceptance))
         });
         Self {
-            operations: operations.collect(),
+            operations: changes.chain(accepts).collect(),
             accepted,
+            is_retry: false,
         }
+    }
+
+    /// Returns the accept of an operation, and the task if it is one of its changes.
+    fn origin(&self, operation: usize) -> Option<(usize, Option<usize>)> {
+        let changes = self
+            .accepted
+            .iter()
+            .enumerate()
+            .flat_map(|(accept, offer)| {
+                let launches = offer.launches.iter().enumerate();
+                launches.flat_map(move |(task, it)| {
+                    it.changes.0.iter().map(move |_| (accept, Some(task)))
+                })
+            });
+        let accepts = (0..self.accepted.len()).map(|accept| (accept, None));
+        changes.chain(accepts).nth(operation)
     }
 }
 
@@ -77,12 +112,20 @@ fn refuse_seconds(offer: &AgentOffer) -> Option<f64> {
     Some(offer.declined_for.unwrap_or(REFUSE).as_secs_f64())
 }
 
-fn accepted_task(task: &Task) -> AcceptedTask {
+fn accepted_task(namespace: &str, launch: &PlannedLaunch) -> AcceptedTask {
+    let task = &launch.task;
+    let mut needed = task.spec.resources.exact().unwrap_or_default();
+    let reserved = launch.changes.reservations().filter_map(|(name, own)| {
+        let part = Resources::min(&needed, &own);
+        needed = needed.saturating_sub(&part);
+        (!part.is_zero()).then(|| (format!("{namespace}/{name}"), part.to_list()))
+    });
     let is_new = task.metadata.uid.is_none();
     AcceptedTask {
         name: (!is_new).then(|| task.name_any()),
         metadata: is_new.then(|| task.metadata.clone()),
         spec: is_new.then(|| task.spec.clone()),
+        reserved: reserved.collect(),
         ..AcceptedTask::default()
     }
 }
@@ -94,7 +137,7 @@ fn response(namespace: &str, offer: &str, subresource: &str, body: Value) -> Tra
     }
 }
 
-fn operation<K: Resource<DynamicType = ()>>(
+pub(crate) fn operation<K: Resource<DynamicType = ()>>(
     namespace: &str,
     name: &str,
     verb: TransactionVerb,
@@ -116,7 +159,7 @@ fn operation<K: Resource<DynamicType = ()>>(
 
 impl LocatedRefusal {
     /// Returns the causes of a rejection. There is at least one.
-    pub(crate) fn all(failure: &FailureStatus) -> Vec<Self> {
+    pub(crate) fn all(request: &DriverRequest, failure: &FailureStatus) -> Vec<Self> {
         let whole = [StatusCause {
             reason: String::new(),
             message: failure.message.clone(),
@@ -129,14 +172,14 @@ impl LocatedRefusal {
         };
         causes
             .iter()
-            .map(|it| Self::new(failure.code, it))
+            .map(|it| Self::new(request, failure.code, it))
             .collect()
     }
 
-    fn new(code: u16, given: &StatusCause) -> Self {
+    fn new(request: &DriverRequest, code: u16, given: &StatusCause) -> Self {
         let mut field = given.field.as_str();
-        let operation = take_index(&mut field, "operations[");
-        let task = take_index(&mut field, "tasks[");
+        let origin = take_index(&mut field, "operations[").and_then(|it| request.origin(it));
+        let task = take_index(&mut field, "tasks[").or(origin.and_then(|(_, task)| task));
         let offer = take_index(&mut field, "offers[").map_or(0, |n| n + 1);
         // Servers of release 0.2.0 have only the code.
         let by_code = match code {
@@ -147,7 +190,7 @@ impl LocatedRefusal {
         };
         let cause = RefusalCause::from_reason(&given.reason).unwrap_or(by_code);
         Self {
-            operation,
+            accept: origin.map(|(accept, _)| accept),
             task,
             offer,
             refusal: cause.because(&given.message).at(field),

@@ -1,11 +1,15 @@
 //! `Round`: what a scheduler sees and decides in one call.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::{Reservation, ReservationSpec, Task};
+use jiff::Timestamp;
+use kube::{Resource, ResourceExt};
+use manifests::kinds::{Reservation, ReservationSpec, Task, VolumeObject};
 
 use crate::cache::FrameworkCache;
-use crate::{AgentOffer, TaskUnit};
+use crate::change::ObjectChange;
+use crate::{AgentOffer, FrameworkObject, TaskUnit};
 
 /// The state of a framework. Decisions are sent when [`crate::FrameworkScheduler::schedule`] returns.
 #[derive(Debug)]
@@ -16,6 +20,7 @@ pub struct Round<'a> {
     pub pending: Vec<TaskUnit>,
     pub(crate) cache: &'a FrameworkCache,
     pub(crate) decisions: RoundDecisions,
+    pub(crate) now: Timestamp,
 }
 
 /// What a scheduler has decided apart from offers.
@@ -24,11 +29,20 @@ pub(crate) struct RoundDecisions {
     /// `None` deletes the reservation.
     pub(crate) reservations: BTreeMap<String, Option<ReservationSpec>>,
     pub(crate) killed: BTreeSet<String>,
+    pub(crate) changes: Vec<ObjectChange>,
+    /// The reason of each waiting task.
+    pub(crate) waits: RefCell<BTreeMap<String, String>>,
     pub(crate) wants_offers: bool,
     pub(crate) is_finished: bool,
 }
 
 impl<'a> Round<'a> {
+    /// Returns the time of the round. Use it instead of a clock, so that the scheduler also works in a simulation.
+    #[must_use]
+    pub const fn now(&self) -> Timestamp {
+        self.now
+    }
+
     /// Returns all tasks of the framework.
     pub fn tasks(&self) -> impl Iterator<Item = &'a Task> + use<'a> {
         self.cache.tasks.records().values().map(AsRef::as_ref)
@@ -44,6 +58,51 @@ impl<'a> Round<'a> {
     #[must_use]
     pub fn reservation(&self, name: &str) -> Option<&'a Reservation> {
         self.cache.reservations.records().get(name)
+    }
+
+    /// Returns all reservations of the framework's namespace.
+    pub fn reservations(&self) -> impl Iterator<Item = &'a Reservation> + use<'a> {
+        self.cache.reservations.records().values()
+    }
+
+    /// Returns a Volume of the framework's namespace.
+    #[must_use]
+    pub fn volume(&self, name: &str) -> Option<&'a VolumeObject> {
+        self.cache.volumes.records().get(name)
+    }
+
+    /// Returns all Volumes of the framework's namespace.
+    pub fn volumes(&self) -> impl Iterator<Item = &'a VolumeObject> + use<'a> {
+        self.cache.volumes.records().values()
+    }
+
+    /// Creates a Task, Volume or Reservation, unless it exists. Its framework and pool default to the
+    /// scheduler's. [`TaskUnit::create`] does it atomically with a launch.
+    pub fn create(&mut self, object: impl Into<FrameworkObject>) {
+        let object = object.into();
+        let name = object.name();
+        let exists = match object {
+            FrameworkObject::Task(_) => self.task(&name).is_some(),
+            FrameworkObject::Volume(_) => self.volume(&name).is_some(),
+            FrameworkObject::Reservation(_) => self.reservation(&name).is_some(),
+        };
+        if !exists {
+            self.decisions.changes.push(ObjectChange::Create(object));
+        }
+    }
+
+    /// Deletes an object that the round shows. Later rounds show it until its agent has stopped or removed it.
+    pub fn delete<K: Resource<DynamicType = ()>>(&mut self, object: &K) {
+        self.decisions
+            .changes
+            .extend(ObjectChange::deletion(object));
+    }
+
+    /// Says why a unit is not launched. `stoa why` shows it for as long as every round repeats it.
+    pub fn wait(&self, unit: &TaskUnit, reason: impl Into<String>) {
+        let reason = reason.into();
+        let reasons = unit.tasks().map(|task| (task.name_any(), reason.clone()));
+        self.decisions.waits.borrow_mut().extend(reasons);
     }
 
     /// Creates or updates a reservation. Its resources then come in offers that name it. It is

@@ -1,23 +1,23 @@
 //! `DriverSession`: the state of an active instance. It calls the scheduler, and returns the requests to send.
 
+mod outcomes;
+mod writes;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use client::{FailureStatus, ListWatchUpdate};
+use client::ListWatchUpdate;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::core::ObjectMeta;
 use kube::{Resource, ResourceExt};
-use manifests::accept::GangId;
-use manifests::bundle::TransactionVerb;
-use manifests::kinds::{
-    Framework, Offer, OfferPhase, Reservation, ReservationSpec, Task, TaskGroup,
-};
-use serde_json::{Value, json};
+use manifests::accept::{PlacementScores, WaitReasons};
+use manifests::kinds::{Framework, Offer, OfferPhase, Reservation, Task, TaskGroup, VolumeObject};
+use serde_json::json;
 
 use crate::cache::FrameworkCache;
-use crate::request::{DriverRequest, LocatedRefusal};
+use crate::request::DriverRequest;
 use crate::round::RoundDecisions;
+use crate::scores::RoundScores;
 use crate::{AcceptRefusal, AgentOffer, FrameworkScheduler, RefusalCause, Round, TaskState};
 
 /// How long unused offers are kept, so that those of several agents can start a gang. They are then
@@ -27,20 +27,26 @@ const HOLD: SignedDuration = SignedDuration::from_secs(2);
 /// How long a task that the server has refused does not fit that agent.
 const REFUSAL_MEMORY: SignedDuration = SignedDuration::from_secs(10);
 
-/// The longest wait for the watch to show a launch.
+/// The same for a pool at its `maxRunning`, which any task's end changes.
+const CAP_MEMORY: SignedDuration = SignedDuration::from_secs(1);
+
+/// The longest wait for the watch to show a write.
 const WATCH_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
 
-#[derive(Debug, Default)]
-pub(crate) struct DriverSession {
+/// The driver without its I/O. `stoa-simulator` runs it in virtual time.
+#[derive(Debug)]
+pub struct DriverSession {
     cache: FrameworkCache,
     namespace: String,
-    framework: OwnerReference,
+    framework: Framework,
     /// The offers in the cache that have ended.
     ended_offers: BTreeSet<String>,
     held_since: Option<Timestamp>,
     /// Launched tasks that the cache does not show as such, each with its attempt. No round starts before it does.
     unobserved: BTreeMap<String, u32>,
-    launched_at: Timestamp,
+    /// Likewise, the created objects, by resource and name.
+    unobserved_changes: BTreeSet<(String, String)>,
+    written_at: Timestamp,
     /// By agent and task.
     refused: BTreeMap<String, BTreeMap<String, (AcceptRefusal, Timestamp)>>,
     /// The units that could start in the last round. `None` stands for [`Round::request_offers`].
@@ -48,21 +54,47 @@ pub(crate) struct DriverSession {
     /// Whether offers may be suppressed, or withheld after a decline.
     needs_revive: bool,
     revived: i64,
-    pub(crate) is_finished: bool,
+    /// The reasons in the Framework, if they are known, and when they were sent.
+    waits: Option<WaitReasons>,
+    waits_sent_at: Timestamp,
+    /// When each recent warning was passed on.
+    warned_at: BTreeMap<String, Timestamp>,
+    /// How long the scheduler took for the last round.
+    pub(crate) round_time: std::time::Duration,
+    /// Whether the scheduler has finished.
+    pub is_finished: bool,
 }
 
 impl DriverSession {
-    pub(crate) fn new(framework: &Framework) -> Self {
+    /// Starts with an empty cache.
+    #[must_use]
+    pub fn new(framework: &Framework) -> Self {
         Self {
             namespace: framework.namespace().unwrap_or_default(),
-            framework: framework.owner_ref(&()).unwrap_or_default(),
+            framework: framework.clone(),
             needs_revive: true,
             revived: framework.spec.demand.as_ref().map_or(0, |it| it.revived),
-            ..Self::default()
+            waits: (!framework
+                .annotations()
+                .contains_key(WaitReasons::ANNOTATION))
+            .then(WaitReasons::default),
+            cache: FrameworkCache::default(),
+            ended_offers: BTreeSet::new(),
+            held_since: None,
+            unobserved: BTreeMap::new(),
+            unobserved_changes: BTreeSet::new(),
+            written_at: Timestamp::default(),
+            refused: BTreeMap::new(),
+            wanted: BTreeSet::new(),
+            waits_sent_at: Timestamp::default(),
+            warned_at: BTreeMap::new(),
+            round_time: std::time::Duration::ZERO,
+            is_finished: false,
         }
     }
 
-    pub(crate) fn on_offer(&mut self, update: &ListWatchUpdate<Offer>) {
+    /// Applies a change of the framework's Offers.
+    pub fn on_offer(&mut self, update: &ListWatchUpdate<Offer>) {
         let open = |offer: &Offer| {
             let is_open = offer.status.iter().all(|it| it.phase == OfferPhase::Open);
             is_open.then(|| offer.clone())
@@ -72,18 +104,33 @@ impl DriverSession {
         }
     }
 
-    pub(crate) fn on_group(&mut self, update: &ListWatchUpdate<TaskGroup>) {
-        let own = |it: &TaskGroup| (it.spec.framework == self.framework.name).then(|| it.clone());
+    /// Applies a change of TaskGroups.
+    pub fn on_group(&mut self, update: &ListWatchUpdate<TaskGroup>) {
+        let own =
+            |it: &TaskGroup| (it.spec.framework == self.framework.name_any()).then(|| it.clone());
         self.cache.groups.apply_by(update, name, own);
     }
 
-    pub(crate) fn on_reservation(&mut self, update: &ListWatchUpdate<Reservation>) {
-        self.cache
-            .reservations
-            .apply_by(update, name, |it| Some(it.clone()));
+    /// Applies a change of Reservations.
+    pub fn on_reservation(&mut self, update: &ListWatchUpdate<Reservation>) {
+        let cached = &mut self.cache.reservations;
+        for (changed, _) in cached.apply_by(update, name, |it| Some(it.clone())) {
+            self.unobserved_changes
+                .remove(&(Reservation::plural(&()).into(), changed));
+        }
     }
 
-    pub(crate) fn on_task(
+    /// Applies a change of Volumes.
+    pub fn on_volume(&mut self, update: &ListWatchUpdate<VolumeObject>) {
+        let cached = &mut self.cache.volumes;
+        for (changed, _) in cached.apply_by(update, name, |it| Some(it.clone())) {
+            self.unobserved_changes
+                .remove(&(VolumeObject::plural(&()).into(), changed));
+        }
+    }
+
+    /// Applies a change of the framework's Tasks.
+    pub fn on_task(
         &mut self,
         update: &ListWatchUpdate<Task>,
         scheduler: &mut dyn FrameworkScheduler,
@@ -107,31 +154,66 @@ impl DriverSession {
             {
                 scheduler.on_update(new);
             }
+            self.unobserved_changes
+                .remove(&(Task::plural(&()).into(), changed));
         }
     }
 
-    /// Runs a round, unless the cache is behind.
-    pub(crate) fn step(
-        &mut self,
-        scheduler: &mut dyn FrameworkScheduler,
-        now: Timestamp,
-    ) -> Vec<DriverRequest> {
-        if has_passed(WATCH_TIMEOUT, self.launched_at, now) {
-            self.unobserved.clear();
-        }
-        if !self.cache.is_synced() || !self.unobserved.is_empty() {
-            return Vec::new();
-        }
-        self.refused.retain(|_, tasks| {
-            tasks.retain(|_, (_, at)| !has_passed(REFUSAL_MEMORY, *at, now));
-            !tasks.is_empty()
-        });
-        let mut round = Round {
-            offers: self.offers(now),
+    /// Whether the next round can use the allocator's scores.
+    #[must_use]
+    pub fn wants_scores(&self, now: Timestamp) -> bool {
+        let mut tasks = self.cache.tasks.records().values();
+        self.is_current(now)
+            && self.has_offers()
+            && tasks.any(|it| progress(it).state == TaskState::Pending)
+    }
+
+    /// Whether it has offers to which it has not responded.
+    #[must_use]
+    pub fn has_offers(&self) -> bool {
+        self.cache
+            .offers
+            .records()
+            .keys()
+            .any(|it| !self.ended_offers.contains(it))
+    }
+
+    /// Whether the cache shows the earlier rounds' writes.
+    fn is_current(&self, now: Timestamp) -> bool {
+        let has_observed = self.unobserved.is_empty() && self.unobserved_changes.is_empty();
+        self.cache.is_synced() && (has_observed || has_passed(WATCH_TIMEOUT, self.written_at, now))
+    }
+
+    pub(crate) fn round(&self, scores: PlacementScores, now: Timestamp) -> Round<'_> {
+        Round {
+            offers: self.offers(&Arc::new(RoundScores::new(scores)), now),
             pending: self.cache.pending(now),
             cache: &self.cache,
             decisions: RoundDecisions::default(),
-        };
+            now,
+        }
+    }
+
+    /// Runs a round, unless the cache is behind. `now` is a time before the scores were requested.
+    pub fn step(
+        &mut self,
+        scheduler: &mut dyn FrameworkScheduler,
+        scores: PlacementScores,
+        now: Timestamp,
+    ) -> Vec<DriverRequest> {
+        if !self.is_current(now) {
+            return Vec::new();
+        }
+        self.unobserved.clear();
+        self.unobserved_changes.clear();
+        self.refused.retain(|_, tasks| {
+            tasks.retain(|_, (refusal, at)| {
+                let is_cap = refusal.cause == RefusalCause::MaxRunningReached;
+                !has_passed(if is_cap { CAP_MEMORY } else { REFUSAL_MEMORY }, *at, now)
+            });
+            !tasks.is_empty()
+        });
+        let mut round = self.round(scores, now);
         let ready = round.pending.iter().filter(|unit| unit.blocked.is_none());
         let mut wanted: BTreeSet<_> = ready.map(|unit| Some(unit.name())).collect();
         scheduler.schedule(&mut round);
@@ -141,83 +223,11 @@ impl DriverSession {
         wanted.extend(decisions.wants_offers.then_some(None));
         self.is_finished = decisions.is_finished;
         let mut requests = self.respond(offers, wanted, now);
-        let reservations = decisions.reservations.into_iter();
-        requests.extend(reservations.filter_map(|(name, spec)| self.reserve(&name, spec)));
-        requests.extend(decisions.killed.iter().filter_map(|name| self.kill(name)));
+        requests.extend(self.writes(decisions, now));
         requests
     }
 
-    pub(crate) fn on_applied(&mut self, request: &DriverRequest, now: Timestamp) {
-        for offer in &request.accepted {
-            self.ended_offers.extend(offer.names.iter().cloned());
-            let named = offer.tasks.iter().filter(|it| it.metadata.name.is_some());
-            self.unobserved
-                .extend(named.map(|it| (it.name_any(), progress(it).attempt)));
-            self.launched_at = now;
-        }
-    }
-
-    pub(crate) fn on_rejected(
-        &mut self,
-        request: &DriverRequest,
-        failure: &FailureStatus,
-        scheduler: &mut dyn FrameworkScheduler,
-        now: Timestamp,
-    ) {
-        for located in LocatedRefusal::all(failure) {
-            if request.accepted.is_empty() {
-                self.on_write_rejected(request, failure.code, &located.refusal, scheduler);
-            }
-            for offer in selected(&request.accepted, located.operation) {
-                self.on_accept_refused(offer, &located, scheduler, now);
-            }
-        }
-    }
-
-    fn on_write_rejected(
-        &mut self,
-        request: &DriverRequest,
-        code: u16,
-        refusal: &AcceptRefusal,
-        scheduler: &mut dyn FrameworkScheduler,
-    ) {
-        let target = &request.operations[0].target;
-        if target.resource == Framework::plural(&()) {
-            self.needs_revive = true;
-            self.wanted.clear();
-        }
-        // With these, the cache was behind. The next round shows the object as it is.
-        if !matches!(code, 404 | 409) {
-            scheduler.on_refusal(&target.name, refusal);
-        }
-    }
-
-    fn on_accept_refused(
-        &mut self,
-        offer: &AgentOffer,
-        located: &LocatedRefusal,
-        scheduler: &mut dyn FrameworkScheduler,
-        now: Timestamp,
-    ) {
-        let refusal = &located.refusal;
-        if let Some(name) = offer
-            .names
-            .get(located.offer)
-            .filter(|_| refusal.cause == RefusalCause::OfferEnded)
-        {
-            self.ended_offers.insert(name.clone());
-            return scheduler.on_refusal(name, refusal);
-        }
-        for task in selected(&offer.tasks, located.task) {
-            if refusal.cause != RefusalCause::IncompleteGang || GangId::of(&task.spec).is_some() {
-                let refused = self.refused.entry(offer.spec().agent.clone()).or_default();
-                refused.insert(task.name_any(), (refusal.clone(), now));
-                scheduler.on_refusal(&task.name_any(), refusal);
-            }
-        }
-    }
-
-    fn offers(&self, now: Timestamp) -> Vec<AgentOffer> {
+    fn offers(&self, scores: &Arc<RoundScores>, now: Timestamp) -> Vec<AgentOffer> {
         let mut merged = BTreeMap::<_, AgentOffer>::new();
         let all = self.cache.offers.records().iter();
         for (_, offer) in all.filter(|(name, _)| !self.ended_offers.contains(*name)) {
@@ -230,6 +240,7 @@ impl DriverSession {
                 .or_insert_with(|| AgentOffer::new(offer, now));
         }
         for offer in merged.values_mut() {
+            offer.scores = Arc::clone(scores);
             let refused = self.refused.get(&offer.spec().agent).into_iter().flatten();
             offer.refused = refused
                 .map(|(task, (why, _))| (task.clone(), why.clone()))
@@ -246,7 +257,7 @@ impl DriverSession {
         now: Timestamp,
     ) -> Vec<DriverRequest> {
         let (mut unused, used): (Vec<_>, Vec<_>) =
-            offers.into_iter().partition(|it| it.tasks.is_empty());
+            offers.into_iter().partition(|it| it.launches.is_empty());
         let since = self.held_since.unwrap_or(now);
         let is_due = self.is_finished || has_passed(HOLD, since, now);
         self.held_since = (!is_due && !unused.is_empty()).then_some(since);
@@ -263,7 +274,7 @@ impl DriverSession {
         let (joint, single): (Vec<_>, Vec<_>) = used.into_iter().partition(|it| it.is_joint);
         let together = single.into_iter().map(|it| vec![it]).chain([joint]);
         let together = together.filter(|offers| !offers.is_empty());
-        requests.extend(together.map(|offers| DriverRequest::accept(&self.namespace, offers)));
+        requests.extend(together.map(|offers| DriverRequest::accept(&self.framework, offers)));
         requests
     }
 
@@ -284,62 +295,7 @@ impl DriverSession {
         } else {
             return None;
         };
-        let patch = json!({"spec": {"demand": demand}});
-        Some(DriverRequest::write::<Framework>(
-            &self.namespace,
-            &self.framework.name,
-            TransactionVerb::Patch,
-            patch,
-        ))
-    }
-
-    fn reserve(&self, name: &str, wanted: Option<ReservationSpec>) -> Option<DriverRequest> {
-        let (verb, body) = match (self.cache.reservations.records().get(name), wanted) {
-            (None, None) => return None,
-            (Some(stored), Some(spec)) if stored.spec == spec => return None,
-            (Some(stored), Some(spec)) => (
-                TransactionVerb::Update,
-                json!(Reservation {
-                    spec,
-                    ..stored.clone()
-                }),
-            ),
-            (Some(_), None) => (TransactionVerb::Delete, Value::Null),
-            (None, Some(spec)) => {
-                let mut new = Reservation::new(name, spec);
-                new.owner_references_mut().push(self.framework.clone());
-                (TransactionVerb::Create, json!(new))
-            }
-        };
-        Some(DriverRequest::write::<Reservation>(
-            &self.namespace,
-            name,
-            verb,
-            body,
-        ))
-    }
-
-    fn kill(&self, name: &str) -> Option<DriverRequest> {
-        let task = self
-            .cache
-            .tasks
-            .records()
-            .get(name)
-            .filter(|it| !it.spec.killed)?;
-        let uid = json!({"uid": task.metadata.uid});
-        let (verb, body) = match task.spec.pod {
-            Some(_) => (TransactionVerb::Delete, json!({"preconditions": uid})),
-            None => (
-                TransactionVerb::Patch,
-                json!({"metadata": uid, "spec": {"killed": true}}),
-            ),
-        };
-        Some(DriverRequest::write::<Task>(
-            &self.namespace,
-            name,
-            verb,
-            body,
-        ))
+        Some(self.patch_framework(json!({"spec": {"demand": demand}})))
     }
 }
 
@@ -362,13 +318,6 @@ fn progress(task: &Task) -> TaskProgress {
 
 fn name(metadata: &ObjectMeta) -> String {
     metadata.name.clone().unwrap_or_default()
-}
-
-/// Returns the element at an index, or all without one.
-fn selected<T>(all: &[T], index: Option<usize>) -> impl Iterator<Item = &T> {
-    all.iter()
-        .skip(index.unwrap_or(0))
-        .take(index.map_or(usize::MAX, |_| 1))
 }
 
 /// A clock that was set back ends the wait too.

@@ -2,15 +2,18 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+
 use std::sync::Arc;
 
-use kube::ResourceExt;
+use kube::{Resource, ResourceExt};
 use manifests::accept::GangId;
 use manifests::kinds::Task;
 use manifests::ports;
 use manifests::resources::{Ranges, Resources};
 
-use crate::{AcceptRefusal, AgentOffer, RefusalCause};
+use crate::change::{LaunchChanges, ObjectChange};
+use crate::search::{OfferSearch, no_offer};
+use crate::{AcceptRefusal, AgentOffer, FrameworkObject, RefusalCause};
 
 /// Tasks that are launched all or not at all: one task, a TaskGroup, or a gang of Pods.
 #[derive(Debug)]
@@ -22,6 +25,8 @@ pub struct TaskUnit {
     pub(crate) blocked: Option<AcceptRefusal>,
     pub(crate) colocation: Option<GangColocation>,
     pub(crate) is_launched: Cell<bool>,
+    /// They go with the first task.
+    pub(crate) changes: LaunchChanges,
 }
 
 /// The rule of a TaskGroup with the placement `SameAgent`.
@@ -49,6 +54,7 @@ impl TaskUnit {
             blocked,
             colocation: None,
             is_launched: Cell::new(false),
+            changes: LaunchChanges::default(),
         }
     }
 
@@ -82,6 +88,48 @@ impl TaskUnit {
                 .because(format!("task {} is launched already", self.name())));
         }
         self.blocked.clone().map_or(Ok(()), Err)
+    }
+
+    /// Creates an object if and only if the unit is launched in this round.
+    ///
+    /// A Reservation or Volume takes its resources from the offer of the first task, and gets its agent and
+    /// pool. That task uses the Reservation, and so does a Volume if it has `disk`.
+    pub fn create(&mut self, object: impl Into<FrameworkObject>) {
+        self.changes.0.push(ObjectChange::Create(object.into()));
+    }
+
+    /// Deletes an object that the round shows, if and only if the unit is launched in this round.
+    pub fn delete<K: Resource<DynamicType = ()>>(&mut self, object: &K) {
+        self.changes.0.extend(ObjectChange::deletion(object));
+    }
+
+    /// Launches the unit on the offers that the built-in scheduler would choose: by reservations, preferences,
+    /// recent failures and load. The allocator scores only tasks that exist, so a [new](Self::new) one goes to the
+    /// offer of which it takes the smallest share.
+    ///
+    /// # Errors
+    /// The refusal of the last offer. No offer has changed.
+    pub fn best_fit(&self, offers: &mut [AgentOffer]) -> Result<(), AcceptRefusal> {
+        self.best_fit_by(offers, |_, _| Some(0.0))
+    }
+
+    /// Like [`Self::best_fit`], but each task goes to the offer with the highest `score`, and the built-in score
+    /// breaks ties. `None` excludes an offer. `score` sees only offers that fit, and may see one several times.
+    ///
+    /// # Errors
+    /// As for `best_fit`.
+    pub fn best_fit_by(
+        &self,
+        offers: &mut [AgentOffer],
+        mut score: impl FnMut(&Task, &AgentOffer) -> Option<f64>,
+    ) -> Result<(), AcceptRefusal> {
+        let score = &mut score;
+        OfferSearch {
+            unit: self,
+            offers,
+            score,
+        }
+        .launch()
     }
 
     /// Launches the unit on the first offer that it fits. If there is none, it tries each reserved offer
@@ -120,32 +168,16 @@ impl TaskUnit {
     }
 
     fn spread(&self, offers: &mut [AgentOffer]) -> Result<(), AcceptRefusal> {
-        let mut planned = BTreeMap::<usize, (Resources, Vec<Arc<Task>>)>::new();
-        let mut tasks = self.tasks.clone();
-        // Tasks with the fewest choices go first, so that others do not take their place.
-        tasks.sort_by_cached_key(|task| {
-            offers
-                .iter()
-                .filter(|it| it.take(&it.free, task, self).is_ok())
-                .count()
-        });
-        for task in tasks {
-            let (n, left) = first_success(offers.iter().enumerate().map(|(n, offer)| {
-                let free = planned.get(&n).map_or(&offer.free, |(free, _)| free);
-                Ok((n, offer.take(free, &task, self)?))
-            }))?;
-            let (free, own) = planned.entry(n).or_default();
-            *free = left;
-            own.push(task);
+        let mut positions = BTreeMap::new();
+        for (position, offer) in (0..).zip(&*offers) {
+            positions.insert(offer.names.clone(), f64::from(position));
         }
-        for (n, (free, tasks)) in planned {
-            let offer = &mut offers[n];
-            offer.free = free;
-            offer.tasks.extend(tasks);
-            offer.is_joint = true;
-        }
-        self.is_launched.set(true);
-        Ok(())
+        self.best_fit_by(offers, |_, offer| Some(-*positions.get(&offer.names)?))
+    }
+
+    /// Returns the changes that go with the launch of this task.
+    pub(crate) fn changes_of(&self, task: &Task) -> Option<&LaunchChanges> {
+        (!self.changes.0.is_empty() && std::ptr::eq(task, &*self.tasks[0])).then_some(&self.changes)
     }
 }
 
@@ -159,5 +191,5 @@ fn first_success<T>(
             Err(refusal) => last = Some(refusal),
         }
     }
-    Err(last.unwrap_or_else(|| RefusalCause::InsufficientResources.because("there is no offer")))
+    Err(last.unwrap_or_else(no_offer))
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use client::{Api, ApiRequestError, error_chain};
+use client::{Api, ApiRequestError, ObjectWatcher, error_chain};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -20,10 +20,14 @@ const DURATION: Duration = Duration::from_secs(15);
 const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 const RETRY_PERIOD: Duration = Duration::from_secs(2);
 
+/// A scheduler that blocks for longer may miss the renewal.
+pub(super) const BLOCKING_MAX: Duration = RENEW_DEADLINE.saturating_sub(RETRY_PERIOD);
+
 /// Leaves the client the time to fail over past two frozen servers.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(40);
 
 pub(super) struct SchedulerLease {
+    client: Client,
     api: Api<Lease>,
     holder: String,
     /// The Lease as it is created.
@@ -38,10 +42,12 @@ impl SchedulerLease {
         let host = std::env::var("HOSTNAME").unwrap_or_else(|_| "scheduler".to_owned());
         let metadata = ObjectMeta {
             name: Some(format!("scheduler-{}", framework.name_any())),
+            namespace: framework.namespace(),
             owner_references: Some(Vec::from_iter(framework.owner_ref(&()))),
             ..ObjectMeta::default()
         };
         Self {
+            client: client.clone(),
             api: Api::namespaced(client.clone(), &framework.namespace().unwrap_or_default()),
             holder: format!("{host}-{}-{:x}", std::process::id(), client::random_u64()),
             initial: Lease {
@@ -55,17 +61,30 @@ impl SchedulerLease {
 
     /// Waits until this instance holds the lease.
     pub(super) async fn acquire(&mut self) -> Result<(), ApiRequestError> {
+        let own = format!("metadata.name={}", self.initial.name_any());
+        let namespace = self.initial.namespace();
+        let mut changes = ObjectWatcher::<Lease>::selected(
+            &self.client,
+            namespace.as_deref(),
+            &own,
+            super::BACKOFF,
+        );
         loop {
             match timeout(ATTEMPT_TIMEOUT, self.try_acquire()).await {
-                Ok(Ok(true)) if Instant::now() < self.held_until => return Ok(()),
+                Ok(Ok(true)) if self.is_held() => return Ok(()),
                 Ok(Err(error)) if error.is_transient() => {
                     tracing::debug!(error = error_chain(&error), "cannot acquire the lease")
                 }
                 Ok(Err(error)) if error.code() != Some(409) => return Err(error),
                 Ok(_) | Err(_) => {}
             }
-            sleep(RETRY_PERIOD).await;
+            // The watch shows a release at once. If it fails, polling still does.
+            let _may_fail = timeout(RETRY_PERIOD, changes.next()).await;
         }
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        Instant::now() < self.held_until
     }
 
     /// Renews the lease. Returns once it is lost, or was deleted with its Framework.

@@ -1,7 +1,9 @@
 //! Rounds of a first-fit scheduler on given objects.
 
+use client::FailureStatus;
 use manifests::codec::from_value;
-use manifests::kinds::GroupPlacement;
+use manifests::kinds::{GroupPlacement, ReservationSpec, VolumeSpec};
+use serde_json::Value;
 
 use super::*;
 
@@ -22,6 +24,10 @@ impl FrameworkScheduler for RecordingScheduler {
         self.script.inspect(|script| script(round));
     }
 
+    fn on_warning(&mut self, message: &str) {
+        self.events.push(message.to_owned());
+    }
+
     fn on_update(&mut self, task: &Task) {
         self.events
             .push(format!("{} {}", task.name_any(), progress(task).state));
@@ -32,7 +38,6 @@ impl FrameworkScheduler for RecordingScheduler {
     }
 }
 
-#[derive(Default)]
 struct SchedulerSessionFixture {
     session: DriverSession,
     scheduler: RecordingScheduler,
@@ -47,13 +52,20 @@ fn object(name: &str, mut spec: Value, more: &Value) -> Value {
     spec.as_object_mut()
         .unwrap()
         .extend(more.as_object().cloned().unwrap_or_default());
-    json!({"metadata": {"name": name, "uid": name}, "spec": spec})
+    json!({"metadata": {"name": name, "namespace": "ns", "uid": name}, "spec": spec})
 }
 
 impl SchedulerSessionFixture {
     fn new() -> Self {
-        let mut it = Self::default();
-        it.session.framework.name = "f".to_owned();
+        let mut framework = Framework::new("f", Default::default());
+        framework.metadata.namespace = Some("ns".into());
+        let mut it = Self {
+            session: DriverSession::new(&framework),
+            scheduler: RecordingScheduler::default(),
+            requests: Vec::new(),
+        };
+        it.session.needs_revive = false;
+        it.session.on_volume(&ListWatchUpdate::Synced("1".into()));
         it.session.on_offer(&ListWatchUpdate::Synced("1".into()));
         it.session.on_group(&ListWatchUpdate::Synced("1".into()));
         it.session
@@ -103,11 +115,17 @@ impl SchedulerSessionFixture {
 
     /// Runs a round, and describes each transaction.
     fn step(&mut self, second: i64) -> Vec<String> {
-        self.requests = self.session.step(&mut self.scheduler, at(second));
+        self.requests = self
+            .session
+            .step(&mut self.scheduler, Default::default(), at(second));
+        self.describe()
+    }
+
+    fn describe(&self) -> Vec<String> {
         let describe = |request: &DriverRequest| {
             let first = &request.operations[0];
             let accepts = request.accepted.iter().map(|offer| {
-                let tasks = Vec::from_iter(offer.tasks.iter().map(|it| it.name_any()));
+                let tasks = Vec::from_iter(offer.launched().map(|it| it.name_any()));
                 format!("{}: {}", offer.names.join("+"), tasks.join(" "))
             });
             match (first.subresource.as_deref(), &*first.target.resource) {
@@ -125,8 +143,13 @@ impl SchedulerSessionFixture {
     fn reject(&mut self, reason: &str, field: &str) {
         let status = json!({"details": {"causes": [{"reason": reason, "field": field}]}});
         let failure = FailureStatus::from_response(409, status.to_string().as_bytes());
-        self.session
-            .on_rejected(&self.requests[0], &failure, &mut self.scheduler, at(0));
+        let rest = self.session.on_rejected(
+            self.requests.remove(0),
+            &failure,
+            &mut self.scheduler,
+            at(0),
+        );
+        self.requests = Vec::from_iter(rest);
     }
 }
 
@@ -263,9 +286,87 @@ fn a_task_gets_reserved_and_unreserved_resources_and_a_port_outside_them() {
         "db",
         &json!({"resources": {"cpus": 3}, "ports": [{"containerPort": 5432}]}),
     );
-    let requests = it.session.step(&mut it.scheduler, at(0));
+    let requests = it
+        .session
+        .step(&mut it.scheduler, Default::default(), at(0));
     let operations = Vec::from_iter(requests.iter().flat_map(|it| &it.operations));
     assert_eq!(operations.len(), 1);
     assert_eq!(operations[0].target.name, "reserved");
     assert_eq!(operations[0].body["offers"], json!(["rest"]));
+}
+
+#[test]
+fn the_rest_of_a_refused_accept_is_sent_at_once_without_the_whole_gang() {
+    let mut it = SchedulerSessionFixture::new();
+    it.group(GroupPlacement::Spread);
+    it.offer("o", "a1", 8);
+    for name in ["a", "b", "c"] {
+        it.pending(name, &Value::Null);
+    }
+    for name in ["g-a", "g-b"] {
+        it.pending(name, &json!({"group": "g"}));
+    }
+    assert_eq!(it.step(0), ["o: a b c g-a g-b"]);
+    it.reject("MaxRunningReached", "operations[0].tasks[4]");
+    assert_eq!(it.describe(), ["o: a b c"]);
+    it.reject("Forbidden", "operations[0].tasks[1]");
+    assert_eq!(it.describe(), ["o: a"]);
+    it.session.round_time = std::time::Duration::from_secs(6);
+    it.reject("OfferEnded", "operations[0]");
+    assert!(it.requests.is_empty());
+    assert!(
+        it.scheduler
+            .events
+            .iter()
+            .any(|it| it.contains("took 6 s and outlasted its offers"))
+    );
+}
+
+#[test]
+fn a_reservation_and_a_volume_commit_with_their_task() {
+    let mut it = SchedulerSessionFixture::new();
+    it.offer("small", "a1", 1);
+    it.offer("large", "a2", 2);
+    it.scheduler.script = Some(|round| {
+        let task = object("db", json!({"resources": {"cpus": 1}}), &Value::Null);
+        let mut unit = crate::TaskUnit::new(from_value(&task).unwrap());
+        let mut spec = ReservationSpec::default();
+        spec.resources.insert("cpus", "2");
+        unit.create(VolumeObject::new("v", VolumeSpec::default()));
+        unit.create(Reservation::new("r", spec));
+        unit.first_fit(&mut round.offers).ok();
+    });
+    it.step(0);
+    let [reservation, volume, accept] = &it.requests[0].operations[..] else {
+        panic!("{:?}", it.requests)
+    };
+    assert_eq!(reservation.body["spec"]["framework"], "f");
+    assert_eq!(volume.body["spec"]["agent"], "a2");
+    assert_eq!(accept.body["conversions"][1]["name"], "v");
+    assert_eq!(
+        accept.body["tasks"][0]["reserved"],
+        json!({"ns/r": {"cpus": "1"}})
+    );
+    it.reject("AlreadyExists", "operations[1]");
+    assert_eq!(it.scheduler.events, ["db AlreadyExists"]);
+    assert!(it.step(0).is_empty());
+}
+
+#[test]
+fn reasons_for_waiting_are_written_once_and_removed() {
+    let mut it = SchedulerSessionFixture::new();
+    it.pending("a", &Value::Null);
+    it.scheduler.script = Some(|round| round.wait(&round.pending[0], "shard 7"));
+    let written = |it: &mut SchedulerSessionFixture, second| {
+        it.step(second);
+        Some(
+            it.requests.pop()?.operations[0].body["metadata"]["annotations"]
+                [WaitReasons::ANNOTATION]
+                .clone(),
+        )
+    };
+    assert_eq!(written(&mut it, 10), Some(r#"{"shard 7":["a"]}"#.into()));
+    assert_eq!(written(&mut it, 20), None);
+    it.scheduler.script = None;
+    assert_eq!(written(&mut it, 30), Some(Value::Null));
 }

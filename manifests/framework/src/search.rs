@@ -1,0 +1,323 @@
+//! `OfferSearch`: finds the best offer for each task of a unit.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use manifests::kinds::Task;
+use manifests::resources::Resources;
+
+use crate::{AcceptRefusal, AgentOffer, RefusalCause, TaskUnit};
+
+pub(crate) struct OfferSearch<'a> {
+    pub(crate) unit: &'a TaskUnit,
+    pub(crate) offers: &'a mut [AgentOffer],
+    pub(crate) score: &'a mut dyn FnMut(&Task, &AgentOffer) -> Option<f64>,
+}
+
+/// Compared field by field. The highest is the best.
+#[derive(Clone, Copy, Default, PartialEq, PartialOrd)]
+struct OfferRank {
+    score: f64,
+    /// Reserved resources come first, and revocable ones last.
+    source: i32,
+    builtin: f64,
+}
+
+/// An offer that fits a task.
+struct OfferChoice {
+    index: usize,
+    /// The offer whose resources it also needs.
+    partner: Option<usize>,
+    left: Resources,
+    rank: OfferRank,
+    /// The dominant share of the free resources that the task takes.
+    share: f64,
+}
+
+#[derive(Clone, Copy)]
+enum ChoiceOrder {
+    Ranked,
+    /// The tightest offer first, which leaves the large ones to the other tasks of a gang.
+    Packed,
+}
+
+/// The indexes of the offers that fit a task of a gang, by domain.
+type MemberOffers<'a> = (&'a Arc<Task>, BTreeMap<Option<String>, Vec<usize>>);
+
+impl<'a> OfferSearch<'a> {
+    /// Launches all tasks of the unit, or changes nothing.
+    pub(crate) fn launch(mut self) -> Result<(), AcceptRefusal> {
+        let unit = self.unit;
+        unit.check()?;
+        let chosen = match &unit.tasks[..] {
+            [task] => vec![(
+                task,
+                self.best(task, 0..self.offers.len(), ChoiceOrder::Ranked)?,
+            )],
+            _ => self.place_gang()?,
+        };
+        let is_joint = chosen
+            .windows(2)
+            .any(|pair| pair[0].1.index != pair[1].1.index);
+        for (task, choice) in chosen {
+            if let Some(partner) = choice.partner
+                && let Ok([own, other]) = self.offers.get_disjoint_mut([choice.index, partner])
+            {
+                own.absorb(other);
+            }
+            let offer = &mut self.offers[choice.index];
+            offer.free = choice.left;
+            offer.is_joint |= is_joint;
+            offer.push(task, unit);
+        }
+        unit.is_launched.set(true);
+        Ok(())
+    }
+
+    fn place_gang(&mut self) -> Result<Vec<(&'a Arc<Task>, OfferChoice)>, AcceptRefusal> {
+        let mut members = Vec::new();
+        for task in &self.unit.tasks {
+            members.push(self.member_offers(task)?);
+        }
+        // Tasks with the fewest choices go first, and then the largest, so that others do not take their place.
+        let total = self.unit.resources();
+        members.sort_by_cached_key(|(task, offers)| {
+            let own = task.spec.resources.exact().unwrap_or_default();
+            (
+                offers.values().flatten().count(),
+                Reverse(own.dominant_share(&total).map(|(_, it)| it)),
+            )
+        });
+        let domains = BTreeSet::from_iter(members.iter().flat_map(|(_, offers)| offers.keys()));
+        let attempts = domains.into_iter().map(|domain| {
+            let ranked = self.try_domain(&members, domain, ChoiceOrder::Ranked);
+            ranked.or_else(|_| self.try_domain(&members, domain, ChoiceOrder::Packed))
+        });
+        let best = highest(attempts, |choices| {
+            choices
+                .iter()
+                .fold(OfferRank::default(), |sum, it| sum.plus(it.rank))
+        })?;
+        Ok(members.iter().map(|(task, _)| *task).zip(best).collect())
+    }
+
+    fn member_offers(&mut self, task: &'a Arc<Task>) -> Result<MemberOffers<'a>, AcceptRefusal> {
+        let mut by_domain = BTreeMap::<_, Vec<usize>>::new();
+        let attempts = (0..self.offers.len()).map(|index| {
+            self.choice(task, index)?;
+            let offer = &self.offers[index];
+            let agent = &offer.spec().agent;
+            let domain = match self.unit.colocation {
+                Some(_) => Some(agent.clone()),
+                None => offer
+                    .scores
+                    .get(task, agent)
+                    .and_then(|it| it.domain.clone()),
+            };
+            by_domain.entry(domain).or_default().push(index);
+            Ok(0)
+        });
+        highest(attempts, |it| *it)?;
+        Ok((task, by_domain))
+    }
+
+    /// Chooses an offer for each member, as the earlier ones leave it. The offers are then restored.
+    fn try_domain(
+        &mut self,
+        members: &[MemberOffers<'a>],
+        domain: &Option<String>,
+        order: ChoiceOrder,
+    ) -> Result<Vec<OfferChoice>, AcceptRefusal> {
+        let mut undo = Vec::new();
+        let choices = members.iter().map(|(task, offers)| {
+            let usable = offers.get(domain).or_else(|| offers.get(&None));
+            let choice = self.best(task, usable.into_iter().flatten().copied(), order)?;
+            let offer = &mut self.offers[choice.index];
+            offer.scores.count(task, &offer.spec().agent, 1);
+            undo.push((
+                task,
+                choice.index,
+                std::mem::replace(&mut offer.free, choice.left.clone()),
+            ));
+            Ok(choice)
+        });
+        let choices = choices.collect();
+        for (task, index, free) in undo.into_iter().rev() {
+            let offer = &mut self.offers[index];
+            offer.scores.count(task, &offer.spec().agent, -1);
+            offer.free = free;
+        }
+        choices
+    }
+
+    fn best(
+        &mut self,
+        task: &Task,
+        among: impl Iterator<Item = usize>,
+        order: ChoiceOrder,
+    ) -> Result<OfferChoice, AcceptRefusal> {
+        let choices = among.map(|index| self.choice(task, index));
+        match order {
+            ChoiceOrder::Ranked => highest(choices, |it| it.rank),
+            ChoiceOrder::Packed => highest(choices, |it| it.share),
+        }
+    }
+
+    fn choice(&mut self, task: &Task, index: usize) -> Result<OfferChoice, AcceptRefusal> {
+        let offer = &self.offers[index];
+        let spec = offer.spec();
+        self.unit.check_agent(&spec.agent)?;
+        let cost = self.builtin_cost(task, offer)?;
+        let (left, partner) = match offer.take(&offer.free, task, self.unit) {
+            Ok(left) => (left, None),
+            Err(refusal) => self.take_with_partner(task, offer).ok_or(refusal)?,
+        };
+        let score = (self.score)(task, offer).filter(|it| !it.is_nan());
+        let score = score.ok_or_else(|| {
+            RefusalCause::AgentUnsuitable.because("the scheduler's score excludes the offer")
+        })?;
+        let taken = offer.free.saturating_sub(&left);
+        let share = taken
+            .dominant_share(&offer.free)
+            .map_or(0.0, |(_, it)| it.to_f64());
+        let rank = OfferRank {
+            score,
+            source: i32::from(spec.reservation.is_some()) - i32::from(spec.revocable),
+            builtin: -cost.unwrap_or(share),
+        };
+        Ok(OfferChoice {
+            index,
+            partner,
+            left,
+            rank,
+            share,
+        })
+    }
+
+    /// Lets a single task have what is left of a reservation, and the rest from its agent's unreserved offer.
+    fn take_with_partner(
+        &self,
+        task: &Task,
+        offer: &AgentOffer,
+    ) -> Option<(Resources, Option<usize>)> {
+        offer
+            .spec()
+            .reservation
+            .as_ref()
+            .filter(|_| self.unit.tasks.len() == 1)?;
+        if Resources::min(&offer.free, &self.unit.resources()).is_zero() {
+            return None;
+        }
+        let is_partner = |it: &AgentOffer| {
+            it.spec().reservation.is_none() && it.launches.is_empty() && offer.may_absorb(it)
+        };
+        let partner = self.offers.iter().position(is_partner)?;
+        let both = offer.free.saturating_add(&self.offers[partner].free);
+        Some((offer.take(&both, task, self.unit).ok()?, Some(partner)))
+    }
+
+    /// Returns `None` if the allocator has not scored the task.
+    fn builtin_cost(&self, task: &Task, offer: &AgentOffer) -> Result<Option<f64>, AcceptRefusal> {
+        let Some(by_agent) = offer.scores.by_agent(task) else {
+            return Ok(None);
+        };
+        let score = by_agent.get(&offer.spec().agent);
+        let score = score
+            .ok_or_else(|| RefusalCause::OfferEnded.because("the offer is being withdrawn"))?;
+        // The launch itself may create the Volume.
+        let may_pass = |it: &AcceptRefusal| {
+            it.cause == RefusalCause::VolumeUnavailable && !self.unit.changes.0.is_empty()
+        };
+        match score.refusal.as_ref().filter(|it| !may_pass(it)) {
+            Some(refusal) => Err(refusal.clone()),
+            None => offer.scores.cost(score).map(Some),
+        }
+    }
+}
+
+impl OfferRank {
+    fn plus(self, other: Self) -> Self {
+        Self {
+            score: self.score + other.score,
+            source: self.source + other.source,
+            builtin: self.builtin + other.builtin,
+        }
+    }
+}
+
+/// Returns the first success with the highest key, or else the last refusal.
+fn highest<T, K: PartialOrd>(
+    attempts: impl Iterator<Item = Result<T, AcceptRefusal>>,
+    key: impl Fn(&T) -> K,
+) -> Result<T, AcceptRefusal> {
+    let best = attempts.reduce(|best, next| match (&best, &next) {
+        (Ok(own), Ok(other)) if key(other) > key(own) => next,
+        (Ok(_), _) => best,
+        (Err(_), _) => next,
+    });
+    best.unwrap_or_else(|| Err(no_offer()))
+}
+
+pub(crate) fn no_offer() -> AcceptRefusal {
+    RefusalCause::InsufficientResources.because("there is no offer")
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{RoundBuilder, RoundOutcome};
+
+    /// Prefers the agents with the attribute `fast`.
+    fn agents(builder: &RoundBuilder) -> String {
+        let mut round = builder.build();
+        for unit in &round.pending {
+            unit.best_fit_by(&mut round.offers, |_, offer| {
+                Some(offer.attribute("fast").is_some().into())
+            })
+            .ok();
+        }
+        Vec::from_iter(RoundOutcome::of(round).launched.into_values()).join(" ")
+    }
+
+    fn gang(placement: &str, cpus: &[u32]) -> RoundBuilder {
+        let tasks = cpus
+            .iter()
+            .enumerate()
+            .map(|(n, cpus)| format!("{{name: t{n}, spec: {{resources: {{cpus: {cpus}}}}}}}"));
+        let tasks = Vec::from_iter(tasks).join(",");
+        RoundBuilder::new()
+            .offer("a1", "{resources: {cpus: 3}}")
+            .offer("a2", "{resources: {cpus: 4}, attributes: {fast: ssd}}")
+            .group(
+                "g",
+                &format!("{{spec: {{placement: {placement}, tasks: [{tasks}]}}}}"),
+            )
+    }
+
+    #[test]
+    fn a_gang_follows_the_score_as_far_as_it_then_fits() {
+        assert_eq!(agents(&gang("Spread", &[2, 2, 2])), "a2 a2 a1");
+        assert_eq!(agents(&gang("Spread", &[2, 2, 3])), "a2 a2 a1");
+        assert_eq!(agents(&gang("SameAgent", &[1, 1])), "a2 a2");
+        assert_eq!(agents(&gang("SameAgent", &[3, 2])), "");
+    }
+
+    #[test]
+    fn a_gang_that_does_not_fit_takes_nothing() {
+        let builder = gang("Spread", &[3, 3, 2]);
+        let mut round = builder.build();
+        round.pending[0].best_fit(&mut round.offers).unwrap_err();
+        let free = round.offers.iter().map(|it| it.free().to_string());
+        assert_eq!(Vec::from_iter(free), ["cpus 3", "cpus 4"]);
+    }
+
+    #[test]
+    fn a_reservation_is_used_even_if_it_has_only_a_part() {
+        let builder = RoundBuilder::new()
+            .offer("a1", "{resources: {cpus: 64, mem: 64Gi}}")
+            .offer("a2", "{resources: {cpus: 1}, reservation: default/r}")
+            .offer("a2", "{resources: {mem: 1Gi}}")
+            .task("t", "{spec: {resources: {cpus: 1, mem: 1Gi}}}");
+        assert_eq!(agents(&builder), "a2");
+    }
+}
