@@ -2,42 +2,19 @@
 
 mod table;
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::{BufRead, BufReader, Cursor, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use flate2::read::MultiGzDecoder;
-use manifests::decode::{self, ManifestDocument, ManifestProblem};
 use manifests::duration::Span;
 use serde_json::json;
 use simulator::replay::{
-    self, AllocatorSnapshot, ReplayError, ReplayPlan, TraceError, TraceFormat, TraceReader,
-    WeightChange,
+    self, AllocatorSnapshot, ReplayError, ReplayPlan, TraceFormat, WeightChange,
 };
+use simulator::{PlanFileError, PlanFiles};
 
 use crate::ambient;
 use crate::exit::{CliError, CliResult};
 use crate::output::{self, OutputFormat};
-
-/// How much of a file's start determines its encoding, and whether it is a trace.
-const START_BYTES: u64 = 64 << 10;
-
-/// Maximum size of a file that is read at once: manifests, or a trace that is not in UTF-8.
-const FILE_BYTES_MAX: u64 = 256 << 20;
-
-/// The gzip magic number.
-const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
-
-/// The fields of a Pod's Task that describe its containers.
-const POD_FIELDS: [&str; 5] = [
-    "pod",
-    "containers",
-    "initContainers",
-    "volumes",
-    "securityContext",
-];
 
 /// Flags of `simulate`.
 #[derive(Debug, clap::Args)]
@@ -54,7 +31,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NAME")]
     format: Option<TraceFormat>,
     /// Maximum number of tasks, or of SWF jobs, to read from a trace
-    #[arg(long, default_value_t = 100_000, value_name = "COUNT")]
+    #[arg(long, default_value_t = PlanFiles::TASKS_MAX, value_name = "COUNT")]
     tasks: usize,
     /// Stop after this much simulated time [default: when no events remain]
     #[arg(long, value_name = "TIME")]
@@ -96,12 +73,7 @@ fn what_if(args: &Args, change: &WeightChange) -> CliResult {
     let failed = |error: ReplayError| CliError::new(error.to_string());
     let mut snapshot = AllocatorSnapshot::new(ambient::now_ms(), BTreeSet::new());
     for file in &args.files {
-        let mut objects = Vec::new();
-        load_manifests(file, open(file)?.1, |document| {
-            objects.push(document.object.clone());
-            Vec::new()
-        })?;
-        for object in objects {
+        for object in simulator::read_manifests(file).map_err(file_error)? {
             snapshot.add(object).map_err(failed)?;
         }
     }
@@ -114,108 +86,17 @@ fn what_if(args: &Args, change: &WeightChange) -> CliResult {
 
 /// Reads all files into a plan.
 fn load(args: &Args) -> CliResult<ReplayPlan> {
-    let mut plan = ReplayPlan::default();
-    let mut trace = TraceReader::new(args.format, args.tasks);
-    for file in &args.files {
-        let (start, text) = open(file)?;
-        if TraceReader::is_trace(&start) {
-            note_table(&mut plan, file, trace.read_tasks(text))?;
-        } else {
-            load_manifests(file, text, |document| {
-                plan.add(&without_pod(document)).err().unwrap_or_default()
-            })?;
-        }
-    }
-    for file in &args.machines {
-        let (_, text) = open(file)?;
-        note_table(&mut plan, file, trace.read_hosts(text))?;
-    }
-    trace.add_to(&mut plan);
+    let files = PlanFiles {
+        files: args.files.clone(),
+        machines: args.machines.clone(),
+        format: args.format,
+        tasks_max: args.tasks,
+    };
+    let mut plan = files.read().map_err(file_error)?;
     if let Some(until) = args.until {
         plan.stop_at(until);
     }
     Ok(plan)
-}
-
-/// Turns the Task of a Pod into a plain one with the same resources and placement. As it is, it would
-/// be invalid, since only a server may write it.
-fn without_pod(document: &ManifestDocument) -> Cow<'_, ManifestDocument> {
-    let mut plain = Cow::Borrowed(document);
-    if document.object["kind"] == "Task"
-        && document.object["spec"]["pod"].is_object()
-        && let Some(spec) = plain.to_mut().object["spec"].as_object_mut()
-    {
-        spec.retain(|field, _| !POD_FIELDS.contains(&field.as_str()));
-        spec.insert("command".to_owned(), json!(["true"]));
-    }
-    plain
-}
-
-/// Notes which table a file was taken for, since the format is usually detected.
-fn note_table(
-    plan: &mut ReplayPlan,
-    file: &Path,
-    read: Result<Option<&str>, TraceError>,
-) -> CliResult {
-    let table = read.map_err(|error| trace_error(file, error))?;
-    plan.notes
-        .extend(table.map(|table| format!("{} is read as {table}", file.display())));
-    Ok(())
-}
-
-/// Passes each document of a file to `add`, which returns its problems.
-fn load_manifests(
-    file: &Path,
-    text: impl Read,
-    add: impl FnMut(&ManifestDocument) -> Vec<ManifestProblem>,
-) -> CliResult {
-    let decoded = decode::decode(&read_all(file, text)?);
-    let (bad, _remarks): (Vec<_>, Vec<_>) =
-        decoded.problems.into_iter().partition(|one| !one.warning);
-    let mut problems = bad;
-    problems.extend(decoded.documents.iter().flat_map(add));
-    if problems.is_empty() {
-        return Ok(());
-    }
-    let problems = problems.iter().map(ToString::to_string);
-    Err(CliError::new(format!("{} cannot be used", file.display()))
-        .hint(problems.collect::<Vec<_>>().join("\n")))
-}
-
-/// Opens a file, decompresses it if it is gzipped, and converts it to UTF-8. Returns the start of
-/// the text, and the whole text.
-fn open(file: &Path) -> CliResult<(String, Box<dyn BufRead>)> {
-    let mut bytes: Box<dyn Read> = if file.as_os_str() == "-" {
-        Box::new(std::io::stdin())
-    } else {
-        Box::new(File::open(file).map_err(|e| unreadable(file).with_cause(e))?)
-    };
-    let mut start = read_all(file, bytes.by_ref().take(START_BYTES))?;
-    if start.starts_with(&GZIP_MAGIC) {
-        bytes = Box::new(MultiGzDecoder::new(Cursor::new(start).chain(bytes)));
-        start = read_all(file, bytes.by_ref().take(START_BYTES))?;
-    }
-    let converted = decode::to_utf8(&start);
-    let is_utf8 = matches!(converted, Cow::Borrowed(_));
-    let start_text = String::from_utf8_lossy(&converted).into_owned();
-    let whole = Cursor::new(start).chain(bytes);
-    if is_utf8 {
-        return Ok((start_text, Box::new(BufReader::new(whole))));
-    }
-    let text = decode::to_utf8(&read_all(file, whole)?).into_owned();
-    Ok((start_text, Box::new(Cursor::new(text))))
-}
-
-fn read_all(file: &Path, source: impl Read) -> CliResult<Vec<u8>> {
-    let (mut bytes, mut source) = (Vec::new(), source.take(FILE_BYTES_MAX + 1));
-    source
-        .read_to_end(&mut bytes)
-        .map_err(|e| unreadable(file).with_cause(e))?;
-    if source.limit() == 0 {
-        let limit = FILE_BYTES_MAX >> 20;
-        return Err(unreadable(file).hint(format!("only a trace in UTF-8 may exceed {limit} MiB")));
-    }
-    Ok(bytes)
 }
 
 /// Returns the chart's title.
@@ -225,21 +106,22 @@ fn title(files: &[PathBuf]) -> String {
     format!("Simulation of {}", names.join(", "))
 }
 
-fn trace_error(file: &Path, error: TraceError) -> CliError {
+fn file_error(error: PlanFileError) -> CliError {
+    let failure = CliError::new(error.to_string());
     match error {
-        TraceError::Read(cause) => unreadable(file).with_cause(cause),
-        TraceError::Row { .. } => CliError::new(format!("{}, {error}", file.display())),
-        TraceError::NoRows => CliError::new(format!("{} cannot be used: {error}", file.display())),
+        PlanFileError::Unreadable { cause, .. } => failure.with_cause(cause),
+        PlanFileError::Invalid { problems, .. } => {
+            failure.hint(Vec::from_iter(problems.iter().map(ToString::to_string)).join("\n"))
+        }
+        PlanFileError::Row { .. } | PlanFileError::NoRows { .. } => failure,
     }
-}
-
-fn unreadable(file: &Path) -> CliError {
-    CliError::new(format!("{} cannot be read", file.display()))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
     use std::io::Write;
+    use std::path::Path;
 
     use flate2::Compression;
     use flate2::write::GzEncoder;

@@ -3,6 +3,8 @@
 //!
 //! Nothing here uses a clock or random numbers, so the same input gives the same report.
 //!
+//! To try a scheduler of `stoa-framework`, read a plan with [`PlanFiles`] and call [`compare`].
+//!
 //! Start reading at `replay.rs`. `server.rs` is the model.
 //!
 //! `tests/traces` replays each trace format. The allocator's scenarios in `e2e/simulation` compare
@@ -15,3 +17,8 @@
 pub mod replay;
 
 pub mod server;
+
+mod edge;
+
+pub use edge::{PlanFileError, PlanFiles, read_manifests};
+pub use replay::{SchedulerComparison, compare};

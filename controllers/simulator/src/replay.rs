@@ -10,6 +10,7 @@
 
 mod agents;
 mod chart;
+mod comparison;
 mod driver;
 mod duration_range;
 mod fair_share;
@@ -25,6 +26,7 @@ mod tests;
 mod trace;
 mod waits;
 
+pub use comparison::{SchedulerComparison, compare};
 pub use driver::run;
 pub use driver::what_if::{
     AllocatorSnapshot, WeightChange, WhatIf, WhatIfPool, WhatIfShare, WhatIfTask, WhatIfTasks,

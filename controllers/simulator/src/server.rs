@@ -5,6 +5,7 @@
 
 mod binding;
 mod metadata;
+pub mod offers;
 mod watched;
 
 use std::fmt::Display;
@@ -135,6 +136,11 @@ impl ServerModel {
                 check_preconditions(&task, body)?;
                 let binding: ModelBinding<'_> = codec::from_value(body).map_err(invalid)?;
                 self.bind(&key, task, &binding, &|spec| binding.allocation(spec))?;
+            }
+            (TransactionVerb::Create, Some("decline")) => offers::decline(self, &key, body)?,
+            (TransactionVerb::Update, None) => {
+                check_preconditions(&self.require(resource, &key)?, &body["metadata"])?;
+                self.store(resource, &key, body.clone())?;
             }
             (TransactionVerb::Patch, subresource) => {
                 let mut object = self.require(resource, &key)?;

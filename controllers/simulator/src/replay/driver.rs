@@ -1,6 +1,7 @@
 //! `ReplayDriver`: executes a plan as a discrete-event simulation. Time jumps to the next event: a
 //! task arrives or ends, a host changes, or a controller timer fires.
 
+mod schedulers;
 pub(super) mod what_if;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,8 @@ use manifests::bundle::TransactionOperation;
 use manifests::duration::Span;
 use serde_json::{Value, json};
 
+use self::schedulers::ReplaySchedulers;
+pub(super) use self::schedulers::SchedulerFactory;
 use super::agents::{PlannedRunEnd, ReplayAgents};
 use super::hosts::ReplayHosts;
 use super::job::ReplayJob;
@@ -40,7 +43,15 @@ const ROUNDS_MAX: usize = 100_000;
 ///
 /// # Errors
 /// Fails if the plan has no agents or no tasks, or one of its objects is invalid.
-pub fn run(mut plan: ReplayPlan) -> Result<ReplayReport, ReplayError> {
+pub fn run(plan: ReplayPlan) -> Result<ReplayReport, ReplayError> {
+    run_with(plan, &mut |_| None)
+}
+
+/// Like [`run`], with external schedulers for some frameworks.
+pub(super) fn run_with(
+    mut plan: ReplayPlan,
+    new_scheduler: SchedulerFactory<'_>,
+) -> Result<ReplayReport, ReplayError> {
     plan.complete()?;
     let mut driver = ReplayDriver::new(START_MS, &|| false);
     driver.agents.has_end_time = plan.until_ms.is_some();
@@ -48,6 +59,7 @@ pub fn run(mut plan: ReplayPlan) -> Result<ReplayReport, ReplayError> {
     for (resource, object) in std::mem::take(&mut plan.objects) {
         driver.write(resource, object)?;
     }
+    driver.start_schedulers(new_scheduler);
     driver.hosts = ReplayHosts::new(&driver.server, plan.host_start().ms());
     driver.hosts.run_due(&mut driver.server);
     driver.run_until_idle()?;
@@ -67,7 +79,8 @@ struct ReplayDriver<'a> {
     server: ServerModel,
     agents: ReplayAgents,
     hosts: ReplayHosts,
-    /// The tasks and groups that others depend on. They are kept after they finish.
+    schedulers: ReplaySchedulers,
+    /// The tasks and groups that others depend on, or that a scheduler has created. They are kept after they finish.
     parents: BTreeSet<ObjectKey>,
     start_ms: u64,
     now_ms: u64,
@@ -91,6 +104,7 @@ impl<'a> ReplayDriver<'a> {
             server,
             agents: ReplayAgents::default(),
             hosts: ReplayHosts::default(),
+            schedulers: ReplaySchedulers::default(),
             parents: BTreeSet::new(),
             start_ms,
             now_ms: start_ms,
@@ -137,6 +151,7 @@ impl<'a> ReplayDriver<'a> {
             let due_ms = next_ms
                 .into_iter()
                 .chain(timer_ms)
+                .chain(self.schedulers.next_ms())
                 .chain(self.hosts.next_renewal_ms())
                 .min();
             let due_ms = due_ms.filter(|due_ms| *due_ms <= last_ms);
@@ -312,7 +327,7 @@ impl<'a> ReplayDriver<'a> {
                 busy = true;
                 self.perform(effect);
             }
-            if !busy {
+            if !busy && !self.run_schedulers() {
                 return Ok(());
             }
         }

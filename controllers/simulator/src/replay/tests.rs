@@ -5,7 +5,7 @@ use manifests::decode::decode;
 use super::report::ReportTaskCounts;
 use super::*;
 
-fn plan(text: &str) -> ReplayPlan {
+pub(super) fn plan(text: &str) -> ReplayPlan {
     let decoded = decode(text.as_bytes());
     assert!(decoded.problems.is_empty(), "{:?}", decoded.problems);
     let mut plan = ReplayPlan::default();
@@ -15,7 +15,7 @@ fn plan(text: &str) -> ReplayPlan {
     plan
 }
 
-fn simulation(spec: &str) -> String {
+pub(super) fn simulation(spec: &str) -> String {
     format!("apiVersion: stoa.dev/v1\nkind: Simulation\nmetadata: {{name: s}}\nspec:\n{spec}")
 }
 

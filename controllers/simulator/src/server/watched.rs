@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use client::ListWatchUpdate;
 use controllers::effect::WriteRejection;
 use controllers::event::Event;
 use controllers::model::ObjectKey;
@@ -18,6 +19,8 @@ pub struct WatchedObjects {
     pub revision: u64,
     objects: BTreeMap<String, BTreeMap<ObjectKey, Value>>,
     streams: BTreeMap<String, VecDeque<Event>>,
+    /// Every change with its resource, if external schedulers watch too.
+    pub(crate) changes: Option<Vec<(String, ListWatchUpdate<Value>)>>,
 }
 
 /// What undoes one change.
@@ -40,6 +43,7 @@ impl Default for WatchedObjects {
             revision: 0,
             objects: BTreeMap::new(),
             streams: BTreeMap::new(),
+            changes: None,
         };
         resources().for_each(|resource| empty.relist(resource));
         empty
@@ -95,6 +99,14 @@ impl WatchedObjects {
         {
             stream.push_back(Event::Watched(event.map_err(invalid)?));
         }
+        if let Some(changes) = &mut self.changes {
+            let update = if is_removal {
+                ListWatchUpdate::Deleted
+            } else {
+                ListWatchUpdate::Item
+            };
+            changes.push((resource.to_owned(), update(object.clone())));
+        }
         Ok(ObjectUndo {
             resource: resource.to_owned(),
             key: key.clone(),
@@ -107,6 +119,7 @@ impl WatchedObjects {
         if let Some(stream) = self.streams.get_mut(&change.resource) {
             stream.pop_back();
         }
+        self.changes.as_mut().and_then(Vec::pop);
         self.set(&change.resource, &change.key, change.before);
     }
 

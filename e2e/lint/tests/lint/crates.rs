@@ -78,7 +78,15 @@ const MAY_LINK: &[(&str, &[&str])] = &[
         "stoa-provisioner",
         &["stoa-manifests", "stoa-client", "stoa-log-throttle"],
     ),
-    ("stoa-simulator", &["stoa-manifests", "stoa-controllers"]),
+    (
+        "stoa-simulator",
+        &[
+            "stoa-manifests",
+            "stoa-controllers",
+            "stoa-client",
+            "stoa-framework",
+        ],
+    ),
     (
         "stoa-services",
         &[

@@ -1,6 +1,5 @@
 //! `ScenarioServer`: the API server of a scenario, and what the audit needs to know of its writes.
 
-mod offers;
 mod verbs;
 
 use std::collections::BTreeMap;
@@ -12,11 +11,10 @@ use controllers::model::ObjectKey;
 use manifests::bundle::TransactionOperation;
 use manifests::codec;
 use manifests::kinds::TaskSpec;
-use manifests::lifecycle::TaskState;
-use manifests::resources::{ResourceList, Resources};
 use serde_json::{Value, json};
 pub(super) use simulator::server::key_of;
-use simulator::server::{ServerModel, WatchedObjects, rejection};
+pub(super) use simulator::server::offers::{parse_resources, state};
+use simulator::server::{ServerModel, WatchedObjects, offers};
 
 use super::audit::{ResourceClaim, attempt_violation};
 use crate::server::LaunchReviewFn;
@@ -171,7 +169,7 @@ impl ScenarioServer {
         reviewer: LaunchReviewFn<'_>,
     ) -> Result<(), FailureStatus> {
         match self.backend_now() {
-            BackendState::Model(model) => offers::accept_all(model, accepts, reviewer)?,
+            BackendState::Model(model) => offers::accept_all(model, &[], accepts, reviewer)?,
             BackendState::Verbs(verbs) => verbs.accept(accepts, reviewer)?,
         }
         for resource in ["offers", "tasks", "volumes"] {
@@ -255,17 +253,4 @@ pub(super) fn target_key(operation: &TransactionOperation) -> ObjectKey {
 
 pub(super) fn spec(task: &Value) -> Option<TaskSpec> {
     codec::from_value(&task["spec"]).ok()
-}
-
-/// Returns a task's state, or Pending if it has no status.
-pub(super) fn state(task: &Value) -> TaskState {
-    let state = &task["status"]["state"];
-    codec::from_value(state).unwrap_or_default()
-}
-
-/// Parses an object's resource list.
-pub(super) fn parse_resources(list: &Value) -> Result<Resources, WriteRejection> {
-    let list: ResourceList = codec::from_value(list).unwrap_or_default();
-    list.exact()
-        .map_err(|problems| rejection(422, &problems[0].to_string()))
 }

@@ -1,4 +1,4 @@
-//! `accept` and `decline` on the server model. `stoa simulate` has no external frameworks.
+//! `accept` and `decline` on the server model. The real allocator reviews the tasks.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,14 @@ use controllers::effect::WriteRejection;
 use controllers::model::{AGENT_FINALIZER, ObjectKey};
 use controllers::txn;
 use manifests::accept::{LaunchRefusal, LaunchReview, LaunchVerdict, OfferLaunch, ReviewedTask};
+use manifests::bundle::TransactionOperation;
 use manifests::kinds::{Process, RunTerms, Task, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
-use manifests::resources::{Ranges, Resources};
+use manifests::resources::{Ranges, ResourceList, Resources};
 use manifests::{codec, ports};
 use serde_json::{Value, json};
-use simulator::server::{ServerModel, check_preconditions, invalid, key_of, rejection};
 
-use super::{parse_resources, state};
-use crate::server::LaunchReviewFn;
+use super::{ServerModel, check_preconditions, invalid, key_of, rejection};
 
 /// What the offers of one accept have left, by reservation.
 type OfferedSources = BTreeMap<Option<String>, Resources>;
@@ -29,7 +28,11 @@ struct ModelLaunch {
     terms: RunTerms,
 }
 
-pub(super) fn decline(
+/// Declines an offer. Call it within [`ServerModel::write`].
+///
+/// # Errors
+/// The offer is not open.
+pub fn decline(
     server: &mut ServerModel,
     key: &ObjectKey,
     body: &Value,
@@ -40,13 +43,21 @@ pub(super) fn decline(
 }
 
 /// Accepts offers, all or none: binds the existing tasks that a body names, and creates the inline ones.
-pub(super) fn accept_all(
+/// The `earlier` operations are a part of the same transaction.
+///
+/// # Errors
+/// The status of the refusal.
+pub fn accept_all(
     server: &mut ServerModel,
+    earlier: &[TransactionOperation],
     accepts: &[(ObjectKey, Value)],
-    reviewer: LaunchReviewFn<'_>,
+    reviewer: &mut dyn FnMut(LaunchReview) -> LaunchVerdict,
 ) -> Result<(), FailureStatus> {
     let mut refusals = Vec::new();
     let written = server.write(|server| {
+        for operation in earlier {
+            server.apply_operation(operation)?;
+        }
         let mut review = LaunchReview::default();
         let mut tasks = Vec::new();
         for (key, body) in accepts {
@@ -65,10 +76,15 @@ pub(super) fn accept_all(
         }
     });
     written.map_err(|WriteRejection { code, message, .. }| {
-        let causes = refusals.iter().map(|LaunchRefusal { refusal, .. }| {
-            json!({ "reason": refusal.cause.reason(), "message": refusal.message, "field": refusal.field })
+        let causes = refusals.iter().map(|LaunchRefusal { launch, refusal }| {
+            let field = match earlier.len() + accepts.len() {
+                1 => refusal.field.clone(),
+                _ => format!("operations[{}].{}", earlier.len() + launch, refusal.field),
+            };
+            json!({ "reason": refusal.cause.reason(), "message": refusal.message, "field": field })
         });
-        let status = json!({ "message": message, "details": { "causes": Value::from_iter(causes) } });
+        let status =
+            json!({ "message": message, "details": { "causes": Value::from_iter(causes) } });
         FailureStatus::from_response(code, status.to_string().as_bytes())
     })
 }
@@ -80,6 +96,11 @@ fn accept(
     body: &Value,
     review: &mut LaunchReview,
 ) -> Result<Vec<ModelLaunch>, WriteRejection> {
+    if body.get("conversions").is_some() {
+        return Err(invalid(
+            "a simulation cannot create Reservations or Volumes with a launch",
+        ));
+    }
     let mut stored = open_offer(server, key)?;
     let offer = offer_for(&stored, &body["framework"])?;
     let additional: Vec<String> = codec::from_value(&body["offers"]).unwrap_or_default();
@@ -317,4 +338,20 @@ fn offer_for(offer: &Value, acceptor: &Value) -> Result<Value, WriteRejection> {
         return Err(rejection(422, &format!("the offer is not for {acceptor}")));
     }
     Ok(offer)
+}
+
+/// Returns a task's state, or Pending if it has no status.
+pub fn state(task: &Value) -> TaskState {
+    let state = &task["status"]["state"];
+    codec::from_value(state).unwrap_or_default()
+}
+
+/// Parses an object's resource list.
+///
+/// # Errors
+/// 422 if it is invalid.
+pub fn parse_resources(list: &Value) -> Result<Resources, WriteRejection> {
+    let list: ResourceList = codec::from_value(list).unwrap_or_default();
+    list.exact()
+        .map_err(|problems| rejection(422, &problems[0].to_string()))
 }
