@@ -14,6 +14,7 @@ mod kubectl_lines;
 mod kuberust;
 mod parity;
 mod python;
+mod schedulers;
 mod session;
 mod stoa;
 
@@ -32,7 +33,7 @@ fn main() -> ExitCode {
         "kubectl_lines::stoa_does_what_kubectl_does",
         kubectl_lines::stoa_does_what_kubectl_does,
     );
-    let trials = trials.chain(console::trials());
+    let trials = trials.chain(console::trials()).chain(schedulers::trials());
     let trials = trials.chain([parity, lines]).collect();
     let conclusion = libtest_mimic::run(&Arguments::from_args(), trials);
     kubectl::runner::stop_shared_servers();

@@ -1,6 +1,6 @@
 """A scheduler: launches the pending tasks of a framework, the largest first, and exits when none is left.
 
-Usage: python3 scheduler.py FRAMEWORK. docs/use/frameworks.md explains it.
+Usage: python3 scheduler.py FRAMEWORK. It uses only the API, and ends with its server. `stoa_framework` does much more.
 """
 import json
 import re
@@ -49,8 +49,11 @@ def send(api: client.CustomObjectsApi, offer: Object, names: list[str]) -> list[
     verb, body = ("accept", {"tasks": [{"name": name} for name in names]}) if names else ("decline", {})
     path = f"/apis/stoa.dev/v1/namespaces/default/offers/{offer['metadata']['name']}/{verb}"
     url = api.api_client.configuration.host + path
-    response = api.api_client.call_api("POST", url, {"Content-Type": "application/json"}, body | {"refuseSeconds": 1})
-    result = json.loads(response.read())
+    credentials: Any = api.api_client.configuration.auth_settings()
+    headers = {"Content-Type": "application/json"} | {it["key"]: it["value"] for it in credentials.values()}
+    text = json.dumps(body | {"refuseSeconds": 1})
+    response = api.api_client.rest_client.pool_manager.request("POST", url, body=text, headers=headers)
+    result = json.loads(response.data)
     if response.status == 200:
         for name in names:
             print(f"launched {name} on {offer['spec']['agent']}", flush=True)

@@ -1,0 +1,114 @@
+"""Requests to whichever server responds, with the connections and credentials of the official client."""
+import json
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from threading import Event
+from typing import Any
+from urllib.parse import urlencode
+
+import urllib3
+from kubernetes import client, config
+from kubernetes.config.kube_config import KUBE_CONFIG_DEFAULT_LOCATION, KubeConfigMerger
+from kubernetes.watch.watch import iter_resp_lines
+
+from ._objects import Json
+
+# A renewal of the Lease must get past a frozen server in time.
+TIMEOUT = 4
+RETRY_DELAY = 0.3
+# A watch on a frozen server looks like one without changes, until it fails to end after this time.
+WATCH_TIMEOUT = 10
+
+
+class ApiError(Exception):
+    """A request has failed. `code` is 0 if no server responded."""
+
+    def __init__(self, code: int, status: Json) -> None:
+        super().__init__(status.get("message") or f"HTTP {code}")
+        self.code = code
+        self.causes: list[Json] = (status.get("details") or {}).get("causes") or []
+
+    @property
+    def is_transient(self) -> bool:
+        # A 500 that names an operation, as after a webhook's timeout, is a rejection.
+        return self.code in (0, 401, 408, 429) or self.code > 500 or (self.code == 500 and not self.causes)
+
+
+class Api:
+    def __init__(self) -> None:
+        self._config: Any = client.Configuration()
+        alternates: list[str] = []
+        paths = os.environ.get("KUBECONFIG", KUBE_CONFIG_DEFAULT_LOCATION)
+        merged = KubeConfigMerger(paths).config
+        if merged is None and "KUBERNETES_SERVICE_HOST" in os.environ:
+            config.load_incluster_config(self._config)
+            self.namespace = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace").read_text()
+        else:
+            config.load_kube_config(paths, client_configuration=self._config)
+            context = config.list_kube_config_contexts(paths)[1]["context"]
+            self.namespace = context.get("namespace", "default")
+            cluster = merged["clusters"].get_with_name(context["cluster"])["cluster"].value
+            for extension in cluster.get("extensions") or []:
+                if extension["name"] == "stoa.dev/servers":
+                    alternates = extension["extension"]["servers"]
+        self._servers = list(dict.fromkeys([self._config.host, *alternates]))
+        self._current = 0
+        self._config.connection_pool_maxsize = 32
+        self._client: Any = client.ApiClient(self._config)
+
+    def request(self, method: str, path: str, body: Json | None = None, timeout: float = TIMEOUT) -> Json:
+        """Makes one attempt. After a failure, the next one goes to another server."""
+        response: Json = json.loads("".join(self._lines(method, path, body, timeout)))
+        return response
+
+    def watch(self, path: str, fields: str, stop: Event) -> Iterator[tuple[str, Any]]:
+        """Yields ("LIST", objects) and then each event's type and object. It waits out any outage."""
+        version = None
+        while not stop.is_set():
+            try:
+                if version is None:
+                    listed = self.request("GET", f"{path}?{urlencode({'fieldSelector': fields})}", timeout=30)
+                    version = listed["metadata"]["resourceVersion"]
+                    yield "LIST", listed["items"]
+                query = urlencode({"fieldSelector": fields, "resourceVersion": version, "timeoutSeconds": WATCH_TIMEOUT})
+                url = f"{path}?{query}&watch=true&allowWatchBookmarks=true"
+                for event in map(json.loads, filter(None, self._lines("GET", url, None, WATCH_TIMEOUT + TIMEOUT))):
+                    if event["type"] == "ERROR":
+                        raise ApiError(410, event["object"])
+                    version = event["object"]["metadata"]["resourceVersion"]
+                    if event["type"] != "BOOKMARK":
+                        yield event["type"], event["object"]
+            except ApiError as error:
+                # The version is too old, or too new for a cluster that was restored.
+                if error.code in (410, 504):
+                    version = None
+                elif not error.is_transient:
+                    raise
+                stop.wait(RETRY_DELAY)
+
+    def _lines(self, method: str, path: str, body: Json | None, timeout: float) -> Iterator[str]:
+        at = self._current
+        headers = {"Content-Type": "application/json", "Accept": "application/json", "User-Agent": "stoa-framework"}
+        headers.update((it["key"], it["value"]) for it in self._config.auth_settings().values() if it["value"])
+        try:
+            # `ApiClient.call_api` has other arguments in each version of the client.
+            response = self._client.rest_client.pool_manager.request(
+                method,
+                self._servers[at] + path,
+                body=body and json.dumps(body, default=str),
+                headers=headers,
+                timeout=urllib3.Timeout(connect=min(timeout, TIMEOUT), read=timeout),
+                retries=False,
+                preload_content=False,
+            )
+            if response.status < 300:
+                yield from iter_resp_lines(response) if "&watch=true" in path else [response.data.decode()]
+                return
+            text = response.data.decode(errors="replace")
+            error = ApiError(response.status, json.loads(text) if text.startswith("{") else {"message": text})
+        except (urllib3.exceptions.HTTPError, OSError) as cause:
+            error = ApiError(0, {"message": f"{self._servers[at]} does not respond: {cause}"})
+        if error.is_transient and self._current == at:
+            self._current = (at + 1) % len(self._servers)
+        raise error
