@@ -108,7 +108,10 @@ fn row(
     let mut cells = cells(resource, &object, &since, Some(now));
     for (column, cell) in resource.columns.iter().zip(&mut cells[1..]) {
         if let Some(time) = cell.as_str().filter(|_| column.type_ == "date") {
-            *cell = age(time, now).into();
+            *cell = match column.format.as_str() {
+                "deadline" => time_left(time, now).into(),
+                _ => age(time, now).into(),
+            };
         }
     }
     if resource.is::<StorageClass>() && class::is_default(&object) {
@@ -236,6 +239,14 @@ pub(crate) fn age(stamp: &str, now: Timestamp) -> String {
     }
 }
 
+/// The time until a deadline, in the form of an age. `0s` once it has passed.
+fn time_left(stamp: &str, now: Timestamp) -> String {
+    match stamp.parse::<Timestamp>() {
+        Ok(then) => human_duration(then.duration_since(now).as_secs().max(0)),
+        Err(_) => "<unknown>".to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -260,6 +271,13 @@ mod tests {
         ] {
             assert_eq!(human_duration(seconds), text, "{seconds}");
         }
+    }
+
+    #[test]
+    fn a_deadline_counts_down_to_zero() {
+        let now = "2026-01-01T00:05:00Z".parse().unwrap();
+        assert_eq!(time_left("2026-01-01T00:05:29.900000Z", now), "29s");
+        assert_eq!(time_left("2026-01-01T00:04:00Z", now), "0s");
     }
 
     #[test]

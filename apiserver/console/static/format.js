@@ -101,6 +101,14 @@ export function age(timestamp, now = Date.now()) {
 }
 
 /**
+ * The time until an RFC 3339 timestamp, as a {@link duration}; empty without one.
+ * @param {string | null | undefined} timestamp
+ */
+export function timeLeft(timestamp) {
+  return timestamp ? duration((Date.parse(timestamp) - Date.now()) / 1000) : "";
+}
+
+/**
  * A date and time in the browser's locale and time zone.
  * @param {string | number} timestamp RFC 3339, or milliseconds since the epoch
  */

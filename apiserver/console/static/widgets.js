@@ -1,7 +1,7 @@
 // Small elements that every page uses. style/widgets.css has their rules.
 
 import { h, text } from "./dom.js";
-import { age, dateTime } from "./format.js";
+import { age, dateTime, timeLeft } from "./format.js";
 
 /** @typedef {import("./dom.js").Child} Child */
 /** @typedef {"ok" | "warn" | "bad" | "info" | "neutral"} Tone */
@@ -105,10 +105,21 @@ export function since(timestamp) {
   return h("time", props, age(timestamp));
 }
 
-/** Updates every element that {@link since} made. */
+/**
+ * The time until `timestamp`. {@link refreshAges} keeps it current.
+ * @param {string | null | undefined} timestamp
+ */
+export function until(timestamp) {
+  if (!timestamp) return null;
+  const props = { class: "age deadline", datetime: timestamp, title: dateTime(timestamp) };
+  return h("time", props, timeLeft(timestamp));
+}
+
+/** Updates every element that {@link since} or {@link until} made. */
 export function refreshAges() {
   for (const element of document.querySelectorAll("time.age")) {
-    const current = age(element.getAttribute("datetime"));
+    const format = element.classList.contains("deadline") ? timeLeft : age;
+    const current = format(element.getAttribute("datetime"));
     if (element.textContent !== current) element.textContent = current;
   }
 }

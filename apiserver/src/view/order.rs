@@ -44,7 +44,13 @@ fn parse_number(column: &Column, text: &str) -> Option<f64> {
     let is_duration = matches!(column.source, ColumnSource::Duration(_))
         || column.source == ColumnSource::Strategy && DURATION_COLUMNS.contains(&&*column.name);
     if column.type_ == "date" {
-        Some(-text.parse::<Timestamp>().ok()?.as_duration().as_secs_f64())
+        // The later the time, the lower an age, and the more time is left until a deadline.
+        let sign = if column.format == "deadline" {
+            1.0
+        } else {
+            -1.0
+        };
+        Some(sign * text.parse::<Timestamp>().ok()?.as_duration().as_secs_f64())
     } else if is_duration {
         Some(text.parse::<Span>().ok()?.ms() as f64)
     } else if text.starts_with(|first: char| first.is_ascii_digit()) {

@@ -5,7 +5,7 @@ import { asString, h, text } from "../dom.js";
 import { percent } from "../format.js";
 import { icon } from "../icons.js";
 import { linkWith, objectLink } from "../router.js";
-import { badge, since } from "../widgets.js";
+import { badge, since, until } from "../widgets.js";
 import { healthBadge, isHealthColumn } from "./health.js";
 
 /** @typedef {import("../types/views.js").ViewRow} ViewRow */
@@ -141,6 +141,7 @@ function cell(type, column, { cells, object: { metadata } }, at, hasHealth) {
   if (column.name === "Cordoned" && value === "true") return badge("Cordoned");
   if (type.id === "resourcepools.stoa.dev" && column.name === "Share")
     return percent(Number(value));
+  if (column.format === "deadline") return until(value);
   if (column.type === "date" && Date.parse(value)) return since(value);
   // The age in "3 (5s ago)" would stand still until the Pod changes.
   if (type.id === "pods" && column.name === "Restarts") return Number.parseInt(value, 10);

@@ -32,6 +32,7 @@
  * @property {"string" | "integer" | "number" | "boolean" | "date"} type The cells of a `date` column
  *   are RFC 3339 times, not ages.
  * @property {string} format `health` if its cells are a level of health, or `Level:Reason`.
+ *   `deadline` for a date that is shown as the time left.
  * @property {string} description
  * @property {number} priority Above 0 for the columns of `-o wide`.
  */

@@ -323,6 +323,24 @@ pub(super) fn health_column() -> Column {
     }
 }
 
+/// Returns the columns that follow an Offer's Age. A CRD cannot declare the format `deadline`: a
+/// date that is shown as the time left.
+pub(super) fn offer_columns() -> Vec<Column> {
+    let expires = Column {
+        format: "deadline".to_owned(),
+        description: "The time left to accept the offer.".to_owned(),
+        ..path_column("Expires", "date", ".spec.expiresAt")
+    };
+    let paths = [".spec.reservation", ".spec.reserved[0].reservation"];
+    let source = ColumnSource::First(paths.map(parse_path).into());
+    let reservation = Column {
+        description: "The reservation that provides the resources, or the first of several."
+            .to_owned(),
+        ..column("Reservation", "string", source)
+    };
+    vec![expires, reservation]
+}
+
 /// Returns the Age column, which is the last column of most kinds.
 #[must_use]
 pub fn age_column() -> Column {

@@ -151,9 +151,12 @@ fn columns(spec: &CrdSpec, declared: &[CrdColumn]) -> Vec<Column> {
     if declared.is_empty() {
         return vec![super::builtin::age_column()];
     }
-    let is_task = spec.group == GROUP && spec.names.kind == "Task";
-    let health = is_task.then(super::builtin::health_column);
-    declared.iter().map(column).chain(health).collect()
+    let appended = match (spec.group.as_str(), spec.names.kind.as_str()) {
+        (GROUP, "Task") => vec![super::builtin::health_column()],
+        (GROUP, "Offer") => super::builtin::offer_columns(),
+        _ => Vec::new(),
+    };
+    declared.iter().map(column).chain(appended).collect()
 }
 
 fn column(declared: &CrdColumn) -> Column {
