@@ -5,9 +5,9 @@ use clap::{Parser, Subcommand};
 use crate::command::{
     apply, attach, auth, cluster_info, completion, console, contexts, convert, cordon, cp, create,
     defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward, get,
-    hello_server, label, logs, man, member, patch, provision, proxy, queue, recovery, replace,
-    resources, rollout, run, scale, secrets, set, simulate, snapshot, taint, token, top, version,
-    wait, why,
+    hello_server, label, logs, man, member, offer, patch, provision, proxy, queue, recovery,
+    replace, resources, rollout, run, scale, secrets, set, simulate, snapshot, taint, token, top,
+    version, wait, why,
 };
 use crate::connect::ConnectionFlags;
 use crate::{agent, doctor, server, up};
@@ -59,6 +59,8 @@ pub(crate) enum CliCommand {
     Rollout(Box<rollout::Args>),
     /// Set the number of replicas of an object
     Scale(scale::Args),
+    /// Accept or decline the offers of an external framework
+    Offer(Box<offer::Args>),
     /// Wait for a condition on objects
     Wait(wait::Args),
     /// Delete objects

@@ -68,6 +68,8 @@ pub(crate) mod scale;
 
 pub(crate) mod rollout;
 
+pub(crate) mod offer;
+
 pub(crate) mod diff;
 
 pub(crate) mod explain;

@@ -11,9 +11,9 @@ use crate::args::{Cli, CliCommand};
 use crate::command::{
     apply, attach, auth, cluster_info, completion, console, contexts, convert, cordon, cp, create,
     defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward, get,
-    hello_server, label, logs, man, member, patch, provision, proxy, queue, recovery, replace,
-    resources, rollout, run, scale, secrets, set, simulate, snapshot, taint, token, top, version,
-    wait, why,
+    hello_server, label, logs, man, member, offer, patch, provision, proxy, queue, recovery,
+    replace, resources, rollout, run, scale, secrets, set, simulate, snapshot, taint, token, top,
+    version, wait, why,
 };
 use crate::exit::{CliError, CliResult};
 use crate::{agent, config, doctor, help, kubectl, server, up};
@@ -135,6 +135,7 @@ fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
         | CliCommand::Label(_)
         | CliCommand::Annotate(_)
         | CliCommand::Scale(_)
+        | CliCommand::Offer(_)
         | CliCommand::Rollout(_)
         | CliCommand::Convert(_)
         | CliCommand::HelloServer(_)
@@ -208,6 +209,7 @@ async fn run_command(cli: Cli) -> CliResult {
             Box::pin(label::run(args, &outer, label::MetadataField::Annotation)).await
         }
         CliCommand::Scale(args) => Box::pin(scale::run(args, &outer)).await,
+        CliCommand::Offer(args) => Box::pin(offer::run(*args, &outer)).await,
         CliCommand::Rollout(args) => Box::pin(rollout::run(*args, &outer)).await,
         CliCommand::Convert(args) => convert::run(&args),
         CliCommand::HelloServer(args) => Box::pin(hello_server::run(args)).await,

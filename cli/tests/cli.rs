@@ -15,6 +15,8 @@ mod ends;
 mod kubectl;
 #[path = "cli/local_cluster.rs"]
 mod local_cluster;
+#[path = "cli/offers.rs"]
+mod offers;
 #[path = "cli/rootless.rs"]
 mod rootless;
 #[path = "cli/service.rs"]
@@ -59,6 +61,8 @@ const COMMANDS: &[&str] = &[
     "rollout",
     "rollout status",
     "rollout undo",
+    "offer accept",
+    "offer decline",
     "convert",
     "hello-server",
     "delete",
@@ -174,6 +178,13 @@ fn usage_errors_exit_with_2() {
         "wait task/x --for=ready",
         "patch task/x",
         "apply",
+        "offer accept o",
+        "offer accept o --task t --agent a",
+        "offer accept task/t --task t",
+        "offer accept --task t --dry-run=client",
+        "offer decline",
+        "offer decline o --framework f",
+        "offer decline o --refuse-for soon",
         "up --replicas 0",
         "up --agent-resources cpus=many",
         "agent --resources cpus=-1",
@@ -203,6 +214,7 @@ fn completion_lists_the_commands() {
         let said = run(dir.path(), &format!("completion {shell}"));
         assert_eq!(said.code, Some(0), "{shell}: {}", said.err);
         assert!(said.out.contains("describe"), "{shell}");
+        assert!(said.out.contains("refuse-for"), "{shell}");
     }
 }
 
