@@ -138,3 +138,68 @@ pageTest("in the name of the user", async (page) => {
   await shows(region(page, "Agents"), "Not shown");
   await showsAsText(page, `${MARKUP}"'`);
 });
+
+adminTest(
+  "in a framework's offers, which count down and then show how they ended",
+  async (page) => {
+    await cluster.stoa(["uncordon", "a1"]);
+    await cluster.stoa(["delete", "task/choosy", "task/odd"]);
+    const apiVersion = "stoa.dev/v1";
+    await cluster.apply({
+      apiVersion,
+      kind: "Reservation",
+      metadata: { name: "training" },
+      spec: { pool: "batch", resources: { cpus: "0.5", mem: "128Mi" } },
+    });
+    await cluster.stoa(["wait", "reservation/training", "--for=condition=Bound"]);
+    await cluster.apply(
+      {
+        apiVersion,
+        kind: "Framework",
+        metadata: { name: "trainer" },
+        spec: { pool: "batch", scheduler: "External", offerTimeout: "1h" },
+      },
+      task("train", "true", { framework: "trainer" }),
+    );
+    await open(page, "#/frameworks/default/trainer?tab=offers", /5\dmdefault\/training/);
+    await link(page, "Summary").click();
+    await shows(
+      region(page, "Open offers").getByRole("row"),
+      /a1.*0.5 cores.*default\/training5\dm/,
+    );
+    await cluster.stoa(["offer", "accept", "--task=train"]);
+    await shows(region(page, "Recent offers").getByRole("row"), /^Accepteda1.*0.5 cores/);
+    await cluster.stoa([
+      "patch",
+      "framework/trainer",
+      "-p",
+      '{"spec":{"demand":{"suppressed":true}}}',
+    ]);
+    await shows(region(page, "Open offers"), "None.");
+
+    await open(page, "#/frameworks/default/batch", "Details");
+    assert.equal(await region(page, "Open offers").count(), 0);
+
+    // The allocator reports no such names, so the cards get this status directly.
+    const past = {
+      at: "2026-01-01T00:00:00Z",
+      agent: TEXT,
+      resources: { [TEXT]: TEXT },
+      outcome: TEXT,
+    };
+    const framework = {
+      metadata: { namespace: "default", name: "batch" },
+      spec: { scheduler: "External" },
+      status: { demand: { lastOffers: [past] } },
+    };
+    await page.evaluate(async (object) => {
+      const { offerCards } = await import(new URL("object/offers.js", location.href).href);
+      /** @type {(signal: AbortSignal, listener: (object: unknown) => void) => void} */
+      const follow = (_, listener) => listener(object);
+      document
+        .querySelector("main")
+        ?.append(...offerCards({ object, follow }, new AbortController().signal));
+    }, framework);
+    await showsAsText(page, `${SHOWN}${SHOWN}${SHOWN}: ${SHOWN}`);
+  },
+);

@@ -11,6 +11,7 @@ import { conditionsCard, containersCard, dataCard, drainCard, endpointsCard } fr
 import { factList } from "./facts.js";
 import { imagesCard } from "./images.js";
 import { rulesCard } from "./ingress.js";
+import { offerCards } from "./offers.js";
 import { rolloutCard } from "./rollout.js";
 import { timelineCard } from "./timeline.js";
 
@@ -52,6 +53,7 @@ export function summaryTab(live, signal) {
     type.id === "agents.stoa.dev" && allocationCard(live.object.metadata.name, signal),
     isIngress && rulesCard(live, signal),
     whyCard,
+    type.id === "frameworks.stoa.dev" && offerCards(live, signal),
     isPool && card("Weight", poolWeight({ pool: live.object.metadata.name }, signal)),
     type.id === "services" && endpointsCard(live.object, signal),
     (type.id === "secrets" || type.id === "configmaps") && dataCard(live, signal),
