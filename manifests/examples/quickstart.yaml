@@ -1,5 +1,5 @@
-# A pool, a framework that uses Stoa's built-in scheduler, five tasks that all succeed within
-# a few seconds, and a replicated web server with its Service.
+# A pool, a framework that uses Stoa's built-in scheduler, a reservation, five tasks that all
+# succeed within a few seconds, and a replicated web server with its Service.
 #
 #   stoa up -f manifests/examples/quickstart.yaml --exit-when-done
 apiVersion: stoa.dev/v1
@@ -17,6 +17,17 @@ metadata:
   namespace: default
 spec:
   pool: quickstart
+---
+# Holds resources of one agent for the pool. Its tasks use them first, and other pools cannot.
+# A task that has them names the reservation in its `spec.reservation`.
+apiVersion: stoa.dev/v1
+kind: Reservation
+metadata:
+  name: quickstart
+  namespace: default
+spec:
+  pool: quickstart
+  resources: {cpus: "0.1", mem: 16Mi}
 ---
 # A program and its arguments, run without a shell.
 apiVersion: stoa.dev/v1
@@ -43,7 +54,8 @@ spec:
   command: ["/bin/sh", "-c", "cat /etc/passwd /etc/group | wc -w"]
   resources: {cpus: "0.5", mem: 64Mi}
 ---
-# Prints the variables that Stoa sets, and one from `env`.
+# Prints the variables that Stoa sets, and one from `env`. It starts after `hello`, when the
+# reservation is bound, and uses that unless another task has it.
 apiVersion: stoa.dev/v1
 kind: Task
 metadata:
@@ -53,6 +65,7 @@ metadata:
 spec:
   framework: quickstart
   command: ["/bin/sh", "-c", "env | grep -E '^(STOA_|GREETING)' | sort"]
+  after: {success: [hello]}
   env:
     GREETING: good morning
   resources: {cpus: "0.1", mem: 16Mi}

@@ -37,6 +37,14 @@ fn the_service_reaches_every_replica_before_and_after_an_update() {
         let changed = manifests.replace("version 1", version);
         let said = piped(dir.path(), "apply -f - --wait --timeout 60s", &changed);
         assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
+        // The update deletes the replicas, and one of those may be the only user.
+        if version == "version 1" {
+            let used = run(
+                dir.path(),
+                "get tasks -o jsonpath={.items[*].spec.reservation}",
+            );
+            assert!(used.out.contains("default/quickstart"), "{}", used.out);
+        }
         let ip = run(dir.path(), "get service/web -o jsonpath={.spec.clusterIP}").out;
         let line = format!("service/web at {ip}:8780 has");
         assert!(said.out.contains(&line), "{}", said.out);

@@ -25,10 +25,10 @@ adminTest(
 
     await link(page, "Apply a file").click();
     await page.getByLabel("Choose a file").setInputFiles(example("quickstart.yaml"));
-    await shows(region(page, "Dry run"), "The dry run of 9 objects succeeded");
+    await shows(region(page, "Dry run"), "The dry run of 10 objects succeeded");
     assert.equal(await cluster.stoa(["get", "tasks", "-o", "name"]), "");
     await button(page, "Apply").click();
-    await shows(region(page, "Results"), "Applied 9 objects");
+    await shows(region(page, "Results"), "Applied 10 objects");
 
     for (const name of [
       "hello",
