@@ -4,7 +4,7 @@
 pub(crate) enum TutorialStep {
     /// A `yaml` block whose first line is `# NAME`.
     Save { name: String, content: String },
-    /// A `python` or `rust` block: a part of the file that its first line names in a comment.
+    /// A part of the repository's file that the block's first line names in a comment.
     Read { path: String, part: String },
     /// An `sh` block. A following block without a language shows a part of its output.
     Run {
@@ -29,6 +29,12 @@ pub(crate) fn steps(page: &str) -> Vec<TutorialStep> {
                 commands: commands(body),
                 shown: String::new(),
             }),
+            ("yaml", Some((path, part)), _) if path.starts_with("manifests/") => {
+                steps.push(TutorialStep::Read {
+                    path: path.to_owned(),
+                    part: part.to_owned(),
+                });
+            }
             ("yaml", Some((name, content)), _) => steps.push(TutorialStep::Save {
                 name: name.to_owned(),
                 content: content.to_owned(),

@@ -26,10 +26,19 @@ const QUERIES: [&str; 5] = [
 /// The variables that a new shell starts with. Each command replaces them with its own.
 const FIRST_VARIABLES: &str = "export HOME=$PWD TMPDIR=$PWD PATH=$PWD/bin:$PATH BROWSER=true";
 
+/// Gives the directory to `nobody`, who may be unable to follow its links into the repository.
+const GIVE_TO_NOBODY: &str = "cp --remove-destination \"$(readlink bin/stoa)\" bin/stoa
+    from=$(readlink manifests); rm manifests; mkdir manifests; cp -r \"$from/examples\" manifests
+    chown -hR 65534:65534 .";
+
+const AS_NOBODY: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups";
+
 /// A temporary directory that stands for a clone, with `stoa` installed and the examples built.
 pub(crate) struct ReaderShell {
     up: Option<TestProcess>,
     dir: TempDir,
+    /// The command that starts each shell as another user, or empty.
+    user_switch: &'static str,
 }
 
 impl ReaderShell {
@@ -51,7 +60,21 @@ impl ReaderShell {
             root.join("examples"),
         )?;
         fs::write(root.join("variables"), FIRST_VARIABLES)?;
-        Ok(Self { up: None, dir })
+        Ok(Self {
+            up: None,
+            dir,
+            user_switch: "",
+        })
+    }
+
+    /// Runs all further commands as `nobody`. Needs root.
+    pub(crate) async fn drop_privileges(&mut self) -> TestResult<()> {
+        let args = ["-ec", GIVE_TO_NOBODY];
+        command::run(Path::new("sh"), &args, &[], self.dir(), "")
+            .await?
+            .ok()?;
+        self.user_switch = AS_NOBODY;
+        Ok(())
     }
 
     pub(crate) fn dir(&self) -> &Path {
@@ -111,7 +134,7 @@ impl ReaderShell {
     async fn run_once(&self, command: &TutorialCommand, shown: &str) -> TestResult<String> {
         let text = &command.text;
         let args = self.env_args(&format!("{text}\nexport -p > \"$0/variables\""));
-        let args = args.each_ref().map(String::as_str);
+        let args = Vec::from_iter(args.iter().map(String::as_str));
         let result = command::run(Path::new("env"), &args, &[], self.dir(), "").await?;
         let output = result.stdout + &result.stderr;
         error::ensure(result.code == Some(command.exit_code), || {
@@ -129,8 +152,9 @@ impl ReaderShell {
             program: "env".into(),
             args: self
                 .env_args(&format!("exec {line}"))
+                .into_iter()
                 .map(Into::into)
-                .into(),
+                .collect(),
             log,
         })?;
         let has_printed = async || ensure_shown(line, shown, &fs::read_to_string(process.log())?);
@@ -139,15 +163,19 @@ impl ReaderShell {
     }
 
     /// Returns the arguments with which `env` runs a script without the user's clusters or proxies.
-    fn env_args(&self, script: &str) -> [String; 6] {
-        [
+    fn env_args(&self, script: &str) -> Vec<String> {
+        let clean = [
             "-i".to_owned(),
             format!("PATH={}", std::env::var("PATH").unwrap_or_default()),
+        ];
+        let shell = [
             "bash".to_owned(),
             "-c".to_owned(),
             format!("set -aeo pipefail; cd \"$0\"; . ./variables; cd \"$PWD\"\n{script}"),
             self.dir().display().to_string(),
-        ]
+        ];
+        let user_switch = self.user_switch.split_whitespace().map(str::to_owned);
+        clean.into_iter().chain(user_switch).chain(shell).collect()
     }
 }
 

@@ -27,7 +27,15 @@ const PYTHON_PAGE: &str = "docs/use/frameworks.md";
 /// The page that needs images in every step.
 const DEVELOP_PAGE: &str = "docs/use/develop.md";
 
-const TUTORIALS: [Tutorial; 5] = [
+/// The tutorial that runs as an ordinary user without images, even if root runs the tests.
+const UNPRIVILEGED: &str = "tutorials::the_tour_works_without_root";
+
+const TUTORIALS: [Tutorial; 6] = [
+    Tutorial {
+        name: UNPRIVILEGED,
+        cluster: None,
+        pages: &["README.md"],
+    },
     Tutorial {
         name: "tutorials::developing_an_application_works",
         cluster: None,
@@ -92,7 +100,7 @@ pub(crate) fn follow_inside(name: &str) {
         .iter()
         .find(|it| it.name == name)
         .expect("a tutorial's name");
-    let has_images = containers::missing_busybox().is_none();
+    let has_images = containers::missing_busybox().is_none() && name != UNPRIVILEGED;
     tutorial.run(has_images);
 }
 
@@ -151,6 +159,9 @@ impl Tutorial {
             command::run(&script, &["busybox"], &[], shell.dir(), "")
                 .await?
                 .ok()?;
+        }
+        if self.name == UNPRIVILEGED && rustix::process::geteuid().is_root() {
+            shell.drop_privileges().await?;
         }
         if let Some(line) = self.cluster {
             shell.start_cluster(line).await?;
