@@ -67,7 +67,7 @@ impl DeclineFilters {
         }
         let mut entries = self.take(&key);
         entries.retain(|(until, (from, old))| {
-            *until > until_ms || from != source || !covers(&resources, old)
+            *until > until_ms || from != source || !covers(&resources, 0, old)
         });
         entries.push((until_ms, (source.clone(), resources)));
         self.put(key, entries);
@@ -95,7 +95,7 @@ impl DeclineFilters {
         self.blocks_from(to, &None, resources, now_ms)
     }
 
-    /// A decline says nothing about the resources of another source.
+    /// A decline says nothing about the resources of another source, except for the ports, which all sources share.
     pub(super) fn blocks_from(
         &self,
         to: &FilterKey,
@@ -103,12 +103,16 @@ impl DeclineFilters {
         resources: &Resources,
         now_ms: u64,
     ) -> bool {
-        let declined = |(until, (from, old)): &DeclineFilter| {
-            *until > now_ms && from == source && covers(old, resources)
-        };
-        self.entries
+        let live = self
+            .entries
             .get(to)
-            .is_some_and(|entries| entries.iter().any(declined))
+            .into_iter()
+            .flatten()
+            .filter(|(until, _)| *until > now_ms);
+        let mut live = live.map(|(_, declined)| declined);
+        let others = live.clone().filter(|(from, _)| from != source);
+        let other_ports = others.map(|(_, old)| old.ports().count()).sum();
+        live.any(|(from, old)| from == source && covers(old, other_ports, resources))
     }
 
     /// Whether the framework has a filter that lasts beyond `then_ms`.
@@ -175,8 +179,8 @@ impl DeclineFilters {
 
 /// Whether the offer is a subset of what was declined. Ports are compared by count only, since they
 /// differ between offers.
-fn covers(declined: &Resources, offered: &Resources) -> bool {
-    offered.ports().count() <= declined.ports().count()
+fn covers(declined: &Resources, other_ports: u32, offered: &Resources) -> bool {
+    offered.ports().count() <= declined.ports().count() + other_ports
         && declined.contains(&offered.without_ports())
 }
 

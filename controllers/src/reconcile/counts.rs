@@ -147,6 +147,13 @@ impl Reconciler for CountsReconciler {
                 StatusTarget::Framework(key) => cache.frameworks.get(key).and_then(|of| {
                     let offered = to_check.remove(key);
                     let demand = demand_status(&cluster, of, &mut offer_writes, now_ms);
+                    // Nothing else may change before the deferred offers are due.
+                    if demand
+                        .iter()
+                        .any(|it| it.last_offers != cluster.demands.last_offers(key))
+                    {
+                        self.mark(mark.clone());
+                    }
                     self.framework_status_write(&cluster, of, offered, demand.as_ref(), now_ms)
                 }),
                 StatusTarget::Pool(name) => {

@@ -366,3 +366,32 @@ fn a_task_may_use_a_port_of_another_offer_but_not_that_of_a_task() {
     let refused = launch("second").unwrap_err();
     assert!(refused.message.contains("port 31200 in use"), "{refused}");
 }
+
+#[test]
+fn declined_offers_do_not_return_with_each_others_ports_and_all_are_reported() {
+    let mut sim = played(
+        "pool a
+         agent n1 cpus=4 ports=31000-32000
+         reservation r pool=a cpus=2
+         pass 1000
+         framework e pool=a external",
+    );
+    for _ in 0..2 {
+        let offer = sim.server.all("offers").next().unwrap();
+        let offer = ObjectKey::new("default", offer["metadata"]["name"].as_str().unwrap());
+        sim.reply(&offer, "decline", json!({ "refuseSeconds": 3_600 }))
+            .unwrap();
+        play(&mut sim, "pass 2000");
+    }
+    play(&mut sim, "pass 12000");
+    assert_eq!(sim.server.all("offers").count(), 0);
+    let framework = sim
+        .server
+        .all("frameworks")
+        .find(|it| it["metadata"]["name"] == "e")
+        .unwrap();
+    assert_eq!(
+        framework["status"]["demand"]["lastOffers"][1]["outcome"],
+        "Declined"
+    );
+}
