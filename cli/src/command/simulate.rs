@@ -88,7 +88,7 @@ fn what_if(args: &Args, change: &WeightChange) -> CliResult {
 fn load(args: &Args) -> CliResult<ReplayPlan> {
     let files = PlanFiles {
         files: args.files.clone(),
-        machines: args.machines.clone(),
+        hosts: args.machines.clone(),
         format: args.format,
         tasks_max: args.tasks,
     };

@@ -35,7 +35,7 @@ pub struct PlanFiles {
     /// Manifests, Simulation documents or traces, optionally gzipped. `-` is standard input.
     pub files: Vec<PathBuf>,
     /// A trace's tables of hosts.
-    pub machines: Vec<PathBuf>,
+    pub hosts: Vec<PathBuf>,
     /// The format of the trace. By default it is detected.
     pub format: Option<TraceFormat>,
     /// The most tasks to read from a trace.
@@ -73,7 +73,7 @@ impl PlanFiles {
     pub fn new(files: impl IntoIterator<Item: Into<PathBuf>>) -> Self {
         Self {
             files: files.into_iter().map(Into::into).collect(),
-            machines: Vec::new(),
+            hosts: Vec::new(),
             format: None,
             tasks_max: Self::TASKS_MAX,
         }
@@ -96,7 +96,7 @@ impl PlanFiles {
                 })?;
             }
         }
-        for file in &self.machines {
+        for file in &self.hosts {
             let (_, text) = open(file)?;
             note_table(&mut plan, file, trace.read_hosts(text))?;
         }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
-use crate::select::matches_labels;
 use k8s_openapi::api::core::v1::{
     Affinity, NodeSelectorTerm, PodAffinityTerm, Toleration, TopologySpreadConstraint,
 };
@@ -11,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::kinds::{AbilitySet, Constraint};
 use manifests::ports::{HostPortRequest, HostSocket};
 use manifests::resources::Resources;
+use manifests::selector::matches_labels;
 
 use super::ObjectName;
 
@@ -244,7 +244,9 @@ impl ShapeInterner {
             terms.as_deref()
         });
         let required = required.into_iter().flatten();
-        let mut selectors = required.clone().map(|term| term.label_selector.as_ref());
+        let mut selectors = required
+            .clone()
+            .filter_map(|term| term.label_selector.as_ref());
         if selectors.any(|it| matches_labels(it, &ShapeLabels::new())) {
             self.avoiding_namespaces.insert(namespace.clone());
         }

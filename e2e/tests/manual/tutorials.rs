@@ -150,7 +150,12 @@ impl Tutorial {
     async fn follow(&self, has_images: bool, python: Option<Prerequisite>) -> TestResult<()> {
         let (root, mut shell) = (host::repository_root(), ReaderShell::new()?);
         if let Some(Prerequisite::Met(dir)) = python {
-            let text = format!("PATH={}:$PATH", dir.display());
+            let package = root.join("manifests/framework/python");
+            let text = format!(
+                "export PATH={}:$PATH PYTHONPATH={}",
+                dir.display(),
+                package.display()
+            );
             let activate = TutorialCommand { text, exit_code: 0 };
             shell.run_block(&[activate], "").await?;
         }

@@ -21,7 +21,7 @@ const MEMBERS: usize = 3;
 const LABEL: &str = "replicated-store/name";
 
 /// The Volumes are the list of members. A member's three objects have the same name.
-struct ReplicatedStore {
+struct StoreScheduler {
     name: String,
     /// `None` uninstalls it.
     command: Option<Vec<String>>,
@@ -30,7 +30,7 @@ struct ReplicatedStore {
     down_since: BTreeMap<String, Timestamp>,
 }
 
-impl FrameworkScheduler for ReplicatedStore {
+impl FrameworkScheduler for StoreScheduler {
     fn schedule(&mut self, round: &mut Round<'_>) {
         if self.command.is_none() {
             return self.uninstall(round);
@@ -48,7 +48,7 @@ impl FrameworkScheduler for ReplicatedStore {
     }
 }
 
-impl ReplicatedStore {
+impl StoreScheduler {
     /// Launches the member beside its Volume, unless it runs.
     fn restart(&self, round: &mut Round<'_>, member: &VolumeObject, all: &[&VolumeObject]) {
         let name = member.name_any();
@@ -142,12 +142,21 @@ impl ReplicatedStore {
         tasks.into_iter().for_each(|it| round.delete(it));
     }
 
-    fn uninstall(&self, round: &mut Round<'_>) {
+    fn uninstall(&mut self, round: &mut Round<'_>) {
         round
             .volumes()
             .filter(|it| self.owns(*it))
             .for_each(|it| round.delete(it));
         self.delete_leftovers(round);
+        for volume in round.volumes() {
+            let name = volume.name_any();
+            if self.owns(volume) && self.down_since.insert(name.clone(), round.now()).is_none() {
+                let agent = &volume.spec.agent;
+                println!(
+                    "waiting for {agent} to delete volume/{name}; if it never returns, delete agent/{agent} and the Volume's finalizer"
+                );
+            }
+        }
         let has_objects = round.volumes().any(|it| self.owns(it))
             || round.tasks().any(|it| self.owns(it))
             || round.reservations().any(|it| self.owns(it));
@@ -207,7 +216,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         _ => return Err("usage: replicated_store FRAMEWORK (run COMMAND... | uninstall)".into()),
     };
     let replace_after = std::env::var("STORE_REPLACE_AFTER");
-    let mut store = ReplicatedStore {
+    let mut store = StoreScheduler {
         name: name.clone(),
         command,
         replace_after: replace_after.as_deref().unwrap_or("30m").parse()?,

@@ -22,14 +22,14 @@ const PENDING_MAX: usize = 500;
 const LOCALITY_WAIT: SignedDuration = SignedDuration::from_secs(20);
 
 #[derive(Default)]
-struct WorkQueue {
+struct QueueScheduler {
     /// A name follows from the line's number, so no instance can run a line twice.
     jobs: BTreeMap<String, Task>,
     stalled_since: Option<Timestamp>,
     failed: Vec<String>,
 }
 
-impl FrameworkScheduler for WorkQueue {
+impl FrameworkScheduler for QueueScheduler {
     fn schedule(&mut self, round: &mut Round<'_>) {
         self.launch(round);
         let missing = self
@@ -54,7 +54,7 @@ impl FrameworkScheduler for WorkQueue {
     }
 }
 
-impl WorkQueue {
+impl QueueScheduler {
     fn launch(&mut self, round: &mut Round<'_>) {
         let since = *self.stalled_since.get_or_insert(round.now());
         let mut remote = Vec::new();
@@ -113,7 +113,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let [_, framework, file] = &Vec::from_iter(std::env::args())[..] else {
         return Err("usage: work_queue FRAMEWORK FILE".into());
     };
-    let mut queue = WorkQueue::default();
+    let mut queue = QueueScheduler::default();
     let text = std::fs::read_to_string(file).map_err(|error| format!("{file}: {error}"))?;
     let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
     for (number, line) in lines.filter(|(_, line)| !line.is_empty()) {

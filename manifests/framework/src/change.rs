@@ -1,4 +1,4 @@
-//! `ObjectChange`: an object that a scheduler creates or deletes, alone or with a launch.
+//! `RoundChange`: an object that a scheduler creates or deletes, alone or with a launch.
 
 use kube::{Resource, ResourceExt};
 use manifests::bundle::{TransactionOperation, TransactionVerb};
@@ -21,7 +21,7 @@ pub enum FrameworkObject {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum ObjectChange {
+pub(crate) enum RoundChange {
     Create(FrameworkObject),
     Delete(TransactionOperation),
 }
@@ -85,7 +85,7 @@ impl FrameworkObject {
     }
 }
 
-impl ObjectChange {
+impl RoundChange {
     /// Returns `None` if the object is being deleted already. A later object of its name is not deleted.
     pub(crate) fn deletion<K: Resource<DynamicType = ()>>(object: &K) -> Option<Self> {
         let namespace = object.namespace().unwrap_or_default();
@@ -127,13 +127,13 @@ impl ObjectChange {
 
 /// The changes that commit with one launch.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LaunchChanges(pub(crate) Vec<ObjectChange>);
+pub(crate) struct LaunchChanges(pub(crate) Vec<RoundChange>);
 
 impl LaunchChanges {
     /// Returns the name and the resources of each new reservation.
     pub(crate) fn reservations(&self) -> impl Iterator<Item = (String, Resources)> {
         self.0.iter().filter_map(|change| {
-            let ObjectChange::Create(FrameworkObject::Reservation(it)) = change else {
+            let RoundChange::Create(FrameworkObject::Reservation(it)) = change else {
                 return None;
             };
             Some((it.name_any(), it.spec.resources.exact().unwrap_or_default()))
@@ -143,7 +143,7 @@ impl LaunchChanges {
     /// Returns what the launch takes from its offer. The task and the volumes lie within the reservations.
     pub(crate) fn total(&self, mut used: Resources) -> Resources {
         for change in &self.0 {
-            if let ObjectChange::Create(FrameworkObject::Volume(it)) = change {
+            if let RoundChange::Create(FrameworkObject::Volume(it)) = change {
                 used = used.saturating_add(&Resources::new([(DISK, it.requested_size())]));
             }
         }
@@ -164,7 +164,7 @@ impl LaunchChanges {
         let mut all = self.0.clone();
         for change in &mut all {
             match change {
-                ObjectChange::Create(FrameworkObject::Volume(it)) => {
+                RoundChange::Create(FrameworkObject::Volume(it)) => {
                     set_if_empty(&mut it.spec.agent, &offer.agent);
                     set_if_empty(&mut it.spec.pool, &offer.pool);
                     let own = it.spec.reservation.take();
@@ -172,17 +172,17 @@ impl LaunchChanges {
                         .or_else(|| source.clone())
                         .or_else(|| offer.reservation.clone());
                 }
-                ObjectChange::Create(FrameworkObject::Reservation(it)) => {
+                RoundChange::Create(FrameworkObject::Reservation(it)) => {
                     set_if_empty(&mut it.spec.pool, &offer.pool);
                     // Otherwise it would move to another agent during a drain.
                     let selector = &mut it.spec.agent_selector.match_attributes;
                     selector.insert("agent".to_owned(), offer.agent.clone());
                 }
-                ObjectChange::Create(FrameworkObject::Task(_)) | ObjectChange::Delete(_) => {}
+                RoundChange::Create(FrameworkObject::Task(_)) | RoundChange::Delete(_) => {}
             }
         }
         // A Volume needs its reservation.
-        all.sort_by_key(|it| matches!(it, ObjectChange::Create(FrameworkObject::Volume(_))));
+        all.sort_by_key(|it| matches!(it, RoundChange::Create(FrameworkObject::Volume(_))));
         Self(all)
     }
 }

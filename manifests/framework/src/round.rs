@@ -8,7 +8,7 @@ use kube::{Resource, ResourceExt};
 use manifests::kinds::{Reservation, ReservationSpec, Task, VolumeObject};
 
 use crate::cache::FrameworkCache;
-use crate::change::ObjectChange;
+use crate::change::RoundChange;
 use crate::{AgentOffer, FrameworkObject, TaskUnit};
 
 /// The state of a framework. Decisions are sent when [`crate::FrameworkScheduler::schedule`] returns.
@@ -29,7 +29,7 @@ pub(crate) struct RoundDecisions {
     /// `None` deletes the reservation.
     pub(crate) reservations: BTreeMap<String, Option<ReservationSpec>>,
     pub(crate) killed: BTreeSet<String>,
-    pub(crate) changes: Vec<ObjectChange>,
+    pub(crate) changes: Vec<RoundChange>,
     /// The reason of each waiting task.
     pub(crate) waits: RefCell<BTreeMap<String, String>>,
     pub(crate) wants_offers: bool,
@@ -87,15 +87,13 @@ impl<'a> Round<'a> {
             FrameworkObject::Reservation(_) => self.reservation(&name).is_some(),
         };
         if !exists {
-            self.decisions.changes.push(ObjectChange::Create(object));
+            self.decisions.changes.push(RoundChange::Create(object));
         }
     }
 
     /// Deletes an object that the round shows. Later rounds show it until its agent has stopped or removed it.
     pub fn delete<K: Resource<DynamicType = ()>>(&mut self, object: &K) {
-        self.decisions
-            .changes
-            .extend(ObjectChange::deletion(object));
+        self.decisions.changes.extend(RoundChange::deletion(object));
     }
 
     /// Says why a unit is not launched. `stoa why` shows it for as long as every round repeats it.

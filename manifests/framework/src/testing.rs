@@ -27,7 +27,7 @@ use manifests::resources::ResourceList;
 use manifests::{codec, decode};
 use serde_json::{Value, json};
 
-use crate::change::ObjectChange;
+use crate::change::RoundChange;
 use crate::session::DriverSession;
 use crate::{FrameworkObject, FrameworkScheduler, Round};
 
@@ -193,7 +193,7 @@ impl RoundOutcome {
                     .insert(launch.task.name_any(), agent.clone());
                 changes.extend(launch.changes.0);
                 if launch.task.uid().is_none() {
-                    changes.push(ObjectChange::Create(Task::clone(&launch.task).into()));
+                    changes.push(RoundChange::Create(Task::clone(&launch.task).into()));
                 }
             }
         }
@@ -205,8 +205,8 @@ impl RoundOutcome {
         }
         for change in changes {
             match change {
-                ObjectChange::Create(object) => outcome.created.push(object),
-                ObjectChange::Delete(it) => {
+                RoundChange::Create(object) => outcome.created.push(object),
+                RoundChange::Delete(it) => {
                     _ = outcome
                         .deleted
                         .insert(format!("{}/{}", it.target.resource, it.target.name))

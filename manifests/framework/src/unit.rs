@@ -11,7 +11,7 @@ use manifests::kinds::Task;
 use manifests::ports;
 use manifests::resources::{Ranges, Resources};
 
-use crate::change::{LaunchChanges, ObjectChange};
+use crate::change::{LaunchChanges, RoundChange};
 use crate::search::{OfferSearch, no_offer};
 use crate::{AcceptRefusal, AgentOffer, FrameworkObject, RefusalCause};
 
@@ -95,12 +95,12 @@ impl TaskUnit {
     /// A Reservation or Volume takes its resources from the offer of the first task, and gets its agent and
     /// pool. That task uses the Reservation, and so does a Volume if it has `disk`.
     pub fn create(&mut self, object: impl Into<FrameworkObject>) {
-        self.changes.0.push(ObjectChange::Create(object.into()));
+        self.changes.0.push(RoundChange::Create(object.into()));
     }
 
     /// Deletes an object that the round shows, if and only if the unit is launched in this round.
     pub fn delete<K: Resource<DynamicType = ()>>(&mut self, object: &K) {
-        self.changes.0.extend(ObjectChange::deletion(object));
+        self.changes.0.extend(RoundChange::deletion(object));
     }
 
     /// Launches the unit on the offers that the built-in scheduler would choose: by reservations, preferences,

@@ -80,7 +80,10 @@ async fn a_verdict_of_an_earlier_epoch_commits_nothing() {
         LaunchVerdict::Refused(vec![LaunchRefusal { launch: 0, refusal }]),
     ]));
     let next = move |_| ready(verdicts.lock().unwrap().pop_front().unwrap()).boxed();
-    fixture.engine.allocator.connect(Box::new(next));
+    fixture
+        .engine
+        .allocator
+        .connect(Box::new(next), Box::new(|_, _| ready(None).boxed()));
     fixture.create("tasks", task("x")).await.unwrap();
     let refused = accept(&fixture, names(&["x"]), "").await.unwrap_err();
     assert_eq!(refused.code(), 409, "{refused}");
