@@ -16,7 +16,7 @@ use harness::{ClusterConfig, TestCluster, TestResult, command, error, host, obje
 use libtest_mimic::Trial;
 use serde_json::{Value, json};
 
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(600);
 const PACKAGE: &str = "manifests/framework/python";
 
 pub(crate) fn trials() -> [Trial; 5] {

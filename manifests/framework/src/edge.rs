@@ -58,7 +58,7 @@ pub struct Driver {
 }
 
 /// Why a driver cannot go on. Once it has started, it waits out any outage of the servers.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum DriverError {
     /// There is no kubeconfig, and the program does not run in a Pod.
@@ -186,7 +186,7 @@ impl Driver {
             }
             lease.release().await;
             scheduler.on_warning("cannot renew the Lease; this instance is no longer active");
-            *lease = SchedulerLease::new(&self.client, &self.read_framework(Duration::MAX).await?);
+            lease.restart(&self.read_framework(Duration::MAX).await?);
         }
     }
 
@@ -324,7 +324,7 @@ impl Driver {
                 TransactionOutcome::Applied(ServerWarnings(warnings)) => {
                     session.on_applied(&request, now);
                     for text in warnings {
-                        session.warn(text, scheduler, now);
+                        session.warn(&request.subject(), text, scheduler, now);
                     }
                 }
                 TransactionOutcome::Rejected(failure) => {
@@ -350,6 +350,13 @@ struct ServerWarnings(Vec<String>);
 impl TransactionResponseBody for ServerWarnings {
     fn decode(json: &str) -> serde_json::Result<Self> {
         codec::from_str(JsonFields::of(json).value_of("warnings").unwrap_or("[]")).map(Self)
+    }
+}
+
+/// This is what a `main` that returns the error prints.
+impl std::fmt::Debug for DriverError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&client::error_chain(self))
     }
 }
 

@@ -88,7 +88,8 @@ pub trait FrameworkScheduler {
         if is_routine || tracing::dispatcher::has_been_set() {
             tracing::warn!(name, cause = ?refusal.cause, "refused: {refusal}");
         } else {
-            self.on_warning(&format!("{name} was refused: {refusal}"));
+            let subject = format!("{name} {}", refusal.field);
+            self.on_warning(&format!("refused {}: {refusal}", subject.trim_end()));
         }
     }
 

@@ -91,6 +91,16 @@ impl DriverRequest {
         }
     }
 
+    /// Names the first task that it launches, or else its object.
+    pub(crate) fn subject(&self) -> String {
+        let mut tasks = self.accepted.iter().flat_map(AgentOffer::launched);
+        let target = &self.operations[0].target;
+        match tasks.next() {
+            Some(task) => format!("the accept that starts with {}", task.name_any()),
+            None => format!("{}/{}", target.resource, target.name),
+        }
+    }
+
     /// Returns the accept of an operation, and the task if it is one of its changes.
     fn origin(&self, operation: usize) -> Option<(usize, Option<usize>)> {
         let changes = self

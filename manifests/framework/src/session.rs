@@ -49,6 +49,8 @@ pub struct DriverSession {
     written_at: Timestamp,
     /// By agent and task.
     refused: BTreeMap<String, BTreeMap<String, (AcceptRefusal, Timestamp)>>,
+    /// When a write of each object was last refused.
+    refused_writes: BTreeMap<String, Timestamp>,
     /// The units that could start in the last round. `None` stands for [`Round::request_offers`].
     wanted: BTreeSet<Option<String>>,
     /// Whether offers may be suppressed, or withheld after a decline.
@@ -85,6 +87,7 @@ impl DriverSession {
             unobserved_changes: BTreeSet::new(),
             written_at: Timestamp::default(),
             refused: BTreeMap::new(),
+            refused_writes: BTreeMap::new(),
             wanted: BTreeSet::new(),
             waits_sent_at: Timestamp::default(),
             warned_at: BTreeMap::new(),

@@ -2,8 +2,10 @@
 import json
 import os
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from threading import Event
+from time import monotonic
 from typing import Any
 from urllib.parse import urlencode
 
@@ -13,10 +15,12 @@ from kubernetes.config.kube_config import KUBE_CONFIG_DEFAULT_LOCATION, KubeConf
 from kubernetes.watch.watch import iter_resp_lines
 
 from ._objects import Json
+from ._round import LOG
 
 # A renewal of the Lease must get past a frozen server in time.
 TIMEOUT = 4
 RETRY_DELAY = 0.3
+RELOAD_INTERVAL = 5
 # A watch on a frozen server looks like one without changes, until it fails to end after this time.
 WATCH_TIMEOUT = 10
 
@@ -42,16 +46,18 @@ class Api:
         paths = os.environ.get("KUBECONFIG", KUBE_CONFIG_DEFAULT_LOCATION)
         merged = KubeConfigMerger(paths).config
         if merged is None and "KUBERNETES_SERVICE_HOST" in os.environ:
-            config.load_incluster_config(self._config)
+            self._load = partial(config.load_incluster_config, self._config)
             self.namespace = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace").read_text()
         else:
-            config.load_kube_config(paths, client_configuration=self._config)
+            self._load = partial(config.load_kube_config, paths, client_configuration=self._config)
             context = config.list_kube_config_contexts(paths)[1]["context"]
             self.namespace = context.get("namespace", "default")
             cluster = merged["clusters"].get_with_name(context["cluster"])["cluster"].value
             for extension in cluster.get("extensions") or []:
                 if extension["name"] == "stoa.dev/servers":
                     alternates = extension["extension"]["servers"]
+        self._load()
+        self._loaded_at = monotonic()
         self._servers = list(dict.fromkeys([self._config.host, *alternates]))
         self._current = 0
         self._config.connection_pool_maxsize = 32
@@ -90,7 +96,7 @@ class Api:
     def _lines(self, method: str, path: str, body: Json | None, timeout: float) -> Iterator[str]:
         at = self._current
         headers = {"Content-Type": "application/json", "Accept": "application/json", "User-Agent": "stoa-framework"}
-        headers.update((it["key"], it["value"]) for it in self._config.auth_settings().values() if it["value"])
+        headers.update((it["key"], it["value"].strip()) for it in self._config.auth_settings().values() if it["value"])
         try:
             # `ApiClient.call_api` has other arguments in each version of the client.
             response = self._client.rest_client.pool_manager.request(
@@ -109,6 +115,10 @@ class Api:
             error = ApiError(response.status, json.loads(text) if text.startswith("{") else {"message": text})
         except (urllib3.exceptions.HTTPError, OSError) as cause:
             error = ApiError(0, {"message": f"{self._servers[at]} does not respond: {cause}"})
+        if error.code == 401 and monotonic() - self._loaded_at > RELOAD_INTERVAL:
+            self._loaded_at = monotonic()
+            LOG.warning("the server refuses the credentials; reading the token again")
+            self._load()
         if error.is_transient and self._current == at:
             self._current = (at + 1) % len(self._servers)
         raise error

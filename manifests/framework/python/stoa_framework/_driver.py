@@ -1,6 +1,7 @@
 """Connects a scheduler to the servers."""
 import math
 import signal
+import socket
 import sys
 import threading
 import uuid
@@ -46,12 +47,14 @@ class Driver:
             raise DriverError(f"cannot find a cluster: set KUBECONFIG ({error})") from None
         self._name = framework
         self._namespace = namespace or self._api.namespace
+        # After an outage the Lease still names this instance, which then need not wait for its end.
+        self._holder = f"{socket.gethostname()}-{uuid.uuid4()}"
 
     def run(self, scheduler: Scheduler) -> None:
         """Calls the scheduler until it finishes, whenever this instance holds the Lease `scheduler-FRAMEWORK`.
 
-        It waits out any outage of the servers, and raises `ApiError` for a missing permission. Any exception releases
-        the Lease. SIGTERM raises `SystemExit(143)`, unless the program handles it.
+        It raises `ApiError` for a missing permission, or if no server responds at the start. It waits out later outages.
+        Any exception releases the Lease. SIGTERM raises `SystemExit(143)`, unless the program handles it.
         """
         with ExitStack() as cleanup:
             is_main = threading.current_thread() is threading.main_thread()
@@ -65,7 +68,7 @@ class Driver:
 
     def _run_term(self, framework: Object, scheduler: Scheduler) -> bool:
         """Returns whether the scheduler has finished before the Lease was lost."""
-        lease = SchedulerLease(self._api, framework)
+        lease = SchedulerLease(self._api, framework, self._holder)
         stop = threading.Event()
         try:
             lease.acquire()

@@ -3,8 +3,6 @@
 Clocks are never compared: a standby takes over when it has seen no change for `DURATION`, and the holder has given
 up before that.
 """
-import socket
-import uuid
 from contextlib import suppress
 from datetime import datetime, timezone
 from threading import Event, Lock
@@ -21,12 +19,12 @@ RENEW_PERIOD = 2
 
 
 class SchedulerLease:
-    def __init__(self, api: Api, framework: Object) -> None:
+    def __init__(self, api: Api, framework: Object, holder: str) -> None:
         self._api = api
         self._collection = f"/apis/coordination.k8s.io/v1/namespaces/{framework.metadata['namespace']}/leases"
         self._path = f"{self._collection}/scheduler-{framework.name}"
         self._metadata = {"name": f"scheduler-{framework.name}", "ownerReferences": [owner_reference(framework)]}
-        self._holder = f"{socket.gethostname()}-{uuid.uuid4()}"
+        self._holder = holder
         self._held_until = 0.0
         # A release must not conflict with a renewal.
         self._writing = Lock()

@@ -41,7 +41,10 @@ class RoundScores:
 
 
 class AgentOffer:
-    """The outstanding offers of one agent and pool, as one. Tasks take the reserved resources first."""
+    """The outstanding offers of one agent and pool, as one. Tasks take the reserved resources first.
+
+    `agent` is its name, `attributes` has its attributes and labels, and `free` is what the launches so far leave.
+    """
 
     def __init__(self, offers: Sequence[Object], scores: RoundScores, refused: set[str]) -> None:
         spec = offers[0].spec

@@ -42,6 +42,7 @@ class Session:
         # The written objects that the cache does not show yet, each with its progress before, if it existed.
         self._unobserved: dict[tuple[str, str], object] = {}
         self._written_at = 0.0
+        # By agent and task, or by /RESOURCE and name.
         self._refused_until: dict[tuple[str, str], float] = {}
         self._held_since: float | None = None
         self._wanted: set[str] = set()
@@ -94,7 +95,9 @@ class Session:
         self.is_finished = round._is_finished
         writes = self._decline(round, wanted | ({""} if round._wants_offers else set()), now)
         writes += self._publish_waits(round._waits, now)
-        writes += [creation(self._framework, it) for it in round._created]
+        # A full quota would otherwise refuse the same objects in every round.
+        created = (it for it in round._created if (f"/{plural(it.kind)}", it.name) not in self._refused_until)
+        writes += [creation(self._framework, it) for it in created]
         writes += [deletion(it) for it in round._deleted]
         for it in round._killed:
             writes.append(operation("patch", it, {"metadata": {"uid": it.metadata["uid"]}, "spec": {"killed": True}}))
@@ -110,17 +113,23 @@ class Session:
             if it["verb"] == "create" and not it["subresource"]:
                 self._unobserved[it["resource"], it["name"]] = None
         for text in result.get("warnings", []):
-            self.warn(text)
+            name = request.launches[0][0].task.name if request.launches else request.operations[0]["name"]
+            self.warn(text, f"the request that starts with {name}: ")
 
     def on_rejected(self, request: Request, error: ApiError) -> list[Request]:
         """Returns the accept of the units that were not refused, if there are any."""
         refused: list[Launch] = []
         for cause in error.causes or [{}]:
             refusal = Refusal(cause.get("reason", "Forbidden"), cause.get("message", str(error)))
+            if refusal.cause.startswith("FieldValue"):
+                # Its own message names neither the kind nor the field.
+                refusal = Refusal(refusal.cause, str(error))
             if request.launches:
                 refused += self._on_refused(request, refusal, cause.get("field", ""))
             elif error.code not in (404, 409) or refusal.cause == "AlreadyExists":
-                self._scheduler.on_refusal(request.operations[0]["name"], refusal)
+                target = request.operations[0]
+                self._refused_until[f"/{target['resource']}", target["name"]] = time.monotonic() + REFUSAL_MEMORY
+                self._scheduler.on_refusal(target["name"], refusal)
         if request.operations[0]["resource"] == "frameworks":
             self._needs_revive = True
             self._wanted = set()
@@ -130,12 +139,12 @@ class Session:
         rest = [it for own in accepts for it in own if it.unit not in units]
         return [accept(self._framework, rest, is_retry=True)] if rest and units else []
 
-    def warn(self, text: str) -> None:
+    def warn(self, text: str, prefix: str = "") -> None:
         now = time.monotonic()
         self._warned_until = {known: until for known, until in self._warned_until.items() if until > now}
         if text not in self._warned_until:
             self._warned_until[text] = now + WARNING_INTERVAL
-            self._scheduler.on_warning(text)
+            self._scheduler.on_warning(prefix + text)
 
     def _on_refused(self, request: Request, refusal: Refusal, path: str) -> list[Launch]:
         """Returns the launches not to send again."""

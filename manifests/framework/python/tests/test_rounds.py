@@ -76,3 +76,14 @@ class Rounds(unittest.TestCase):
         reservation, volume, accept = (it["body"] for it in operations)
         self.assertEqual((reservation["spec"]["framework"], volume["spec"]["agent"]), ("f", "a1"))
         self.assertEqual(accept["tasks"][0]["reserved"], {"ns/r": {"cpus": 1}})
+
+    def test_a_refused_creation_is_not_repeated_in_every_round(self):
+        class Creator(Scheduler):
+            def schedule(self, round):
+                round.create(Object.new("Task", "t", {}))
+
+        it = session(Creator(), [], "")
+        [request] = it.step({"units": []})
+        with self.assertLogs("stoa_framework"):
+            it.on_rejected(request, ApiError(403, {"message": "exceeded quota"}))
+        self.assertEqual(it.step({"units": []}), [])

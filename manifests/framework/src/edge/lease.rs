@@ -59,6 +59,14 @@ impl SchedulerLease {
         }
     }
 
+    /// Starts again under the same name. After an outage the Lease still has that, and need not expire first.
+    pub(super) fn restart(&mut self, framework: &Framework) {
+        *self = Self {
+            holder: std::mem::take(&mut self.holder),
+            ..Self::new(&self.client, framework)
+        };
+    }
+
     /// Waits until this instance holds the lease.
     pub(super) async fn acquire(&mut self) -> Result<(), ApiRequestError> {
         let own = format!("metadata.name={}", self.initial.name_any());

@@ -51,6 +51,7 @@ impl DriverSession {
         let mut refused_units = BTreeSet::new();
         for located in LocatedRefusal::all(&request, failure) {
             if request.accepted.is_empty() {
+                self.refused_writes.insert(request.subject(), now);
                 self.on_write_rejected(&request, failure.code, &located.refusal, scheduler);
             }
             for offer in selected(&request.accepted, located.accept) {
@@ -83,19 +84,20 @@ impl DriverSession {
         })
     }
 
-    /// Passes a warning on, unless it was lately.
+    /// Passes a warning about an object on, unless its text was lately.
     pub(crate) fn warn(
         &mut self,
+        subject: &str,
         text: String,
         scheduler: &mut dyn FrameworkScheduler,
         now: Timestamp,
     ) {
         self.warned_at
             .retain(|_, at| !has_passed(WARNING_INTERVAL, *at, now));
-        if !self.warned_at.contains_key(&text) {
-            scheduler.on_warning(&text);
-            self.warned_at.insert(text, now);
-        }
+        self.warned_at.entry(text).or_insert_with_key(|text| {
+            scheduler.on_warning(&format!("{subject}: {text}"));
+            now
+        });
     }
 
     fn on_write_rejected(
@@ -138,7 +140,7 @@ impl DriverSession {
                     "a round took {} s and outlasted its offers; decide faster, or raise the Framework's offerTimeout",
                     self.round_time.as_secs()
                 );
-                self.warn(text, scheduler, now);
+                self.warn(name, text, scheduler, now);
             }
             return scheduler.on_refusal(name, refusal);
         }

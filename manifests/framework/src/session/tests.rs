@@ -370,3 +370,13 @@ fn reasons_for_waiting_are_written_once_and_removed() {
     it.scheduler.script = None;
     assert_eq!(written(&mut it, 30), Some(Value::Null));
 }
+
+#[test]
+fn a_refused_creation_is_not_repeated_in_every_round() {
+    let mut it = SchedulerSessionFixture::new();
+    it.scheduler.script = Some(|round| round.create(Task::new("t", Default::default())));
+    assert_eq!(it.step(0), ["Create t"]);
+    it.reject("Forbidden", "operations[0]");
+    assert!(it.step(9).is_empty());
+    assert_eq!(it.step(10), ["Create t"]);
+}

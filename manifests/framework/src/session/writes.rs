@@ -9,7 +9,7 @@ use manifests::bundle::TransactionVerb;
 use manifests::kinds::{Framework, Reservation, ReservationSpec, Task};
 use serde_json::{Value, json};
 
-use super::{DriverSession, has_passed};
+use super::{DriverSession, REFUSAL_MEMORY, has_passed};
 use crate::request::DriverRequest;
 use crate::round::RoundDecisions;
 
@@ -32,7 +32,11 @@ impl DriverSession {
         requests.extend(reservations.filter_map(|(name, spec)| self.reserve(&name, spec)));
         requests.extend(decisions.killed.iter().filter_map(|name| self.kill(name)));
         let changes = decisions.changes.iter();
-        requests.extend(changes.map(|it| DriverRequest::of(it.operation(&self.framework))));
+        let changes = changes.map(|it| DriverRequest::of(it.operation(&self.framework)));
+        // A full quota would otherwise refuse the same objects in every round.
+        self.refused_writes
+            .retain(|_, at| !has_passed(REFUSAL_MEMORY, *at, now));
+        requests.extend(changes.filter(|it| !self.refused_writes.contains_key(&it.subject())));
         requests
     }
 
