@@ -9,6 +9,8 @@ use super::{apply, example, framework, start, wait_for};
 const MEMBER: &str = "echo >> data/starts; echo starts=$(wc -l < data/starts); \
     until [ -e $0-$STOA_AGENT ]; do sleep 0.5; done; rm $0-$STOA_AGENT; exit 1";
 
+const LIST_ALL: &str = "get tasks,volumes,reservations -o name";
+
 pub(super) async fn keeps_its_data() -> TestResult<()> {
     let mut cluster =
         TestCluster::start(ClusterConfig::new(1, 3).resources("cpus=2;mem=1Gi;disk=1Gi")).await?;
@@ -64,29 +66,7 @@ pub(super) async fn keeps_its_data() -> TestResult<()> {
     cluster.stoa(&["uncordon", &agent]).await?.ok()?;
     wait_for_start(&cluster, 0, 3).await?;
 
-    // The host returns with an empty disk.
-    cluster
-        .stoa(&["delete", "tasks", "-l", "app=busy"])
-        .await?
-        .ok()?;
-    cluster
-        .stoa(&["drain", &agent, "--timeout=90s"])
-        .await?
-        .ok()?;
-    cluster.stop(&agent).await?;
-    let dir = cluster.data_dir(&agent);
-    std::fs::rename(dir.join("persistent"), cluster.root().join("old-disk"))?;
-    cluster.restart(&agent)?;
-    cluster.stoa(&["uncordon", &agent]).await?.ok()?;
-    wait_for_start(&cluster, 3, 1).await?;
-    let all = "get tasks,volumes,reservations -o name";
-    wait_for(&cluster, all, |it| {
-        it.lines().count() == 9 && !it.contains("mine-0")
-    })
-    .await?;
-    for member in 1..3 {
-        wait_for_start(&cluster, member, 1).await?;
-    }
+    lose_disk(&mut cluster, &agent).await?;
 
     scheduler.stop().await?;
     let _uninstall = start(
@@ -95,7 +75,7 @@ pub(super) async fn keeps_its_data() -> TestResult<()> {
         &example("replicated_store", &["mine", "uninstall"])?,
         "uninstall.log",
     )?;
-    wait_for(&cluster, all, str::is_empty).await?;
+    wait_for(&cluster, LIST_ALL, str::is_empty).await?;
     for agent in ["a1", "a2", "a3"] {
         assert_eq!(
             std::fs::read_dir(cluster.data_dir(agent).join("persistent"))?.count(),
@@ -111,4 +91,30 @@ async fn wait_for_start(cluster: &TestCluster, member: u32, starts: u32) -> Test
         it.ends_with(&format!("starts={starts}"))
     })
     .await
+}
+
+/// The host of the first member returns with an empty disk. Only that member is replaced.
+async fn lose_disk(cluster: &mut TestCluster, agent: &str) -> TestResult<()> {
+    cluster
+        .stoa(&["delete", "tasks", "-l", "app=busy"])
+        .await?
+        .ok()?;
+    cluster
+        .stoa(&["drain", agent, "--timeout=90s"])
+        .await?
+        .ok()?;
+    cluster.stop(agent).await?;
+    let dir = cluster.data_dir(agent);
+    std::fs::rename(dir.join("persistent"), cluster.root().join("old-disk"))?;
+    cluster.restart(agent)?;
+    cluster.stoa(&["uncordon", agent]).await?.ok()?;
+    wait_for_start(cluster, 3, 1).await?;
+    wait_for(cluster, LIST_ALL, |it| {
+        it.lines().count() == 9 && !it.contains("mine-0")
+    })
+    .await?;
+    for member in 1..3 {
+        wait_for_start(cluster, member, 1).await?;
+    }
+    Ok(())
 }
