@@ -40,8 +40,8 @@ const MUTANTS: [AllocatorMutant; 10] = [
     (
         "declined resources are offered again immediately",
         "allocator/filters.rs",
-        "*until > now_ms && from == source",
-        "*until < now_ms && from == source",
+        ".filter(|(until, _)| *until > now_ms)",
+        ".filter(|(until, _)| *until < now_ms)",
     ),
     (
         "a gang that does not fit keeps its partial placement",
