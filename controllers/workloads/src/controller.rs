@@ -63,6 +63,8 @@ pub(crate) struct SyncContext<'a> {
     /// Most objects that the plan should create. It shrinks to what admission accepts, and doubles
     /// up to [`BATCH_MAX`] with each plan that is applied.
     pub creates_max: usize,
+    /// Most pending Pods of one workload.
+    pub pending_max: usize,
     /// Set during the backoff that follows a rejected plan. The new plan should report the failure
     /// and leave out writes of that sort. When the backoff ends, the key is reconciled without it.
     pub failure: Option<&'a WriteFailure>,

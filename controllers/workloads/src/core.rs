@@ -16,6 +16,7 @@ use crate::object::{NamespacedName, parse_revision};
 use crate::plan::WritePlan;
 use crate::recorder::WorkloadRecorder;
 use crate::recovery::{RecoveryFreshness, RecoveryView};
+use crate::replicas::pending_limit::PENDING_MAX;
 use crate::sync_queue::{SentWrite, SyncKey, SyncQueue};
 
 /// Most plans of a lane that are being written at once. The API server's other clients then keep
@@ -294,6 +295,7 @@ impl WorkloadCore {
                 self.freshness.is_fresh().then_some(self.epoch),
             ),
             creates_max,
+            pending_max: PENDING_MAX,
             failure,
             random: &self.random,
         };

@@ -12,12 +12,14 @@ use crate::controller::{BATCH_MAX, SyncContext, WorkloadController, WriteFailure
 use crate::object::NamespacedName;
 use crate::plan::WritePlan;
 use crate::recovery::RecoveryView;
+use crate::replicas::pending_limit::PENDING_MAX;
 
 /// One controller with its cache.
 pub(crate) struct ControllerFixture<C> {
     pub controller: C,
     pub cache: WorkloadCache,
     pub now: Timestamp,
+    pub pending_max: usize,
     pub failure: Option<WriteFailure>,
     /// The names that the controller has queued.
     pub queued: BTreeSet<String>,
@@ -48,6 +50,7 @@ impl<C: WorkloadController> ControllerFixture<C> {
             cache: WorkloadCache::default(),
             now: "2030-01-01T00:00:00Z".parse().unwrap(),
             failure: None,
+            pending_max: PENDING_MAX,
             queued: BTreeSet::new(),
             random: Cell::new(0),
         }
@@ -113,6 +116,7 @@ impl<C: WorkloadController> ControllerFixture<C> {
             now: self.now,
             recovery: RecoveryView::new(&self.cache, Some(1)),
             creates_max: BATCH_MAX,
+            pending_max: self.pending_max,
             failure: self.failure.as_ref(),
             random: &self.random,
         };

@@ -24,7 +24,7 @@ use crate::object::{ApiObject, NamespacedName};
 use crate::ownership::OwnerSelectors;
 use crate::plan::WritePlan;
 use crate::pods;
-use crate::replicas::{self, PodAvailability, PodBatch, nonzero};
+use crate::replicas::{self, PodAvailability, PodBatch, nonzero, pending_limit};
 
 /// The type of the condition that reports rejected creations and deletions.
 pub(crate) const REPLICA_FAILURE: &str = "ReplicaFailure";
@@ -202,6 +202,7 @@ impl ReplicatedPods<'_> {
         let mut batch = PodBatch::new(WritePlan::default(), owner, context);
 
         let mut created = 0;
+        let mut limited = None;
         let mut leaving = ending_hosts::take_leaving(&mut active, owner, context.cache);
         let ends_max = wanted + EARLY_ENDS_EXTRA;
         let age = |pod: &CachedPod| context.now.duration_since(pod.created());
@@ -218,9 +219,11 @@ impl ReplicatedPods<'_> {
         } else {
             let name = batch.name_generator();
             let pod = || pods::from_template(owner, self.template, name());
-            created = (active.len()..wanted)
-                .take_while(|_| batch.create(pod))
-                .count();
+            let left = pending_limit::creates_left(&active, context);
+            let allowed = (active.len()..wanted).take(left);
+            created = allowed.take_while(|_| batch.create(pod)).count();
+            let is_limited = created == left && active.len() + created < wanted;
+            limited = is_limited.then(|| pending_limit::wait(&mut batch.plan, context));
         }
 
         if !leaving.is_empty() {
@@ -235,6 +238,7 @@ impl ReplicatedPods<'_> {
             batch.delete(pod);
         }
 
+        let limited = limited.as_deref().map(|text| (pending_limit::REASON, text));
         let count =
             |test: &dyn Fn(&CachedPod) -> bool| active.iter().filter(|pod| test(pod)).count();
         let mut status = ReplicaSetStatus {
@@ -246,7 +250,7 @@ impl ReplicatedPods<'_> {
             terminating_replicas: self
                 .counts_terminating
                 .then(|| nonzero(terminating.len()).unwrap_or(0)),
-            conditions: self.conditions(batch.rejection, context),
+            conditions: self.conditions(batch.rejection.or(limited), context),
         };
         let mut plan = batch.plan;
         availability.requeue(&mut plan, &active);

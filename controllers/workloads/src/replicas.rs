@@ -2,6 +2,7 @@
 //! availability, and writing a status.
 
 mod backoff;
+pub(crate) mod pending_limit;
 mod pod_health;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -23,7 +24,7 @@ use crate::plan::WritePlan;
 use crate::{ownership, pods};
 
 pub(crate) use backoff::ReplacementBackoff;
-pub(crate) use pod_health::report_pod_health;
+pub(crate) use pod_health::{report_pod_health, set_condition};
 
 /// Decides whether Pods are available: ready for at least `minReadySeconds`.
 #[derive(Clone, Copy, Debug)]

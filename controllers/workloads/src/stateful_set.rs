@@ -25,8 +25,9 @@ use crate::history::{self, HistoryOwnerSpec, REVISION_LABEL, RevisionHistory};
 use crate::object::{ApiObject, NamespacedName};
 use crate::ownership::OwnerSelectors;
 use crate::plan::WritePlan;
+use crate::replica_set::REPLICA_FAILURE;
 use crate::replicas::{
-    self, PercentRounding, PodAvailability, PodBatch, ReplacementBackoff, nonzero,
+    self, PercentRounding, PodAvailability, PodBatch, ReplacementBackoff, nonzero, pending_limit,
 };
 use crate::{claims, pods};
 
@@ -172,6 +173,7 @@ impl<'a> StatefulSetSync<'a> {
             }
         }
         let is_ordered = self.spec.pod_management_policy.as_deref() != Some("Parallel");
+        let mut is_limited = false;
         if is_ordered {
             let blocker = self
                 .ordinals
@@ -185,9 +187,7 @@ impl<'a> StatefulSetSync<'a> {
                 self.update_next(&mut batch);
             }
         } else {
-            // Stops at the first creation that does not fit, so that a million ordinals cost little.
-            let mut ordinals = self.ordinals.clone();
-            ordinals.all(|ordinal| self.ensure_pod(&mut batch, ordinal, backoff));
+            is_limited = self.ensure_pods(&mut batch, backoff);
             let mut condemned = self.condemned().rev().filter(|pod| !pod.is_terminating());
             condemned.all(|pod| batch.delete(pod));
             self.update_next(&mut batch);
@@ -195,6 +195,9 @@ impl<'a> StatefulSetSync<'a> {
         let mut plan = batch.plan;
         let (old, mut status) = (self.set.status.clone().unwrap_or_default(), self.status());
         let all: Vec<_> = self.pods.values().copied().collect();
+        let limited =
+            is_limited.then(|| pending_limit::wait_with_condition(&mut plan, self.context));
+        replicas::set_condition(&mut status.conditions, REPLICA_FAILURE, limited);
         replicas::report_pod_health(&mut plan, &mut status.conditions, &all, self.context.now);
         // Only a plan without other writes does this, so that a rejection of it stops nothing else.
         if plan.is_empty() && old == status && self.context.failure.is_none() {
@@ -219,6 +222,28 @@ impl<'a> StatefulSetSync<'a> {
             .iter()
             .filter(|(ordinal, _)| !self.ordinals.contains(ordinal));
         outside.map(|(_, pod)| *pod)
+    }
+
+    /// Ensures the Pods of all ordinals. Returns true if it has stopped at the bound on pending Pods.
+    fn ensure_pods(
+        &self,
+        batch: &mut PodBatch<'_, StatefulSet>,
+        backoff: &mut ReplacementBackoff,
+    ) -> bool {
+        // Only lower ordinals count, so that pending Pods never keep a lost member from returning.
+        let mut pending = 0;
+        for ordinal in self.ordinals.clone() {
+            let pod = self.pods.get(&ordinal);
+            if pod.is_none() && pending >= self.context.pending_max {
+                return true;
+            }
+            pending += usize::from(pod.is_none_or(|pod| pods::is_pending(pod)));
+            // Stops at the first creation that does not fit, so that a million ordinals cost little.
+            if !self.ensure_pod(batch, ordinal, backoff) {
+                break;
+            }
+        }
+        false
     }
 
     /// Creates a missing Pod, or deletes one that has ended. Returns false if no more Pods can be

@@ -45,7 +45,8 @@ impl Health {
             "BackendUsesTls" | "CannotScale" | "CapacityMissing" | "ParentIncomplete"
             | "ParentMissing" | "Unconfirmed" | "DiskPressure" | "NoAllowedClients" | "NoNodes"
             | "NotReady" | "Pending" | "PodsFailed" | "PodsMissing" | "Restarted"
-            | "Terminating" | "Unschedulable" => HealthLevel::Degraded,
+            | "ClientOverload" | "DiskLow" | "TooManyPendingPods" | "Terminating"
+            | "Unschedulable" => HealthLevel::Degraded,
             _ => HealthLevel::Failing,
         };
         Self {

@@ -22,9 +22,8 @@ use crate::controller::{BATCH_MAX, SyncContext};
 use crate::object::ApiObject;
 use crate::plan::WritePlan;
 use crate::pods;
-
-/// The condition of a gang whose Pods the server rejects, as on a ReplicaSet.
-const REPLICA_FAILURE: &str = "ReplicaFailure";
+use crate::replica_set::REPLICA_FAILURE;
+use crate::replicas::pending_limit;
 
 struct JobSync<'a> {
     job: &'a Job,
@@ -35,6 +34,8 @@ struct JobSync<'a> {
     /// The active Pods that the plan deletes.
     deleted: Vec<&'a CachedPod>,
     created: usize,
+    /// The reason and message, if Pods that the Job needs cannot be created.
+    rejection: Option<(&'static str, String)>,
 }
 
 pub(super) fn reconcile(
@@ -63,7 +64,7 @@ pub(super) fn reconcile(
             return plan;
         }
     }
-    let mut sync = JobSync {
+    let sync = JobSync {
         job,
         progress: &progress,
         context,
@@ -71,8 +72,8 @@ pub(super) fn reconcile(
         status,
         deleted: Vec::new(),
         created: 0,
+        rejection: gang_rejection.map(|message| ("FailedCreate", message)),
     };
-    sync.record_rejection(gang_rejection.as_deref());
     sync.run()
 }
 
@@ -115,6 +116,7 @@ impl<'a> JobSync<'a> {
             self.scale();
             self.record_suspension();
         }
+        self.record_rejection();
         let uncounted = self.count_and_delete(outcome.as_ref());
         self.record_pods();
         if let Some(outcome) = outcome {
@@ -180,7 +182,14 @@ impl<'a> JobSync<'a> {
             true => Some(self.due_indexes(&present, missing))
                 .filter(|due| due.len() == progress.wanted())
                 .unwrap_or_default(),
-            false => self.due_indexes(&present, missing.min(self.context.creates_max)),
+            false => {
+                let left = pending_limit::creates_left(&progress.active, self.context);
+                if left < missing && left <= self.context.creates_max {
+                    let message = pending_limit::wait(&mut self.plan, self.context);
+                    self.rejection = Some((pending_limit::REASON, message));
+                }
+                self.due_indexes(&present, missing.min(left).min(self.context.creates_max))
+            }
         };
         let gang_size = progress.gang_size();
         for index in indexes {
@@ -315,15 +324,17 @@ impl<'a> JobSync<'a> {
         }
     }
 
-    /// Sets or removes the condition that says why a gang has no Pods. A plan that creates them removes
+    /// Sets or removes the condition that says why Pods are missing. A plan that creates them removes
     /// it, unless that plan is rejected too.
-    fn record_rejection(&mut self, message: Option<&str>) {
+    fn record_rejection(&mut self) {
+        let rejection = self.rejection.take();
+        let message = rejection.as_ref().map(|(_, message)| message.as_str());
         let recorded = true_condition(self.job, REPLICA_FAILURE);
         if recorded.and_then(|condition| condition.message.as_deref()) == message {
             return;
         }
-        if let Some(message) = message {
-            self.set_condition((REPLICA_FAILURE, "True"), "FailedCreate", message);
+        if let Some((reason, message)) = &rejection {
+            self.set_condition((REPLICA_FAILURE, "True"), reason, message);
         } else if let Some(conditions) = &mut self.status.conditions {
             conditions.retain(|condition| condition.type_ != REPLICA_FAILURE);
         }

@@ -407,3 +407,15 @@ fn a_pool_can_ignore_disruptions_and_nothing_else() {
         assert_eq!(job.counts(), [1 - failed, 0, 0, failed]);
     }
 }
+
+#[test]
+fn a_job_beyond_the_bound_on_pending_pods_goes_on_as_they_start() {
+    let mut job = JobFixture::new(json!({ "parallelism": 5, "completions": 5 }));
+    job.inner.pending_max = 3;
+    job.settle();
+    assert_eq!(job.counts(), [3, 0, 0, 0]);
+    assert_eq!(job.conditions(), ["ReplicaFailure=TooManyPendingPods"]);
+    job.start_all();
+    assert_eq!(job.counts(), [5, 0, 0, 0]);
+    assert!(job.conditions().is_empty());
+}

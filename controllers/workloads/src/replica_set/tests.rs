@@ -181,3 +181,19 @@ fn a_pod_on_an_ending_host_stays_until_its_replacement_is_available() {
         assert_eq!(writes(&plan, "pods", |_| &Value::Null), expected, "{pods}");
     }
 }
+
+#[test]
+fn pending_pods_are_bounded() {
+    for (replicas, pods, expected, is_limited) in [
+        (i32::MAX, "a b:unready c:unbound", "+", true),
+        (i32::MAX, "a:unbound b:unbound", "", true),
+        (3, "a b:unbound", "+", false),
+    ] {
+        let mut fixture = fixture(&json!({"replicas": replicas}), pods);
+        fixture.pending_max = 2;
+        let plan = fixture.reconcile("web");
+        assert_eq!(writes(&plan, "pods", |_| &Value::Null), expected, "{pods}");
+        let reason = &status(&plan)["conditions"][0]["reason"];
+        assert_eq!(reason == "TooManyPendingPods", is_limited, "{pods}");
+    }
+}

@@ -28,11 +28,25 @@ pub(crate) fn report_pod_health<C: Serialize + DeserializeOwned>(
     if let Some(at) = worst.as_ref().and_then(|health| health.until) {
         plan.requeue(at);
     }
+    let problem = worst.filter(Health::is_problem);
+    set_condition(
+        conditions,
+        PODS_HEALTHY,
+        problem.map(|health| unhealthy(health, now)),
+    );
+}
+
+/// Sets or removes the condition of this type.
+pub(crate) fn set_condition<C: Serialize + DeserializeOwned>(
+    conditions: &mut Option<Vec<C>>,
+    kind: &str,
+    wanted: Option<Condition>,
+) {
     // The conditions of ReplicaSets, StatefulSets and DaemonSets have the same JSON.
     let mut own: Vec<Condition> = codec::from_value(&json!(conditions)).unwrap_or_default();
-    let is_changed = match worst.filter(Health::is_problem) {
-        Some(health) => condition::set(&mut own, unhealthy(health, now)),
-        None => own.extract_if(.., |one| one.kind == PODS_HEALTHY).count() > 0,
+    let is_changed = match wanted {
+        Some(wanted) => condition::set(&mut own, wanted),
+        None => own.extract_if(.., |one| one.kind == kind).count() > 0,
     };
     if is_changed {
         *conditions = codec::from_value(&json!(own))

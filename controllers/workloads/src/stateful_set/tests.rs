@@ -327,3 +327,21 @@ fn a_running_pod_gets_the_claim_that_a_snapshot_lacks() {
         assert_eq!(storage_writes(&fixture.reconcile("web")), "Create claim-1");
     }
 }
+
+#[test]
+fn pending_pods_hold_back_only_higher_ordinals() {
+    let spec = json!({"podManagementPolicy": "Parallel", "replicas": i32::MAX});
+    for (pods, expected) in [
+        ("web-0", "+web-1 +web-2"),
+        ("web-1:unbound web-2:unbound", "+web-0"),
+    ] {
+        let mut fixture = fixture(&spec, pods);
+        fixture.pending_max = 2;
+        let plan = fixture.reconcile("web");
+        assert_eq!(pod_writes(&plan), expected);
+        assert_eq!(
+            status(&plan)["conditions"][0]["reason"],
+            "TooManyPendingPods"
+        );
+    }
+}
