@@ -33,6 +33,9 @@ pub(crate) const GENERATIONS: [&str; 2] = ["state-a", "state-b"];
 /// that the log cannot grow without bound.
 const UNTHROTTLE_BYTES: u64 = 64 << 20;
 
+/// The state must have shrunk by this much before a full disk is worth two full writes.
+const COMPACTION_BYTES_MIN: u64 = 1 << 20;
+
 /// Writes checkpoints and tracks the latest durable one.
 pub(crate) struct Checkpointer {
     dir: PathBuf,
@@ -63,6 +66,10 @@ struct CheckpointTracker {
     bytes: u64,
     /// Keys changed since the last checkpoint began.
     recent: HashSet<Box<[u8]>>,
+    /// By how much the values have shrunk since the last compaction.
+    shrunk_bytes: u64,
+    /// The generations whose next write is a full one.
+    compacts: [bool; 2],
     /// The applied index that each generation holds durably.
     durable_indexes: [Option<u64>; 2],
     /// The next build returns this checkpoint instead of making one.
@@ -77,6 +84,8 @@ struct CheckpointBatch {
     bytes: u64,
     /// The other generation is reliable, so this one may be deleted to free space.
     expendable: bool,
+    /// Write the whole image, if it fits.
+    compacts: bool,
 }
 
 impl std::fmt::Debug for Checkpointer {
@@ -174,6 +183,8 @@ impl Checkpointer {
         tracked.bytes += bytes;
         self.throttle.set_urgent(tracked.bytes > UNTHROTTLE_BYTES);
         for step in steps {
+            let shrunk = tracked.shrunk_bytes + u64::from(step.old_len);
+            tracked.shrunk_bytes = shrunk.saturating_sub(step.new_len.into());
             if !tracked.recent.contains(step.key()) {
                 tracked.recent.insert(step.key().into());
             }
@@ -223,6 +234,17 @@ impl Checkpointer {
         self.tracked().has_lagging_generation()
     }
 
+    /// Has both generations rewritten if much was deleted, because a delta frees no disk space.
+    /// Returns true while one of them waits for that.
+    pub(crate) fn request_compaction(&self) -> bool {
+        let mut tracked = self.tracked();
+        if tracked.shrunk_bytes >= COMPACTION_BYTES_MIN {
+            tracked.shrunk_bytes = 0;
+            tracked.compacts = [true; 2];
+        }
+        tracked.compacts.contains(&true)
+    }
+
     /// Makes the next `build` return this checkpoint.
     pub(crate) fn announce(&self, written: Arc<StateImage>) {
         self.tracked().announced = Some(written);
@@ -250,6 +272,7 @@ impl Checkpointer {
             if tracked.durable.is_some()
                 && tracked.durable == image.applied
                 && !tracked.has_lagging_generation()
+                && !tracked.compacts.contains(&true)
             {
                 return Ok(Arc::new(image));
             }
@@ -303,10 +326,11 @@ impl Checkpointer {
         let reserve = self.reserve.clone();
         let written = tokio::task::spawn_blocking(move || {
             let changed = lock(&missing_keys).take(batch.target, &batch.recent);
+            let compacts = batch.compacts && generation.require_space(&image).is_ok();
             let CheckpointWriteResult { result, cleared } = full_disk::write(
                 &*generation,
                 &image,
-                changed.as_ref(),
+                changed.as_ref().filter(|_| !compacts),
                 reserve.as_deref(),
                 batch.expendable.then_some(&*other),
                 before.as_ref(),
@@ -379,6 +403,7 @@ impl CheckpointTracker {
             entries: std::mem::take(&mut self.entries),
             bytes: std::mem::take(&mut self.bytes),
             expendable: self.durable_indexes[1 - target].is_some(),
+            compacts: std::mem::take(&mut self.compacts[target]),
         }
     }
 
@@ -402,7 +427,8 @@ impl CheckpointTracker {
 
     /// The generation to write next. It never holds the current checkpoint.
     fn older(&self) -> usize {
-        usize::from(self.durable_indexes[1] < self.durable_indexes[0])
+        let order = |n: usize| (self.durable_indexes[n], !self.compacts[n]);
+        usize::from(order(1) < order(0))
     }
 }
 

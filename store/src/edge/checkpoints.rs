@@ -20,6 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between checkpoints while the log is almost out of space.
 const LOW_SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long deletions still cause compactions after the first of them have ended a shortage of space.
+const CLEANUP_PERIOD: Duration = Duration::from_secs(300);
+
 /// After this long without a write, a checkpoint is written to free memory: values over the budget,
 /// and keys that only one generation lacks.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
@@ -30,10 +33,11 @@ const MISSING_KEYS_MAX: usize = 20_000;
 pub(crate) async fn run(core: Arc<ReplicaCore>) {
     allocate_reserve(&core).await;
     let mut last = None;
+    let mut full_at = None;
     let mut idle = IdleTimer::new(Instant::now());
     let mut throttle = LogThrottle::new();
     loop {
-        while !is_due(&core, last, &mut idle) {
+        while !is_compaction_due(&core, last, &mut full_at) && !is_due(&core, last, &mut idle) {
             tokio::time::sleep(POLL_INTERVAL).await;
             allocate_reserve_if_missing(&core).await;
         }
@@ -90,6 +94,21 @@ impl IdleTimer {
         }
         now.duration_since(self.since) >= IDLE_AFTER
     }
+}
+
+/// A full disk takes too few writes to ever reach the next regular checkpoint. `full_at` is when it
+/// was last seen full.
+fn is_compaction_due(
+    core: &ReplicaCore,
+    last: Option<Instant>,
+    full_at: &mut Option<Instant>,
+) -> bool {
+    if *core.space.borrow() != LogSpace::Ample {
+        *full_at = Some(Instant::now());
+    }
+    full_at.is_some_and(|at| at.elapsed() < CLEANUP_PERIOD)
+        && last.is_none_or(|last| last.elapsed() >= LOW_SPACE_INTERVAL)
+        && core.checkpointer.request_compaction()
 }
 
 fn is_due(core: &ReplicaCore, last: Option<Instant>, idle: &mut IdleTimer) -> bool {

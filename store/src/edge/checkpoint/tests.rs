@@ -12,7 +12,11 @@ use crate::txn::{Txn, TxnOp};
 /// Applies one put as the state machine does.
 fn put(checkpointer: &Checkpointer, image: &mut StateImage, key: &'static str) {
     let index = image.applied_index().unwrap_or(0) + 1;
-    let value = Bytes::from(format!("{index}"));
+    put_value(checkpointer, image, key, index.to_string().into());
+}
+
+fn put_value(checkpointer: &Checkpointer, image: &mut StateImage, key: &'static str, value: Bytes) {
+    let index = image.applied_index().unwrap_or(0) + 1;
     let txn = Txn {
         request_id: 0,
         stamp_ms: 1,
@@ -79,6 +83,32 @@ async fn the_older_generation_catches_up_without_new_changes() {
         assert_eq!(checkpointer.purgeable_index(), purgeable);
         assert_eq!(checkpointer.has_lagging_generation(), lags);
     }
+}
+
+#[tokio::test]
+async fn a_compaction_frees_the_space_of_old_values_in_both_generations() {
+    let dir = TempDir::new().unwrap();
+    let policy = ValueMemoryPolicy::default();
+    let open = || Checkpointer::in_dir(dir.path(), 1, &Faults::default(), &policy);
+    let checkpointer = open();
+    let write_both = async |image: &StateImage| {
+        for _ in GENERATIONS {
+            checkpointer.checkpoint(image.clone()).await.unwrap();
+        }
+        let generations = checkpointer.generations.each_ref();
+        generations.map(|one| one.bytes() >> 20)
+    };
+    let mut image = StateImage::default();
+    put_value(&checkpointer, &mut image, "a", vec![1; 2 << 20].into());
+    write_both(&image).await;
+    assert!(!checkpointer.request_compaction());
+    put(&checkpointer, &mut image, "a");
+    assert_eq!(write_both(&image).await, [2, 2]);
+    assert!(checkpointer.request_compaction());
+    assert_eq!(write_both(&image).await, [0, 0]);
+    assert!(!checkpointer.request_compaction());
+    let loaded = open().load(None).unwrap().unwrap();
+    assert_eq!(loaded.header(1), image.header(1));
 }
 
 /// A checkpoint is tried normally, then with the reserve, then by deleting the older generation if
