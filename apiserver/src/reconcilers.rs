@@ -118,6 +118,8 @@ pub(crate) struct ObservedChange<'a> {
     is_new: bool,
     /// It was removed.
     is_removed: bool,
+    /// By how much it has grown or shrunk.
+    resized_bytes: usize,
 }
 
 /// All reconcilers. Each has its own queue, so none waits for another.
@@ -204,6 +206,7 @@ impl StoreReconcilers {
             parts,
             is_new: change.is_creation(),
             is_removed: change.is_deletion(),
+            resized_bytes: change.resized_bytes(),
         };
         for (one, queue) in &self.reconcilers {
             if let Some(item) = one.key_for(&observed) {

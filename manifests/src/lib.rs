@@ -70,9 +70,15 @@ pub mod mesos_dns;
 
 pub mod wire;
 
+pub mod client_load;
+
+pub mod stored_bytes;
+
 pub mod token;
 
 pub mod codec;
+
+pub mod value_budget;
 
 pub mod decode;
 

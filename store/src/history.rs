@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::item::{KvItem, Revision};
+use crate::recent_keys::RecentKeys;
 use crate::slot::ItemSlot;
 use crate::snapshot::StoreView;
 
@@ -67,13 +68,18 @@ impl HistoryRecord {
         self.new.is_none()
     }
 
+    /// Returns by how many bytes the value has grown or shrunk.
+    pub fn resized_bytes(&self) -> usize {
+        self.new_len.abs_diff(self.old_len) as usize
+    }
+
     /// Returns the item after the change. Blocks if its value is on disk.
     pub fn new_item(&self) -> Option<KvItem> {
         self.new.as_ref().map(load)
     }
 
-    /// The change with both its values.
-    pub(crate) fn change(&self) -> KeyChange {
+    /// Returns the change with both its values. Blocks if one is on disk.
+    pub fn change(&self) -> KeyChange {
         let (new, old) = (self.new_item(), self.old.as_ref().map(load));
         let key = new.as_ref().or(old.as_ref()).map(|item| item.key.clone());
         KeyChange {
@@ -165,20 +171,20 @@ impl ChangeHistory {
         revision: Revision,
         records: &[HistoryRecord],
     ) -> StoreView {
-        let mut slots = later.slots.clone();
+        let mut view = StoreView {
+            revision: revision.min(later.revision),
+            recent_keys: RecentKeys::default(),
+            ..later.clone()
+        };
         let undone =
             |record: &&HistoryRecord| (revision + 1..=later.revision).contains(&record.revision);
         for record in records.iter().rev().filter(undone) {
             match &record.old {
-                Some(old) => slots.insert(old.clone()),
-                None => slots.remove::<[u8]>(record.key()),
+                Some(old) => view.insert(old.clone()),
+                None => view.remove(record.key()),
             };
         }
-        StoreView {
-            slots,
-            revision: revision.min(later.revision),
-            ..StoreView::default()
-        }
+        view
     }
 
     fn offset(&self, revision: Revision) -> Result<usize, Compacted> {

@@ -35,12 +35,14 @@ mod values;
 
 mod history;
 mod recent_keys;
+mod scope_sizes;
 mod snapshot;
 
 mod divergence;
 mod image;
 mod leader_choice;
 mod memory;
+mod progress;
 mod reach;
 
 mod archive;

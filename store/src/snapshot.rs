@@ -8,6 +8,7 @@ use imbl::OrdSet;
 
 use crate::item::{KvItem, Revision};
 use crate::recent_keys::RecentKeys;
+use crate::scope_sizes::ScopeSizes;
 use crate::slot::{ItemSlot, ReadAheadWindow};
 
 /// Everything the store held at one revision. Cloning copies a pointer.
@@ -21,6 +22,7 @@ pub struct StoreView {
     pub(crate) slots: OrdSet<ItemSlot>,
     pub(crate) revision: Revision,
     pub(crate) recent_keys: RecentKeys,
+    pub(crate) scope_sizes: ScopeSizes,
 }
 
 impl StoreView {
@@ -47,8 +49,34 @@ impl StoreView {
     }
 
     /// Bytes of key and value under the key.
-    pub(crate) fn size(&self, key: &[u8]) -> Option<usize> {
+    pub fn size(&self, key: &[u8]) -> Option<usize> {
         self.slot(key).map(ItemSlot::len)
+    }
+
+    /// Bytes of key and value of each item with the prefix, in key order. Reads no value.
+    pub fn sizes(&self, prefix: &[u8]) -> impl Iterator<Item = (&[u8], usize)> {
+        self.slots_under(prefix)
+            .map(|slot| (slot.key(), slot.len()))
+    }
+
+    /// Bytes of all keys `/*/*/SCOPE/*` and their values. Visits no item.
+    pub fn scope_bytes(&self, scope: &str) -> usize {
+        self.scope_sizes.get(scope.as_bytes())
+    }
+
+    /// Adds an item, and returns the one that it replaces.
+    pub(crate) fn insert(&mut self, slot: ItemSlot) -> Option<ItemSlot> {
+        let new = slot.clone();
+        let old = self.slots.insert(slot);
+        let before = old.as_ref().map_or(0, ItemSlot::len);
+        self.scope_sizes.resize(new.key(), before, new.len());
+        old
+    }
+
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<ItemSlot> {
+        let old = self.slots.remove::<[u8]>(key)?;
+        self.scope_sizes.resize(key, old.len(), 0);
+        Some(old)
     }
 
     /// Bytes of all keys and values. Visits every item.

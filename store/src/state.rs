@@ -152,7 +152,7 @@ impl KvState {
     pub(crate) fn restore(&mut self, slot: ItemSlot, digest: u128) {
         self.items_digest = self.items_digest.wrapping_add(digest);
         self.resident.add(slot.resident_bytes());
-        let replaced = self.view.slots.insert(slot);
+        let replaced = self.view.insert(slot);
         debug_assert!(replaced.is_none(), "{replaced:?} was there already");
     }
 
@@ -275,7 +275,7 @@ impl KvState {
             .items_digest
             .wrapping_add(digest::item(key, value, numbers));
         self.resident.add(ResidentValue::memory_of(value.len()));
-        let old = self.view.slots.insert(new.clone());
+        let old = self.view.insert(new.clone());
         let old_len = match &old {
             Some(old) => self.retire_slot(old)?,
             None => 0,
@@ -299,7 +299,7 @@ impl KvState {
         stamp_ms: u64,
         records: &mut Vec<HistoryRecord>,
     ) -> Result<Revision, ValueReadError> {
-        let Some(old) = self.view.slots.remove::<[u8]>(key) else {
+        let Some(old) = self.view.remove(key) else {
             return Ok(0);
         };
         let old_len = self.retire_slot(&old)?;

@@ -90,11 +90,14 @@ impl<'a> AdmissionAttributes<'a> {
     /// Returns true if quotas, limits and host permissions apply: to the writes of users, and to those
     /// that controllers make for them.
     fn is_enforced(&self) -> bool {
+        self.write.subresource.is_empty() && self.is_for_user()
+    }
+
+    /// Like [`Self::is_enforced`], but also true for subresources.
+    fn is_for_user(&self) -> bool {
         let (write, context) = (self.write, self.context);
         let is_for_user = self.old.is_none() && (write.is_task() || context.on_behalf_of.is_some())
             || write.action == WriteAction::RewriteMember;
-        write.subresource.is_empty()
-            && !context.user.is_in(AGENTS)
-            && (!context.user.is_system() || is_for_user)
+        !context.user.is_in(AGENTS) && (!context.user.is_system() || is_for_user)
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use manifests::codec;
+use manifests::value_budget;
 use objects::object::{self, ResponseObject};
 use objects::status::StatusError;
 use objects::{keys, metadata};
@@ -16,6 +17,7 @@ use serde_json::Value;
 use store::{KvItem, StoreView};
 
 pub use self::commit::PreparedCommit;
+use crate::admission::quota::stored_bytes;
 use crate::draft::DecodedForms;
 use crate::launches::PlannedLaunches;
 use crate::vault::Vault;
@@ -37,6 +39,8 @@ pub struct StagedTxn {
     /// What the accepts among the changes launch.
     pub launches: PlannedLaunches,
     vault: Arc<Vault>,
+    /// The stored bytes of namespaces that have a limit, with the writes admitted so far.
+    namespace_bytes: BTreeMap<String, usize>,
 }
 
 #[derive(Debug)]
@@ -74,6 +78,7 @@ impl StagedTxn {
             allocator_epoch: None,
             launches: PlannedLaunches::default(),
             vault: Arc::default(),
+            namespace_bytes: BTreeMap::new(),
         }
     }
 
@@ -243,6 +248,25 @@ impl StagedTxn {
                 | StagedValue::Unread
                 | StagedValue::Parsed(_) => (key, None),
             })
+    }
+
+    /// Counts a write towards the stored bytes of its namespace, and returns them as they were before.
+    pub(crate) fn add_namespace_bytes(&mut self, namespace: &str, added: usize) -> usize {
+        let total = self.namespace_bytes.entry(namespace.to_owned());
+        let total = total.or_insert_with(|| stored_bytes::used(&self.view, namespace));
+        *total += added;
+        *total - added
+    }
+
+    /// Returns the number of values of an object that the plan has decoded.
+    pub(crate) fn decoded_values(&self, key: &Bytes) -> usize {
+        match self.touched.get(key).map(|it| (&it.after, &it.before)) {
+            Some((StagedValue::Put(object) | StagedValue::Parsed(Some(object)), _)) => {
+                value_budget::count(object)
+            }
+            Some((StagedValue::Removed, Some(item))) => value_budget::count_json(&item.value),
+            Some(_) | None => 0,
+        }
     }
 
     /// True if the plan writes this key.

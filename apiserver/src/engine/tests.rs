@@ -59,6 +59,8 @@ mod resource_names;
 
 mod retries;
 
+mod value_budget;
+
 mod services;
 
 mod service_webhooks;
@@ -68,6 +70,7 @@ mod shared_names;
 mod storage;
 
 mod storage_admission;
+mod stored_bytes;
 
 mod field_indexes;
 

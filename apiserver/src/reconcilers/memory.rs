@@ -85,10 +85,13 @@ impl MemoryReconcilers {
         let Some(parts) = keys::parse(&change.key) else {
             return;
         };
+        let [before, after] =
+            [&change.old, &change.new].map(|item| item.as_ref().map_or(0, |item| item.value.len()));
         let observed = ObservedChange {
             parts,
             is_new: change.old.is_none(),
             is_removed: change.new.is_none(),
+            resized_bytes: before.abs_diff(after),
         };
         for (one, queue) in &mut self.0 {
             queue.extend(one.key_for(&observed).map(String::from));

@@ -39,6 +39,7 @@ impl StoreReconciler for QuotaReconciler {
         }
         let counts = change.is_new
             || change.is_removed
+            || change.resized_bytes > quota::stored_bytes::SMALL_UPDATE_BYTES
             || matches!(
                 parts.plural,
                 "tasks" | "services" | quota::CLAIMS | quota::VOLUMES | QUOTAS

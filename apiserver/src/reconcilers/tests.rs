@@ -132,6 +132,7 @@ fn changes_map_to_the_right_keys() {
             parts: keys::parse(key.as_bytes()).unwrap(),
             is_new: change == "new",
             is_removed: change == "gone",
+            resized_bytes: 0,
         };
         let found = all.each_ref().map(|one| match one.key_for(&observed) {
             // Everything is reconciled together.

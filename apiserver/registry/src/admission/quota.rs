@@ -10,6 +10,8 @@ pub(crate) mod reservations;
 
 pub(crate) mod scopes;
 
+pub mod stored_bytes;
+
 mod usage_by_key;
 
 use std::collections::BTreeMap;
@@ -301,6 +303,7 @@ pub(crate) fn status(
     for (name, measure) in measures {
         let amount = match &measure {
             QuotaMeasure::Count(group, plural) => count(view, group, plural, namespace),
+            QuotaMeasure::StoredBytes => stored_bytes::rounded(stored_bytes::used(view, namespace)),
             QuotaMeasure::LoadBalancers | QuotaMeasure::NodePorts => {
                 let prefix = keys::object("", SERVICES, Some(namespace), "");
                 let services = view.prefix(&prefix).map(|item| object::decode(&item));

@@ -20,7 +20,11 @@ pub(crate) fn fill_status(request: &mut AdmissionAttributes<'_>) -> Result<(), S
 /// Charges a namespaced object, including one that controllers create for a user.
 pub(crate) fn charge(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let resource = &request.write.resource;
-    if !resource.namespaced || !request.is_enforced() || request.context.adopted_uid.is_some() {
+    if !resource.namespaced
+        || !request.is_for_user()
+        || request.context.adopted_uid.is_some()
+        || !quota::applies_to(request.staged, request.namespace())
+    {
         return Ok(());
     }
     let change = QuotaChange {
@@ -31,7 +35,14 @@ pub(crate) fn charge(request: &mut AdmissionAttributes<'_>) -> Result<(), Status
         new: &request.object,
         priority_class: None,
     };
-    quota::charge(request.staged, &change).map_err(|text| request.forbidden(&text))
+    let charged = match request.write.subresource.as_str() {
+        "" => quota::charge(request.staged, &change)
+            .and_then(|()| quota::stored_bytes::charge(request.staged, &change)),
+        // Scaling down is how a full namespace gets rid of Pods.
+        "scale" => Ok(()),
+        _ => quota::stored_bytes::charge(request.staged, &change),
+    };
+    charged.map_err(|text| request.forbidden(&text))
 }
 
 /// Checks that the Reservations of a namespace hold no more than its tasks may request.

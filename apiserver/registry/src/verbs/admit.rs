@@ -138,7 +138,7 @@ const CHAIN: &[AdmissionStep] = &[
     step(RBAC, All, escalation::check),
     step(&[SECRETS], Create, login::warn_of_deletion).reads(&[ACCOUNTS]),
     step(&[RESERVATIONS], Object, resource_quota::check_reservation).reads(&[QUOTAS, RESERVATIONS]),
-    step(ANY, Object, resource_quota::charge)
+    step(ANY, All, resource_quota::charge)
         .reads(&[QUOTAS])
         .also_for_copies(),
     step(&[PODS], All, resource_quota::charge_pod_task)

@@ -10,7 +10,7 @@ use super::pods::pod;
 use super::rig::{EngineFixture, config_map, task};
 use crate::reconcilers::tests::spawn_quota_reconciler;
 
-fn quota(hard: &Value) -> Value {
+pub(super) fn quota(hard: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "q"}, "spec": {"hard": hard}})
 }
 
@@ -105,7 +105,7 @@ async fn of_a_hundred_creators_exactly_as_many_as_allowed_succeed() {
 }
 
 /// Waits, with a timeout, until the usage has this value.
-async fn wait_for_usage(fixture: &EngineFixture, expected: &Value) {
+pub(super) async fn wait_for_usage(fixture: &EngineFixture, expected: &Value) {
     let store = fixture.engine.store();
     let mut changes = store.changes(store.view().revision()).unwrap();
     let reached = async {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
 use manifests::kinds::VolumeSpec;
 use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, QuantityError, canonical, quantity_text};
-use manifests::{codec, sizes, storage};
+use manifests::{codec, sizes, storage, stored_bytes};
 use objects::partial;
 use serde_json::Value;
 
@@ -34,6 +34,8 @@ pub(crate) enum QuotaMeasure {
     ClaimsOfClass(String),
     /// The sum of the sizes of all claims and Volumes, or of the claims of one StorageClass.
     Storage(Option<String>),
+    /// The stored size of all objects.
+    StoredBytes,
     /// A Kubernetes resource that Stoa does not have. Its usage is always zero.
     Unsupported,
 }
@@ -58,6 +60,9 @@ impl QuotaMeasure {
     /// Parses the name of a quota entry. Returns `None` if the name is invalid.
     #[must_use]
     pub(crate) fn parse(name: &str) -> Option<Self> {
+        if name == stored_bytes::QUOTA_ENTRY {
+            return Some(Self::StoredBytes);
+        }
         if let Some(resource) = name.strip_prefix("count/") {
             let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
             return (!plural.is_empty()).then(|| Self::Count(group.to_owned(), plural.to_owned()));
@@ -128,7 +133,7 @@ impl QuotaMeasure {
         })?;
         let counts = matches!(
             self,
-            Self::Count(..) | Self::Tasks | Self::Pods | Self::ClaimsOfClass(_)
+            Self::Count(..) | Self::Tasks | Self::Pods | Self::ClaimsOfClass(_) | Self::StoredBytes
         );
         if counts && amount.get() % 1_000 != 0 {
             return Err("must be an integer".to_owned());
@@ -143,7 +148,7 @@ impl QuotaMeasure {
             // Stoa's own name has Stoa's notation.
             Self::Requests(_) | Self::Limits(_) if entry.ends_with(CPUS) => amount.to_string(),
             Self::Requests(name) | Self::Limits(name) => quantity_text(name, amount),
-            Self::Storage(_) => amount.bytes_text(),
+            Self::Storage(_) | Self::StoredBytes => amount.bytes_text(),
             Self::Count(..)
             | Self::Tasks
             | Self::Pods
@@ -175,6 +180,7 @@ impl QuotaMeasure {
             | Self::NodePorts
             | Self::ClaimsOfClass(_)
             | Self::Storage(_)
+            | Self::StoredBytes
             | Self::Unsupported => Milli::ZERO,
         }
     }
@@ -240,6 +246,7 @@ impl QuotaMeasure {
             | Self::NodePorts
             | Self::ClaimsOfClass(_)
             | Self::Storage(_)
+            | Self::StoredBytes
             | Self::Unsupported => false,
         }
     }

@@ -1,6 +1,7 @@
 //! The LimitRange and the ResourceQuota of a new tenant, and their flags.
 
 use manifests::resources::{CPUS, MEM, ResourceList};
+use manifests::stored_bytes;
 use objects::registry::builtin::admission::RAISE_LIMITS_ANNOTATION;
 use serde_json::{Value, json};
 
@@ -45,8 +46,9 @@ const COUNTED: [&str; 25] = [
     "volumes.stoa.dev",
 ];
 
-/// Entries for what all tenants take from one small supply: Pod addresses, disks and ports.
-const SHARED: [(&str, &str); 4] = [
+/// Entries for what all tenants take from one small supply: the store, Pod addresses, disks and ports.
+const SHARED: [(&str, &str); 5] = [
+    (stored_bytes::QUOTA_ENTRY, "256Mi"),
     ("pods", "250"),
     ("requests.storage", "100Gi"),
     ("services.loadbalancers", "10"),

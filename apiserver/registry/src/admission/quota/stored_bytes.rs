@@ -1,0 +1,148 @@
+//! The quota on the stored size of all objects in a namespace, whatever their kind.
+//!
+//! A write is compared with the store's own total, so most writes leave the quota's status alone
+//! (docs/decisions/075-stored-bytes.md).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use manifests::resources::Milli;
+use manifests::stored_bytes::{NamespaceBytes, QUOTA_ENTRY, StoredBytesList};
+use objects::registry::builtin::admission::QUOTAS;
+use objects::{keys, object};
+use serde::Deserialize;
+use serde_json::Value;
+use store::StoreView;
+
+use super::measure::units;
+use super::{QuotaChange, QuotaMeasure, set_status_amount};
+use crate::staged_txn::StagedTxn;
+
+/// `status.used` is rounded up to this, so that few writes change it.
+const STEP_BYTES: usize = 16 << 10;
+
+/// Enough to renew a Lease, or to suspend or stop a workload, with a new entry in `managedFields`.
+pub const SMALL_UPDATE_BYTES: usize = 1 << 10;
+
+/// The only field of a ResourceQuota that each write needs.
+#[derive(Deserialize)]
+struct StoredBytesQuota {
+    spec: StoredBytesSpec,
+}
+
+#[derive(Deserialize)]
+struct StoredBytesSpec {
+    hard: StoredBytesEntry,
+}
+
+#[derive(Deserialize)]
+struct StoredBytesEntry {
+    #[serde(rename = "count/stored-bytes.stoa.dev")]
+    amount: Option<Value>,
+}
+
+/// Checks a write against the namespace's limit.
+///
+/// # Errors
+/// Returns the text that follows `is forbidden: ` in the response.
+pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result<(), String> {
+    // The quota of a full namespace can be raised.
+    if (change.group, change.plural) == ("", QUOTAS) {
+        return Ok(());
+    }
+    let Some((limit, key)) = lowest_limit(staged, change.namespace) else {
+        return Ok(());
+    };
+    let before = change.old.map_or(0, |old| object::encode(old).len());
+    let added = object::encode(change.new).len().saturating_sub(before);
+    if added == 0 {
+        return Ok(());
+    }
+    let used = staged.add_namespace_bytes(change.namespace, added);
+    // A full namespace must keep its leaders, and be able to stop its workloads.
+    let is_small_update = change.old.is_some() && added <= SMALL_UPDATE_BYTES;
+    let margin = if is_small_update { limit / 10 } else { 0 };
+    if used + added > limit + margin {
+        let name = keys::parse(&key).map_or("", |parts| parts.name);
+        let [added, used, limit] = [added, used, limit].map(|bytes| units(bytes).bytes_text());
+        return Err(format!(
+            "exceeded quota: {name}, requested: {QUOTA_ENTRY}={added}, used: {QUOTA_ENTRY}={used}, \
+             limited: {QUOTA_ENTRY}={limit}; delete objects of any kind, or have the quota raised"
+        ));
+    }
+    // Large writes conflict on the quota, so that simultaneous ones cannot all take the same space.
+    if added >= STEP_BYTES
+        && let Some(quota) = staged.read(&key)
+    {
+        let mut charged = (*quota).clone();
+        set_status_amount(
+            &mut charged,
+            "used",
+            QUOTA_ENTRY,
+            rounded(used + added).bytes_text(),
+        );
+        staged.put(&key, charged);
+    }
+    Ok(())
+}
+
+/// Returns the namespace's limit in bytes, and the key of the quota that sets it.
+fn lowest_limit(staged: &StagedTxn, namespace: &str) -> Option<(usize, Bytes)> {
+    let quotas = staged.keys(&keys::object("", QUOTAS, Some(namespace), ""));
+    let limits = quotas.into_iter().filter_map(|key| {
+        let amount = staged.peek::<StoredBytesQuota>(&key)?.spec.hard.amount?;
+        let limit = QuotaMeasure::StoredBytes.parse_amount(&amount).ok()?;
+        Some((usize::try_from(limit.get() / 1_000).ok()?, key))
+    });
+    limits.min()
+}
+
+/// Returns what counts towards the limit. The quotas do not, or each recount would change the result.
+pub(crate) fn used(view: &StoreView, namespace: &str) -> usize {
+    let prefix = keys::object("", QUOTAS, Some(namespace), "");
+    let of_quotas: usize = view.sizes(&prefix).map(|(_, size)| size).sum();
+    view.scope_bytes(namespace).saturating_sub(of_quotas)
+}
+
+pub(super) fn rounded(bytes: usize) -> Milli {
+    units(bytes.next_multiple_of(STEP_BYTES))
+}
+
+/// Measures all namespaces. Visits every key.
+#[must_use]
+pub fn list(view: &StoreView) -> StoredBytesList {
+    let mut by_resource = BTreeMap::<_, (u64, u64)>::new();
+    for (key, size) in view.sizes(b"/") {
+        if let Some(parts) = keys::parse(key) {
+            let id = (
+                parts.namespace.unwrap_or_default(),
+                parts.plural,
+                parts.group,
+            );
+            let (objects, bytes) = by_resource.entry(id).or_default();
+            *objects += 1;
+            *bytes += size as u64;
+        }
+    }
+    let staged = StagedTxn::new(view.clone());
+    let mut by_namespace = BTreeMap::new();
+    for ((namespace, plural, group), (objects, bytes)) in by_resource {
+        let total = by_namespace
+            .entry(namespace)
+            .or_insert_with(|| NamespaceBytes {
+                namespace: namespace.to_owned(),
+                quota_bytes: lowest_limit(&staged, namespace).map(|(limit, _)| limit as u64),
+                ..NamespaceBytes::default()
+            });
+        total.objects += objects;
+        total.bytes += bytes;
+        if bytes > total.largest_resource_bytes {
+            let dot = if group.is_empty() { "" } else { "." };
+            total.largest_resource = format!("{plural}{dot}{group}");
+            total.largest_resource_bytes = bytes;
+        }
+    }
+    let mut items: Vec<_> = by_namespace.into_values().collect();
+    items.sort_by_key(|one| std::cmp::Reverse(one.bytes));
+    StoredBytesList { items }
+}
