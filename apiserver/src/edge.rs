@@ -10,7 +10,7 @@ pub(crate) mod pipeline;
 
 pub(crate) mod auth;
 
-pub(crate) mod flow_control;
+pub(crate) mod throttles;
 
 pub(crate) mod audit;
 

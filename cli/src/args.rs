@@ -73,7 +73,7 @@ pub(crate) enum CliCommand {
     Why(why::Args),
     /// List the work that waits, in order, with its cause and expected start
     Queue(queue::Args),
-    /// Show the usage of agents, tasks or pools, now or over time
+    /// Show the usage of agents, tasks, pools, clients or namespaces
     Top(top::Args),
     /// Show events, oldest first
     Events(events::Args),

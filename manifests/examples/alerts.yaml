@@ -21,6 +21,15 @@ groups:
           description: The cluster keeps working without it. Losing another server may stop it.
           runbook_url: docs/operate/runbook.md#lost-server
 
+      - alert: StoaServerBehind
+        expr: count by (name) (stoa_store_peer_caught_up == 0 and stoa_store_peer_reachable == 1) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Server {{ $labels.name }} responds, but does not keep up with the log
+          description: It counts as failed. Losing another server may stop the cluster.
+          runbook_url: docs/operate/runbook.md#lagging-server
+
       - alert: StoaServerCutOff
         expr: stoa_store_has_majority == 0 and on () (max(stoa_store_has_majority) == 1)
         for: 1m
@@ -87,6 +96,15 @@ groups:
         annotations:
           summary: 'Writes to the disk of the server at {{ $labels.instance }} take up to {{ $value | humanizeDuration }}'
           runbook_url: docs/operate/runbook.md#stalled-disk
+
+      - alert: StoaClientOverload
+        expr: stoa_clients_overloading > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} users overload the server at {{ $labels.instance }}'
+          description: Run `stoa top clients` to see their names.
+          runbook_url: docs/operate/runbook.md#overload
 
       - alert: StoaServerDiskFull
         expr: stoa_store_log_space_level > 0

@@ -42,6 +42,8 @@ pub mod recovery;
 
 pub(crate) mod revocation;
 
+pub(crate) mod throttle;
+
 pub(crate) mod mesos;
 
 pub(crate) mod mesos_container;
@@ -87,6 +89,7 @@ pub use task::{
     DebugContainer, Eviction, KillPolicy, PodGang, PodSettings, Process, RestartPolicy, Retry,
     Task, TaskSpec, TaskStatus, Unreachable, Uri,
 };
+pub use throttle::{Throttle, ThrottleSpec};
 pub use volume::{
     BoundClaim, ClaimReference, VOLUME_FINALIZER, VolumeObject, VolumePhase, VolumeReference,
     VolumeSpec, VolumeStatus,
@@ -143,6 +146,7 @@ pub const KINDS: &[StoaKindInfo] = &[
         ..StoaKindInfo::new("PeerSet", peer_set::PeerSet::crd)
     },
     StoaKindInfo::new("RecoveryState", recovery::RecoveryState::crd),
+    StoaKindInfo::new("Throttle", Throttle::crd),
 ];
 
 /// The last stage of `stoa apply`, for objects that no others depend on.

@@ -41,6 +41,9 @@ pub fn for_object(resource: &ResourceDescriptor, namespace: Option<&str>, name: 
     object(&stored.group, &stored.plural, namespace, name)
 }
 
+/// The objects that can be created on a full disk, because they stop the client that fills it.
+pub const ESSENTIAL_PREFIXES: &[&[u8]] = &[b"/stoa.dev/revocations/", b"/stoa.dev/throttles/"];
+
 /// The prefix of the keys that bind an agent's name to its public key.
 pub const AGENT_IDENTITIES: &[u8] = b"/agent-identities/";
 

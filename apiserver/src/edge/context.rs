@@ -9,6 +9,9 @@ use client::rate_limit::TokenRate;
 use futures::FutureExt;
 use manifests::codec;
 use manifests::wire::HeartbeatAges;
+use objects::derived::Derived;
+use objects::status::StatusError;
+use objects::user::User;
 use store::{LeaderHandler, ReplicatedStore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -19,19 +22,20 @@ use super::auth::reauthorizer::Reauthorizer;
 use super::auth::token_auth::TokenAuthenticator;
 use super::controller_health::ControllerHealth;
 use super::documents::Documents;
-use super::flow_control::RequestLimiter;
 use super::handlers::console::ConsoleOptions;
 use super::handlers::explanations::{ExplanationRoutes, ExplanationSource};
 use super::handlers::mesos_access::MesosAccessFn;
 use super::handlers::metrics::ApiMetrics;
 use super::live::LiveState;
 use super::outages::OutageMeter;
+use super::throttles::ThrottleRates;
 use super::transport::agent_client::AgentProxy;
 use super::transport::request_body::BodyReader;
 use super::usage_history::UsageHistoryHandle;
 use crate::edge::snapshots::status::SnapshotState;
 use crate::engine::ApiEngine;
 use crate::fair::FairQueueLimits;
+use crate::flow_control::{FlowControl, RequestLimiter, RequestWork};
 use crate::heartbeats::{Heartbeats, LeaderRequest};
 use crate::hub::WatchHub;
 use crate::load_balancer::LoadBalancerAddress;
@@ -45,10 +49,6 @@ pub struct ApiLimits {
     pub body_bytes: usize,
     /// Largest body of a transaction.
     pub transaction_bytes: usize,
-    /// Total size of the bodies of all requests in progress. Small ones do not count.
-    pub body_budget_bytes: usize,
-    /// How long a body waits for memory budget.
-    pub body_budget_timeout: Duration,
     /// Maximum number of connections. Further ones wait in the accept queue.
     pub connections: usize,
     /// Maximum number of unauthenticated connections from one address. Further ones are closed.
@@ -85,8 +85,6 @@ impl Default for ApiLimits {
         Self {
             body_bytes: 3 << 20,
             transaction_bytes: 16 << 20,
-            body_budget_bytes: 256 << 20,
-            body_budget_timeout: Duration::from_secs(5),
             // Ten thousand agents hold two connections each, or three if they keep a tunnel open.
             connections: 32_768,
             // An eighth of all connections. Even if thousands of agents behind one address connect
@@ -134,8 +132,9 @@ pub(crate) struct ApiContext {
     pub(crate) address: String,
     pub(crate) limits: ApiLimits,
     pub(crate) audit: Option<Arc<Audit>>,
-    pub(crate) requests: Arc<RequestLimiter>,
+    pub(crate) flows: FlowControl,
     pub(crate) watches: Arc<RequestLimiter>,
+    pub(crate) throttles: Derived<ThrottleRates>,
     pub(crate) reauthorizer: Reauthorizer,
     pub(crate) live: LiveState,
     pub(crate) body_reader: BodyReader,
@@ -176,8 +175,9 @@ impl ApiContext {
             authenticator,
             address,
             audit,
-            requests: RequestLimiter::new(limits.requests, limits.rate, limits.queue_timeout),
-            watches: RequestLimiter::new(watch_limits(&limits), limits.rate, Duration::ZERO),
+            flows: FlowControl::new(limits.requests, limits.queue_timeout),
+            watches: RequestLimiter::new(watch_limits(&limits), Duration::ZERO),
+            throttles: Derived::default(),
             reauthorizer: Reauthorizer::default(),
             live: LiveState::default(),
             body_reader: BodyReader::new(&limits),
@@ -222,6 +222,26 @@ impl ApiContext {
         let timeout = self.limits.queue_timeout;
         self.explanations = source.map(|source| ExplanationRoutes::new(source, timeout));
         self
+    }
+
+    /// Counts a request. The lower of the user's throttle and the server's rate limit applies, and the latter
+    /// only to resources.
+    ///
+    /// # Errors
+    /// 429.
+    pub(crate) fn admit(
+        &self,
+        user: &User,
+        (verb, resource): (&'static str, &str),
+    ) -> Result<Arc<RequestWork>, StatusError> {
+        let throttle = super::throttles::requests_per_second(self, user);
+        let throttle = throttle.map(|rate| TokenRate::per_second(rate, rate.saturating_mul(2)));
+        let general = self.limits.rate.filter(|_| !resource.is_empty());
+        let rate = throttle
+            .into_iter()
+            .chain(general)
+            .max_by_key(|rate| rate.interval);
+        self.flows.admit(user, (verb, resource), rate)
     }
 
     pub(crate) fn store(&self) -> &ReplicatedStore {
@@ -280,13 +300,14 @@ impl ApiContext {
 pub(crate) fn leader_handler(engine: &ApiEngine, outages: OutageMeter) -> LeaderHandler {
     let store = engine.store();
     let allocator = engine.allocator.clone();
+    let turns = Arc::clone(&engine.leader_turns);
     let cluster_id = store.cluster_id();
     let leadership = store.leadership();
     let started = Instant::now();
     let table = Arc::new(Mutex::new(Heartbeats::default()));
     Arc::new(move |payload: Bytes| {
-        if let Some(verdict) = allocator.serve(&payload) {
-            return verdict;
+        if let Some(response) = allocator.serve(&payload).or_else(|| turns.serve(&payload)) {
+            return response;
         }
         let now_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let epoch = leadership.borrow().epoch;

@@ -3,7 +3,6 @@
 pub(crate) mod agent_config;
 pub(crate) mod agent_images;
 pub(crate) mod agent_proxy;
-mod blocking;
 pub(crate) mod ca_rotation;
 mod claim_transfer;
 pub(crate) mod console;
@@ -35,6 +34,7 @@ mod sandbox_files;
 mod saved_logs;
 mod search;
 mod self_service;
+mod server_load;
 pub(crate) mod snapshot;
 pub(crate) mod stoa_routes;
 pub(crate) mod token_request;

@@ -14,14 +14,17 @@ use serde::{Deserialize, Serialize};
 use store::{PeerTls, ReplicatedStore};
 
 use super::listeners::{BoundListeners, dialable_host, hostname};
-use super::{Options, ServerBootstrap, ServerStartError, promotion};
+use super::{AuditOptions, Options, ServerBootstrap, ServerStartError, promotion};
 use crate::ambient;
 use crate::authn::issuer::Issuer;
 use crate::authn::jws::Signer;
+use crate::backup::KeyDirs;
+use crate::edge::audit::Audit;
 use crate::edge::auth::cert_rotation::signers;
 use crate::edge::auth::oidc::OidcVerifier;
 use crate::edge::auth::token_auth::TokenAuthenticator;
 use crate::edge::auth::token_file::TokenFile;
+use crate::edge::snapshots::status::SnapshotState;
 use crate::edge::transport::join_client;
 use crate::pki::{
     self, CaSet, CertAndKey, ClusterCa, CredentialFiles, PkiError, ROOT_KEYS_FILE, ReloadableTls,
@@ -168,6 +171,16 @@ pub(super) fn authenticator(
         TokenAuthenticator::new(trust.clone().into(), issuer, file.transpose()?);
     authenticator.oidc = options.oidc.clone().map(OidcVerifier::new);
     Ok(authenticator)
+}
+
+pub(super) fn audit(options: AuditOptions) -> Result<Arc<Audit>, ServerStartError> {
+    let path = options.path.clone();
+    Audit::start(options).map_err(|source| ServerStartError::Io { path, source })
+}
+
+pub(super) fn snapshot_state(options: &Options) -> SnapshotState {
+    let key_dirs = KeyDirs::new(&options.data_dir, options.pki_dir.as_deref());
+    SnapshotState::new(options.name.clone(), key_dirs, options.snapshots.clone())
 }
 
 pub(super) fn issue_join_token(cas: &CaSet, role: JoinRole, now_s: u64) -> String {
@@ -344,7 +357,10 @@ pub(super) async fn store(
         api_addr: bound.api_address.clone(),
         bootstrap: identity.bootstrap.clone(),
         tls,
-        limits: options.store_limits.clone(),
+        limits: store::StoreLimits {
+            essential_prefixes: objects::keys::ESSENTIAL_PREFIXES,
+            ..options.store_limits.clone()
+        },
         faults: store::Faults::default(),
     };
     let member = options.data_dir.join("identity");

@@ -1,10 +1,11 @@
-//! `stoa auth`: permission checks, identity, service account tokens, revocation and CA rotation.
+//! `stoa auth`: permission checks, identity, service account tokens, revocation, throttling and CA rotation.
 
 mod revoke;
 mod rotate;
+mod throttle;
 
 use clap::Subcommand;
-use k8s_openapi::api::authentication::v1::SelfSubjectReviewStatus;
+use k8s_openapi::api::authentication::v1::{SelfSubjectReviewStatus, UserInfo};
 use k8s_openapi::api::authorization::v1::{SubjectAccessReviewStatus, SubjectRulesReviewStatus};
 use manifests::duration::Span;
 use manifests::kinds::GROUP;
@@ -34,6 +35,8 @@ enum AuthCommand {
     Token(AuthTokenArgs),
     /// Revoke a certificate, a token, a console session, or all credentials of a user
     Revoke(revoke::Args),
+    /// Limit the request rate of a user on all servers
+    Throttle(throttle::Args),
     /// Rotate the cluster's CA without downtime
     RotateCa(rotate::Args),
 }
@@ -90,6 +93,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         AuthCommand::Whoami(args) => whoami(&args.connect.or(outer).cluster().await?).await,
         AuthCommand::Token(args) => create_token(args, outer).await,
         AuthCommand::Revoke(args) => Box::pin(revoke::run(args, outer)).await,
+        AuthCommand::Throttle(args) => Box::pin(throttle::run(args, outer)).await,
         AuthCommand::RotateCa(args) => Box::pin(rotate::run(args, outer)).await,
     }
 }
@@ -187,12 +191,16 @@ async fn list_rules(cluster: &ClusterConnection) -> CliResult {
     Ok(())
 }
 
-async fn whoami(cluster: &ClusterConnection) -> CliResult {
+async fn own_user(cluster: &ClusterConnection) -> CliResult<UserInfo> {
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let response = cluster.fetch(CliRequest::post(path, &review)).await?;
     let status: SelfSubjectReviewStatus = decode(&response["status"])?;
-    let user = status.user_info.unwrap_or_default();
+    Ok(status.user_info.unwrap_or_default())
+}
+
+async fn whoami(cluster: &ClusterConnection) -> CliResult {
+    let user = own_user(cluster).await?;
     let mut grid = Grid::new(&["ATTRIBUTE", "VALUE"]);
     grid.add_row(vec![
         "Username".to_owned(),

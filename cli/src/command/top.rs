@@ -3,6 +3,7 @@
 mod chart;
 mod history;
 mod report;
+mod server_load;
 mod shares;
 
 use std::cmp::Reverse;
@@ -22,13 +23,13 @@ use crate::output::{self, Grid};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// What to show usage for
-    #[arg(value_name = "agents|tasks|pools|frameworks")]
+    #[arg(value_name = "agents|tasks|pools|frameworks|clients|namespaces")]
     of: TopKind,
     /// Show tasks or frameworks in all namespaces
     #[arg(short = 'A', long)]
     all_namespaces: bool,
-    /// Sort order
-    #[arg(long, value_name = "ORDER", default_value = "name")]
+    /// Sort order. Clients and namespaces are listed largest first, unless this is given
+    #[arg(long, value_name = "ORDER", default_value = "name", default_value_ifs = [("of", "clients", "cpu"), ("of", "namespaces", "memory")])]
     sort_by: TopSortOrder,
     #[command(flatten)]
     history: history::Args,
@@ -51,6 +52,10 @@ enum TopKind {
     /// Frameworks: resource usage and waiting tasks.
     #[value(alias = "framework", alias = "fw")]
     Frameworks,
+    /// Users of the API, on all servers.
+    Clients,
+    /// Namespaces: the size of their stored objects.
+    Namespaces,
 }
 
 /// The sort order.
@@ -76,6 +81,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     match args.of {
         TopKind::Agents => print_usage(&args, &cluster, true).await,
         TopKind::Tasks => print_usage(&args, &cluster, false).await,
+        TopKind::Clients => server_load::print_clients(&cluster, args.sort_by).await,
+        TopKind::Namespaces => server_load::print_namespaces(&cluster, args.sort_by).await,
         TopKind::Pools => shares::print_pools(&cluster, args.sort_by).await,
         TopKind::Frameworks => {
             shares::print_frameworks(&cluster, args.all_namespaces, args.sort_by).await

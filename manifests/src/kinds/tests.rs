@@ -80,7 +80,13 @@ fn every_kind_has_its_names_status_and_columns() {
         .iter()
         .map(|definition| {
             let version = &definition.spec.versions[0];
-            let without = ["Revocation", "PodNetwork", "PodBlock", "PeerSet"];
+            let without = [
+                "Revocation",
+                "PodNetwork",
+                "PodBlock",
+                "PeerSet",
+                "Throttle",
+            ];
             let status = version
                 .subresources
                 .as_ref()

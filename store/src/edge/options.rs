@@ -115,6 +115,8 @@ pub struct StoreLimits {
     /// times the state, plus the log that is not yet in both checkpoints, the log kept or pinned
     /// behind them, and five segments.
     pub reserve_bytes: u64,
+    /// Small values under these prefixes are accepted even when the disk is full.
+    pub essential_prefixes: &'static [&'static [u8]],
     /// Keeps CPUs from halting while unbatched writes or reads arrive within 2 ms of each other.
     /// Only with up to 4 CPUs and no CPU quota. See `edge/idle_poll.rs`.
     pub idle_poll: bool,
@@ -138,6 +140,7 @@ impl Default for StoreLimits {
             keep_bytes: 64 << 20,
             pinned_bytes: 1 << 30,
             reserve_bytes: 64 << 20,
+            essential_prefixes: &[],
             idle_poll: false,
         }
     }

@@ -192,7 +192,7 @@ impl ReplicaCore {
             return false;
         }
         match Txns::decode_single(encoded) {
-            Some(txn) => grows(&self.published.view(), &txn),
+            Some(txn) => grows(&self.published.view(), &txn, self.limits.essential_prefixes),
             None => false,
         }
     }

@@ -188,7 +188,7 @@ fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
         // Ratcheting: an error that a release before ba1b961 accepted, such as a bad pattern, does
         // not block other changes.
         let known = definition::check_spec(&old["spec"]);
-        wrong.retain(|cause| !known.contains(cause));
+        StatusCause::retain_new(&mut wrong, &known);
     }
     causes.extend(wrong);
     if let Some(old) = old {
@@ -262,7 +262,13 @@ mod tests {
             let found = definition::descriptors(&value, None);
             assert_eq!(found.len(), 1);
             let kind = &found[0].kind;
-            let without = ["Revocation", "PodNetwork", "PodBlock", "PeerSet"];
+            let without = [
+                "Revocation",
+                "PodNetwork",
+                "PodBlock",
+                "PeerSet",
+                "Throttle",
+            ];
             let has_status = without.iter().all(|name| kind != *name);
             assert_eq!(found[0].subresources.status, has_status, "{kind}");
         }

@@ -17,6 +17,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use super::process_stats::{self, ProcessStats};
+use super::server_load;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
 pub(crate) use cluster::ClusterGauges;
@@ -70,7 +71,7 @@ fn register(context: &ApiContext, to: &mut Registry) {
     let watchers = context.hub.watchers() as u64;
     to.register("stoa_watchers", help, ConstGauge::new(watchers));
     let help = "Requests in flight, excluding watches and logs";
-    let (working, waiting) = context.requests.load();
+    let (working, waiting) = context.flows.request_counts();
     to.register(
         "stoa_requests_in_work",
         help,
@@ -81,6 +82,13 @@ fn register(context: &ApiContext, to: &mut Registry) {
         "stoa_requests_waiting",
         help,
         ConstGauge::new(waiting as u64),
+    );
+    let help = "Users that overload this server; `stoa top clients` names them";
+    let overloading = server_load::local(context).overloading().count() as u64;
+    to.register(
+        "stoa_clients_overloading",
+        help,
+        ConstGauge::new(overloading),
     );
     if let Some(audit) = &context.audit {
         let help = "Audit records that could not be written";

@@ -2,15 +2,14 @@
 //! heartbeats, members, tokens, tunnels, task configuration, and requests that are proxied to
 //! agents.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::response::Response;
-use futures::future::Either;
 use http::header;
 use manifests::codec;
 use manifests::kinds::GROUP;
+use manifests::value_budget::BATCH_VALUES_MAX;
 use objects::body::{BodyMediaType, RawBody};
 use objects::managed::field_manager;
 use objects::registry::ResourceDescriptor;
@@ -18,14 +17,13 @@ use objects::status::{GroupResource, StatusError};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::blocking::poll_blocking;
 use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
 use super::{
     agent_config, agent_images, agent_proxy, ca_rotation, claim_transfer, csi, heartbeat,
     image_archives, ingress_secrets, inventory, join, manifest_review, mesos_access, node_proxy,
-    pod_proxy, sandbox_files, saved_logs, scores, search, self_service, token_request, top,
-    usage_history,
+    pod_proxy, sandbox_files, saved_logs, scores, search, self_service, server_load, token_request,
+    top, usage_history,
 };
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
@@ -40,7 +38,7 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 29] = [
+pub const CLUSTER_ROUTES: [&str; 31] = [
     "transactions",
     "join",
     "jointokens",
@@ -56,6 +54,8 @@ pub const CLUSTER_ROUTES: [&str; 29] = [
     "problems",
     "queue",
     "datakeys",
+    "serverloads",
+    "storedbytes",
     "imagearchives",
     "imagearchives/chunk",
     "agents/heartbeat",
@@ -178,62 +178,73 @@ async fn handle_cluster_route(
         }
         (_, "imagearchives", _, _) => image_archives::handle(context, &info, request).await,
         (_, "authorities", _, _) => ca_rotation::handle(context, &info, request).await,
-        ("create", "agents", Some(agent), Some("heartbeat")) => {
-            heartbeat::handle(context, agent, request).await
-        }
-        ("create", "agents", Some(agent), Some("inventory")) => {
-            inventory::handle(context, agent, request).await
-        }
-        ("create", "agents", Some(agent), Some("logtails")) => {
-            saved_logs::save(context, agent, request).await
-        }
-        ("create", "agents", Some(agent), Some("token")) => {
-            join_tokens::create_for_agent(context, agent).await
-        }
-        ("create", "agents", Some(agent), Some("config")) => {
-            agent_config::handle(context, agent, &info.user, request).await
-        }
-        ("create", "agents", Some(agent), Some("csi")) => {
-            agent_config::refuse_borrowed(context, agent)?;
-            csi::handle(context, agent, &info.user, request).await
-        }
-        ("create", "agents", Some(agent), Some("ingresssecrets")) => {
-            agent_config::refuse_borrowed(context, agent)?;
-            ingress_secrets::handle(context, agent, &info.user, request).await
-        }
-        ("create", "agents", Some(agent), Some("mesosaccess")) => {
-            mesos_access::handle(context, agent, &info.user, request).await
-        }
+        (_, "agents", _, _) => handle_agent_route(context, info, request).await,
         ("list", "heartbeats", None, None) => heartbeat::ages(context).await,
         ("create", "datakeys", None, None) => rotate_data_key(context).await,
+        ("list", "serverloads", None, None) => server_load::list(context, &info).await,
+        ("list", "storedbytes", None, None) => server_load::list_stored_bytes(context).await,
         ("list", "members", None, None) => list_members(context).await,
         ("create", "members", Some(name), Some(change @ ("promote" | "transfer"))) => {
             change_member(context, name, change).await
         }
         ("delete", "members", Some(name), None) => change_member(context, name, "remove").await,
-        ("get", "agents", Some(agent), Some("line")) => {
-            let agent = agent.to_owned();
-            tunnels::handle(context, &agent, info, &request)
-        }
-        ("get", "agents", Some(agent), Some("relay")) => {
-            tunnels::relay::handle(context, agent, &info, request).await
-        }
-        ("get", "agents", Some(agent), Some("metrics")) => {
-            agent_proxy::metrics(context, &info, agent).await
-        }
-        ("create" | "get" | "delete", "agents", Some(agent), Some("images")) => {
-            let agent = agent.to_owned();
-            agent_images::handle(context, info, &agent, request).await
-        }
-        (verb, resource, _, _) => {
-            let gr = GroupResource::new(&path.group, resource);
-            Err(StatusError::method_not_allowed(&gr, verb))
-        }
+        _ => Err(not_allowed(&info)),
     }
 }
 
-/// From this size on, a transaction takes milliseconds to parse and plan.
-const LARGE_TRANSACTION_BYTES: usize = 16 << 10;
+async fn handle_agent_route(
+    context: &Arc<ApiContext>,
+    info: RequestInfo,
+    request: Request,
+) -> Result<Response, StatusError> {
+    let path = &info.path;
+    match (info.verb, path.name.as_deref(), path.subresource.as_deref()) {
+        ("create", Some(agent), Some("heartbeat")) => {
+            heartbeat::handle(context, agent, request).await
+        }
+        ("create", Some(agent), Some("inventory")) => {
+            inventory::handle(context, agent, request).await
+        }
+        ("create", Some(agent), Some("logtails")) => {
+            saved_logs::save(context, agent, request).await
+        }
+        ("create", Some(agent), Some("token")) => {
+            join_tokens::create_for_agent(context, agent).await
+        }
+        ("create", Some(agent), Some("config")) => {
+            agent_config::handle(context, agent, &info.user, request).await
+        }
+        ("create", Some(agent), Some("csi")) => {
+            agent_config::refuse_borrowed(context, agent)?;
+            csi::handle(context, agent, &info.user, request).await
+        }
+        ("create", Some(agent), Some("ingresssecrets")) => {
+            agent_config::refuse_borrowed(context, agent)?;
+            ingress_secrets::handle(context, agent, &info.user, request).await
+        }
+        ("create", Some(agent), Some("mesosaccess")) => {
+            mesos_access::handle(context, agent, &info.user, request).await
+        }
+        ("get", Some(agent), Some("line")) => {
+            let agent = agent.to_owned();
+            tunnels::handle(context, &agent, info, &request)
+        }
+        ("get", Some(agent), Some("relay")) => {
+            tunnels::relay::handle(context, agent, &info, request).await
+        }
+        ("get", Some(agent), Some("metrics")) => agent_proxy::metrics(context, &info, agent).await,
+        ("create" | "get" | "delete", Some(agent), Some("images")) => {
+            let agent = agent.to_owned();
+            agent_images::handle(context, info, &agent, request).await
+        }
+        _ => Err(not_allowed(&info)),
+    }
+}
+
+fn not_allowed(info: &RequestInfo) -> StatusError {
+    let resource = GroupResource::new(&info.path.group, &info.path.resource);
+    StatusError::method_not_allowed(&resource, info.verb)
+}
 
 async fn transaction(
     context: &ApiContext,
@@ -251,7 +262,6 @@ async fn transaction(
     let bytes = context.body_reader.read(request.into_body(), limit).await?;
     let annotations = record.as_ref().map(AuditRecord::annotations);
     let body = RawBody { bytes, media };
-    let is_large = body.bytes.len() >= LARGE_TRANSACTION_BYTES;
     let call = TransactionCall {
         user: info.user.clone(),
         body,
@@ -265,20 +275,13 @@ async fn transaction(
     if let Some(record) = &record {
         record.omit_bodies();
     }
-    let run = pin!(
-        context
-            .engine
-            .audited_transaction(call, |bundle, registry| {
-                if let Some(record) = &record {
-                    record.record_transaction(bundle, registry);
-                }
-            })
-    );
-    let run = if is_large {
-        Either::Left(poll_blocking(run, &info.user))
-    } else {
-        Either::Right(run)
-    };
+    let run = context
+        .engine
+        .audited_transaction(call, |bundle, registry| {
+            if let Some(record) = &record {
+                record.record_transaction(bundle, registry);
+            }
+        });
     let reply = tokio::time::timeout(context.limits.request_timeout, run)
         .await
         .map_err(|_elapsed| late())??;
@@ -310,6 +313,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
     if media != BodyMediaType::Json {
         return Err(StatusError::unsupported_media(&["application/json"]));
     }
+    objects::body::check_values(&bytes, BATCH_VALUES_MAX)?;
     let wrong = |error| StatusError::bad_request(format!("cannot parse the request body: {error}"));
     codec::from_slice(&bytes).map_err(wrong)
 }

@@ -3,6 +3,7 @@
 //! It lists each kind once. Other requests are limited by [`PROBLEMS_MAX`], and by `network.rs`.
 
 mod network;
+mod overload;
 mod servers;
 
 use std::collections::BTreeSet;
@@ -16,6 +17,7 @@ use kube::{Client, ResourceExt};
 use manifests::kinds::{API_VERSION, Agent, AgentGroup, Framework, Reservation, TaskGroup};
 
 use self::network::add_network;
+use self::overload::add_overload;
 use self::servers::add_servers;
 use super::diagnose::Diagnosis;
 use super::lister::ScopedLister;
@@ -108,6 +110,7 @@ pub async fn list_problems(
     Box::pin(add_planned_work(&mut lister, &mut groups)).await?;
     add_hosts(client, &mut groups, resource.is_some()).await?;
     if resource.is_none() {
+        Box::pin(add_overload(client, &mut groups)).await;
         add_servers(client, &mut groups).await;
     }
     unchecked.extend(lister.forbidden_note());

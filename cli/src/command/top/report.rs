@@ -17,7 +17,7 @@ pub(super) fn csv(of: TopKind, history: &UsageHistory) -> String {
     let names = match of {
         TopKind::Tasks => "namespace,task,uid",
         TopKind::Agents => "agent",
-        TopKind::Pools | TopKind::Frameworks => "pool",
+        TopKind::Pools | TopKind::Frameworks | TopKind::Clients | TopKind::Namespaces => "pool",
     };
     let rows: String = history.series.iter().map(|one| row(history, one)).collect();
     format!("{names},{HEADINGS}\r\n{rows}")

@@ -1,7 +1,9 @@
-//! A tenant can neither see nor change an AgentGroup or the RecoveryState, nor get the token of a
-//! group's agent.
+//! A tenant can neither see nor change an AgentGroup, a Throttle or the RecoveryState. It gets neither
+//! the token of a group's agent, nor the load and size of other tenants.
 
 use harness::{TestResult, error};
+use manifests::client_load::ServerLoadList;
+use manifests::stored_bytes::StoredBytesList;
 use serde_json::{Value, json};
 
 use super::tenant::create;
@@ -9,6 +11,7 @@ use super::transport::{IsolationClient, IsolationRequest};
 use super::{MARKER, check_no_marker};
 
 const GROUPS: &str = "/apis/stoa.dev/v1/agentgroups";
+const THROTTLES: &str = "/apis/stoa.dev/v1/throttles";
 const RECOVERY: &str = "/apis/stoa.dev/v1/recoverystates/cluster";
 
 pub(super) async fn check(admin: &kube::Client, client: &IsolationClient) -> TestResult<()> {
@@ -21,7 +24,15 @@ pub(super) async fn check(admin: &kube::Client, client: &IsolationClient) -> Tes
     let lease = json!({"status": {"provisioner": {"holder": "b"}}});
     let other = json!({"metadata": {"name": "h"}, "spec": {"max": 1, "template": {"resources": template["resources"]}}});
     let release = json!({"status": {"hold": null}});
+    let throttle =
+        json!({"metadata": {"name": "t"}, "spec": {"user": MARKER, "requestsPerSecond": 1}});
+    create(admin, THROTTLES, &throttle).await?;
     for (method, path, body) in [
+        ("GET", THROTTLES.to_owned(), &Value::Null),
+        ("POST", THROTTLES.to_owned(), &throttle),
+        ("DELETE", format!("{THROTTLES}/t"), &Value::Null),
+        ("GET", ServerLoadList::PATH.to_owned(), &Value::Null),
+        ("GET", StoredBytesList::PATH.to_owned(), &Value::Null),
         ("GET", GROUPS.to_owned(), &Value::Null),
         ("GET", format!("{GROUPS}/g/why"), &Value::Null),
         (

@@ -25,7 +25,7 @@ const BUCKETS_S: [f64; 14] = [
 ];
 
 /// Resources that are served without a descriptor.
-const STOA_ENDPOINTS: [&str; 10] = [
+const STOA_ENDPOINTS: [&str; 12] = [
     "transactions",
     "join",
     "heartbeats",
@@ -35,6 +35,8 @@ const STOA_ENDPOINTS: [&str; 10] = [
     "queue",
     "search",
     "datakeys",
+    "serverloads",
+    "storedbytes",
     "usage",
 ];
 
@@ -86,6 +88,11 @@ impl RequestLabels {
             verb: request_info::verb(method, path, watches).unwrap_or("other"),
             resource,
         }
+    }
+
+    /// Returns the verb and the resource.
+    pub(crate) fn route(&self) -> (&'static str, &str) {
+        (self.verb, &self.resource)
     }
 
     fn is_known(&self, resources: &Resources) -> bool {

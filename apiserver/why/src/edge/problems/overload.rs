@@ -1,0 +1,115 @@
+//! Names the users that overload a server, and the namespaces that fill its disk. Only an
+//! administrator may read either.
+
+use health::Health;
+use kube::Client;
+use manifests::client_load::{ClientLoad, ServerLoadList};
+use manifests::stored_bytes::{NamespaceBytes, StoredBytesList};
+
+use super::add_explained;
+use crate::edge::read;
+use crate::problems::{ProblemExample, ProblemGroups};
+
+const NAMESPACES_MAX: usize = 3;
+
+pub(super) async fn add_overload(client: &Client, groups: &mut ProblemGroups) {
+    let loads: ServerLoadList = read::get(client, ServerLoadList::PATH)
+        .await
+        .unwrap_or_default();
+    let mut sizes = StoredBytesList::default();
+    if loads.items.iter().any(|server| server.is_disk_low) {
+        sizes = read::get(client, StoredBytesList::PATH)
+            .await
+            .unwrap_or_default();
+    }
+    add_loads(groups, &loads, &sizes);
+}
+
+fn add_loads(groups: &mut ProblemGroups, loads: &ServerLoadList, sizes: &StoredBytesList) {
+    for server in &loads.items {
+        for client in server.overloading() {
+            let subject = (None, format!("user {}", client.user));
+            let mut lines = vec![describe_client(&server.name, client)];
+            lines.push(match server.throttles.get(&client.user) {
+                Some(rate) => format!("it is throttled to {rate} per second; lower that, or stop it with `stoa auth revoke --user USER`"),
+                None => "see `stoa top clients`, and slow it with `stoa auth throttle USER`".to_owned(),
+            });
+            add_explained(groups, subject, Health::problem("ClientOverload"), lines);
+        }
+        if server.is_disk_low {
+            let mut lines = vec![
+                "little disk space is left; these namespaces take the most of the store:"
+                    .to_owned(),
+            ];
+            lines.extend(
+                sizes
+                    .items
+                    .iter()
+                    .take(NAMESPACES_MAX)
+                    .map(describe_namespace),
+            );
+            lines.push("delete objects, or free disk space; see `stoa top namespaces`".to_owned());
+            groups.add(
+                (String::new(), "server/DiskLow".to_owned()),
+                format!("server {}", server.name),
+                Health::problem("DiskLow"),
+                ProblemExample::Lines(lines),
+            );
+        }
+    }
+}
+
+fn describe_client(server: &str, client: &ClientLoad) -> String {
+    let costliest = match client.costliest.as_str() {
+        "" => String::new(),
+        request => format!(", most of all for \"{request}\""),
+    };
+    format!(
+        "in the last {} s, server {server} got {} requests from it, rejected {}, and worked {} ms{costliest}",
+        client.window_ms / 1_000,
+        client.requests,
+        client.rejected,
+        client.work_ms,
+    )
+}
+
+fn describe_namespace(one: &NamespaceBytes) -> String {
+    let [all, largest] =
+        [one.bytes, one.largest_resource_bytes].map(|bytes| bytes as f64 / f64::from(1 << 20));
+    format!(
+        "  {}: {all:.1} MiB, of which {largest:.1} MiB are {}",
+        one.label(),
+        one.largest_resource
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use manifests::codec;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn problems_name_the_user_and_the_namespace() {
+        let busy = json!({"user": "ann", "workMs": 9_000, "windowMs": 10_000, "costliest": "list secrets"});
+        let loads = json!({"items": [
+            {"name": "s1", "clients": [{"user": "bob"}], "isDiskLow": true},
+            {"name": "s2", "clients": [busy]},
+        ]});
+        let sizes = json!({"items": [{"namespace": "shop", "bytes": 5 << 20}]});
+        let mut groups = ProblemGroups::default();
+        add_loads(
+            &mut groups,
+            &codec::from_value(&loads).unwrap(),
+            &codec::from_value(&sizes).unwrap(),
+        );
+        let found = groups.into_sorted();
+        let expected = [("server s1", "shop: 5.0 MiB"), ("user ann", "list secrets")];
+        assert_eq!(found.len(), expected.len());
+        for (group, (subject, detail)) in found.iter().zip(expected) {
+            assert!(group.subjects.contains(subject), "{group:?}");
+            assert!(format!("{:?}", group.example).contains(detail), "{group:?}");
+        }
+    }
+}
