@@ -15,8 +15,16 @@ pub(crate) struct StaticTokens {
 /// A malformed line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TokenFileError {
+    /// It is not Unicode.
+    #[error("line {0}: is not valid text; save the file as UTF-8")]
+    Encoding(usize),
+    /// Read by position, the columns would make user names credentials.
+    #[error("line {0}: the columns must be in the order token,user,uid,groups")]
+    Order(usize),
     /// It has too few columns.
-    #[error("line {0}: must have at least 3 columns (token, user name, user uid)")]
+    #[error(
+        "line {0}: must have at least 3 columns (token, user name, user uid), separated by commas"
+    )]
     Columns(usize),
     /// A required column is empty.
     #[error("line {0}: token and user name must not be empty")]
@@ -30,18 +38,33 @@ pub(crate) enum TokenFileError {
 }
 
 impl StaticTokens {
-    /// Parses a file.
+    /// Parses a file in UTF-8, UTF-16 or UTF-32.
+    ///
+    /// # Errors
+    /// The first malformed line.
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, TokenFileError> {
+        let text = manifests::decode::to_text(bytes);
+        Self::parse(&text.map_err(|problem| TokenFileError::Encoding(problem.line))?)
+    }
+
+    /// Parses the text of a file.
     ///
     /// # Errors
     /// The first malformed line.
     pub(crate) fn parse(text: &str) -> Result<Self, TokenFileError> {
         let mut table = Self::default();
         for (n, line) in (1..).zip(text.lines()) {
-            let line = line.trim();
-            if line.is_empty() {
+            // Concatenated files have a byte order mark on a later line.
+            let line = line.trim_start_matches('\u{feff}').trim();
+            // No token contains a space. One may start with `#`, as for kube-apiserver.
+            if line.starts_with("# ") {
                 continue;
             }
-            let (token, user) = parse_entry(n, columns(line).ok_or(TokenFileError::Quote(n))?)?;
+            let columns = columns(line).ok_or(TokenFileError::Quote(n))?;
+            if columns.iter().all(String::is_empty) || is_header(n, &columns)? {
+                continue;
+            }
+            let (token, user) = parse_entry(n, columns)?;
             if table.lines.iter().any(|(known, _)| *known == token) {
                 return Err(TokenFileError::Duplicate(n));
             }
@@ -62,6 +85,19 @@ impl StaticTokens {
             }
         }
         found
+    }
+}
+
+/// True for a row that names the columns. It would otherwise make the word `token` a credential.
+fn is_header(n: usize, columns: &[String]) -> Result<bool, TokenFileError> {
+    let word = |column: &String| column.replace([' ', '_', '-', '#'], "").to_lowercase();
+    let position = |names: &[&str]| columns.iter().position(|it| names.contains(&&*word(it)));
+    let token = position(&["token", "bearertoken"]);
+    let user = position(&["user", "username", "name"]);
+    match (token, user, position(&["uid", "useruid", "userid", "id"])) {
+        (Some(0), Some(1), Some(2)) => Ok(true),
+        (Some(_), Some(_), Some(_)) => Err(TokenFileError::Order(n)),
+        _ => Ok(false),
     }
 }
 
@@ -166,8 +202,28 @@ mod tests {
     }
 
     #[test]
+    fn editors_and_spreadsheets_do_not_change_the_tokens() {
+        let expected = StaticTokens::parse("t1,zoë,1\nt2,bob,2").unwrap();
+        for text in [
+            "\u{feff}t1,zoë,1\r\n\u{feff}t2,bob,2\r\n",
+            "t1,zoë,1\rt2,bob,2\r",
+            "token,user,uid,groups\nt1,zoë,1\n,,,\nt2,bob,2",
+            "\"Token\", User name, UID\nt1,zoë,1\n# t3,eve,3\nt2,bob,2",
+        ] {
+            let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            for bytes in [text.as_bytes(), &utf16] {
+                assert_eq!(StaticTokens::from_bytes(bytes).unwrap(), expected, "{text}");
+            }
+        }
+        let latin1 = StaticTokens::from_bytes(b"t2,bob,2\nt1,zo\xeb,1");
+        assert_eq!(latin1, Err(TokenFileError::Encoding(2)));
+    }
+
+    #[test]
     fn malformed_lines() {
         for (text, problem) in [
+            ("user,token,uid", TokenFileError::Order(1)),
+            ("t;u;1", TokenFileError::Columns(1)),
             ("t,u", TokenFileError::Columns(1)),
             ("t,u,1\n,u,1", TokenFileError::Empty(2)),
             ("t,,1", TokenFileError::Empty(1)),

@@ -36,5 +36,7 @@ pub mod socket;
 
 pub mod submit;
 
+mod token_file;
+
 #[cfg(unix)]
 pub mod task_mark;

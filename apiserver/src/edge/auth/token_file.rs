@@ -113,7 +113,7 @@ fn file_stamp(path: &Path) -> io::Result<FileStamp> {
 }
 
 fn read(path: &Path) -> Result<StaticTokens, TokenFileLoadError> {
-    Ok(StaticTokens::parse(&fs::read_to_string(path)?)?)
+    Ok(StaticTokens::from_bytes(&fs::read(path)?)?)
 }
 
 #[cfg(test)]

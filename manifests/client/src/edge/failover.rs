@@ -14,6 +14,7 @@ use tower::{BoxError, Service};
 
 use super::exec_plugin::ExecPlugin;
 use super::proxy;
+use super::token_file::BearerTokenFile;
 use crate::clock::causes;
 use crate::error::ApiRequestError;
 use crate::proxy::Proxy;
@@ -63,6 +64,14 @@ impl ServerEndpoint {
 /// The credentials are unusable.
 pub fn client(mut endpoints: Vec<ServerEndpoint>) -> Result<kube::Client, kube::Error> {
     let user = endpoints.first().map(|it| &it.config.auth_info);
+    if let Some(file) = user.and_then(BearerTokenFile::open) {
+        let file = file.map_err(kube::Error::Service)?;
+        for endpoint in &mut endpoints {
+            endpoint.config.auth_info.token_file = None;
+            endpoint.config.auth_info.exec = None;
+        }
+        return Ok(file.wrap(connect(endpoints)?));
+    }
     let Some(plugin) = user
         .map_or(Ok(None), ExecPlugin::start)
         .map_err(kube::Error::Service)?
