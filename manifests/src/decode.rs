@@ -9,6 +9,7 @@
 //! errors.
 
 mod booleans;
+mod budget;
 mod check;
 mod emit;
 mod encoding;
@@ -25,10 +26,12 @@ use std::fmt;
 
 use serde_json::Value;
 
+pub use budget::{decode_within, parse_within};
 pub use check::{check, closest_name};
 pub use emit::to_yaml;
 pub use encoding::to_utf8;
 
+use crate::value_budget::ValueBudget;
 use node::{YamlNode, YamlNodeKind};
 use scalar::PlainScalars;
 use tree::YamlDiagnostic;
@@ -139,7 +142,7 @@ impl std::error::Error for ManifestProblem {}
 pub fn decode(bytes: &[u8]) -> DecodedManifests {
     let mut decoded = DecodedManifests::default();
     let mut expanded = 0;
-    for part in split::split(&encoding::normalize(bytes)) {
+    for part in split::split(&encoding::normalize(bytes), usize::MAX) {
         if expanded > FILE_EXPANSION_MAX {
             decoded.problems.push(part.problem(YamlDiagnostic {
                 line: part.line,
@@ -150,7 +153,7 @@ pub fn decode(bytes: &[u8]) -> DecodedManifests {
             }));
             break;
         }
-        expanded += decoded.add_raw_document(&part);
+        expanded += decoded.add_raw_document(&part, &mut ValueBudget::default());
     }
     decoded.reject_duplicates();
     decoded.problems.sort();
@@ -162,8 +165,13 @@ pub fn decode(bytes: &[u8]) -> DecodedManifests {
 #[must_use]
 pub fn untyped_documents(bytes: &[u8]) -> Vec<ManifestDocument> {
     let mut documents = Vec::new();
-    for part in split::split(&encoding::normalize(bytes)) {
-        let read = tree::parse(part.text, part.line, true, PlainScalars::Verbatim);
+    for part in split::split(&encoding::normalize(bytes), usize::MAX) {
+        let read = tree::parse(
+            &part,
+            true,
+            PlainScalars::Verbatim,
+            &mut ValueBudget::default(),
+        );
         if read.diagnostics.iter().all(|diagnostic| diagnostic.warning) {
             documents.extend(read.roots.iter().map(|root| document(&part, root)));
         }
@@ -177,7 +185,7 @@ pub fn untyped_documents(bytes: &[u8]) -> Vec<ManifestDocument> {
 /// # Errors
 /// Returns the first error, or the line at which a second document starts.
 pub fn parse_value(bytes: &[u8]) -> Result<Value, ManifestProblem> {
-    parse_single(bytes, PlainScalars::Resolved)
+    parse_single(bytes, PlainScalars::Resolved, &mut ValueBudget::default())
 }
 
 /// Like [`parse_value`], but every scalar other than null, `true` and `false` is the string that was
@@ -186,12 +194,16 @@ pub fn parse_value(bytes: &[u8]) -> Result<Value, ManifestProblem> {
 /// # Errors
 /// As for [`parse_value`].
 pub fn parse_verbatim(bytes: &[u8]) -> Result<Value, ManifestProblem> {
-    parse_single(bytes, PlainScalars::Verbatim)
+    parse_single(bytes, PlainScalars::Verbatim, &mut ValueBudget::default())
 }
 
-fn parse_single(bytes: &[u8], scalars: PlainScalars) -> Result<Value, ManifestProblem> {
+fn parse_single(
+    bytes: &[u8],
+    scalars: PlainScalars,
+    budget: &mut ValueBudget,
+) -> Result<Value, ManifestProblem> {
     let text = encoding::normalize(bytes);
-    let parts = split::split(&text);
+    let parts = split::split(&text, 2);
     if let Some(second) = parts.get(1) {
         let message = "a second document starts here, but only one is expected".to_owned();
         return Err(second.problem(YamlDiagnostic {
@@ -203,7 +215,7 @@ fn parse_single(bytes: &[u8], scalars: PlainScalars) -> Result<Value, ManifestPr
     let Some(part) = parts.first() else {
         return Ok(Value::Null);
     };
-    let read = tree::parse(part.text, part.line, true, scalars);
+    let read = tree::parse(part, true, scalars, budget);
     match read
         .diagnostics
         .into_iter()
@@ -244,11 +256,15 @@ impl split::RawYamlDocument<'_> {
 
 impl DecodedManifests {
     /// Returns the number of nodes that aliases added.
-    fn add_raw_document(&mut self, part: &split::RawYamlDocument<'_>) -> usize {
+    fn add_raw_document(
+        &mut self,
+        part: &split::RawYamlDocument<'_>,
+        budget: &mut ValueBudget,
+    ) -> usize {
         // The kind of an unparsable document is unknown, so redact values if it mentions a Secret
         // anywhere.
         let redact = part.text.windows(5).any(|word| word == b"ecret");
-        let read = tree::parse(part.text, part.line, redact, PlainScalars::Resolved);
+        let read = tree::parse(part, redact, PlainScalars::Resolved, budget);
         let bad = read
             .diagnostics
             .iter()
@@ -277,17 +293,18 @@ impl DecodedManifests {
         if let YamlNodeKind::Scalar(Value::Null) = root.kind {
             return;
         }
+        if let Some(items) = items(root) {
+            let types = root.type_fields();
+            for item in items {
+                self.expand_lists(part, item, Some(&types));
+            }
+            return;
+        }
         let mut document = document(part, root);
         if let Some(list) = list {
             inherit_type(&mut document.object, list);
         }
-        let Some(items) = items(&document, root) else {
-            self.add_document(document);
-            return;
-        };
-        for item in items {
-            self.expand_lists(part, item, Some(&document.object));
-        }
+        self.add_document(document);
     }
 
     /// Keeps a document that has an apiVersion, a kind and a name, and reports any other.
@@ -342,8 +359,11 @@ impl DecodedManifests {
 
 /// Returns the items of a list. Lists have no name, which distinguishes them from objects whose
 /// kind ends in `List`.
-fn items<'a>(document: &ManifestDocument, root: &'a YamlNode) -> Option<&'a [YamlNode]> {
-    let is_list = document.str_at(&["kind"]).ends_with("List") && !document.is_named();
+fn items(root: &YamlNode) -> Option<&[YamlNode]> {
+    let is_named =
+        |it: &YamlNode| !it.text("name").is_empty() || !it.text("generateName").is_empty();
+    let is_list =
+        root.text("kind").ends_with("List") && !root.field("metadata").is_some_and(is_named);
     match root.field("items").map(|items| &items.kind) {
         Some(YamlNodeKind::Seq(items)) if is_list => Some(items),
         // Go writes an empty list as null.

@@ -21,7 +21,10 @@ pub use check::{validate, validate_at};
 pub use defaults::apply_defaults;
 pub use error::{FieldError, FieldErrorReason};
 pub use known::{prune, strip, unknown_fields};
-pub use path::LazyFieldPath;
+pub use path::{LazyFieldPath, PATH_NAME_CHARS_MAX};
+
+/// A search for invalid or unknown fields stops after this many.
+pub const ERRORS_MAX: usize = 1_000;
 
 /// Returns the schema of one version of a CRD as JSON, or `None` if the version does not exist or
 /// has no schema.

@@ -49,7 +49,7 @@ use serde_json::Value;
 use crate::dependency::WorkKind;
 use crate::duration::Span;
 use crate::resources::Milli;
-use crate::schema::{self, FieldError};
+use crate::schema::{self, FieldError, PATH_NAME_CHARS_MAX};
 use crate::storage::VOLUME_NAMESPACE;
 
 pub use dependencies::job_dependency_errors;
@@ -188,7 +188,7 @@ impl<'a> ValueAtPath<'a> {
         let path = if self.path.is_empty() {
             name.to_owned()
         } else {
-            format!("{}.{name}", self.path)
+            format!("{}.{name:.PATH_NAME_CHARS_MAX$}", self.path)
         };
         Self {
             path,
@@ -224,14 +224,16 @@ struct SemanticValidator {
 
 impl SemanticValidator {
     fn invalid(&mut self, at: &ValueAtPath<'_>, reason: &str) {
-        self.errors
-            .push(FieldError::invalid(at.path.clone(), at.value, reason));
+        self.report(
+            FieldError::invalid(at.path.clone(), at.value, reason),
+            false,
+        );
     }
 
     fn report(&mut self, violation: FieldError, is_harmless: bool) {
         match is_harmless {
-            true => self.harmless.push(violation),
-            false => self.errors.push(violation),
+            true => violation.add_to(&mut self.harmless),
+            false => violation.add_to(&mut self.errors),
         }
     }
 

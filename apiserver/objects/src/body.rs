@@ -6,6 +6,7 @@ use bytes::Bytes;
 use manifests::codec;
 use manifests::decode;
 use manifests::schema::LazyFieldPath;
+use manifests::value_budget::{self, PROBLEMS_MAX, VALUES_MAX, ValueBudget};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::map::Entry;
 use serde_json::{Map, Number, Value};
@@ -67,8 +68,16 @@ impl ParsedBody {
 /// Parses a body. An empty one is `null`.
 ///
 /// # Errors
-/// 400 with the line and column of the syntax error.
+/// 400 with the line and column of the syntax error, 413 for too many values.
 pub fn parse(body: &RawBody) -> Result<ParsedBody, StatusError> {
+    parse_within(body, VALUES_MAX)
+}
+
+/// Like [`parse`], for a body that may have `values_max` values.
+///
+/// # Errors
+/// As for [`parse`].
+pub fn parse_within(body: &RawBody, values_max: usize) -> Result<ParsedBody, StatusError> {
     if body.bytes.is_empty() {
         return Ok(ParsedBody::default());
     }
@@ -77,8 +86,8 @@ pub fn parse(body: &RawBody) -> Result<ParsedBody, StatusError> {
         | BodyMediaType::JsonPatch
         | BodyMediaType::MergePatch
         | BodyMediaType::StrategicMerge
-        | BodyMediaType::ThreeWayMerge => parse_json(&body.bytes),
-        BodyMediaType::Yaml | BodyMediaType::Apply => parse_yaml(&body.bytes),
+        | BodyMediaType::ThreeWayMerge => parse_json(&body.bytes, values_max),
+        BodyMediaType::Yaml | BodyMediaType::Apply => parse_yaml(&body.bytes, values_max),
         BodyMediaType::Protobuf => protobuf::decode(&body.bytes).map(ParsedBody::from_value),
     }
 }
@@ -117,10 +126,20 @@ pub fn normalize_numbers(value: &mut Value) {
     }
 }
 
+/// Checks a JSON body before it is decoded.
+///
+/// # Errors
+/// 413 if it has more than `values_max` values.
+pub fn check_values(json: &[u8], values_max: usize) -> Result<(), StatusError> {
+    value_budget::check_json(json, values_max)
+        .map_err(|error| StatusError::too_many_values("the body", error))
+}
+
 /// Parses JSON. serde_json bounds the depth at 128.
-fn parse_json(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
+fn parse_json(bytes: &[u8], values_max: usize) -> Result<ParsedBody, StatusError> {
     let mut duplicates = Vec::new();
     let text = decode::to_utf8(bytes);
+    check_values(&text, values_max)?;
     let mut deserializer = serde_json::Deserializer::from_slice(&text);
     let seed = DuplicateKeyVisitor {
         path: LazyFieldPath::Root(""),
@@ -139,26 +158,29 @@ fn parse_json(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
 
 /// Parses one YAML document, as the CLI does. JSON is tried first, because most clients send it as
 /// YAML and it parses faster.
-fn parse_yaml(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
+fn parse_yaml(bytes: &[u8], values_max: usize) -> Result<ParsedBody, StatusError> {
     if decode::to_utf8(bytes).trim_ascii_start().starts_with(b"{")
-        && let Ok(input) = parse_json(bytes)
+        && let Ok(input) = parse_json(bytes, values_max)
         && input.duplicates.is_empty()
     {
         return Ok(input);
     }
-    decode::parse_value(bytes)
-        .map(ParsedBody::from_value)
-        .map_err(|problem| {
-            let decode::ManifestProblem {
-                line,
-                path,
-                message,
-                ..
-            } = problem;
-            // Clients look for the line directly before the message, as Kubernetes writes it.
-            let at = if path.is_empty() { "" } else { " at " };
-            StatusError::bad_request(format!("the body{at}{path}, line {line}: {message}"))
-        })
+    let mut budget = ValueBudget::for_yaml(bytes, values_max);
+    let parsed = decode::parse_within(bytes, &mut budget);
+    budget.charge(0).map_err(|error| {
+        StatusError::too_many_values("the body, with its aliases expanded,", error)
+    })?;
+    parsed.map(ParsedBody::from_value).map_err(|problem| {
+        let decode::ManifestProblem {
+            line,
+            path,
+            message,
+            ..
+        } = problem;
+        // Clients look for the line directly before the message, as Kubernetes writes it.
+        let at = if path.is_empty() { "" } else { " at " };
+        StatusError::bad_request(format!("the body{at}{path}, line {line}: {message}"))
+    })
 }
 
 /// A serde visitor that builds a value and records the paths of duplicate keys.
@@ -230,7 +252,7 @@ impl<'de> Visitor<'de> for DuplicateKeyVisitor<'_> {
         while let Some(key) = access.next_key::<String>()? {
             let entry = map.entry(key);
             let path = LazyFieldPath::Field(&self.path, entry.key());
-            if matches!(entry, Entry::Occupied(_)) {
+            if matches!(entry, Entry::Occupied(_)) && self.duplicates.len() < PROBLEMS_MAX {
                 self.duplicates.push(path.to_string());
             }
             let seed = DuplicateKeyVisitor {

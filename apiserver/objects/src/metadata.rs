@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use manifests::names;
 use manifests::schema::FieldErrorReason;
+use manifests::value_budget::PROBLEMS_MAX;
 use serde_json::{Map, Value, json};
 
 use crate::status::{StatusCause, StatusError};
@@ -203,6 +204,9 @@ fn string_entries<'a>(
 
 fn check_labels(object: &Value, causes: &mut Vec<StatusCause>) {
     for (key, value) in string_entries(object, "labels") {
+        if causes.len() > PROBLEMS_MAX {
+            break;
+        }
         let problems = [
             (key.as_str(), names::label_key(key)),
             (value, names::label_value(value)),
@@ -224,6 +228,9 @@ fn check_annotations(object: &Value, causes: &mut Vec<StatusCause>) {
         string_entries(object, "annotations").map(|(key, value)| (key.len() + value.len(), key));
     let sizes: Vec<(usize, &String)> = sizes.collect();
     for (_, key) in &sizes {
+        if causes.len() > PROBLEMS_MAX {
+            break;
+        }
         // Upper-case letters are allowed anywhere, including the prefix.
         if let Some(problem) = names::label_key(&key.to_lowercase()) {
             causes.push(StatusCause::invalid(FIELD, &key.as_str().into(), &problem));
@@ -246,6 +253,9 @@ fn check_annotations(object: &Value, causes: &mut Vec<StatusCause>) {
 
 fn check_finalizers(finalizers: &[String], causes: &mut Vec<StatusCause>) {
     for (n, finalizer) in finalizers.iter().enumerate() {
+        if causes.len() > PROBLEMS_MAX {
+            break;
+        }
         if let Some(problem) = names::label_key(finalizer) {
             let field = format!("metadata.finalizers[{n}]");
             causes.push(StatusCause::invalid(
@@ -276,6 +286,9 @@ fn check_owner_references(object: &Value, causes: &mut Vec<StatusCause>) {
         .flatten()
         .enumerate()
     {
+        if causes.len() > PROBLEMS_MAX {
+            break;
+        }
         let path = format!("{FIELD}[{n}]");
         let word = |key: &str| owner.get(key).and_then(Value::as_str).unwrap_or_default();
         for key in ["apiVersion", "kind", "name", "uid"] {
@@ -304,7 +317,7 @@ fn check_owner_references(object: &Value, causes: &mut Vec<StatusCause>) {
             let name = format!("{}/{}", word("kind"), word("name"));
             if let Some(first) = &controller {
                 let text = format!(
-                    "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
+                    "Only one reference can have Controller set to true. Found \"true\" in references for {first:.512} and {name}"
                 );
                 causes.push(StatusCause::invalid_because(FIELD, text));
             }

@@ -9,6 +9,7 @@ mod message;
 pub mod omitempty;
 pub(crate) mod tables;
 
+use manifests::value_budget::{self, BATCH_VALUES_MAX, MAP_VALUES, VALUES_MAX, ValueBudget};
 use proto_codec::cursor::{ProtoFieldReader, ProtoWireValue};
 use proto_codec::error::ProtoDecodeError;
 use proto_codec::read::{self, ProtoDecodeRules, text};
@@ -24,8 +25,10 @@ const MAGIC: &[u8] = b"k8s\0";
 const ACCEPTED: &[&str] = &["application/json", "application/yaml"];
 
 const RULES: ProtoDecodeRules = ProtoDecodeRules {
-    values_max: 1 << 19,
-    too_many_values: "the message has too many fields",
+    // Go also sends the zero values that JSON omits.
+    values_max: BATCH_VALUES_MAX,
+    message_values: MAP_VALUES,
+    too_many_values: "the message has too many fields; split the object",
     depth_max: DEPTH_MAX - 1,
     rejects_wrong_wire_type: true,
 };
@@ -58,9 +61,19 @@ pub fn decode(bytes: &[u8]) -> Result<Value, StatusError> {
     object.insert("apiVersion".into(), envelope.api_version.into());
     object.insert("kind".into(), envelope.kind.into());
     read::read(tables::table(), layout, envelope.raw, RULES)
-        .and_then(|decoded| message::convert(layout, decoded.object, &mut object))
+        .and_then(|decoded| {
+            message::convert(
+                layout,
+                decoded.object,
+                &mut object,
+                &mut ValueBudget::new(VALUES_MAX),
+            )
+        })
         .map_err(|error| malformed(&error))?;
     let object = Value::Object(object);
+    ValueBudget::new(VALUES_MAX)
+        .charge(value_budget::count(&object))
+        .map_err(|error| StatusError::too_many_values("the body", error))?;
     if depth(&object) > DEPTH_MAX {
         return Err(malformed(&ProtoDecodeError::new(
             "the message is nested too deeply",

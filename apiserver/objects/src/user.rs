@@ -87,6 +87,12 @@ impl User {
     pub fn is_system(&self) -> bool {
         self.is_in(CONTROLLERS) || self.is_in(SERVERS)
     }
+
+    /// True for the controllers, the servers and the agents.
+    #[must_use]
+    pub fn is_component(&self) -> bool {
+        self.is_system() || self.is_in(AGENTS)
+    }
 }
 
 /// The attributes of a request that authorisation evaluates.

@@ -3,6 +3,8 @@
 
 pub mod validation;
 
+mod size;
+
 pub mod admit;
 
 pub(crate) mod readmit;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use jiff::Timestamp;
 use manifests::codec;
+use manifests::value_budget::{VALUES_MAX, check_json};
 use objects::user::{RequestAttributes, User};
 use serde_json::{Map, Value, json};
 
@@ -136,7 +137,7 @@ fn body_json(bytes: Option<&Bytes>, omits_managed_fields: bool) -> Value {
     let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else {
         return Value::Null;
     };
-    if bytes.len() > BODY_BYTES_MAX {
+    if bytes.len() > BODY_BYTES_MAX || check_json(bytes, VALUES_MAX).is_err() {
         return json!({"omittedBytes": bytes.len()});
     }
     match codec::from_slice::<Value>(bytes) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use manifests::bundle::Transaction;
+use manifests::value_budget::{BATCH_VALUES_MAX, VALUES_MAX};
 use objects::body::{self, ParsedBody, RawBody};
 use objects::params::{FieldValidation, Params};
 use objects::status::StatusError;
@@ -19,7 +20,13 @@ pub(crate) fn decode_transaction(
     user: &User,
     body: &RawBody,
 ) -> Result<(Transaction, Option<u128>), StatusError> {
-    let input = parse_body(body, TRANSACTION_BYTES_MAX)?;
+    // The controllers' batches consist of objects that have been admitted, and must not get stuck.
+    let values_max = if user.is_system() {
+        usize::MAX
+    } else {
+        BATCH_VALUES_MAX
+    };
+    let input = parse_within(body, TRANSACTION_BYTES_MAX, values_max)?;
     let has_id = input.value["requestId"].is_string();
     let seed = has_id.then(|| ids::transaction_seed(&user.name, &input.value));
     Ok((transaction::decode(input.value)?, seed))
@@ -40,11 +47,19 @@ pub(super) fn is_dry_run(write: &ObjectWrite) -> bool {
 }
 
 pub(super) fn parse_body(body: &RawBody, bytes_max: usize) -> Result<ParsedBody, StatusError> {
+    parse_within(body, bytes_max, VALUES_MAX)
+}
+
+fn parse_within(
+    body: &RawBody,
+    bytes_max: usize,
+    values_max: usize,
+) -> Result<ParsedBody, StatusError> {
     if body.bytes.len() > bytes_max {
         let text = format!("Request entity too large: limit is {bytes_max}");
         return Err(StatusError::too_large(text));
     }
-    body::parse(body)
+    body::parse_within(body, values_max)
 }
 
 pub(crate) fn parse(call: &ResourceCall) -> Result<ObjectWrite, StatusError> {

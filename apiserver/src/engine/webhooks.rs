@@ -10,6 +10,7 @@ use client::edge::outgoing::{self, OutgoingClient, OutgoingDialFn, OutgoingError
 use http::{Request, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use manifests::value_budget::{self, VALUES_MAX};
 use objects::conversion;
 use objects::status::StatusError;
 use objects::webhook::{WebhookClientConfig, WebhookService};
@@ -202,7 +203,11 @@ impl WebhookClient {
             roots: Some(config.ca_bundle.clone()),
             front_proxy_of: None,
         };
-        read_body(self.send(config.service.as_ref(), &tls, request).await?).await
+        let body = read_body(self.send(config.service.as_ref(), &tls, request).await?).await?;
+        // A response may repeat the objects of the request, and stored ones must stay readable.
+        value_budget::check_json(&body, VALUES_MAX + value_budget::count(review))
+            .map_err(|error| format!("the response {error}"))?;
+        Ok(body)
     }
 
     /// Sends a request to an endpoint of the Service, or else to the host of its URL.

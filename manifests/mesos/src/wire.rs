@@ -16,6 +16,7 @@ mod write;
 
 use std::sync::LazyLock;
 
+use manifests::value_budget::{BATCH_VALUES_MAX, MAP_VALUES};
 use proto_codec::error::ProtoDecodeError;
 use proto_codec::read::{self, ProtoDecodeRules};
 use proto_codec::table::{self, ProtoSchemaTable};
@@ -147,7 +148,7 @@ impl MesosMessageType {
             | Self::ExecutorCall
             | Self::MasterCall
             | Self::AgentCall
-            | Self::ProcessIo => VALUES_MAX,
+            | Self::ProcessIo => BATCH_VALUES_MAX,
             Self::SchedulerEvent
             | Self::ExecutorEvent
             | Self::MasterResponse
@@ -156,9 +157,6 @@ impl MesosMessageType {
         }
     }
 }
-
-/// Maximum values in one call, enough for 25,000 small tasks.
-const VALUES_MAX: usize = 1 << 19;
 
 const TOO_MANY_VALUES: &str = "too many values for one call; split it into several calls";
 
@@ -221,6 +219,7 @@ pub(crate) fn table() -> &'static ProtoSchemaTable {
 const fn rules(values_max: usize) -> ProtoDecodeRules {
     ProtoDecodeRules {
         values_max,
+        message_values: MAP_VALUES,
         too_many_values: TOO_MANY_VALUES,
         depth_max: DEPTH_MAX,
         rejects_wrong_wire_type: false,

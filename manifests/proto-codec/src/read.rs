@@ -16,6 +16,8 @@ pub struct ProtoDecodeRules {
     /// Maximum number of values. Four bytes of protobuf can decode to a 700-byte object, so a limit
     /// on the body's size does not bound memory.
     pub values_max: usize,
+    /// How many values a message counts, without its fields.
+    pub message_values: usize,
     /// The error message for a body with more values.
     pub too_many_values: &'static str,
     /// Maximum nesting depth of messages.
@@ -216,7 +218,11 @@ impl ProtoDecoder<'_> {
         wire: ProtoWireValue<'_>,
     ) -> Result<Option<Value>, ProtoDecodeError> {
         let many = || ProtoDecodeError::new(self.rules.too_many_values);
-        self.values_left = self.values_left.checked_sub(1).ok_or_else(many)?;
+        let values = match matches!(type_, ProtoFieldType::Message(_)) {
+            true => self.rules.message_values,
+            false => 1,
+        };
+        self.values_left = self.values_left.checked_sub(values).ok_or_else(many)?;
         Ok(match (type_, wire) {
             (ProtoFieldType::Text, ProtoWireValue::Bytes(bytes)) => Some(text(bytes)?.into()),
             (ProtoFieldType::Bytes, ProtoWireValue::Bytes(bytes)) => {

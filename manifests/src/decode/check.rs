@@ -50,6 +50,7 @@ pub fn check(document: &ManifestDocument) -> Vec<ManifestProblem> {
     problems.extend(
         errors
             .into_iter()
+            .take(schema::ERRORS_MAX)
             .map(|error| document.problem(&error.path, error.message)),
     );
     problems.sort();
@@ -97,6 +98,7 @@ fn unknown_field_message(schema: &Value, path: &str) -> String {
 #[must_use]
 pub fn closest_name<'a>(names: impl Iterator<Item = &'a str>, written: &str) -> Option<&'a str> {
     let closest = names
+        .filter(|name| name.len().abs_diff(written.len()) <= 2)
         .map(|name| (edit_distance(name, written), name))
         .min()?;
     (closest.0 <= 2).then_some(closest.1)

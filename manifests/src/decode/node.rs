@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// A string of this length takes about as much memory as a node.
-const NODE_BYTES: usize = 64;
+use crate::value_budget::{MAP_VALUES, VALUE_BYTES};
+
+/// No valid `apiVersion` or `kind` is longer.
+const TYPE_BYTES_MAX: usize = 317;
 
 /// Fields below a longer path get its line, because each of them would store a copy of the path.
 const RECORDED_PATH_BYTES_MAX: usize = 256;
@@ -37,7 +39,12 @@ pub(super) struct YamlMapEntry {
 }
 
 impl YamlNode {
-    pub(super) fn new(line: usize, kind: YamlNodeKind) -> Self {
+    pub(super) fn new(line: usize, mut kind: YamlNodeKind) -> Self {
+        match &mut kind {
+            YamlNodeKind::Seq(items) => items.shrink_to_fit(),
+            YamlNodeKind::Map(entries) => entries.shrink_to_fit(),
+            YamlNodeKind::Scalar(_) => {}
+        }
         let inner: Vec<&Self> = match &kind {
             YamlNodeKind::Seq(items) => items.iter().collect(),
             YamlNodeKind::Map(entries) => entries.iter().map(|entry| &entry.node).collect(),
@@ -48,7 +55,7 @@ impl YamlNode {
             YamlNodeKind::Map(entries) => entries.iter().map(|entry| entry.key.len()).sum(),
             YamlNodeKind::Scalar(value) => value.as_str().map_or(0, str::len),
         };
-        let size = 1 + text_bytes / NODE_BYTES + inner.iter().map(|node| node.size).sum::<usize>();
+        let size = 1 + text_bytes / VALUE_BYTES + inner.iter().map(|node| node.size).sum::<usize>();
         let depth = 1 + inner.iter().map(|node| node.depth).max().unwrap_or(0);
         Self {
             line,
@@ -67,6 +74,37 @@ impl YamlNode {
         match &self.kind {
             YamlNodeKind::Map(entries) => entries.iter().find(|e| e.key == key).map(|e| &e.node),
             YamlNodeKind::Seq(_) | YamlNodeKind::Scalar(_) => None,
+        }
+    }
+
+    /// Returns a string field of a mapping, or an empty string.
+    pub(super) fn text(&self, key: &str) -> &str {
+        match self.field(key).map(|field| &field.kind) {
+            Some(YamlNodeKind::Scalar(Value::String(text))) => text,
+            Some(_) | None => "",
+        }
+    }
+
+    /// Returns `apiVersion` and `kind`, if they are short enough to copy into each item of a list.
+    pub(super) fn type_fields(&self) -> Value {
+        let fields = ["apiVersion", "kind"]
+            .into_iter()
+            .map(|key| (key, self.text(key)));
+        fields
+            .filter(|(_, text)| text.len() <= TYPE_BYTES_MAX)
+            .collect()
+    }
+
+    /// Returns what a copy of the subtree counts in a budget of values.
+    pub(super) fn values(&self) -> usize {
+        self.size + (MAP_VALUES - 1) * self.maps()
+    }
+
+    fn maps(&self) -> usize {
+        match &self.kind {
+            YamlNodeKind::Scalar(_) => 0,
+            YamlNodeKind::Seq(items) => items.iter().map(Self::maps).sum(),
+            YamlNodeKind::Map(entries) => entries.iter().fold(1, |sum, it| sum + it.node.maps()),
         }
     }
 
@@ -94,7 +132,8 @@ impl YamlNode {
                 for (index, item) in items.iter().enumerate() {
                     let path = format!("{path}[{index}]");
                     item.record_lines(&path, into);
-                    into.insert(path, item.line);
+                    // A copy has no spare capacity.
+                    into.insert(path.as_str().to_owned(), item.line);
                 }
             }
             YamlNodeKind::Map(entries) => {
@@ -105,7 +144,7 @@ impl YamlNode {
                         format!("{path}.{key}")
                     };
                     node.record_lines(&path, into);
-                    into.insert(path, *line);
+                    into.insert(path.as_str().to_owned(), *line);
                 }
             }
         }

@@ -16,9 +16,10 @@ pub(super) struct RawYamlDocument<'a> {
     pub(super) text: &'a [u8],
 }
 
-/// Splits a file with `\n` line endings into documents, skipping empty ones.
-pub(super) fn split(text: &[u8]) -> Vec<RawYamlDocument<'_>> {
-    let mut parts = split_json(text).unwrap_or_else(|| split_yaml(text));
+/// Splits a file with `\n` line endings into documents, skipping empty ones. It may stop after
+/// `count_max` documents.
+pub(super) fn split(text: &[u8], count_max: usize) -> Vec<RawYamlDocument<'_>> {
+    let mut parts = split_json(text, count_max).unwrap_or_else(|| split_yaml(text, count_max));
     parts.retain(|part| has_content(part.text));
     for (index, part) in parts.iter_mut().enumerate() {
         part.index = index + 1;
@@ -27,7 +28,7 @@ pub(super) fn split(text: &[u8]) -> Vec<RawYamlDocument<'_>> {
 }
 
 /// Splits before each `---` line, after each `...` line, and at the BOM of a concatenated file.
-fn split_yaml(text: &[u8]) -> Vec<RawYamlDocument<'_>> {
+fn split_yaml(text: &[u8], count_max: usize) -> Vec<RawYamlDocument<'_>> {
     let mut parts = Vec::new();
     let (mut start, mut start_line, mut at) = (0, 1, 0);
     for (number, line) in text.split_inclusive(|b| *b == b'\n').enumerate() {
@@ -41,7 +42,12 @@ fn split_yaml(text: &[u8]) -> Vec<RawYamlDocument<'_>> {
                 .then_some((at, at, here)),
         };
         if let Some((end, next, next_line)) = cut {
-            parts.push(raw_document(start_line, &text[start..end]));
+            if has_content(&text[start..end]) {
+                parts.push(raw_document(start_line, &text[start..end]));
+            }
+            if parts.len() >= count_max {
+                return parts;
+            }
             (start, start_line) = (next, next_line);
         }
         at = after;
@@ -99,7 +105,7 @@ fn content_lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 /// Splits concatenated JSON objects, as produced by several `kubectl get -o json` calls. Returns
 /// `None` for anything else, including a single object, which the YAML parser handles with line
 /// numbers.
-fn split_json(text: &[u8]) -> Option<Vec<RawYamlDocument<'_>>> {
+fn split_json(text: &[u8], count_max: usize) -> Option<Vec<RawYamlDocument<'_>>> {
     if !text.trim_ascii_start().starts_with(b"{") {
         return None;
     }
@@ -109,6 +115,9 @@ fn split_json(text: &[u8]) -> Option<Vec<RawYamlDocument<'_>>> {
         let end = stream.byte_offset();
         let object = &text[start..end];
         parts.push(raw_document(line, object));
+        if parts.len() >= count_max {
+            return Some(parts);
+        }
         line += object.iter().filter(|byte| **byte == b'\n').count();
         start = end;
     }

@@ -50,7 +50,7 @@ fn map_problems(
         let message = value_problem(value, value_type)?;
         Some(document.problem(&format!("{path}.{key}"), message))
     });
-    wrong.collect()
+    wrong.take(crate::schema::ERRORS_MAX).collect()
 }
 
 fn value_problem(value: &Value, value_type: StringMapValues) -> Option<String> {

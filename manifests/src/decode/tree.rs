@@ -1,15 +1,18 @@
 //! Builds the YAML tree from parser events. Handles anchors, merge keys and size limits.
 
+mod diagnostics;
+
 use std::collections::BTreeMap;
 
 use granit_parser::{Event, Options, Parser, ScalarStyle, Span, Tag};
 use serde_json::Value;
 
 use super::frame::{Mapping, OpenYamlCollection, YamlCollectionContent, YamlKey};
-use super::hint::ParseHint;
 use super::node::{YamlMapEntry, YamlNode, YamlNodeKind};
 use super::scalar::PlainScalars;
+use super::split::RawYamlDocument;
 use super::{DOCUMENT_BYTES_MAX, booleans, hint, scalar};
+use crate::value_budget::{MAP_VALUES, ValueBudget};
 
 /// Maximum nesting depth. JSON parsers commonly stop at 128.
 const DEPTH_MAX: usize = 100;
@@ -35,18 +38,23 @@ pub(super) struct ParsedYaml {
     pub(super) expanded: usize,
 }
 
-/// Parses one document that starts at line `first_line` of its file. With `redact`, messages quote
-/// no values.
+/// Parses one document. With `redact`, messages quote no values.
 pub(super) fn parse(
-    text: &[u8],
-    first_line: usize,
+    part: &RawYamlDocument<'_>,
     redact: bool,
     scalars: PlainScalars,
+    budget: &mut ValueBudget,
 ) -> ParsedYaml {
+    let RawYamlDocument {
+        text,
+        line: first_line,
+        ..
+    } = *part;
     let mut builder = YamlTreeBuilder {
         first_line,
         redact,
         scalars,
+        budget: *budget,
         ..YamlTreeBuilder::default()
     };
     if text.len() > DOCUMENT_BYTES_MAX {
@@ -61,6 +69,7 @@ pub(super) fn parse(
         }
         Err(cause) => builder.report_hint(cause),
     }
+    *budget = builder.budget;
     builder.parsed
 }
 
@@ -86,6 +95,8 @@ struct YamlTreeBuilder<'a> {
     stack: Vec<OpenYamlCollection>,
     anchors: BTreeMap<usize, YamlNode>,
     parsed: ParsedYaml,
+    budget: ValueBudget,
+    errors: usize,
 }
 
 impl YamlTreeBuilder<'_> {
@@ -98,14 +109,16 @@ impl YamlTreeBuilder<'_> {
                     true
                 }
             };
-            if stop {
+            if stop || self.budget.is_exceeded() {
                 return;
             }
         }
     }
 
-    fn report_hint(&mut self, cause: ParseHint) {
-        self.error_at("", self.file_line(cause.line), cause.message);
+    fn charge(&mut self, values: usize, line: usize) {
+        if let Err(error) = self.budget.charge(values) {
+            self.error_at("", line, error.to_string());
+        }
     }
 
     /// Returns the value for use in a message, or a placeholder if it is redacted.
@@ -122,19 +135,23 @@ impl YamlTreeBuilder<'_> {
         let line = self.file_line(span.start.line());
         match event {
             Event::Scalar(text, style, anchor, tag) => {
+                self.charge(usize::from(!self.awaits_key()), line);
                 self.on_scalar(&text, style, anchor, tag.as_deref(), line);
             }
             Event::SequenceStart(_, anchor, tag) => {
+                self.charge(1, line);
                 self.reject_tag(tag.as_deref(), "seq", line);
                 self.open(line, anchor, YamlCollectionContent::Seq(Vec::new()))?;
             }
             Event::MappingStart(_, anchor, tag) => {
+                self.charge(MAP_VALUES, line);
                 self.reject_tag(tag.as_deref(), "map", line);
                 self.open(line, anchor, YamlCollectionContent::Map(Mapping::default()))?;
             }
             Event::SequenceEnd | Event::MappingEnd => self.close(),
             Event::Alias(id) => self.on_alias(id, line)?,
             Event::UnresolvedAlias(name) => {
+                self.charge(1, line);
                 let alias = format!("*{name}");
                 let alias = self.redacted(&alias);
                 self.error(
@@ -150,42 +167,6 @@ impl YamlTreeBuilder<'_> {
             Event::Anchor(..) | Event::Comment(..) | _ => {}
         }
         Ok(())
-    }
-
-    /// Returns the path of the next value.
-    fn path(&self) -> String {
-        let mut path = String::new();
-        for frame in &self.stack {
-            match &frame.content {
-                YamlCollectionContent::Seq(items) => path.push_str(&format!("[{}]", items.len())),
-                YamlCollectionContent::Map(Mapping {
-                    key: Some((YamlKey::Name(name), _)),
-                    ..
-                }) => {
-                    if !path.is_empty() {
-                        path.push('.');
-                    }
-                    path.push_str(name);
-                }
-                YamlCollectionContent::Map(_) => {}
-            }
-        }
-        path
-    }
-
-    fn error(&mut self, line: usize, message: String) {
-        let path = self.path();
-        self.error_at(&path, line, message);
-    }
-
-    fn error_at(&mut self, path: &str, line: usize, message: String) {
-        let path = path.to_owned();
-        self.parsed.diagnostics.push(YamlDiagnostic {
-            line,
-            path,
-            message,
-            warning: false,
-        });
     }
 
     fn reject_tag(&mut self, tag: Option<&Tag>, expected: &str, line: usize) {
@@ -264,18 +245,9 @@ impl YamlTreeBuilder<'_> {
         }
     }
 
-    fn warn(&mut self, line: usize, message: String) {
-        let path = self.path();
-        self.parsed.diagnostics.push(YamlDiagnostic {
-            line,
-            path,
-            message,
-            warning: true,
-        });
-    }
-
     fn note_anchor(&mut self, anchor: usize, node: &YamlNode) {
         if anchor != 0 {
+            self.charge(node.values(), node.line);
             self.anchors.insert(anchor, node.clone());
         }
     }
@@ -364,6 +336,7 @@ impl YamlTreeBuilder<'_> {
 
     fn on_alias(&mut self, id: usize, line: usize) -> Result<(), StopParsing> {
         let Some(node) = self.anchors.get(&id) else {
+            self.charge(1, line);
             self.error(line, "an alias refers to its own ancestor".to_owned());
             self.add(YamlNode::scalar(line, Value::Null));
             return Ok(());
@@ -379,6 +352,7 @@ impl YamlTreeBuilder<'_> {
         }
         // Keep the anchor's line numbers, because that is where a wrong value must be fixed.
         let node = node.clone();
+        self.charge(node.values(), line);
         self.add(node);
         Ok(())
     }
@@ -405,7 +379,7 @@ impl YamlTreeBuilder<'_> {
             self.set_key(YamlKey::Name(name.clone()), node.line);
             return;
         }
-        let template = match self.text.contains("{{") {
+        let template = match !self.has_enough_errors() && self.text.contains("{{") {
             true => "; render templates, {{...}}, first",
             false => "",
         };

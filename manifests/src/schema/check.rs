@@ -1,11 +1,13 @@
 //! Validates an object against a structural schema, with Kubernetes's error messages.
 
+use std::collections::HashSet;
+
 use serde_json::{Map, Value};
 
 use super::keywords::SchemaKeywords;
-use super::{FieldError, LazyFieldPath, format};
+use super::{ERRORS_MAX, FieldError, LazyFieldPath, format};
 
-/// Returns all violations of the schema, in schema order.
+/// Returns the violations of the schema in its order, up to about [`ERRORS_MAX`].
 #[must_use]
 pub fn validate(schema: &Value, object: &Value) -> Vec<FieldError> {
     validate_at(schema, object, "")
@@ -16,6 +18,9 @@ pub fn validate(schema: &Value, object: &Value) -> Vec<FieldError> {
 pub fn validate_at(schema: &Value, value: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     validate_node(schema, value, LazyFieldPath::Root(path), &mut errors);
+    if errors.len() >= ERRORS_MAX {
+        errors.push(FieldError::truncation());
+    }
     errors
 }
 
@@ -28,7 +33,7 @@ fn validate_node(
     errors: &mut FieldErrorList,
 ) {
     let schema = &SchemaKeywords::read(schema);
-    if value.is_null() && schema.nullable {
+    if errors.len() >= ERRORS_MAX || value.is_null() && schema.nullable {
         return;
     }
     if let Err(error) = validate_type(schema, value, path) {
@@ -195,8 +200,9 @@ fn validate_unique(
         Some("map") => items.iter().map(|item| map_key(schema, item)).collect(),
         Some(_) | None => return,
     };
+    let mut seen = HashSet::new();
     for (index, key) in keys.iter().enumerate() {
-        if keys[..index].contains(key) {
+        if !seen.insert(key) && errors.len() < ERRORS_MAX {
             errors.push(FieldError::duplicate(
                 LazyFieldPath::Element(&path, index),
                 key,

@@ -1,13 +1,13 @@
 //! `FieldError`: a validation error with its path, reason and Kubernetes-style message.
 
-use super::LazyFieldPath;
+use super::{ERRORS_MAX, LazyFieldPath};
 
 use std::fmt;
 
 use serde_json::Value;
 
 /// A validation error for one field.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FieldError {
     /// Path from the root of the object, e.g. `spec.tasks[0].name`.
     pub path: String,
@@ -18,7 +18,7 @@ pub struct FieldError {
 }
 
 /// Kinds of field error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FieldErrorReason {
     /// The field is missing.
     Required,
@@ -82,6 +82,26 @@ impl FieldError {
             path: path.into(),
             reason,
             message: message.into(),
+        }
+    }
+
+    /// The last error of a list that is incomplete. An update is rejected for it even if the stored
+    /// object has it too, because it may stand for a new error.
+    #[must_use]
+    pub fn truncation() -> Self {
+        Self::new(
+            "",
+            FieldErrorReason::TooMany,
+            "Too many: errors; the remaining fields were not checked",
+        )
+    }
+
+    /// Appends the error, unless the list is full.
+    pub(crate) fn add_to(self, errors: &mut Vec<Self>) {
+        if errors.len() < ERRORS_MAX {
+            errors.push(self);
+        } else if errors.last() != Some(&Self::truncation()) {
+            errors.push(Self::truncation());
         }
     }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::{LazyFieldPath, is_true};
+use super::{ERRORS_MAX, LazyFieldPath, is_true};
 
 /// Fields of `metadata`, which no structural schema describes.
 const METADATA: [&str; 15] = [
@@ -23,7 +23,7 @@ const METADATA: [&str; 15] = [
     "uid",
 ];
 
-/// Returns the paths of all unknown fields.
+/// Returns the paths of the first [`ERRORS_MAX`] unknown fields.
 #[must_use]
 pub fn unknown_fields(schema: &Value, object: &Value) -> Vec<String> {
     let mut found = Vec::new();
@@ -140,7 +140,8 @@ fn collect_unknown(
             let path = LazyFieldPath::Field(&path, name);
             match scope.field(name) {
                 Some(known) => collect_unknown(&known, inner, path, found),
-                None => found.push(path.into()),
+                None if found.len() < ERRORS_MAX => found.push(path.into()),
+                None => return,
             }
         }
     }

@@ -2,6 +2,10 @@
 
 use std::fmt;
 
+/// A path has only the start of a longer name, because every error below it holds a copy. The longest
+/// key of a label fits.
+pub const PATH_NAME_CHARS_MAX: usize = 317;
+
 /// The path of a value in an object, such as `spec.ports[0].name`.
 #[derive(Clone, Copy, Debug)]
 pub enum LazyFieldPath<'a> {
@@ -16,8 +20,9 @@ pub enum LazyFieldPath<'a> {
 impl fmt::Display for LazyFieldPath<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Root(path) | Self::Field(Self::Root(""), path) => f.write_str(path),
-            Self::Field(parent, name) => write!(f, "{parent}.{name}"),
+            Self::Root(path) => f.write_str(path),
+            Self::Field(Self::Root(""), name) => write!(f, "{name:.PATH_NAME_CHARS_MAX$}"),
+            Self::Field(parent, name) => write!(f, "{parent}.{name:.PATH_NAME_CHARS_MAX$}"),
             Self::Element(parent, index) => write!(f, "{parent}[{index}]"),
         }
     }

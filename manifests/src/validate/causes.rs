@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use crate::names;
-use crate::schema::{FieldError, FieldErrorReason};
+use crate::schema::{ERRORS_MAX, FieldError, FieldErrorReason};
 
 use serde::Serialize;
 use serde_json::json;
@@ -47,7 +47,12 @@ impl FieldCauses {
         check(self);
         if is_harmless && let Some(warnings) = &mut self.warnings {
             warnings.extend(self.errors.drain(known..));
+            warnings.truncate(ERRORS_MAX);
         }
+    }
+
+    fn push(&mut self, error: FieldError) {
+        error.add_to(&mut self.errors);
     }
 
     pub(super) fn take_warnings(&mut self) -> Vec<FieldError> {
@@ -68,23 +73,22 @@ impl FieldCauses {
 
     /// Reports a missing field.
     pub fn required(&mut self, path: impl Into<String>, detail: &str) {
-        self.errors.push(FieldError::required(path, detail));
+        self.push(FieldError::required(path, detail));
     }
 
     /// Reports a field that may not be set.
     pub fn forbidden(&mut self, path: impl Into<String>, detail: &str) {
-        self.errors.push(FieldError::forbidden(path, detail));
+        self.push(FieldError::forbidden(path, detail));
     }
 
     /// Reports a value that breaks a rule.
     pub fn invalid(&mut self, path: impl Into<String>, value: impl Serialize, detail: &str) {
-        self.errors
-            .push(FieldError::invalid(path, &json!(value), detail));
+        self.push(FieldError::invalid(path, &json!(value), detail));
     }
 
     /// Reports a value that occurs twice.
     pub fn duplicate(&mut self, path: impl Into<String>, value: &str) {
-        self.errors.push(FieldError::new(
+        self.push(FieldError::new(
             path,
             FieldErrorReason::Duplicate,
             format!("Duplicate value: {value:?}"),
@@ -93,12 +97,12 @@ impl FieldCauses {
 
     /// Reports an error whose message has none of the usual forms.
     pub fn other(&mut self, path: impl Into<String>, reason: FieldErrorReason, message: String) {
-        self.errors.push(FieldError::new(path, reason, message));
+        self.push(FieldError::new(path, reason, message));
     }
 
     /// Reports a name that refers to nothing.
     pub fn not_found(&mut self, path: impl Into<String>, value: &str) {
-        self.errors.push(FieldError::new(
+        self.push(FieldError::new(
             path,
             FieldErrorReason::NotFound,
             format!("Not found: {value:?}"),
@@ -132,8 +136,7 @@ impl FieldCauses {
     pub fn at_most(&mut self, path: impl Into<String>, count: usize, count_max: usize) {
         if count > count_max {
             let text = format!("Too many: {count}: must have at most {count_max} items");
-            self.errors
-                .push(FieldError::new(path, FieldErrorReason::TooMany, text));
+            self.push(FieldError::new(path, FieldErrorReason::TooMany, text));
         }
     }
 
@@ -141,8 +144,7 @@ impl FieldCauses {
     pub fn at_most_bytes(&mut self, path: impl Into<String>, bytes: usize, bytes_max: usize) {
         if bytes > bytes_max {
             let text = format!("Too long: may not be more than {bytes_max} bytes");
-            self.errors
-                .push(FieldError::new(path, FieldErrorReason::TooLong, text));
+            self.push(FieldError::new(path, FieldErrorReason::TooLong, text));
         }
     }
 
@@ -158,8 +160,7 @@ impl FieldCauses {
         if let Some(value) = value.filter(|value| !allowed.contains(value)) {
             let allowed = allowed.join("\", \"");
             let text = format!("Unsupported value: {value:?}: supported values: \"{allowed}\"");
-            self.errors
-                .push(FieldError::new(path, FieldErrorReason::NotSupported, text));
+            self.push(FieldError::new(path, FieldErrorReason::NotSupported, text));
         }
     }
 

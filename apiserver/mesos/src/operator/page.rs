@@ -3,6 +3,7 @@
 use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
 use manifests::codec;
+use manifests::value_budget::{VALUES_MAX, check_json};
 use mesos_listener::{MesosRequest, MesosResponse, text};
 use serde_json::{Value, json};
 
@@ -307,10 +308,15 @@ fn redirect(context: &OperatorContext, request: &MesosRequest) -> MesosResponse 
 /// The v1 call that is equivalent to a legacy request.
 type TranslatedCall = (&'static str, Result<Value, OperatorError>);
 
+fn parse_json(text: &[u8]) -> Result<Value, String> {
+    check_json(text, VALUES_MAX).map_err(|error| format!("it {error}"))?;
+    codec::from_slice(text).map_err(|error| error.to_string())
+}
+
 /// Translates a mutating legacy request to a v1 call.
 fn translate_call(method: &Method, path: &str, body: &[u8]) -> Option<TranslatedCall> {
     let parse_body = || {
-        let read = codec::from_slice::<Value>(body);
+        let read = parse_json(body);
         read.map_err(|error| {
             OperatorError::bad_request(format!("Failed to parse the body as JSON: {error}"))
         })
@@ -326,7 +332,7 @@ fn translate_call(method: &Method, path: &str, body: &[u8]) -> Option<Translated
     };
     let resources = |name: &str| {
         let agent = field("slaveId")?;
-        let list: Value = codec::from_str(&field(name)?).map_err(|error| {
+        let list = parse_json(field(name)?.as_bytes()).map_err(|error| {
             OperatorError::bad_request(format!("Error in parsing '{name}': {error}"))
         })?;
         Ok(json!({"agent_id": {"value": agent}, "resources": list}))

@@ -2,23 +2,25 @@
 
 use jiff::Timestamp;
 use manifests::codec;
+use manifests::value_budget::{ValueBudget, count_json};
 use proto_codec::error::ProtoDecodeError;
 use proto_codec::table::{ProtoCardinality, ProtoField, ProtoMessageLayout};
 use serde_json::{Map, Value};
 
 use super::tables::message_of;
 
-/// Adds the fields of a message to `object`.
+/// Adds the fields of a message to `object`. `budget` is for the JSON text that is embedded in it.
 pub(super) fn convert(
     layout: &ProtoMessageLayout,
     message: Map<String, Value>,
     object: &mut Map<String, Value>,
+    budget: &mut ValueBudget,
 ) -> Result<(), ProtoDecodeError> {
     for (name, value) in message {
         let Some(field) = layout.field_by_name(&name) else {
             continue;
         };
-        let value = field_value(field, value).map_err(|error| error.in_field(&name))?;
+        let value = field_value(field, value, budget).map_err(|error| error.in_field(&name))?;
         if value.is_null() || is_zero(&value) && field.options.has("omitempty") {
             continue;
         }
@@ -34,8 +36,12 @@ fn is_zero(value: &Value) -> bool {
     *value == "" || *value == 0 || *value == false
 }
 
-fn field_value(field: &ProtoField, value: Value) -> Result<Value, ProtoDecodeError> {
-    let one = |value| single_value(field, value);
+fn field_value(
+    field: &ProtoField,
+    value: Value,
+    budget: &mut ValueBudget,
+) -> Result<Value, ProtoDecodeError> {
+    let mut one = |value| single_value(field, value, budget);
     match (field.cardinality, value) {
         (ProtoCardinality::Repeated, Value::Array(list)) => list.into_iter().map(one).collect(),
         (ProtoCardinality::Map, Value::Object(map)) => {
@@ -47,12 +53,16 @@ fn field_value(field: &ProtoField, value: Value) -> Result<Value, ProtoDecodeErr
 }
 
 /// Converts one value. Null stands for an absent one.
-fn single_value(field: &ProtoField, value: Value) -> Result<Value, ProtoDecodeError> {
+fn single_value(
+    field: &ProtoField,
+    value: Value,
+    budget: &mut ValueBudget,
+) -> Result<Value, ProtoDecodeError> {
     match (message_of(field), value) {
         (Some(layout), Value::Object(message)) => {
             let mut object = Map::new();
-            convert(layout, message, &mut object)?;
-            json_form(layout, object)
+            convert(layout, message, &mut object, budget)?;
+            json_form(layout, object, budget)
         }
         (_, Value::Number(number)) if number.is_f64() => Ok(double(number.as_f64().unwrap_or(0.0))),
         (_, scalar) => Ok(scalar),
@@ -63,6 +73,7 @@ fn single_value(field: &ProtoField, value: Value) -> Result<Value, ProtoDecodeEr
 fn json_form(
     layout: &ProtoMessageLayout,
     mut fields: Map<String, Value>,
+    budget: &mut ValueBudget,
 ) -> Result<Value, ProtoDecodeError> {
     let mut take = |name: &str| fields.remove(name);
     Ok(match layout.options.get("json") {
@@ -78,8 +89,13 @@ fn json_form(
         // serde_json bounds the depth.
         Some("raw") => match take("raw").as_ref().and_then(Value::as_str) {
             Some("") | None => Value::Null,
-            Some(text) => codec::from_str(text)
-                .map_err(|error| ProtoDecodeError::new(format!("invalid JSON: {error}")))?,
+            Some(text) => {
+                budget
+                    .charge(count_json(text.as_bytes()))
+                    .map_err(|error| ProtoDecodeError::new(error.to_string()))?;
+                codec::from_str(text)
+                    .map_err(|error| ProtoDecodeError::new(format!("invalid JSON: {error}")))?
+            }
         },
         Some("items") => take("items").unwrap_or_else(|| Value::Array(Vec::new())),
         // Go prefers a list to the schema, and the schema to the boolean.

@@ -1,5 +1,7 @@
 //! The details of an API error: the group and resource, and the errors of individual fields.
 
+use std::collections::HashSet;
+
 use manifests::schema::{FieldError, FieldErrorReason};
 use manifests::validate::causes::FieldCauses;
 use serde_json::Value;
@@ -43,7 +45,7 @@ pub(super) fn write_dotted(
 }
 
 /// An error in one field.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct StatusCause {
     /// The reason, such as `FieldValueInvalid`.
     pub reason: &'static str,
@@ -68,6 +70,13 @@ impl StatusCause {
     #[must_use]
     pub fn all(causes: FieldCauses) -> Vec<Self> {
         Vec::from(causes).into_iter().map(Self::from).collect()
+    }
+
+    /// Removes the causes that the stored object has too (ratcheting).
+    pub fn retain_new(causes: &mut Vec<Self>, known: &[Self]) {
+        let truncation = FieldError::truncation().message;
+        let known: HashSet<_> = known.iter().filter(|it| it.message != truncation).collect();
+        causes.retain(|cause| !known.contains(cause));
     }
 
     /// Creates a cause. The message starts with Kubernetes' phrase for the reason.

@@ -1,5 +1,8 @@
 //! Constructors of API errors, each with the same code, reason and message as in Kubernetes.
 
+use manifests::schema::FieldErrorReason;
+use manifests::value_budget::{PROBLEMS_MAX, TooManyValues};
+
 use super::cause::write_dotted;
 use super::{GroupResource, StatusCause, StatusError};
 
@@ -62,7 +65,12 @@ impl StatusError {
 
     /// The object fails validation. `kind` is the Kind, not the plural.
     #[must_use]
-    pub fn invalid(group: &str, kind: &str, name: &str, causes: Vec<StatusCause>) -> Self {
+    pub fn invalid(group: &str, kind: &str, name: &str, mut causes: Vec<StatusCause>) -> Self {
+        if causes.len() > PROBLEMS_MAX {
+            causes.truncate(PROBLEMS_MAX);
+            let text = format!("Too many: only the first {PROBLEMS_MAX} errors are listed");
+            causes.push(StatusCause::new("", FieldErrorReason::TooMany, text));
+        }
         let mut qualified = String::new();
         // Writing to a String cannot fail.
         let _infallible = write_dotted(&mut qualified, kind, group);
@@ -78,6 +86,12 @@ impl StatusError {
         )
         .with_object(&GroupResource::new(group, kind), name)
         .with_causes(causes)
+    }
+
+    /// 413 for an input that exceeds its budget of values. `what` names it.
+    #[must_use]
+    pub fn too_many_values(what: &str, error: TooManyValues) -> Self {
+        Self::too_large(format!("Request entity too large: {what} {error}"))
     }
 
     /// A query parameter fails validation.

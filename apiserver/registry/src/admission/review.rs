@@ -4,6 +4,7 @@
 
 use k8s_openapi::api::authentication::v1::UserInfo;
 use manifests::codec;
+use manifests::value_budget::{VALUES_MAX, check_json};
 use objects::registry::ResourceDescriptor;
 use objects::user::User;
 use objects::{byte_fields, partial, partial_structs};
@@ -163,6 +164,7 @@ fn patch(response: &ResponseFields<'_>, mutating: bool) -> Result<Option<Value>,
         (_, "") => Err("webhook returned response.patch but not response.patchType".to_owned()),
         ([], _) => Err("webhook returned response.patchType but not response.patch".to_owned()),
         (patch, "JSONPatch") => {
+            check_json(patch, VALUES_MAX).map_err(|error| format!("response.patch {error}"))?;
             let patch: Value =
                 codec::from_slice(patch).map_err(|error| undecodable(error.to_string()))?;
             // Go encodes an empty list of operations as null.

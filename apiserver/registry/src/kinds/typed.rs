@@ -87,7 +87,7 @@ pub(super) fn validate<T: TypedObject>(
     let mut causes = check(object.typed().ok());
     if let Some(old) = old.filter(|_| !causes.is_empty()) {
         let known = check(codec::from_value(old).ok().as_ref());
-        causes.retain(|cause| !known.contains(cause));
+        StatusCause::retain_new(&mut causes, &known);
     }
     causes
 }

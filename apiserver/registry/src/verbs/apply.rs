@@ -52,9 +52,20 @@ pub(crate) fn run(
         return create_object(staged, write, context);
     }
     let old = versions::existing(staged, write, context)?;
+    if !has_float(config) {
+        return merge_into(staged, write, &old, config, context);
+    }
     let mut config = config.clone();
     validation::normalize_numbers(&write.resource, &mut config);
     merge_into(staged, write, &old, &config, context)
+}
+
+fn has_float(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(has_float),
+        Value::Object(fields) => fields.values().any(has_float),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value.is_f64(),
+    }
 }
 
 /// Checks that the body has the URL's kind and version, and no managedFields.
@@ -169,7 +180,12 @@ fn create_object(
     });
     let creation = ObjectWrite {
         input: ParsedBody::from_value(object),
-        ..write.clone()
+        action: write.action.clone(),
+        resource: Arc::clone(&write.resource),
+        namespace: write.namespace.clone(),
+        name: write.name.clone(),
+        subresource: String::new(),
+        validation: write.validation,
     };
     create::run(staged, &creation, context)
 }
@@ -212,6 +228,7 @@ pub(crate) fn merge_into(
             context.field_manager.force,
         )
     })?;
+    drop((live, before));
     let (new, warnings) =
         validation::decode(resource, ParsedBody::from_value(object), write.validation)?;
     update::replace(staged, write, old, new, warnings, context)

@@ -6,7 +6,7 @@ use objects::status::{GroupResource, StatusCause, StatusError};
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::{PlannedResult, fields, pod_copy, validation, versions};
+use super::{PlannedResult, fields, pod_copy, size, validation, versions};
 use crate::draft::DraftObject;
 use crate::draft::pod_template::AdmittedPodTemplate;
 use crate::kinds::{self, ObjectChange};
@@ -57,11 +57,13 @@ pub(crate) fn prepare(
     }
     let (mut object, warnings) =
         validation::decode(resource, write.input.clone(), write.validation)?;
+    size::check(&object, None, context)?;
     set_name_and_namespace(write, &mut object)?;
     let has_version = !metadata::text(&object, "resourceVersion").is_empty();
     set_system_metadata(write, &mut object, context)?;
     let mut object = apply_strategy(write, object, context)?;
     fields::on_create(write, object.bookkeeping_mut(), context);
+    size::check(&object, None, context)?;
     let admitted = admit::run(AdmissionAttributes {
         staged,
         write,

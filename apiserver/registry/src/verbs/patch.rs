@@ -3,6 +3,7 @@
 
 use json_patch::PatchOperation;
 use manifests::codec;
+use manifests::value_budget::{self, FREE_VALUES, VALUES_MAX, ValueBudget};
 use objects::body::{BodyMediaType, ParsedBody};
 use objects::object::{DEPTH_MAX, depth};
 use objects::status::{StatusCause, StatusError};
@@ -151,11 +152,15 @@ pub(super) fn json_patch(
     let operations: Option<Vec<Map<String, Value>>> =
         codec::from_value(patch).map_err(undecodable)?;
     let mut budget = COPIED_BYTES_MAX;
+    // Copies may double what exists, so that a short patch of a small object stays cheap.
+    let present = value_budget::count(object) + value_budget::count(patch);
+    let mut copies =
+        ValueBudget::new(FREE_VALUES + present.min(VALUES_MAX.saturating_sub(present)));
     for (n, given) in operations.into_iter().flatten().enumerate() {
         let operation: &PatchOperation =
             &codec::from_value(&to_standard(given, object)).map_err(undecodable)?;
         // One at a time, because the cost of a copy depends on the operations before it.
-        check_limits(operation, object, &mut budget)?;
+        check_limits(operation, object, &mut budget, &mut copies)?;
         if is_null_test_on_missing_path(operation, object) {
             continue;
         }
@@ -208,6 +213,7 @@ fn check_limits(
     operation: &PatchOperation,
     object: &Value,
     budget: &mut usize,
+    copies: &mut ValueBudget,
 ) -> Result<(), StatusError> {
     let carried = |from: &str| object.pointer(from);
     let (path, value, is_carried) = match operation {
@@ -224,6 +230,11 @@ fn check_limits(
     if path.as_str().matches('/').count() + depth(value) > DEPTH_MAX {
         let text = format!("the JSON patch nests deeper than {DEPTH_MAX} levels");
         return Err(StatusError::bad_request(text));
+    }
+    if matches!(operation, PatchOperation::Copy(_)) {
+        copies
+            .charge(value_budget::count(value))
+            .map_err(|error| StatusError::too_many_values("what the JSON patch copies", error))?;
     }
     if is_carried {
         *budget = budget.checked_sub(value.to_string().len()).ok_or_else(|| {

@@ -7,6 +7,7 @@ use manifests::bundle::{
 };
 use manifests::kinds::GROUP;
 use manifests::kinds::group::MEMBER_SUBRESOURCE;
+use manifests::value_budget::{BATCH_VALUES_MAX, ValueBudget};
 use objects::body::{BodyMediaType, ParsedBody};
 use objects::params::{FieldValidation, Params};
 use objects::registry::builtin::admission;
@@ -16,7 +17,7 @@ use objects::user::{RequestAttributes, User};
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::{PlannedResult, run as run_write};
+use super::{PlannedResult, ResultBody, run as run_write};
 use crate::admission::snapshot::AdmissionSnapshot;
 use crate::authorize::Authorizer;
 use crate::staged_txn::StagedTxn;
@@ -24,6 +25,9 @@ use crate::write::{ObjectWrite, Options, WriteAction, WriteContext};
 
 /// Maximum number of operations in one transaction.
 pub const OPERATIONS_MAX: usize = 10_000;
+
+/// What each operation adds to the budget of the stored objects: a small one with its managedFields.
+const OPERATION_VALUES: usize = 150;
 
 /// A transaction whose resources have been resolved.
 #[derive(Clone, Debug)]
@@ -296,9 +300,21 @@ pub fn run(
     plan: &ResolvedTransaction,
     context: &mut WriteContext<'_>,
 ) -> Result<Vec<PlannedResult>, StatusError> {
+    // A short operation can name a large object, and all of them stay decoded until the commit.
+    let parts = plan.writes.len().max(plan.guards.len());
+    let mut budget = ValueBudget::new(BATCH_VALUES_MAX + OPERATION_VALUES * parts);
+    let is_limited = parts > 1 && !context.user.is_component();
+    let mut charge = |values| {
+        budget.charge(values).map_err(|error| {
+            StatusError::too_many_values("the transaction, with the objects that it names,", error)
+        })
+    };
     for (n, check) in plan.guards.iter().enumerate() {
         check_guard(staged, check, context)
             .map_err(|failure| failure.with_path_prefix(&format!("guards[{n}]")))?;
+        if is_limited && let ResolvedGuard::Exists(resource, target, _) = check {
+            charge(staged.decoded_values(&key(resource, target)))?;
+        }
     }
     context.is_batch = plan.writes.len() > 1;
     let mut undecided = None;
@@ -312,7 +328,14 @@ pub fn run(
         }
         follows_configuration = is_configuration;
         context.operation = Some(n);
-        match run_write(staged, write, context) {
+        let result = run_write(staged, write, context);
+        if is_limited {
+            charge(match result.as_ref().map(|it| &it.body) {
+                Ok(ResultBody::Stored(key)) => staged.decoded_values(key),
+                Ok(_) | Err(_) => staged.decoded_values(&write.key()),
+            })?;
+        }
+        match result {
             Ok(result) => results.push(result),
             // Continue, so that the webhooks for all operations are called concurrently.
             Err(failure) if failure.is_webhook_pending() => undecided = Some(failure),

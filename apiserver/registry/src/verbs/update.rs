@@ -1,5 +1,6 @@
 //! PUT: replaces an object. Patches also end here, after they are applied.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,7 +9,7 @@ use objects::metadata;
 use objects::status::{StatusCause, StatusError};
 use serde_json::Value;
 
-use super::{PlannedResult, ResultBody, create, delete, fields, validation, versions};
+use super::{PlannedResult, ResultBody, create, delete, fields, size, validation, versions};
 use crate::draft::DraftObject;
 use crate::kinds::{self, ObjectChange};
 use crate::plugins::AdmissionAttributes;
@@ -65,6 +66,7 @@ pub(crate) fn replace(
     context: &WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
     check_identity(write, old, &new)?;
+    size::check(&new, Some(old), context)?;
     let owners = metadata::map_mut(&mut new).remove("managedFields");
     let mut object = merge(write, old, new, context)?;
     fields::on_update(write, old, object.bookkeeping_mut(), owners, context);
@@ -76,6 +78,7 @@ pub(crate) fn replace(
         old: Some(old),
         warnings,
     })?;
+    size::check(&new, Some(old), context)?;
     warnings.extend(deletion_warning(write, old, &new, context));
     store(staged, write, new.into_json(), warnings, context)
 }
@@ -220,7 +223,7 @@ fn check_identity(write: &ObjectWrite, old: &Value, new: &Value) -> Result<(), S
 
 /// Checks that an object which is being deleted gets no new finalizers.
 fn check_finalizers(write: &ObjectWrite, old: &Value, new: &Value) -> Result<(), StatusError> {
-    let before = metadata::finalizers(old);
+    let before = BTreeSet::from_iter(metadata::finalizers(old));
     let added: Vec<String> = metadata::finalizers(new)
         .into_iter()
         .filter(|f| !before.contains(f))

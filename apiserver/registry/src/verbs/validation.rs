@@ -2,6 +2,9 @@
 //! defaults, and validates it. The result depends only on the body and the resource. `admit.rs`
 //! adds admission.
 
+use std::collections::HashSet;
+
+use manifests::value_budget::PROBLEMS_MAX;
 use manifests::{schema, validate};
 use objects::body::{self, ParsedBody};
 use objects::params::FieldValidation;
@@ -62,7 +65,7 @@ pub(super) fn report_fields(
     let duplicates = duplicates
         .iter()
         .map(|path| format!("duplicate field {path:?}"));
-    let problems: Vec<String> = unknown.chain(duplicates).collect();
+    let problems: Vec<String> = unknown.chain(duplicates).take(PROBLEMS_MAX).collect();
     match validation {
         FieldValidation::Strict if !problems.is_empty() => {
             Err(StatusError::strict_decoding(kind, version, &problems))
@@ -136,7 +139,7 @@ fn prune_and_default(resource: &ResourceDescriptor, object: &mut Value) -> Vec<S
     }
     let unknown = schema::unknown_fields(schema, object);
     if !unknown.is_empty() {
-        schema::prune(schema, object);
+        schema::strip(schema, object);
     }
     schema::apply_defaults(schema, object);
     restore_header(object, head);
@@ -155,12 +158,13 @@ pub fn check(
     let strategy = kinds::strategy(resource.id());
     let mut causes = metadata::problems(object, old, strategy.name_rule);
     let mut warnings = Vec::new();
-    let found = schema_errors(resource.stored(), object, old, &mut warnings);
+    let mut found = schema_errors(resource.stored(), object, old, &mut warnings);
     if !found.is_empty() {
         let known = old.map_or(Vec::new(), |old| {
             schema_errors(resource.stored(), old, None, &mut Vec::new())
         });
-        causes.extend(found.into_iter().filter(|cause| !known.contains(cause)));
+        StatusCause::retain_new(&mut found, &known);
+        causes.extend(found);
     }
     causes.extend((strategy.validate)(resource, object, old));
     resource.reject_invalid(object, causes)?;
@@ -233,7 +237,9 @@ fn new_errors(
     old: Option<&Value>,
 ) -> Vec<schema::FieldError> {
     if let Some(old) = old.filter(|_| !errors.is_empty()) {
-        let known = validate::validate(kind, old);
+        let truncation = schema::FieldError::truncation().message;
+        let known = validate::validate(kind, old).into_iter();
+        let known: HashSet<_> = known.filter(|it| it.message != truncation).collect();
         errors.retain(|error| !known.contains(error));
     }
     errors

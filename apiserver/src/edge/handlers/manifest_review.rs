@@ -5,18 +5,15 @@ use axum::extract::Request;
 use axum::response::Response;
 use kube::core::TypeMeta;
 use manifests::decode::{self, ManifestDocument};
+use manifests::value_budget::{VALUES_MAX, ValueBudget};
 use objects::partial;
 use objects::registry::ResourceRegistry;
 use objects::status::StatusError;
 use registry::apply_order::{self, ApplyObject, ApplyResource};
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
 
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
-
-/// A decoded file takes many times its size, so only two are decoded at once.
-static DECODERS: Semaphore = Semaphore::const_new(2);
 
 /// The most documents that get an order. The work can grow with their square, and any user may send
 /// a file.
@@ -33,35 +30,30 @@ pub(super) async fn handle(
     }
     let limit = context.limits.body_bytes;
     let file = context.body_reader.read(request.into_body(), limit).await?;
-    let permit = DECODERS.acquire().await.map_err(StatusError::internal)?;
-    let registry = context.engine.registry();
-    let review = tokio::task::spawn_blocking(move || {
-        let _held = permit;
-        response::value(200, &review(&file, &registry))
-    })
-    .await;
+    let review = review(&file, &context.engine.registry())?;
     // The file may contain Secrets.
-    review
-        .map(response::confidential)
-        .map_err(StatusError::internal)
+    Ok(response::confidential(response::value(200, &review)))
 }
 
-fn review(file: &[u8], registry: &ResourceRegistry) -> Value {
-    let mut decoded = decode::decode(file);
-    let problems = &mut decoded.problems;
-    problems.extend(decoded.documents.iter().flat_map(decode::check));
-    problems.sort();
-    let problems = problems.iter().map(|one| {
+fn review(file: &[u8], registry: &ResourceRegistry) -> Result<Value, StatusError> {
+    let decoded =
+        decode::decode_within(file, ValueBudget::for_yaml(file, VALUES_MAX)).map_err(|error| {
+            StatusError::too_many_values("the file, with its aliases expanded,", error)
+        })?;
+    let problems = decoded.problems.iter().map(|one| {
         json!({"line": one.line, "path": one.path, "message": one.message, "warning": one.warning})
     });
-    let documents = decoded.documents.iter();
-    let documents = documents.map(|one| json!({"line": one.line, "object": one.object}));
     let is_ordered = decoded.documents.len() <= ORDERED_MAX;
-    json!({
-        "documents": Value::from_iter(documents),
+    let mut review = json!({
         "problems": Value::from_iter(problems),
         "order": is_ordered.then(|| order(&decoded.documents, registry)),
-    })
+    });
+    // `json!` would copy the objects.
+    let entry = |one: ManifestDocument| {
+        Value::from_iter([("line", one.line.into()), ("object", one.object)])
+    };
+    review["documents"] = decoded.documents.into_iter().map(entry).collect();
+    Ok(review)
 }
 
 /// Returns the indexes of the documents in the order in which to apply them.
@@ -91,12 +83,12 @@ mod tests {
         let file = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n---\n\
                     apiVersion: stoa.dev/v1\nkind: ResourcePool\nmetadata: {name: b}\nspec: {wieght: 1}\n";
         let registry = objects::served::initial();
-        let found = review(file.as_bytes(), &registry);
+        let found = review(file.as_bytes(), &registry).unwrap();
         assert_eq!(found["order"], json!([0, 1]));
         assert_eq!(found["documents"][0]["object"]["metadata"]["name"], "a");
         assert_eq!(found["documents"][1]["line"], 5);
         assert_eq!(found["problems"][0]["line"], 8);
-        let broken = review(b"a: [\xff", &registry);
+        let broken = review(b"a: [\xff", &registry).unwrap();
         assert_eq!(broken["documents"], json!([]));
         assert_eq!(broken["problems"][0]["warning"], false);
     }

@@ -12,7 +12,7 @@ use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
 use serde_json::{Map, Value};
 
-use super::{DEPTH_MAX, TOO_MANY_VALUES, octets, table};
+use super::{DEPTH_MAX, MAP_VALUES, TOO_MANY_VALUES, octets, table};
 
 /// Decodes a complete body.
 pub(super) fn read(
@@ -267,6 +267,8 @@ impl<'de> Visitor<'de> for FieldValueSeed<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<Self::Value, A::Error> {
+        // The map has been counted as one value. The next value fails if none is left.
+        self.state.values_left = self.state.values_left.saturating_sub(MAP_VALUES - 1);
         if self.expects(ProtoCardinality::Map) {
             return self.map(entries);
         }

@@ -415,7 +415,7 @@ fn depth_and_size_of_a_call_are_bounded() {
         error.ends_with("the message is nested too deeply"),
         "{error}"
     );
-    let ids = b"\x0a\0".repeat(VALUES_MAX);
+    let ids = b"\x0a\0".repeat(BATCH_VALUES_MAX / MAP_VALUES);
     let error = protobuf(MesosMessageType::SchedulerCall, &field(4, &ids)).unwrap_err();
     assert!(
         error.ends_with("too many values for one call; split it into several calls"),
@@ -423,7 +423,7 @@ fn depth_and_size_of_a_call_are_bounded() {
     );
     let ids = format!(
         r#"{{"accept":{{"offer_ids":[{}0]}}}}"#,
-        "{},".repeat(VALUES_MAX)
+        "{},".repeat(BATCH_VALUES_MAX / MAP_VALUES)
     );
     let error = json(MesosMessageType::SchedulerCall, &ids).unwrap_err();
     assert!(
@@ -431,7 +431,10 @@ fn depth_and_size_of_a_call_are_bounded() {
         "{error}"
     );
     // Unknown fields do not count against the limit.
-    let events = format!(r#"{{"more":[{}0]}}"#, "{},".repeat(VALUES_MAX));
+    let events = format!(
+        r#"{{"more":[{}0]}}"#,
+        "{},".repeat(BATCH_VALUES_MAX / MAP_VALUES)
+    );
     assert_eq!(
         json(MesosMessageType::SchedulerCall, &events),
         Ok(json!({}))

@@ -122,6 +122,10 @@ impl PodAnnotations {
 
 /// Parses URLs that are separated by white space, or a Task's `uris` as JSON.
 fn parse_uris(text: &str) -> Result<Vec<Uri>, String> {
+    // Validation checks the size of annotations only later.
+    if text.len() > objects::metadata::ANNOTATION_BYTES_MAX {
+        return Err("is too long".to_owned());
+    }
     let uris = match text.trim_start().starts_with('[') {
         true => codec::from_str(text).map_err(|error| error.to_string())?,
         false => text

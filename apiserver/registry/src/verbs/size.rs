@@ -1,0 +1,32 @@
+//! Holds stored objects to the budget of values, so that none grows beyond it by patches or defaults.
+
+use manifests::value_budget::{TooManyValues, VALUES_MAX, count};
+use objects::status::StatusError;
+use serde_json::Value;
+
+use crate::write::WriteContext;
+
+/// Checks an object that will replace `old`.
+///
+/// # Errors
+/// 413.
+pub(super) fn check(
+    new: &Value,
+    old: Option<&Value>,
+    context: &WriteContext<'_>,
+) -> Result<(), StatusError> {
+    let values = count(new);
+    // Release 0.3.0 stored larger objects, whose finalizers must stay removable. The controllers must
+    // be able to write the status of an object that is just within the budget.
+    if values <= VALUES_MAX
+        || context.user.is_system()
+        || old.is_some_and(|old| values <= count(old))
+    {
+        return Ok(());
+    }
+    let what = "the object, with its defaults and managedFields,";
+    Err(StatusError::too_many_values(
+        what,
+        TooManyValues(VALUES_MAX),
+    ))
+}

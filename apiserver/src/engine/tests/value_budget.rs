@@ -1,0 +1,91 @@
+//! Bodies, objects and transactions stay within the budget of values, and lists of errors are capped.
+
+use manifests::value_budget::{MAP_VALUES, PROBLEMS_MAX, VALUES_MAX};
+use objects::body::{self, BodyMediaType, RawBody};
+use objects::{keys, object};
+use serde_json::{Map, Value, json};
+use store::{Txn, TxnOp};
+
+use super::rig::{EngineFixture, config_map};
+
+#[test]
+fn a_body_with_too_many_values_is_refused() {
+    let maps = format!("[{}1]", "{},".repeat(VALUES_MAX / MAP_VALUES));
+    let aliases = format!("a: &a [{}]\nb: [{}]", "{},".repeat(100), "*a ,".repeat(100));
+    for (media, text) in [(BodyMediaType::Json, maps), (BodyMediaType::Apply, aliases)] {
+        let failure = body::parse(&RawBody {
+            bytes: text.into(),
+            media,
+        })
+        .unwrap_err();
+        assert_eq!(failure.code(), 413, "{failure}");
+    }
+}
+
+#[tokio::test]
+async fn an_object_beyond_the_budget_can_shrink_and_be_deleted_but_not_grow() {
+    let fixture = EngineFixture::start().await;
+    let mut stored = config_map("old", "1");
+    stored["metadata"]["namespace"] = "default".into();
+    stored["metadata"]["finalizers"] = json!(["example.com/a", "example.com/b"]);
+    stored["metadata"]["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "K", "name": "n", "uid": "u", "more": vec![json!({}); VALUES_MAX / MAP_VALUES]}]);
+    let key = keys::object("", "configmaps", Some("default"), "old");
+    let ops = vec![TxnOp::Put {
+        key,
+        value: object::encode(&stored),
+    }];
+    let txn = Txn {
+        request_id: 0,
+        stamp_ms: 0,
+        guards: Vec::new(),
+        ops,
+    };
+    fixture.engine.store().txn(txn).await.unwrap();
+    let patch = async |patch: Value| {
+        fixture
+            .patch("configmaps", "old", "merge-patch", &patch)
+            .await
+    };
+
+    assert_eq!(
+        patch(json!({"data": {"new": ""}}))
+            .await
+            .unwrap_err()
+            .code(),
+        413
+    );
+    let operation = json!({"verb": "patch", "apiVersion": "v1", "resource": "configmaps", "namespace": "default", "name": "old", "body": {}});
+    let bundle = json!({"apiVersion": "stoa.dev/v1", "kind": "Transaction", "operations": vec![operation; 3]});
+    let failure = fixture.transaction(bundle).await.unwrap_err();
+    assert_eq!(failure.code(), 413, "{failure}");
+
+    fixture
+        .delete("configmaps", "old", json!({}))
+        .await
+        .unwrap();
+    for finalizers in [json!(["example.com/a"]), Value::Null] {
+        patch(json!({"metadata": {"finalizers": finalizers}}))
+            .await
+            .unwrap();
+    }
+    assert_eq!(
+        fixture.get("configmaps", "old").await.unwrap_err().code(),
+        404
+    );
+}
+
+#[tokio::test]
+async fn a_response_lists_only_the_first_errors() {
+    let fixture = EngineFixture::start().await;
+    let mut wrong = config_map("c", "1");
+    wrong["data"] = Map::from_iter((0..2_000).map(|n| (format!("?{n}"), "".into()))).into();
+    let status = fixture
+        .create("configmaps", wrong)
+        .await
+        .unwrap_err()
+        .to_status();
+    assert_eq!(
+        status["details"]["causes"].as_array().unwrap().len(),
+        PROBLEMS_MAX + 1
+    );
+}
