@@ -8,8 +8,9 @@ mod duplicate_keys;
 
 pub mod three_way;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
+use manifests::schema::PATH_NAME_CHARS_MAX;
 use serde_json::{Map, Value};
 
 use crate::managed::lists::{ListMergeType, MergeRules};
@@ -27,11 +28,15 @@ const DELETE_PREFIX: &str = "$deleteFromPrimitiveList/";
 /// Prefix of the directive that orders the list named after the slash.
 const ORDER_PREFIX: &str = "$setElementOrder/";
 
+/// Maximum list entries that one patch may visit. It can name an entry any number of times, and each
+/// time merges the lists in it again.
+const VISITS_MAX: usize = 1_000_000;
+
 /// Applies a strategic merge patch to an object of this kind. Returns a warning for each patch
 /// entry that matched several list entries.
 ///
 /// # Errors
-/// 400 for an unknown or contradictory directive.
+/// 400 for an unknown or contradictory directive, 413 for too much work.
 pub fn merge(
     api_version: &str,
     kind: &str,
@@ -46,6 +51,7 @@ pub fn merge(
         rules: MergeRules::of_kind(api_version, kind),
         path: String::new(),
         warnings: &warnings,
+        visits: &Cell::new(0),
     };
     merge_map(&context, object, patch)?;
     Ok(warnings.take())
@@ -57,6 +63,7 @@ struct PatchContext<'a> {
     rules: MergeRules,
     path: String,
     warnings: &'a RefCell<Vec<String>>,
+    visits: &'a Cell<usize>,
 }
 
 impl PatchContext<'_> {
@@ -64,9 +71,20 @@ impl PatchContext<'_> {
         let dot = if self.path.is_empty() { "" } else { "." };
         Self {
             rules: self.rules.field(field),
-            path: format!("{}{dot}{field}", self.path),
-            warnings: self.warnings,
+            path: format!("{:.PATH_NAME_CHARS_MAX$}{dot}{field}", self.path),
+            ..*self
         }
+    }
+
+    fn visit(&self, entries: usize) -> Result<(), StatusError> {
+        self.visits.set(self.visits.get() + entries);
+        if self.visits.get() <= VISITS_MAX {
+            return Ok(());
+        }
+        Err(StatusError::too_large(format!(
+            "{}: the patch merges too many list entries; split it, or use server-side apply",
+            self.path
+        )))
     }
 
     /// Returns the merge key of the list at this path. It is empty for a list of primitives, which
@@ -138,6 +156,7 @@ fn merge_map(
     apply_retain_keys(map, patch)?;
     for (key, value) in patch {
         if let Some(field) = key.strip_prefix(DELETE_PREFIX) {
+            context.visit(map.get(field).and_then(Value::as_array).map_or(0, Vec::len))?;
             list::delete_primitives(map, field, key, value)?;
         } else if !key.starts_with('$') {
             merge_field(context, map, key, value, patch)?;

@@ -1,5 +1,7 @@
 //! Server-side apply conflicts, worded as in Kubernetes (`managedfields/internal/conflict.go`).
 
+use manifests::value_budget::PROBLEMS_MAX;
+
 use super::entry::ManagerEntry;
 use super::set::{FieldSet, format_path};
 use crate::status::{StatusCause, StatusError};
@@ -16,21 +18,34 @@ pub struct Conflict {
 }
 
 impl Conflict {
-    /// Lists each conflict separately, ordered by owner and then by field.
+    /// Lists each conflict separately, ordered by owner and then by field. After [`PROBLEMS_MAX`], one entry
+    /// stands for all conflicts with an owner.
     #[must_use]
     pub fn list(conflicts: &[(&ManagerEntry, FieldSet)]) -> Vec<Self> {
         let mut list = Vec::new();
         for (entry, set) in conflicts {
+            let mut is_complete = true;
             set.for_each(&mut |path| {
+                if list.len() >= PROBLEMS_MAX {
+                    is_complete = false;
+                    return;
+                }
                 let mut path_set = FieldSet::default();
                 let steps: Vec<_> = path.iter().map(|step| (*step).clone()).collect();
                 path_set.insert(&steps);
                 list.push(Self {
                     owner: entry.describe(),
-                    path: format_path(path),
+                    path: format!("{:.1024}", format_path(path)),
                     path_set,
                 });
             });
+            if !is_complete {
+                list.push(Self {
+                    owner: entry.describe(),
+                    path: "(further fields)".to_owned(),
+                    path_set: set.clone(),
+                });
+            }
         }
         list
     }

@@ -41,7 +41,8 @@ fn decode_level(fields: &Value, name: &str, depth: usize) -> Result<(FieldSet, b
             return Err(FieldsError::NotAnObject(name.to_owned()));
         }
     };
-    let (mut set, mut member) = (FieldSet::default(), false);
+    let mut nodes = Vec::with_capacity(map.len());
+    let mut member = false;
     for (key, value) in map {
         if key == "." {
             member = true;
@@ -50,14 +51,18 @@ fn decode_level(fields: &Value, name: &str, depth: usize) -> Result<(FieldSet, b
         match Element::parse(key) {
             Ok(element) => {
                 let (below, is_member) = decode_level(value, key, depth + 1)?;
-                set.add(element, is_member, below);
+                nodes.push(FieldSetNode {
+                    element,
+                    member: is_member,
+                    below,
+                });
             }
             Err(ElementError::Unknown) => {}
             Err(error @ ElementError::Malformed(_)) => return Err(FieldsError::Element(error)),
         }
     }
-    member |= set.is_empty();
-    Ok((set, member))
+    member |= nodes.is_empty();
+    Ok((FieldSet::from_nodes(nodes), member))
 }
 
 /// Encodes a set.

@@ -24,7 +24,11 @@ pub fn merge(type_: &MergeType, live: Value, config: &Value) -> Value {
             let config = config.as_array().map_or(&[][..], Vec::as_slice);
             merge_lists(list, items, config).into()
         }
-        (Granularity::Leaf | Granularity::Map(_) | Granularity::List(_), _) => config.clone(),
+        (Granularity::Leaf | Granularity::Map(_) | Granularity::List(_), live) => {
+            // Both may be large.
+            drop(live);
+            config.clone()
+        }
     }
 }
 

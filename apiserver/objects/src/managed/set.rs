@@ -93,10 +93,23 @@ impl FieldSet {
         if self.is_empty() {
             return other;
         }
-        for node in other.nodes {
-            self.add(node.element, node.member, node.below);
-        }
-        self
+        self.nodes.extend(other.nodes);
+        Self::from_nodes(self.nodes)
+    }
+
+    /// Builds a set from children in any order. Adding them one by one would take quadratic time.
+    pub(crate) fn from_nodes(mut nodes: Vec<FieldSetNode>) -> Self {
+        nodes.sort_by(|a, b| a.element.cmp(&b.element));
+        nodes.dedup_by(|later, first| {
+            let is_same = later.element == first.element;
+            if is_same {
+                first.member |= later.member;
+                first.below =
+                    std::mem::take(&mut first.below).union(std::mem::take(&mut later.below));
+            }
+            is_same
+        });
+        Self { nodes }
     }
 
     /// Returns the paths that are in both sets.

@@ -1,6 +1,9 @@
 //! Validates an apply configuration against its schema. An undeclared field cannot be owned, so
 //! apply rejects what other writes prune (structured-merge-diff, `typed/validate.go`).
 
+use std::collections::BTreeSet;
+
+use manifests::value_budget::PROBLEMS_MAX;
 use serde_json::{Map as Fields, Value};
 
 use super::element::Element;
@@ -8,7 +11,10 @@ use super::entries::element;
 use super::types::{ListRelation, MergeList, MergeMap, MergeScalar, MergeType};
 use crate::object::go_type;
 
-/// Returns all schema violations, worded as in Kubernetes.
+/// Every value below a path copies it, so only its start is kept.
+const PATH_BYTES_MAX: usize = 1_024;
+
+/// Returns the first schema violations, worded as in Kubernetes.
 #[must_use]
 pub fn problems(type_: &MergeType, value: &Value) -> Vec<String> {
     let mut found = Vec::new();
@@ -29,6 +35,7 @@ pub fn join_problems(problems: &[String]) -> String {
 }
 
 fn check_value(type_: &MergeType, value: &Value, path: &str, found: &mut Vec<String>) {
+    let path = &path[..path.floor_char_boundary(PATH_BYTES_MAX)];
     let mut wrong = |text: String| found.push(with_path(path, &text));
     match (value, type_) {
         (Value::Null, _) => {}
@@ -107,6 +114,9 @@ fn go_format(value: &Value) -> String {
 
 fn check_map(map: &MergeMap, fields: &Fields<String, Value>, path: &str, found: &mut Vec<String>) {
     for (name, value) in fields {
+        if found.len() >= PROBLEMS_MAX {
+            return;
+        }
         let path = format!("{path}.{name}");
         match map.declared_field(name) {
             Some(type_) => check_value(type_, value, &path, found),
@@ -116,8 +126,11 @@ fn check_map(map: &MergeMap, fields: &Fields<String, Value>, path: &str, found: 
 }
 
 fn check_list(list: &MergeList, items: &[Value], path: &str, found: &mut Vec<String>) {
-    let mut seen: Vec<Element> = Vec::new();
+    let mut seen = BTreeSet::new();
     for (n, item) in items.iter().enumerate() {
+        if found.len() >= PROBLEMS_MAX {
+            return;
+        }
         let entry_key = if list.is_atomic() {
             Element::Index(i64::try_from(n).unwrap_or(i64::MAX))
         } else if let Some(element) = element(list, item) {
@@ -129,12 +142,11 @@ fn check_list(list: &MergeList, items: &[Value], path: &str, found: &mut Vec<Str
             ));
             return;
         };
-        match seen.binary_search(&entry_key) {
-            Ok(_) => found.push(with_path(
+        if !list.is_atomic() && !seen.insert(entry_key.clone()) {
+            found.push(with_path(
                 path,
                 &format!("duplicate entries for key {entry_key}"),
-            )),
-            Err(at) => seen.insert(at, entry_key.clone()),
+            ));
         }
         check_value(list.item(), item, &format!("{path}{entry_key}"), found);
     }

@@ -1,5 +1,8 @@
 //! Lists in strategic merge patches: replacement, merging as a set or by key, and ordering.
 
+use std::collections::{HashMap, HashSet, VecDeque};
+
+use manifests::value_budget;
 use serde_json::{Map, Value};
 
 use super::{
@@ -12,7 +15,7 @@ use crate::status::StatusError;
 pub(super) fn directive_strings<'a>(
     directive: &str,
     value: &'a Value,
-) -> Result<Vec<&'a str>, StatusError> {
+) -> Result<HashSet<&'a str>, StatusError> {
     let list = value
         .as_array()
         .and_then(|list| list.iter().map(Value::as_str).collect());
@@ -33,6 +36,7 @@ pub(super) fn delete_primitives(
         )));
     };
     if let Some(Value::Array(present)) = map.get_mut(field) {
+        let gone: HashSet<&Value> = gone.iter().collect();
         present.retain(|word| !gone.contains(word));
     }
     Ok(())
@@ -55,6 +59,7 @@ pub(super) fn merge(
     let Some(present) = present.as_array_mut() else {
         return Ok(());
     };
+    context.visit(key_values(present, key))?;
     let stored: Vec<Value> = present.iter().map(|it| identity(it, key).clone()).collect();
     if key.is_empty() {
         add_primitives(present, entries);
@@ -72,16 +77,30 @@ fn identity<'a>(entry: &'a Value, key: &str) -> &'a Value {
     if key.is_empty() { entry } else { &entry[key] }
 }
 
+fn key_values(entries: &[Value], key: &str) -> usize {
+    entries
+        .iter()
+        .map(|it| value_budget::count(identity(it, key)))
+        .sum()
+}
+
+/// Returns the positions of the entries by their merge key.
+fn positions<'a>(entries: &'a [Value], key: &str) -> HashMap<&'a Value, VecDeque<usize>> {
+    let mut found = HashMap::<_, VecDeque<_>>::new();
+    for (n, entry) in entries.iter().enumerate() {
+        found.entry(identity(entry, key)).or_default().push_back(n);
+    }
+    found
+}
+
 /// Orders a list as upstream does without `$setElementOrder`: the patch's entries keep their order,
 /// and another entry goes before one of them only if it was stored before it. A new entry therefore
 /// comes first. `stored` are the merge keys before the patch.
 fn order_as_patched(present: &mut Vec<Value>, stored: &[Value], entries: &[Value], key: &str) {
-    let in_patch = |entry: &Value| {
-        entries
-            .iter()
-            .position(|own| identity(own, key) == identity(entry, key))
-    };
-    let in_stored = |entry: &Value| stored.iter().position(|own| own == identity(entry, key));
+    let entries = positions(entries, key);
+    let stored = positions(stored, "");
+    let in_patch = |entry: &Value| entries.get(identity(entry, key)).map(|all| all[0]);
+    let in_stored = |entry: &Value| stored.get(identity(entry, key)).map(|all| all[0]);
     let (mut patched, others): (Vec<_>, Vec<_>) =
         present.drain(..).partition(|it| in_patch(it).is_some());
     patched.sort_by_cached_key(in_patch);
@@ -103,11 +122,13 @@ fn strip_directives(value: &Value) -> Value {
 }
 
 fn add_primitives(present: &mut Vec<Value>, words: &[Value]) {
-    for word in words {
-        if !present.contains(word) {
-            present.push(word.clone());
-        }
-    }
+    let mut known: HashSet<&Value> = present.iter().collect();
+    let new: Vec<Value> = words
+        .iter()
+        .filter(|word| known.insert(*word))
+        .cloned()
+        .collect();
+    present.extend(new);
 }
 
 /// Merges entries by their merge key. An entry `{$patch: replace}` replaces the whole list, and
@@ -142,17 +163,31 @@ fn merge_by_key(
         return Err(StatusError::bad_request(text));
     }
     if !context.secondary_keys().is_empty() {
+        // These entries are compared in pairs. That allows a patch of 2,000 ports.
+        let ordered = order.and_then(Value::as_array).map_or(0, Vec::len);
+        context.visit(entries.len() * (entries.len() + present.len() + ordered) / 16)?;
         return duplicate_keys::merge(context, present, &patch_op, key, order);
     }
+    let stored: Vec<Value> = present.iter().map(|it| it[key].clone()).collect();
+    let mut positions = positions(&stored, "");
+    let mut deleted = HashSet::new();
     for (patch_op, entry) in patch_op {
-        let is_it = |other: &Value| other.get(key) == entry.get(key);
+        let same = positions.entry(&entry[key]).or_default();
         if patch_op == Some("delete") {
-            present.retain(|other| !is_it(other));
+            deleted.extend(same.drain(..));
             continue;
         }
-        let found = present.iter().position(is_it);
+        let found = same.front().copied();
+        if found.is_none() {
+            same.push_back(present.len());
+        }
         merge_entry(context, present, found, entry)?;
     }
+    let kept = present
+        .drain(..)
+        .enumerate()
+        .filter(|(n, _)| !deleted.contains(n));
+    *present = kept.map(|(_, entry)| entry).collect();
     Ok(())
 }
 
@@ -208,21 +243,21 @@ fn sort(
             context.path
         )));
     };
-    let id = |entry: &Value| Some(identity(entry, key).clone()).filter(|it| !it.is_null());
-    let wanted: Vec<Value> = order.iter().filter_map(id).collect();
-    let mut taken = vec![false; wanted.len()];
+    context.visit(key_values(present, key))?;
+    let mut wanted = positions(order, key);
+    wanted.remove(&Value::Null);
     // Entries may share a merge key: the second such entry takes the key's second position in the
     // order.
-    let mut rank = |entry: &Value| {
-        let id = id(entry)?;
-        let contexts = || (0..wanted.len()).filter(|&n| wanted[n] == id);
-        let rank = contexts()
-            .find(|&n| !taken[n])
-            .or_else(|| contexts().next_back())?;
-        taken[rank] = true;
-        Some(rank)
-    };
-    *present = order_by_rank(present.drain(..).map(|it| (rank(&it), it)).collect());
+    let ranks = present.iter().map(|entry| {
+        let free = wanted.get_mut(identity(entry, key))?;
+        if free.len() > 1 {
+            free.pop_front()
+        } else {
+            free.front().copied()
+        }
+    });
+    let ranks: Vec<_> = ranks.collect();
+    *present = order_by_rank(ranks.into_iter().zip(present.drain(..)).collect());
     Ok(())
 }
 

@@ -1,5 +1,7 @@
 //! Framework: its tolerations apply to all its tasks, so they need the permission that a task's need.
 
+use std::collections::HashSet;
+
 use manifests::kinds::GROUP;
 use objects::status::StatusError;
 
@@ -12,8 +14,9 @@ use crate::plugins::AdmissionAttributes;
 pub(crate) fn check_tolerations(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let (old, context) = (request.old.unwrap_or_default(), request.context);
     let [before, now] = [old, &*request.object].map(|own| own["spec"]["tolerations"].as_array());
+    let before: HashSet<_> = before.into_iter().flatten().collect();
     let mut all = now.into_iter().flatten();
-    if all.all(|one| before.is_some_and(|before| before.contains(one))) {
+    if all.all(|one| before.contains(one)) {
         return Ok(());
     }
     let tasks = context.registry.by_plural(GROUP, "tasks");

@@ -4,6 +4,8 @@
 //! Only pools that a write newly refers to are checked, so an object that later lost access to its
 //! pool can still be changed and deleted. The controllers allocate nothing to such an object.
 
+use std::collections::BTreeSet;
+
 use manifests::codec;
 use manifests::kinds::pool::POOLS_ANNOTATION;
 use manifests::kinds::{GROUP, ReservationSpec, VERSION};
@@ -150,7 +152,7 @@ fn check_pools(
         pools.insert(0, pool);
         pools
     };
-    let known = old.map(named).unwrap_or_default();
+    let known = BTreeSet::from_iter(old.map(named).unwrap_or_default());
     let mut new = named(object)
         .into_iter()
         .filter(|pool| !known.contains(pool));

@@ -16,6 +16,10 @@ const FIELD: &str = "managedFields";
 /// The manager of the replicas that an autoscaler has set. Tools are configured to ignore its fields by this name.
 const AUTOSCALER: &str = "kube-controller-manager";
 
+/// A client's managedFields with more entries are ignored like malformed ones, because entries
+/// are compared in pairs.
+const ENTRIES_MAX: usize = 1_000;
+
 fn is_applied(write: &ObjectWrite) -> bool {
     write.action == WriteAction::Patch(BodyMediaType::Apply)
 }
@@ -96,7 +100,9 @@ fn after_tracked_update(
     if given.as_ref().is_some_and(is_reset) {
         return ManagedFieldsUpdate::Replace(None);
     }
-    let theirs = given.filter(|given| Some(given) != before);
+    let entries = |list: &Value| list.as_array().map_or(0, Vec::len);
+    let entries_max = before.map_or(0, entries).max(ENTRIES_MAX);
+    let theirs = given.filter(|given| Some(given) != before && entries(given) <= entries_max);
     let theirs = theirs.and_then(|given| ManagedFields::decode(Some(&given)).ok());
     let theirs = theirs.filter(|managed_fields| !managed_fields.is_empty());
     if theirs.is_none() && before.is_none() {

@@ -1,6 +1,8 @@
 //! The conditions of a CertificateSigningRequest: which of them a write may change, and their
 //! timestamps.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequestStatus as Status;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -79,6 +81,7 @@ pub(super) fn check_changes(old: &Status, new: &Status, decides: bool) -> Vec<St
 
 /// Reports every invalid condition.
 pub(super) fn validate(causes: &mut FieldCauses, status: &Status) {
+    let mut earlier = BTreeSet::<&str>::new();
     for (n, condition) in iter(status).enumerate() {
         let kind = condition.type_.as_str();
         let path = |field: &str| format!("{FIELD}[{n}].{field}");
@@ -90,13 +93,12 @@ pub(super) fn validate(causes: &mut FieldCauses, status: &Status) {
             own if FINAL.contains(&kind) => causes.one_of(path("status"), Some(own), &["True"]),
             own => causes.one_of(path("status"), Some(own), &["False", "True", "Unknown"]),
         }
-        let mut earlier = iter(status).take(n).map(|one| one.type_.as_str());
-        let is_opposite = |other| other != kind && DECISIONS.contains(&other);
-        if DECISIONS.contains(&kind) && earlier.clone().any(is_opposite) {
+        let is_opposite = |other: &&str| *other != kind && earlier.contains(*other);
+        if DECISIONS.contains(&kind) && DECISIONS.iter().any(is_opposite) {
             const TEXT: &str = "Approved and Denied conditions are mutually exclusive";
             causes.invalid(path("type"), kind, TEXT);
         }
-        if earlier.any(|other| other == kind) {
+        if !earlier.insert(kind) {
             causes.duplicate(path("type"), kind);
         }
     }

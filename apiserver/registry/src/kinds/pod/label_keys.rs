@@ -1,7 +1,12 @@
 //! Turns the label keys of a new Pod's placement rules into requirements.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+
+/// Validation rejects a longer label value, but only after each rule would have copied it.
+const VALUE_BYTES_MAX: usize = 63;
 
 /// Adds the Pod's own values of `matchLabelKeys` and `mismatchLabelKeys` to the selectors of its
 /// spread constraints and affinity terms, as Kubernetes does in a new Pod.
@@ -12,10 +17,19 @@ pub(super) fn merge_label_keys(pod: &mut Pod) {
     let merge =
         |selector: &mut Option<LabelSelector>, keys: &Option<Vec<String>>, operator: &str| {
             let Some(selector) = selector else { return };
+            let present = selector
+                .match_expressions
+                .iter()
+                .flatten()
+                .filter(|it| it.operator == operator);
+            let mut known: BTreeSet<_> = present
+                .map(|it| (it.key.clone(), it.values.clone()))
+                .collect();
             for (key, value) in keys
                 .iter()
                 .flatten()
                 .filter_map(|key| labels.get_key_value(key))
+                .filter(|(_, value)| value.len() <= VALUE_BYTES_MAX)
             {
                 let own = LabelSelectorRequirement {
                     key: key.clone(),
@@ -23,7 +37,7 @@ pub(super) fn merge_label_keys(pod: &mut Pod) {
                     values: Some(vec![value.clone()]),
                 };
                 let all = selector.match_expressions.get_or_insert_default();
-                if !all.contains(&own) {
+                if known.insert((own.key.clone(), own.values.clone())) {
                     all.push(own);
                 }
             }

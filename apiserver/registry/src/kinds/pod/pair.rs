@@ -1,5 +1,7 @@
 //! The rules of a Pod that depend on its Task.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
@@ -11,6 +13,7 @@ use objects::{keys, metadata, object};
 use serde_json::Value;
 
 use super::task;
+use super::update::without_time;
 use crate::kinds::ObjectDeletion;
 use crate::staged_txn::StagedTxn;
 
@@ -54,9 +57,10 @@ pub(crate) fn updated_task_spec(pod: &Pod, old: &TaskSpec) -> TaskSpec {
         // `nodeName` is set now, but the rules that follow from it concern only the placement.
         spec.constraints.clone_from(&old.constraints);
         (spec.topology_spread_constraints).clone_from(&old.topology_spread_constraints);
+        let known: BTreeSet<_> = old.tolerations.iter().map(without_time).collect();
         let is_for_placement = |one: &Toleration| one.effect.as_deref() == Some("NoSchedule");
         spec.tolerations
-            .retain(|one| !is_for_placement(one) || old.tolerations.contains(one));
+            .retain(|one| !is_for_placement(one) || known.contains(&without_time(one)));
     }
     if let (Some(new), Some(old)) = (&mut spec.pod, &old.pod) {
         new.runtime_handler.clone_from(&old.runtime_handler);

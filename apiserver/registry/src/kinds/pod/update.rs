@@ -1,5 +1,6 @@
 //! What may change in a Pod after its creation, through the object and through each subresource.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{
@@ -116,11 +117,7 @@ fn check_spec(spec: &PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
             "must be less than or equal to previous value",
         );
     }
-    let without_time = |one: &Toleration| Toleration {
-        toleration_seconds: None,
-        ..one.clone()
-    };
-    let tolerations: Vec<_> = spec
+    let tolerations: BTreeSet<_> = spec
         .tolerations
         .iter()
         .flatten()
@@ -137,12 +134,17 @@ fn check_spec(spec: &PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
             "existing toleration can not be modified except its tolerationSeconds",
         );
     }
-    let gates = before.scheduling_gates.as_deref().unwrap_or_default();
+    let gates: BTreeSet<_> = before
+        .scheduling_gates
+        .iter()
+        .flatten()
+        .map(|it| &it.name)
+        .collect();
     if !spec
         .scheduling_gates
         .iter()
         .flatten()
-        .all(|gate| gates.contains(gate))
+        .all(|gate| gates.contains(&gate.name))
     {
         causes.forbidden("spec.schedulingGates", "only deletion is allowed");
     }
@@ -259,4 +261,9 @@ fn add_ephemeral_containers(spec: &mut PodSpec, before: &PodSpec, causes: &mut F
         }
     }
     spec.ephemeral_containers = wanted;
+}
+
+/// Returns the fields of a toleration other than `tolerationSeconds`.
+pub(super) fn without_time(one: &Toleration) -> [Option<&str>; 4] {
+    [&one.key, &one.operator, &one.value, &one.effect].map(Option::as_deref)
 }
