@@ -226,7 +226,7 @@ pub async fn of_stopped_server(
 /// single-replica cluster from that data.
 ///
 /// # Errors
-/// The server is running, its data is missing or corrupt, or it needs no recovery.
+/// The server is running, or its data is missing or corrupt.
 pub async fn open_survivor(data_dir: &Path) -> Result<SurvivingMember, RecoverError> {
     SurvivingMember::open(&data_dir.join("store")).await
 }

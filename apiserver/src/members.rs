@@ -1,9 +1,13 @@
 //! The list of replicas as the API shows it.
 
+pub(crate) mod quorum;
+
 use objects::status::{GroupResource, StatusError};
 use serde::Serialize;
 use serde_json::{Value, json};
 use store::{RaftMember, RaftRole};
+
+const BEHIND: &str = "Behind";
 
 /// `GET /apis/stoa.dev/v1/members`.
 #[must_use]
@@ -18,8 +22,14 @@ fn member(member: &RaftMember) -> Value {
         "peerAddress": member.peer_addr, "apiAddress": member.api_addr,
         "votes": member.is_voter, "reachable": member.reachable, "pid": member.pid,
         "appliedIndex": member.applied_index, "revision": member.revision,
-        "digest": member.digest, "problems": Vec::from_iter(member.obstacles.reasons()),
+        "digest": member.digest, "problems": Vec::from_iter(problems(member)),
     })
+}
+
+fn problems(member: &RaftMember) -> impl Iterator<Item = &'static str> {
+    let behind = member.is_behind.then_some(BEHIND);
+    let mismatch = member.has_cluster_mismatch.then_some("ClusterMismatch");
+    member.obstacles.reasons().chain(behind).chain(mismatch)
 }
 
 /// A replica, as the overview shows it.

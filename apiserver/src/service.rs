@@ -2,6 +2,7 @@
 
 mod access;
 mod boot;
+mod cluster_mismatch;
 mod engine;
 mod errors;
 mod expiry_events;
@@ -23,9 +24,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::ambient;
-use crate::backup::KeyDirs;
 use crate::edge::archive_files;
-use crate::edge::audit::Audit;
 use crate::edge::auth::cert_rotation::CertRotator;
 use crate::edge::auth::console_sessions;
 use crate::edge::context::{ApiContext, leader_handler};
@@ -35,7 +34,7 @@ use crate::edge::handlers::health::readiness_failure;
 use crate::edge::live;
 use crate::edge::outages::OutageMeter;
 use crate::edge::pipeline::ApiHandler;
-use crate::edge::snapshots::{self, SnapshotSchedule, status::SnapshotState};
+use crate::edge::snapshots::{self, SnapshotSchedule};
 use crate::edge::transport::agent_client::AgentProxy;
 use crate::edge::transport::in_process_client::InProcessClient;
 use crate::edge::transport::listener::ApiListener;
@@ -167,6 +166,7 @@ pub struct Service {
     data_dir: PathBuf,
     cert_rotator: CertRotator,
     outages: OutageMeter,
+    mismatch: cluster_mismatch::ClusterMismatchCheck,
 }
 
 /// The handle through which the rest of the process uses the server. Cloning is cheap.
@@ -200,7 +200,7 @@ impl Service {
             let (hub, feeder) = WatchHub::new(store.clone(), vault);
             let outages = OutageMeter::open(&options.data_dir.join(boot::STORE_DIR));
             store.set_leader_handler(leader_handler(&engine, outages.clone()));
-            let audit = options.audit.clone().map(audit).transpose()?;
+            let audit = options.audit.clone().map(boot::audit).transpose()?;
             let context = ApiContext::new(
                 engine,
                 hub,
@@ -211,7 +211,7 @@ impl Service {
                 audit,
             );
             let context = context.with_console(bound.console_options);
-            let context = context.with_snapshots(snapshot_state(&options));
+            let context = context.with_snapshots(boot::snapshot_state(&options));
             let context = context.with_explanations(options.explanations.clone());
             let context = Arc::new(context.with_data_dir(options.data_dir.clone()));
             start_usage_history(&context, &options)?;
@@ -219,6 +219,10 @@ impl Service {
             let (leadership_publisher, leadership) =
                 leadership::LeadershipPublisher::new(&context, &options);
             let tls = Arc::new(identity.tls.api_server()?);
+            let mismatch = cluster_mismatch::ClusterMismatchCheck {
+                bootstrap: options.bootstrap,
+                tls: Arc::new(identity.tls.client()?),
+            };
             let cert_rotator = CertRotator::new(
                 Arc::clone(&context),
                 identity.files,
@@ -242,20 +246,19 @@ impl Service {
                 cas: context.cas.clone(),
                 tls,
             };
-            Ok((
-                Service {
-                    context,
-                    listener,
-                    store: store_service,
-                    feeder,
-                    leadership_publisher,
-                    leadership,
-                    data_dir: options.data_dir,
-                    cert_rotator,
-                    outages,
-                },
-                handle,
-            ))
+            let service = Service {
+                context,
+                listener,
+                store: store_service,
+                feeder,
+                leadership_publisher,
+                leadership,
+                data_dir: options.data_dir,
+                cert_rotator,
+                outages,
+                mismatch,
+            };
+            Ok((service, handle))
         })
     }
 
@@ -276,6 +279,7 @@ impl Service {
             let promotion = promotion::run(self.context.engine.store().clone(), self.data_dir);
             let promotion = tokio::spawn(promotion);
             let (engine, ca) = (&self.context.engine, &self.context.cas);
+            let mismatch = tokio::spawn(self.mismatch.run(engine.store().clone()));
             let issuer = Arc::clone(&self.context.authenticator.issuer);
             let reconcilers = StoreReconcilers::new(engine.clone(), ca.clone(), issuer);
             let changes = ca.changes();
@@ -308,6 +312,7 @@ impl Service {
             lead.abort();
             snapshots.abort();
             promotion.abort();
+            mismatch.abort();
             reconcilers.abort();
             cert_rotator.abort();
             expiry_events.abort();
@@ -334,16 +339,6 @@ impl Service {
             }
         })
     }
-}
-
-fn audit(options: AuditOptions) -> Result<Arc<Audit>, ServerStartError> {
-    let path = options.path.clone();
-    Audit::start(options).map_err(|source| ServerStartError::Io { path, source })
-}
-
-fn snapshot_state(options: &Options) -> SnapshotState {
-    let key_dirs = KeyDirs::new(&options.data_dir, options.pki_dir.as_deref());
-    SnapshotState::new(options.name.clone(), key_dirs, options.snapshots.clone())
 }
 
 fn start_usage_history(context: &ApiContext, options: &Options) -> Result<(), ServerStartError> {

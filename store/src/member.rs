@@ -122,6 +122,10 @@ pub struct RaftMember {
     pub pid: Option<u32>,
     /// Why it should not lead.
     pub obstacles: LeadershipObstacles,
+    /// It responded, but has not kept up with the leader's log for 3 s.
+    pub is_behind: bool,
+    /// Its options describe another cluster than its data.
+    pub has_cluster_mismatch: bool,
 }
 
 /// A replica that is to join.

@@ -90,6 +90,8 @@ pub(crate) enum MembershipRefusal {
          new one is to replace it"
     )]
     NameInUse,
+    #[error("this member still runs at {0}")]
+    StillRunning(String),
     #[error("another membership change is in progress: retry when it has committed")]
     InProgress,
     #[error("{0} did not take over in time: see `stoa member list` for the current leader")]
@@ -230,6 +232,7 @@ impl MembershipRefusal {
             | Self::LastVoter
             | Self::NotVoter(_)
             | Self::NameInUse
+            | Self::StillRunning(_)
             | Self::InProgress
             | Self::TransferTimedOut(_) => false,
         }

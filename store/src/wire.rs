@@ -14,6 +14,7 @@ use crate::image::Header;
 use crate::item::{KvItem, NodeId};
 use crate::leader_choice::LeadershipObstacles;
 use crate::member::{NewMember, RaftNode, ReplicaStatus};
+use crate::progress::DurablePoint;
 use crate::raft::{LogId, Types, Vote};
 use crate::txn::TxnOutcome;
 
@@ -34,8 +35,14 @@ pub(crate) const PROTOCOL: u16 = 2;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum PeerRequest {
     Append(AppendEntriesRequest<Types>),
-    Vote(VoteRequest<Types>),
-    PreVote(VoteRequest<Types>),
+    Vote(
+        VoteRequest<Types>,
+        #[serde(deserialize_with = "appended")] Option<CandidateClaim>,
+    ),
+    PreVote(
+        VoteRequest<Types>,
+        #[serde(deserialize_with = "appended")] Option<CandidateClaim>,
+    ),
     Transfer(TransferLeaderRequest<Types>),
     Snapshot(SnapshotRequest),
     Propose(ForwardedTxn),
@@ -49,7 +56,29 @@ pub(crate) enum PeerRequest {
     /// A one-way notice from the leader.
     Stored(LeaderStoredNotice),
     /// Checks whether the sender is still a member of its cluster.
-    Standing(MembershipClaim),
+    Standing(
+        MembershipClaim,
+        #[serde(deserialize_with = "appended")] Option<ProcessNonce>,
+    ),
+}
+
+/// A random number that a replica draws at each start. It distinguishes a copy from its original.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ProcessNonce(pub(crate) u64);
+
+impl ProcessNonce {
+    /// A process of release 0.3.0 sends no report, and so differs from every process that does.
+    pub(crate) fn of(report: Option<&ReplicaReport>) -> Self {
+        report.map_or(Self(0), |it| it.process)
+    }
+}
+
+/// What a candidate adds to its request for a vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CandidateClaim {
+    pub(crate) process: ProcessNonce,
+    pub(crate) candidate_has: DurablePoint,
+    pub(crate) voter_had: DurablePoint,
 }
 
 /// The cluster and node id that a replica believes it has.
@@ -74,6 +103,11 @@ pub(crate) enum MembershipStatus {
         cluster_id: u128,
         /// `host:port` of the responding replica's API.
         api_addr: String,
+    },
+    /// Another process runs as this member. Sent only in response to a claim with a nonce.
+    Duplicate {
+        /// `host:port` of that process.
+        peer_addr: String,
     },
 }
 
@@ -134,6 +168,7 @@ pub(crate) enum PeerResponse {
         ReplicaStatus,
         u32,
         #[serde(deserialize_with = "appended")] Option<ReplicaCondition>,
+        #[serde(deserialize_with = "appended")] Option<Box<ReplicaReport>>,
     ),
     Called(Result<Bytes, LeaderRefusal>),
     Changed(Result<NodeId, LeaderRefusal>),
@@ -141,7 +176,11 @@ pub(crate) enum PeerResponse {
     /// The other replica could not process the request.
     Failed(String),
     Marks(Vec<DigestSample>),
-    Standing(MembershipStatus),
+    /// Also has what the claimant is known to have had on disk.
+    Standing(
+        MembershipStatus,
+        #[serde(deserialize_with = "appended")] Option<DurablePoint>,
+    ),
 }
 
 /// What a replica adds to its status.
@@ -152,6 +191,16 @@ pub(crate) struct ReplicaCondition {
     pub(crate) obstacles: LeadershipObstacles,
     /// It leads, and its controllers run.
     pub(crate) controllers_run: bool,
+}
+
+/// What a replica adds to its status and condition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplicaReport {
+    pub(crate) process: ProcessNonce,
+    pub(crate) durable: DurablePoint,
+    /// The members that do not keep up with it.
+    pub(crate) behind: Vec<NodeId>,
+    pub(crate) has_cluster_mismatch: bool,
 }
 
 /// Reads a last field that an earlier release does not send. That release ignores what follows the
@@ -196,7 +245,7 @@ pub(crate) enum MemberChange {
     Promote(NodeId),
     Remove(NodeId),
     Transfer(NodeId),
-    /// A member reports that its addresses were different at its last start.
+    /// A member reports its addresses.
     Announce(NodeId, RaftNode),
 }
 
@@ -245,6 +294,21 @@ mod tests {
     use crate::member::RaftRole;
 
     #[test]
+    fn a_vote_request_is_compatible_with_release_0_3_0() {
+        let request = VoteRequest::<Types>::new(Vote::new(3, 1), None);
+        let old = (1_u32, request.clone());
+        let read = postcard::from_bytes(&postcard::to_stdvec(&old).unwrap()).unwrap();
+        assert!(matches!(read, PeerRequest::Vote(it, None) if it == request));
+        let candidacy = Some(CandidateClaim {
+            process: ProcessNonce(7),
+            candidate_has: DurablePoint::default(),
+            voter_had: DurablePoint::default(),
+        });
+        let new = postcard::to_stdvec(&PeerRequest::Vote(request, candidacy)).unwrap();
+        assert_eq!(postcard::from_bytes(&new), Ok(old));
+    }
+
+    #[test]
     fn a_status_is_compatible_with_release_0_2_0() {
         let status = ReplicaStatus {
             id: 1,
@@ -260,15 +324,15 @@ mod tests {
         // The index of the variant, and its fields.
         let old = (9_u32, status.clone(), 77_u32);
         let read = postcard::from_bytes(&postcard::to_stdvec(&old).unwrap()).unwrap();
-        assert!(matches!(read, PeerResponse::Status(it, 77, None) if it == status));
+        assert!(matches!(read, PeerResponse::Status(it, 77, None, None) if it == status));
         let condition = Some(ReplicaCondition {
             wall_ms: 6,
             obstacles: LeadershipObstacles::default(),
             controllers_run: true,
         });
-        let new = postcard::to_stdvec(&PeerResponse::Status(status, 77, condition)).unwrap();
+        let new = postcard::to_stdvec(&PeerResponse::Status(status, 77, condition, None)).unwrap();
         assert_eq!(postcard::from_bytes(&new), Ok(old));
         let read = postcard::from_bytes(&new).unwrap();
-        assert!(matches!(read, PeerResponse::Status(_, 77, it) if it == condition));
+        assert!(matches!(read, PeerResponse::Status(_, 77, it, None) if it == condition));
     }
 }

@@ -123,6 +123,8 @@ mod tests {
             revision: None,
             digest: None,
             pid: None,
+            is_behind: false,
+            has_cluster_mismatch: false,
             obstacles: store::LeadershipObstacles::default(),
         }
     }

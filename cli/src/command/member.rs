@@ -1,8 +1,8 @@
 //! `stoa member`: manages Raft membership.
 
-mod quorum;
 mod recover;
 
+use apiserver::{MemberVote, VoterCount};
 use clap::Subcommand;
 use client::ApiRequestError;
 use serde_json::{Value, json};
@@ -12,7 +12,6 @@ use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
 use crate::name::TargetName;
 use crate::output::{self, Grid, OutputFormat};
-use quorum::{MemberVote, VoterCount};
 
 const PATH: &str = "/apis/stoa.dev/v1/members";
 
@@ -42,7 +41,7 @@ enum MemberCommand {
     /// Transfer leadership to a replica
     Transfer(MemberArgs),
     /// Create a new cluster from one server's data after a majority of the servers is permanently
-    /// lost
+    /// lost, or after the only server's disk went back
     Recover(recover::Args),
 }
 

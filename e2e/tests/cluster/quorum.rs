@@ -26,6 +26,9 @@ fn a_removal_that_would_destroy_the_quorum_is_refused() {
         assert!(!refused.contains("modified concurrently"), "{refused}");
         objects::create_pool(&cluster.client(&living).await?, "after", 1.0).await?;
         check_list(&cluster, 3, "failures tolerated: 0").await?;
+        let problems = cluster.stoa(&["why", "-A"]).await?.stdout;
+        let expected = format!("Unreachable: server {dead}");
+        assert!(problems.contains(&expected), "{problems}");
 
         // The leader has missed some twenty heartbeats meanwhile.
         let log = std::fs::read_to_string(cluster.root().join(format!("logs/{leader}.log")))?;

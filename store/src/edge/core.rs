@@ -1,6 +1,7 @@
 //! The state shared by all parts of a running replica.
 
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -22,7 +23,8 @@ use crate::edge::link::PeerLink;
 use crate::edge::log::LogStore;
 use crate::edge::metrics::Metrics;
 use crate::edge::options::StoreLimits;
-use crate::edge::peers::{LinkPurpose, PeerDialer};
+use crate::edge::peer_records::PeerRecords;
+use crate::edge::peers::{LinkPurpose, PeerAddresses, PeerDialer};
 use crate::edge::published::PublishedState;
 use crate::edge::queues::{LatestLeaderNotice, QueuedTxn, ReadIndex};
 use crate::edge::state::ValueMemoryPolicy;
@@ -52,6 +54,12 @@ pub(crate) struct ReplicaCore {
     /// How much disk space the log has.
     pub(crate) space: watch::Receiver<LogSpace>,
     pub(crate) peers: PeerDialer,
+    /// Where Raft's clients connect to.
+    pub(crate) addresses: watch::Sender<PeerAddresses>,
+    pub(crate) records: Arc<PeerRecords>,
+    /// The names of the first members. Empty if this replica joined later.
+    pub(crate) founder_names: Vec<String>,
+    pub(crate) has_cluster_mismatch: AtomicBool,
     pub(crate) published: Arc<PublishedState>,
     pub(crate) checkpointer: Arc<Checkpointer>,
     pub(crate) proposals: mpsc::Sender<QueuedTxn>,

@@ -126,11 +126,16 @@ fn register_raft_gauges(core: &ReplicaCore, to: &mut Registry) {
     to.register("peer_behind_entries", help, behind);
     let reach = core.published.reach.borrow();
     let reachable = PerPeerGauge::<u64>::default();
+    let caught_up = PerPeerGauge::<u64>::default();
     let members = now.membership_config.nodes();
     for (peer, node) in members.filter(|(id, _)| **id != core.id) {
         let is_here = u64::from(!reach.unreachable.contains(&node.name));
         reachable.get_or_create(&labels(*peer)).set(is_here);
+        let keeps_up = u64::from(!core.records.is_behind(*peer));
+        caught_up.get_or_create(&labels(*peer)).set(keeps_up);
     }
+    let help = "1 while this member has applied all that this replica had 3 s ago";
+    to.register("peer_caught_up", help, caught_up);
     let help = "1 while this member responds to this replica";
     to.register("peer_reachable", help, reachable);
     let help = "1 while this replica can reach a majority and accepts writes";

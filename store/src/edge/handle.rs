@@ -1,11 +1,12 @@
 //! The handle through which the rest of Stoa uses the store. Cloning is cheap.
 
 use std::fmt;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -23,9 +24,7 @@ use crate::health::StoreHealth;
 use crate::history::Compacted;
 use crate::item::{NodeId, Revision};
 use crate::leader_choice::{ClockAgreement, ControllerState};
-use crate::member::{
-    NewMember, RaftLeadership, RaftMember, RaftNode, RaftRole, Reachability, ReplicaStatus,
-};
+use crate::member::{NewMember, RaftLeadership, RaftMember, Reachability, ReplicaStatus};
 use crate::snapshot::StoreView;
 use crate::txn::{Txn, TxnGuard, TxnOutcome};
 use crate::wire::{ForwardedTxn, LeaderRefusal, MemberChange, PeerRequest, PeerResponse};
@@ -33,8 +32,6 @@ use crate::wire::{ForwardedTxn, LeaderRefusal, MemberChange, PeerRequest, PeerRe
 pub use crate::edge::core::LeaderHandler;
 pub use crate::edge::published::ChangeCursor;
 pub use crate::edge::service::Service;
-
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A handle to the replicated store. Cloning is cheap.
 #[derive(Clone)]
@@ -192,13 +189,19 @@ impl ReplicatedStore {
         if let Some(fault) = self.core.stop_cause.get() {
             return Err(fault);
         }
-        let membership = self.core.membership();
-        Ok(join_all(
-            membership
-                .nodes()
-                .map(|(id, node)| self.core.member(*id, node)),
-        )
-        .await)
+        Ok(self.core.members().await)
+    }
+
+    /// Returns the names of the cluster's first members. Empty if this replica joined later.
+    pub fn founder_names(&self) -> &[String] {
+        &self.core.founder_names
+    }
+
+    /// Sets this replica's [`RaftMember::has_cluster_mismatch`].
+    pub fn report_cluster_mismatch(&self, is_present: bool) {
+        self.core
+            .has_cluster_mismatch
+            .store(is_present, Ordering::Relaxed);
     }
 
     /// Adds a replica as a learner under a fresh id, which it must be started with. If a voter has
@@ -384,43 +387,6 @@ impl ReplicaCore {
     fn leader_link(&self, at: RaftLeadership) -> Result<PeerLink, LeaderRefusal> {
         let link = at.leader.and_then(|leader| self.control_link(leader));
         link.ok_or(LeaderRefusal::NotLeader)
-    }
-
-    async fn member(&self, id: NodeId, node: &RaftNode) -> RaftMember {
-        let response = if id == self.id {
-            Some((self.status(), std::process::id()))
-        } else {
-            self.fetch_status(id).await
-        };
-        let status = response.as_ref().map(|(status, _)| status);
-        RaftMember {
-            id,
-            name: node.name.clone(),
-            role: status.map_or(RaftRole::Unreachable, |status| status.role),
-            is_voter: self.membership().voter_ids().any(|voter| voter == id),
-            peer_addr: node.peer_addr.clone(),
-            api_addr: node.api_addr.clone(),
-            reachable: status.is_some(),
-            applied_index: status.and_then(|status| status.applied_index),
-            revision: status.map(|status| status.revision),
-            digest: status.map(|status| format!("{:032x}", status.digest)),
-            pid: response.as_ref().map(|(_, pid)| *pid),
-            obstacles: match self.conditions.peer(id) {
-                _ if id == self.id => self.obstacles(),
-                peer => peer.map(|it| it.obstacles).unwrap_or_default(),
-            },
-        }
-    }
-
-    pub(crate) async fn fetch_status(&self, id: NodeId) -> Option<(ReplicaStatus, u32)> {
-        match self
-            .control_link(id)?
-            .request(PeerRequest::Status, STATUS_TIMEOUT)
-            .await
-        {
-            Ok(PeerResponse::Status(status, pid, _)) => Some((status, pid)),
-            Ok(_) | Err(_) => None,
-        }
     }
 }
 

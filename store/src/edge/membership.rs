@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::command::{ApplyResponse, Proposal};
 use crate::edge::core::ReplicaCore;
+use crate::edge::member_list::STATUS_TIMEOUT;
 use crate::edge::propose::{to_refusal, write};
 use crate::error::TxnError;
 use crate::item::NodeId;
@@ -24,7 +25,7 @@ use crate::membership_plan::{
     QuorumChange,
 };
 use crate::raft::{Membership, Types};
-use crate::wire::{LeaderRefusal, MemberChange};
+use crate::wire::{FormationProbe, LeaderRefusal, MemberChange, PeerRequest, PeerResponse};
 
 /// How long a change waits for the members to respond and catch up, and for an earlier change. It
 /// is shorter than an attempt in `retry.rs`, so that the caller gets the refusal and no timeout.
@@ -99,14 +100,7 @@ impl ReplicaCore {
 
     /// Returns true if a member with this name responds.
     async fn is_running(&self, name: &str) -> bool {
-        let is_silent = self
-            .published
-            .reach
-            .borrow()
-            .unreachable
-            .iter()
-            .any(|it| it == name);
-        if is_silent {
+        if self.is_silent(name) {
             return false;
         }
         let membership = self.membership();
@@ -114,14 +108,39 @@ impl ReplicaCore {
         let requests = named.map(|(id, _)| self.fetch_status(*id));
         let statuses = join_all(requests).await;
         let mut statuses = statuses.iter().flatten();
-        statuses.any(|(status, _)| status.role != RaftRole::Stopped)
+        statuses.any(|it| it.status.role != RaftRole::Stopped)
+    }
+
+    /// Returns true if a member with this name has missed several pings in a row.
+    fn is_silent(&self, name: &str) -> bool {
+        let reach = self.published.reach.borrow();
+        reach.unreachable.iter().any(|it| it == name)
+    }
+
+    /// Returns true unless another process still runs at the member's known address.
+    async fn may_move(&self, id: NodeId, node: &RaftNode) -> bool {
+        let Some(link) = self.control_link(id).filter(|_| id != self.id) else {
+            return *node == self.me;
+        };
+        let probe = PeerRequest::Probe(FormationProbe {
+            name: self.me.name.clone(),
+        });
+        match link.request(probe, STATUS_TIMEOUT).await {
+            // Both addresses may lead to the same process.
+            Ok(PeerResponse::Probed(found)) => found.node == *node,
+            Ok(_) | Err(_) => self.is_silent(&node.name),
+        }
     }
 
     async fn announce(&self, id: NodeId, node: RaftNode) -> MemberChangeResult {
         match self.membership().get_node(&id) {
             None => Err(LeaderRefusal::Error(TxnError::UnknownMember(id))),
             Some(known) if *known == node => Ok(id),
-            Some(_) => {
+            Some(known) if !self.may_move(id, &node).await => {
+                Err(MembershipRefusal::StillRunning(known.peer_addr.clone()).into())
+            }
+            Some(known) => {
+                tracing::info!(from = %known, to = %node, "a member has new addresses");
                 let change = ChangeMembers::SetNodes(BTreeMap::from([(id, node)]));
                 self.change_nodes(change).await.map(|()| id)
             }

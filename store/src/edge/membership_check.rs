@@ -5,6 +5,9 @@
 //! recovery from one member's data (`backup/recover.rs`), the members left behind may still be a
 //! majority of the old cluster, which would cause a split brain if they came back. A replica that
 //! is no longer a member stops permanently.
+//!
+//! So does a copy of a running member, and a replica whose disk went back: it has forgotten votes
+//! and entries, as a wiped one has (decision 073). Its data stays untouched.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,7 +27,12 @@ use crate::edge::options::PeerTls;
 use crate::error::{StartError, TxnError};
 use crate::faults::Faults;
 use crate::item::NodeId;
-use crate::wire::{Founder, MembershipClaim, MembershipStatus, PeerRequest, PeerResponse};
+use crate::member::RaftRole;
+use crate::progress::DurablePoint;
+use crate::wire::{
+    CandidateClaim, Founder, MembershipClaim, MembershipStatus, PeerRequest, PeerResponse,
+    ProcessNonce,
+};
 
 /// Interval between rounds. In each round, a replica sends one small request to every other member.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -52,14 +60,18 @@ pub(crate) fn left_reason(dir: &Path) -> Result<Option<String>, StartError> {
 }
 
 /// Queries the known peers before Raft starts, so that members left behind cannot form a majority
-/// first. Unreachable peers do not block the start.
+/// first. Unreachable peers do not block the start. Returns the point for [`ensure_not_rolled_back`].
+///
+/// The caller must hold the log's lock, or a second start would mark a running replica's own
+/// directory as a copy.
 pub(crate) async fn confirm(
     dir: &Path,
     me: &ReplicaIdentity,
+    process: ProcessNonce,
     founders: &[Founder],
     tls: &PeerTls,
     faults: &Faults,
-) -> Result<(), StartError> {
+) -> Result<DurablePoint, StartError> {
     let claim = MembershipClaim {
         cluster_id: me.cluster_id,
         node_id: me.node_id,
@@ -77,11 +89,28 @@ pub(crate) async fn confirm(
     let responses = join_all(
         links
             .iter()
-            .map(|link| query_status(link, claim, STARTUP_TIMEOUT)),
+            .map(|link| query_status(link, claim, process, STARTUP_TIMEOUT)),
     )
     .await;
     let mut statuses = responses.iter().flatten();
-    match statuses.find_map(|response| stop_reason(dir, claim, response)) {
+    refuse_start(
+        dir,
+        statuses.find_map(|(status, _)| stop_reason(dir, claim, status)),
+    )?;
+    Ok(highest_point(&responses))
+}
+
+/// Refuses a data directory that has less than its replica once acknowledged.
+pub(crate) fn ensure_not_rolled_back(
+    dir: &Path,
+    has: DurablePoint,
+    had: DurablePoint,
+) -> Result<(), StartError> {
+    refuse_start(dir, rollback_reason(dir, has, had))
+}
+
+fn refuse_start(dir: &Path, reason: Option<String>) -> Result<(), StartError> {
+    match reason {
         None => Ok(()),
         Some(detail) => {
             record_left(dir, &detail);
@@ -112,17 +141,35 @@ pub(crate) async fn run(core: Arc<ReplicaCore>) {
     while core.stop_cause.get().is_none() {
         tick.tick().await;
         if let Some(detail) = core.removal_reason(&mut links, &mut throttle).await {
-            record_left(&core.data_dir, &detail);
-            tracing::error!(
-                detail,
-                "this replica no longer belongs to its cluster; stopping"
-            );
-            return core.stop_cause.halt(TxnError::Left(detail));
+            return core.leave(detail);
         }
     }
 }
 
 impl ReplicaCore {
+    fn leave(&self, detail: String) {
+        record_left(&self.data_dir, &detail);
+        tracing::error!(
+            detail,
+            "this replica no longer belongs to its cluster; stopping"
+        );
+        self.stop_cause.halt(TxnError::Left(detail));
+    }
+
+    /// Returns true if Raft may see this request for a vote. Two replicas that could not reach each
+    /// other at their start would otherwise hold an election before the next periodic check.
+    pub(crate) fn admit_candidacy(&self, candidate: NodeId, candidacy: CandidateClaim) -> bool {
+        let own = self.records.own_point();
+        if let Some(detail) = rollback_reason(&self.data_dir, own, candidacy.voter_had) {
+            self.leave(detail);
+        }
+        // A delayed request, or a candidate that has just restarted, can fail these tests too. That
+        // costs one attempt, and stops nobody.
+        self.stop_cause.get().is_none()
+            && candidacy.candidate_has >= self.records.acknowledged(candidate)
+            && !self.records.has_other_process(candidate, candidacy.process)
+    }
+
     /// Returns why this replica no longer belongs, if another one says so.
     async fn removal_reason(
         &self,
@@ -152,13 +199,15 @@ impl ReplicaCore {
         let responses = join_all(
             links
                 .values()
-                .map(|link| query_status(link, claim, RESPONSE_TIMEOUT)),
+                .map(|link| query_status(link, claim, self.records.process, RESPONSE_TIMEOUT)),
         )
         .await;
-        let statuses = responses.iter().flatten();
+        let statuses = responses.iter().flatten().map(|(status, _)| status);
         let mut trusted =
             statuses.filter(|response| !self.is_mistaken_recovery(response, throttle));
-        trusted.find_map(|response| stop_reason(&self.data_dir, claim, response))
+        let reason = trusted.find_map(|response| stop_reason(&self.data_dir, claim, response));
+        let had = highest_point(&responses);
+        reason.or_else(|| rollback_reason(&self.data_dir, self.records.own_point(), had))
     }
 
     /// Returns true if a recovered minority claims to supersede a working majority. The operator
@@ -188,15 +237,39 @@ impl ReplicaCore {
             }
             MembershipStatus::Superseded { .. }
             | MembershipStatus::Removed { .. }
+            | MembershipStatus::Duplicate { .. }
             | MembershipStatus::Member => false,
         }
     }
 
-    /// Returns the membership status of the requesting replica.
-    pub(crate) async fn membership_status(&self, claim: MembershipClaim) -> MembershipStatus {
+    /// Returns what this replica knows about the requesting one.
+    pub(crate) async fn respond_to_claim(
+        &self,
+        claim: MembershipClaim,
+        process: Option<ProcessNonce>,
+    ) -> PeerResponse {
         if claim.cluster_id != self.cluster_id {
-            return self.status_of_other_cluster(claim);
+            return PeerResponse::Standing(self.status_of_other_cluster(claim), None);
         }
+        let status = match self.running_original(claim.node_id, process).await {
+            Some(peer_addr) => MembershipStatus::Duplicate { peer_addr },
+            None => self.membership_status(claim).await,
+        };
+        PeerResponse::Standing(status, Some(self.records.acknowledged(claim.node_id)))
+    }
+
+    /// Returns the member's address, if a process other than the claimant runs there.
+    async fn running_original(&self, id: NodeId, claimant: Option<ProcessNonce>) -> Option<String> {
+        let claimant = claimant.filter(|it| self.records.has_other_process(id, *it))?;
+        // The last ping may have reached the claimant's predecessor. Only a response after the claim
+        // shows that both run at once.
+        let found = self.fetch_status(id).await?;
+        let is_other = ProcessNonce::of(found.report.as_ref()) != claimant;
+        let addr = self.membership().get_node(&id)?.peer_addr.clone();
+        (is_other && found.status.role != RaftRole::Stopped).then_some(addr)
+    }
+
+    async fn membership_status(&self, claim: MembershipClaim) -> MembershipStatus {
         if self.has_member(claim.node_id) {
             return MembershipStatus::Member;
         }
@@ -240,13 +313,33 @@ impl ReplicaCore {
 async fn query_status(
     link: &PeerLink,
     claim: MembershipClaim,
+    process: ProcessNonce,
     limit: Duration,
-) -> Option<MembershipStatus> {
-    match link.request(PeerRequest::Standing(claim), limit).await {
-        Ok(PeerResponse::Standing(status)) => Some(status),
+) -> Option<(MembershipStatus, DurablePoint)> {
+    match link
+        .request(PeerRequest::Standing(claim, Some(process)), limit)
+        .await
+    {
+        Ok(PeerResponse::Standing(status, had)) => Some((status, had.unwrap_or_default())),
         // A replica of a release before 1a9ec0d closes the connection.
         Ok(_) | Err(_) => None,
     }
+}
+
+fn highest_point(responses: &[Option<(MembershipStatus, DurablePoint)>]) -> DurablePoint {
+    let points = responses.iter().flatten().map(|(_, had)| *had);
+    points.max().unwrap_or_default()
+}
+
+fn rollback_reason(dir: &Path, has: DurablePoint, had: DurablePoint) -> Option<String> {
+    (has < had).then(|| {
+        let reason = format!(
+            "its disk went back, e.g. to a snapshot or an old copy: it is at term {} and entry {}, \
+             but this member has acknowledged term {} and entry {}, so it must not vote again",
+            has.term, has.index, had.term, had.index
+        );
+        with_rejoin_advice(&reason, dir, "SERVER:7443")
+    })
 }
 
 /// Returns why the replica has to stop, and how its server can rejoin.
@@ -257,6 +350,12 @@ fn stop_reason(dir: &Path, claim: MembershipClaim, status: &MembershipStatus) ->
     } = claim;
     let (reason, api_addr) = match status {
         MembershipStatus::Member => return None,
+        MembershipStatus::Duplicate { peer_addr } => {
+            return Some(format!(
+                "it is a copy of the server that runs at {peer_addr}. To add this host as another \
+                 server, start it on an empty data directory with a new --name, --join and --token"
+            ));
+        }
         MembershipStatus::Removed { api_addr } => (
             format!("replica {node_id} was removed from cluster {cluster_id:032x}"),
             api_addr,
@@ -272,11 +371,15 @@ fn stop_reason(dir: &Path, claim: MembershipClaim, status: &MembershipStatus) ->
             api_addr,
         ),
     };
+    Some(with_rejoin_advice(&reason, dir, api_addr))
+}
+
+fn with_rejoin_advice(reason: &str, dir: &Path, api_addr: &str) -> String {
     let dir = dir.display();
-    Some(format!(
+    format!(
         "{reason}. To take this server in again, run `mv {dir} {dir}.old`, and start it with --join https://{api_addr} \
          --token T instead of --initial-cluster (T is in tokens/server of a running server)"
-    ))
+    )
 }
 
 /// Persists the reason, so that a restart fails immediately, even if no peer is running.

@@ -13,6 +13,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkV2};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -22,12 +23,14 @@ use crate::edge::holds::LogPins;
 use crate::edge::link::{LinkError, PeerLink, flatten_response};
 use crate::edge::metrics::Metrics;
 use crate::edge::outbox;
-use crate::edge::peers::{LinkPurpose, PeerDialer};
+use crate::edge::peer_records::PeerRecords;
+use crate::edge::peers::{LinkPurpose, PeerAddresses, PeerDialer};
 use crate::edge::transfer;
 use crate::faults::Faults;
 use crate::image::StateImage;
 use crate::item::NodeId;
 use crate::member::RaftNode;
+use crate::progress::DurablePoint;
 use crate::raft::{EntryPayload, LogId, Types, Vote};
 use crate::wire::{PeerRequest, PeerResponse};
 
@@ -47,6 +50,8 @@ const CATCH_UP_RATE: u64 = 64;
 #[derive(Debug)]
 pub(crate) struct PeerNetwork {
     pub(crate) peers: Arc<PeerDialer>,
+    pub(crate) addresses: watch::Sender<PeerAddresses>,
+    pub(crate) records: Arc<PeerRecords>,
     pub(crate) cluster_id: u128,
     pub(crate) faults: Faults,
     pub(crate) metrics: Metrics,
@@ -63,6 +68,11 @@ impl PeerNetwork {
                 .peers
                 .link(LinkPurpose::Control, target, &node.peer_addr),
             target,
+            purpose,
+            addr: node.peer_addr.clone(),
+            addresses: self.addresses.subscribe(),
+            peers: Arc::clone(&self.peers),
+            records: Arc::clone(&self.records),
             cluster_id: self.cluster_id,
             faults: self.faults.clone(),
             metrics: self.metrics.clone(),
@@ -95,6 +105,11 @@ pub(crate) struct RaftPeerClient {
     link: PeerLink,
     control: PeerLink,
     target: NodeId,
+    purpose: LinkPurpose,
+    addr: String,
+    addresses: watch::Receiver<PeerAddresses>,
+    peers: Arc<PeerDialer>,
+    records: Arc<PeerRecords>,
     cluster_id: u128,
     faults: Faults,
     metrics: Metrics,
@@ -104,6 +119,23 @@ pub(crate) struct RaftPeerClient {
 }
 
 impl RaftPeerClient {
+    /// Reconnects if the peer has moved. openraft keeps a replication client for a whole term.
+    fn follow_address(&mut self) {
+        if !self.addresses.has_changed().unwrap_or(false) {
+            return;
+        }
+        let addr = self
+            .addresses
+            .borrow_and_update()
+            .get(&self.target)
+            .cloned();
+        if let Some(addr) = addr.filter(|addr| *addr != self.addr) {
+            self.link = self.peers.link(self.purpose, self.target, &addr);
+            self.control = self.peers.link(LinkPurpose::Control, self.target, &addr);
+            self.addr = addr;
+        }
+    }
+
     async fn request(
         &self,
         request: PeerRequest,
@@ -141,6 +173,7 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        self.follow_address();
         let response = self
             .link
             .request(PeerRequest::Append(rpc), option.hard_ttl())
@@ -159,6 +192,7 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
+        self.follow_address();
         let (link, peer, metrics) = (&self.link, self.target, &self.metrics);
         let (fast_path, confirmations) = (&self.fast_path, &self.confirmations);
         // `then` queues one request at a time, in order. `buffered` awaits the responses, in order.
@@ -182,11 +216,18 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
                 let response = append_response(reply)
                     .inspect_err(|_error| fast_path.record_no_response(peer))?;
                 metrics.replicated(peer, at.elapsed());
-                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                    confirmations.record(peer, term, at);
-                }
-                if let (AppendEntriesResponse::Success, Some(last)) = (&response, last) {
-                    fast_path.record_stored(peer, last.index);
+                match response {
+                    AppendEntriesResponse::Success => {
+                        confirmations.record(peer, term, at, last.map(|it| it.index));
+                        if let Some(last) = last {
+                            fast_path.record_stored(peer, last.index);
+                        }
+                    }
+                    AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => {
+                        ensure_not_reverted(confirmations.stored(peer), term, prev)?;
+                        confirmations.record(peer, term, at, None);
+                    }
+                    AppendEntriesResponse::HigherVote(_) => {}
                 }
                 Ok(response.into_stream_result(prev, last))
             })
@@ -200,7 +241,13 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        vote_response(self.request(PeerRequest::Vote(rpc), &option).await?)
+        let term = rpc.vote.leader_id.term;
+        let request = PeerRequest::Vote(rpc, Some(self.records.candidacy(self.target)));
+        let response = vote_response(self.request(request, &option).await?)?;
+        if response.vote_granted {
+            self.records.record_vote(self.target, term);
+        }
+        Ok(response)
     }
 
     async fn pre_vote(
@@ -208,7 +255,8 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        vote_response(self.request(PeerRequest::PreVote(rpc), &option).await?)
+        let request = PeerRequest::PreVote(rpc, Some(self.records.candidacy(self.target)));
+        vote_response(self.request(request, &option).await?)
     }
 
     async fn full_snapshot(
@@ -218,6 +266,7 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        self.follow_address();
         // Each step has its own timeout. A single overall timeout would be too long for a small
         // state, and so short for a large one that it would never arrive.
         let push = self.send_snapshot(vote, &snapshot.snapshot);
@@ -241,6 +290,20 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
             Err(unexpected(&response))
         }
     }
+}
+
+/// Treats a follower that lacks an entry that it has acknowledged as unreachable. It may have
+/// forgotten votes too, so it must confirm no read, and must not be caught up under its old id.
+fn ensure_not_reverted(
+    stored: DurablePoint,
+    term: u64,
+    lacked: Option<LogId>,
+) -> Result<(), RPCError<Types>> {
+    if stored.term == term && lacked.is_some_and(|at| at.index <= stored.index) {
+        let reason = "the follower has lost entries that it acknowledged";
+        return Err(RPCError::Unreachable(Unreachable::from_string(reason)));
+    }
+    Ok(())
 }
 
 /// Returns the delay before sending entries to a follower that lags far behind. Its catch-up takes

@@ -135,6 +135,7 @@ async fn ping_loop(
             tokio::time::sleep(PING_INTERVAL).await;
         }
         drop(link);
+        core.records.record_no_response(id);
         tokio::time::sleep(PING_INTERVAL).await;
     }
 }
@@ -142,8 +143,11 @@ async fn ping_loop(
 async fn ping(core: &ReplicaCore, link: &PeerLink) -> bool {
     let sent = Instant::now();
     match link.request(PeerRequest::Status, PING_TIMEOUT).await {
-        Ok(PeerResponse::Status(status, _, condition)) if status.role != RaftRole::Stopped => {
+        Ok(PeerResponse::Status(status, _, condition, report))
+            if status.role != RaftRole::Stopped =>
+        {
             core.conditions.record(&status, condition, sent);
+            core.records.record_status(&status, report.as_deref());
             true
         }
         Ok(_) | Err(_) => false,

@@ -10,6 +10,9 @@ use crate::edge::link::{LinkTarget, PeerLink};
 use crate::faults::Faults;
 use crate::item::NodeId;
 
+/// The peer address of each member.
+pub(crate) type PeerAddresses = BTreeMap<NodeId, String>;
+
 /// What a link is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LinkPurpose {

@@ -390,12 +390,17 @@ async fn dispatch(core: Arc<ReplicaCore>, request: PeerRequest) -> PeerResponse 
             let appended = core.raft.append_entries(rpc).await;
             appended.map_or_else(|error| failed(error.to_string()), PeerResponse::Append)
         }
-        PeerRequest::Vote(rpc) => core
+        PeerRequest::Vote(rpc, Some(it)) | PeerRequest::PreVote(rpc, Some(it))
+            if !core.admit_candidacy(rpc.vote.leader_id.voted_for, it) =>
+        {
+            failed("the candidate or this voter is outdated, or a copy".into())
+        }
+        PeerRequest::Vote(rpc, _) => core
             .raft
             .vote(rpc)
             .await
             .map_or_else(|error| failed(error.to_string()), PeerResponse::Vote),
-        PeerRequest::PreVote(rpc) => core
+        PeerRequest::PreVote(rpc, _) => core
             .raft
             .pre_vote(rpc)
             .await
@@ -414,11 +419,9 @@ async fn dispatch(core: Arc<ReplicaCore>, request: PeerRequest) -> PeerResponse 
             PeerResponse::Index(index)
         }
         PeerRequest::ReadIndex(_) => PeerResponse::Index(Err(LeaderRefusal::NotLeader)),
-        PeerRequest::Status => {
-            PeerResponse::Status(core.status(), std::process::id(), Some(core.condition()))
-        }
+        PeerRequest::Status => core.status_response(),
         PeerRequest::Marks => PeerResponse::Marks(core.published.digest_samples()),
-        PeerRequest::Standing(claim) => PeerResponse::Standing(core.membership_status(claim).await),
+        PeerRequest::Standing(claim, process) => core.respond_to_claim(claim, process).await,
         PeerRequest::Call(payload) => PeerResponse::Called(core.call_local(payload).await),
         PeerRequest::Change(change) => {
             PeerResponse::Changed(core.apply_member_change(change).await)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{mpsc, watch};
@@ -22,16 +22,19 @@ use crate::edge::low_disk;
 use crate::edge::membership;
 use crate::edge::membership_check;
 use crate::edge::peer_ping;
+use crate::edge::peers::PeerAddresses;
 use crate::edge::propose::{self, Proposer};
 use crate::edge::queues::{QueuedTxn, ReadIndex};
 use crate::edge::reads;
 use crate::error::TxnError;
 use crate::item::NodeId;
 use crate::member::RaftLeadership;
-use crate::wire::MemberChange;
+use crate::raft::Membership;
+use crate::wire::{MemberChange, PeerRequest};
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const ANNOUNCE_RETRY: Duration = Duration::from_millis(500);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs a replica. Dropping it without running it ends the replica as a crash would.
 #[derive(Debug)]
@@ -163,6 +166,12 @@ impl ReplicaCore {
         }
     }
 
+    fn publish_addresses(&self, membership: &Membership) {
+        let nodes = membership.nodes();
+        let addresses: PeerAddresses = nodes.map(|(id, it)| (*id, it.peer_addr.clone())).collect();
+        self.addresses.send_replace(addresses);
+    }
+
     fn log_leadership(&self, now: RaftLeadership, last_leader: &mut Option<NodeId>) {
         let RaftLeadership {
             epoch,
@@ -203,6 +212,7 @@ async fn watch_server(core: Arc<ReplicaCore>, leads: watch::Sender<RaftLeadershi
             .iter()
             .any(|members| members.nodes().any(|(id, _)| *id != core.id));
             core.raft.runtime_config().tick(has_peers || !is_local);
+            core.publish_addresses(&server.membership_config);
             (
                 RaftLeadership {
                     epoch,
@@ -243,20 +253,34 @@ async fn watch_server(core: Arc<ReplicaCore>, leads: watch::Sender<RaftLeadershi
     }
 }
 
-/// Notifies the leader if this replica restarted with different addresses.
+/// Keeps reporting this replica's addresses to all members, of which only the leader acts. A replica
+/// that is listed at a wrong address receives nothing, so it knows neither that, nor who leads.
 async fn announce(core: Arc<ReplicaCore>) {
+    let change = MemberChange::Announce(core.id, core.me.clone());
+    let mut leadership = core.leadership.clone();
     loop {
         let membership = core.membership();
-        match membership.get_node(&core.id) {
-            Some(known) if *known == core.me => return,
-            Some(_) => {
-                let change = MemberChange::Announce(core.id, core.me.clone());
-                if core.request_member_change(change).await.is_ok() {
-                    return;
-                }
-            }
-            None => {}
+        if leadership.borrow_and_update().is_local {
+            core.apply_member_change(change.clone()).await.ok();
+        } else {
+            let others = membership.nodes().filter(|(id, _)| **id != core.id);
+            let links: Vec<_> = others
+                .filter_map(|(id, _)| core.control_link(*id))
+                .collect();
+            let request = || PeerRequest::Change(change.clone());
+            join_all(
+                links
+                    .iter()
+                    .map(|link| link.request(request(), ANNOUNCE_INTERVAL)),
+            )
+            .await;
         }
-        tokio::time::sleep(ANNOUNCE_RETRY).await;
+        let interval = match membership.get_node(&core.id) == Some(&core.me) {
+            true => ANNOUNCE_INTERVAL,
+            false => ANNOUNCE_RETRY,
+        };
+        if let Ok(Err(_ended)) = tokio::time::timeout(interval, leadership.changed()).await {
+            return;
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ use crate::edge::log::LogStore;
 use crate::edge::metrics::Metrics;
 use crate::edge::network::PeerNetwork;
 use crate::edge::options::{Options, PeerTls, StoreLimits};
-use crate::edge::peers::PeerDialer;
+use crate::edge::peer_records::PeerRecords;
+use crate::edge::peers::{PeerAddresses, PeerDialer};
 use crate::edge::published::PublishedState;
 use crate::edge::queues::LatestLeaderNotice;
 use crate::edge::reserve::DiskReserve;
@@ -39,8 +41,9 @@ use crate::error::StartError;
 use crate::faults::Faults;
 use crate::image::StateImage;
 use crate::member::{RaftLeadership, RaftNode};
+use crate::progress::DurablePoint;
 use crate::raft::RaftHandle;
-use crate::wire::Founder;
+use crate::wire::{Founder, ProcessNonce};
 
 /// Attempts to recover the state from peers. After that, the operator has to decide.
 const RECOVER_ROUNDS: usize = 20;
@@ -118,18 +121,15 @@ async fn run(options: Options) -> Result<RunningReplica, StartError> {
         true => IdlePoll::start(&metrics),
         false => IdlePoll::default(),
     };
-    // Run both concurrently, so that a silent peer adds little to the startup time.
-    let (log, confirmed) = tokio::join!(
-        open_log(&dir, &options.faults, &fault, &metrics),
-        membership_check::confirm(&dir, &identity, &founders, &options.tls, &options.faults)
-    );
-    let log = log?.with_idle_poll(idle_poll.clone());
+    let log = open_log(&dir, &options.faults, &fault, &metrics).await?;
+    let log = log.with_idle_poll(idle_poll.clone());
     let closing = log.close_on_drop();
-    confirmed?;
     let opened = StartingReplica {
         dir,
         me,
         identity,
+        founders,
+        addresses: watch::Sender::default(),
         limits: options.limits,
         tls: options.tls,
         faults: options.faults,
@@ -139,7 +139,7 @@ async fn run(options: Options) -> Result<RunningReplica, StartError> {
         log_pins: LogPins::default(),
         idle_poll,
     };
-    let (core, tasks) = opened.run(log, fault, &founders, stop.clone()).await?;
+    let (core, tasks) = opened.run(log, fault, stop.clone()).await?;
     context.core.set(Arc::clone(&core)).ok();
     guard.disarm();
     closing.keep_open();
@@ -192,6 +192,8 @@ struct StartingReplica {
     dir: PathBuf,
     me: RaftNode,
     identity: ReplicaIdentity,
+    founders: Vec<Founder>,
+    addresses: watch::Sender<PeerAddresses>,
     limits: StoreLimits,
     tls: PeerTls,
     faults: Faults,
@@ -207,34 +209,58 @@ impl StartingReplica {
         self,
         log: LogStore,
         fault: Arc<StopCause>,
-        founders: &[Founder],
         stop: CancellationToken,
     ) -> Result<(Arc<ReplicaCore>, ReplicaTasks), StartError> {
         let cluster_id = self.identity.cluster_id;
+        let process = ProcessNonce(identity::random() as u64);
+        let acknowledged = self.confirm_membership(process).await?;
         let reserve = DiskReserve::new(&self.dir, self.limits.reserve_bytes, log.clone());
         let held = fault.value_memory_policy(self.limits.resident_bytes);
         let checkpointer = Checkpointer::in_dir(&self.dir, cluster_id, &self.faults, &held);
         let checkpointer = Arc::new(checkpointer.with_reserve(reserve));
         let image = self.load_image(&checkpointer, &log).await?;
+        let own = DurablePoint::upper_bound(log.state(), image.applied_index().unwrap_or(0));
+        membership_check::ensure_not_rolled_back(&self.dir, own, acknowledged)?;
         let published = PublishedState::new(self.limits.history_bytes, self.limits.history_age_ms)
             .with_metrics(self.metrics.clone());
         let published = Arc::new(published);
         let state_machine =
             StoreStateMachine::new(image, Arc::clone(&published), Arc::clone(&checkpointer))
                 .with_faults_and_metrics(self.faults.clone(), self.metrics.clone());
-        let raft = self.start_raft(log.clone(), state_machine).await?;
-        ensure_initialized(&raft, founders).await?;
-        Ok(self.build_core(raft, log, published, checkpointer, fault, stop))
+        let confirmations = self.confirmations.clone();
+        let records = PeerRecords::new(process, log.clone(), Arc::clone(&published), confirmations);
+        let records = Arc::new(records);
+        let raft = self
+            .start_raft(log.clone(), state_machine, Arc::clone(&records))
+            .await?;
+        ensure_initialized(&raft, &self.founders).await?;
+        Ok(self.build_core((raft, records), log, published, checkpointer, fault, stop))
+    }
+
+    async fn confirm_membership(&self, process: ProcessNonce) -> Result<DurablePoint, StartError> {
+        let me = &self.identity;
+        membership_check::confirm(
+            &self.dir,
+            me,
+            process,
+            &self.founders,
+            &self.tls,
+            &self.faults,
+        )
+        .await
     }
 
     async fn start_raft(
         &self,
         log: LogStore,
         state_machine: StoreStateMachine,
+        records: Arc<PeerRecords>,
     ) -> Result<RaftHandle, StartError> {
         let cluster_id = self.identity.cluster_id;
         let network = PeerNetwork {
             peers: Arc::new(self.peers()),
+            addresses: self.addresses.clone(),
+            records,
             cluster_id,
             faults: self.faults.clone(),
             metrics: self.metrics.clone(),
@@ -261,7 +287,7 @@ impl StartingReplica {
 
     fn build_core(
         self,
-        raft: RaftHandle,
+        (raft, records): (RaftHandle, Arc<PeerRecords>),
         log: LogStore,
         published: Arc<PublishedState>,
         checkpointer: Arc<Checkpointer>,
@@ -277,6 +303,10 @@ impl StartingReplica {
             me: self.me,
             cluster_id: self.identity.cluster_id,
             peers,
+            addresses: self.addresses,
+            records,
+            founder_names: self.founders.into_iter().map(|it| it.node.name).collect(),
+            has_cluster_mismatch: AtomicBool::default(),
             data_dir: self.dir,
             limits: self.limits,
             raft,

@@ -3,6 +3,7 @@
 
 mod alarm;
 mod backup;
+mod copies;
 mod handover;
 mod membership;
 mod quorum;

@@ -22,7 +22,7 @@ async fn survivor(dir: &Path) -> Result<SurvivingMember, RecoverError> {
 }
 
 /// Returns why this replica refuses to restart with its data.
-async fn left_reason(cluster: &StoreTestCluster, name: &str) -> String {
+pub(crate) async fn left_reason(cluster: &StoreTestCluster, name: &str) -> String {
     let started = until("the data directory is free", async || {
         match cluster.try_start(name, cluster.static_bootstrap()).await {
             Err(StartError::InUse { .. }) => None,
@@ -120,7 +120,7 @@ async fn recovery_keeps_acknowledged_writes_and_excludes_former_members() -> Sto
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_interrupted_recovery_is_completed_and_a_needless_one_refused() -> StoreTestResult {
+async fn an_interrupted_recovery_is_completed_and_a_sole_voter_can_recover() -> StoreTestResult {
     let cluster = StoreTestCluster::new(&["a", "b"]);
     let replicas = cluster.start_all().await;
     must_put(&replicas[0].store, "k", "v").await;
@@ -133,11 +133,13 @@ async fn an_interrupted_recovery_is_completed_and_a_needless_one_refused() -> St
     std::fs::rename(&dir, cluster.data_dir("a.recovering"))?;
     let a = cluster.start("a").await;
     assert_eq!(a.store.cluster_id(), recovered.cluster_id);
-    must_put(&a.store, "k", "later").await;
+    let seen = must_put(&a.store, "k", "later").await;
     a.shutdown().await;
 
-    let refused = survivor(&dir).await.map(drop);
-    assert!(matches!(refused, Err(RecoverError::SoleVoter { .. })));
+    let sole = survivor(&dir).await?;
+    assert_eq!(sole.reachable_majority().await, None);
+    let again = sole.create_cluster().await?;
+    assert!(again.cluster_id != recovered.cluster_id && again.revision > seen);
     let nowhere = SurvivingMember::open(&cluster.data_dir("nowhere")).await;
     assert!(matches!(nowhere.map(drop), Err(RecoverError::Empty { .. })));
     Ok(())

@@ -164,6 +164,14 @@ impl StoreTestCluster {
             .1
     }
 
+    /// Gives the replica another address for its next start.
+    pub(crate) fn change_addr(&mut self, name: &str) {
+        let port = reserve_port();
+        let entry = self.initial.iter_mut().find(|(known, _)| known == name);
+        entry.unwrap().1 = port.local_addr().unwrap().to_string();
+        self.ports.push(port);
+    }
+
     pub(crate) fn static_bootstrap(&self) -> StoreBootstrap {
         StoreBootstrap::Static {
             initial: self.initial.clone(),

@@ -60,12 +60,18 @@ pub(super) async fn run(args: Args) -> CliResult {
         "member/{name} recovered: a new cluster {:032x} at revision {}",
         recovered.cluster_id, recovered.revision
     ))?;
+    let rejoin = match lost.is_empty() {
+        true => String::new(),
+        false => format!(
+            " Then empty the data directories of {}, and start each with --join URL --token T (T \
+             is in {}).",
+            lost.join(", "),
+            quoted(dir.join("tokens/server")),
+        ),
+    };
     eprintln!(
-        "Start server {name} as before. Then empty the data directories of {}, and start each \
-         with --join URL --token T (T is in {}).\nThe old data is in {}; delete it once the \
-         cluster is healthy.",
-        lost.join(", "),
-        quoted(dir.join("tokens/server")),
+        "Start server {name} as before.{rejoin}\nThe old data is in {}; delete it once the cluster \
+         is healthy.",
         quoted(&recovered.old_data_dir),
     );
     Ok(())
@@ -101,18 +107,26 @@ fn warning(survivor: &SurvivingMember, dir: &Path) -> String {
             "\n  It includes the last {entries} log entries, which may never have been acknowledged."
         ),
     };
+    let consequences = match lost.is_empty() {
+        true => "It has no other member, so this is needed only if its disk went back. Agents \
+                 then report their runs again, as after a restore."
+            .to_owned(),
+        false => format!(
+            "Writes that only other servers have will be lost. If a majority of the servers can \
+             still be started, start them instead.\n  Left behind: {}. Never restart them with \
+             their current data. Any that are still running, e.g. behind a network partition, will \
+             stop permanently once they reach this server.",
+            lost.join(", ")
+        ),
+    };
     format!(
         "This abandons the cluster of {name} and creates a new one with {name} as its only \
          member, from the data in {dir}.\n  The data: revision {revision}, {items} \
-         objects.{unconfirmed_note}\n  Writes that only other servers have will be lost. If a majority of \
-         the servers can still be started, start them instead.\n  Left behind: {lost}. Never \
-         restart them with their current data. Any that are still running, e.g. behind a network \
-         partition, will stop permanently once they reach this server.",
+         objects.{unconfirmed_note}\n  {consequences}",
         name = survivor.name(),
         dir = dir.display(),
         revision = survivor.revision(),
         items = survivor.items(),
-        lost = lost.join(", "),
     )
 }
 

@@ -57,12 +57,6 @@ pub enum RecoverError {
     /// The data cannot be used.
     #[error("the data of this server cannot be used")]
     Unusable(#[from] StartError),
-    /// The member is the only voter, so it has not lost quorum.
-    #[error("`{name}` is the only voter in its cluster and needs no recovery: start its server")]
-    SoleVoter {
-        /// The member's name.
-        name: String,
-    },
     /// The member never learnt of its own membership, or was removed.
     #[error(
         "the data of `{name}` does not list it as a member of its cluster: recover another server"
@@ -103,7 +97,7 @@ impl SurvivingMember {
     /// Reads the data directory of a stopped member.
     ///
     /// # Errors
-    /// The data is missing, in use or corrupt, or the member needs no recovery.
+    /// The data is missing, in use or corrupt.
     pub async fn open(dir: &Path) -> Result<Self, RecoverError> {
         let (identity, image, unconfirmed, lock) = read_stopped(dir).await?;
         let removal_reason = membership_check::left_reason(dir)?;
@@ -172,7 +166,8 @@ impl SurvivingMember {
         let there = there.filter(|(_, connect)| matches!(connect, Ok(Ok(_))));
         let there: Vec<String> = there.map(|(node, _)| node.name.clone()).collect();
         let votes = there.len() + usize::from(voters.contains(&own));
-        (votes * 2 > voters.len()).then_some(there)
+        // A sole voter splits no cluster, and needs a recovery after its disk went back.
+        (!there.is_empty() && votes * 2 > voters.len()).then_some(there)
     }
 
     /// Abandons the old cluster and creates the new one. Its only member is then started as before.
@@ -326,9 +321,6 @@ fn own_node(identity: &ReplicaIdentity, image: &StateImage) -> Result<RaftNode, 
     let (own, name) = (identity.node_id, identity.name.clone());
     match image.membership.get_node(&own) {
         None => Err(RecoverError::NotAMember { name }),
-        Some(_) if image.membership.voter_ids().all(|voter| voter == own) => {
-            Err(RecoverError::SoleVoter { name })
-        }
         Some(me) => Ok(me.clone()),
     }
 }

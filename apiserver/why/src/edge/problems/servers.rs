@@ -1,4 +1,4 @@
-//! Lists the servers that should not lead, for a user who may list the members.
+//! Lists the problems of the servers, for a user who may list the members.
 
 use health::Health;
 use kube::Client;
@@ -15,18 +15,43 @@ struct ServerProblemList {
 #[derive(Deserialize)]
 struct ServerProblems {
     name: String,
+    role: String,
     /// Release 0.2.0 does not send it.
     #[serde(default)]
     problems: Vec<String>,
 }
 
+fn advice(reason: &str) -> &'static str {
+    match reason {
+        "Unreachable" | "Stopped" => {
+            "does not respond, and counts towards no quorum; check its process, its log and its \
+             peer port. `stoa member list` shows how many more failures are tolerated"
+        }
+        "Behind" => {
+            "responds, but does not keep up with the leader, and counts as failed; if APPLIED in \
+             `stoa member list` does not grow, check its disk and the leader's way to its peer port"
+        }
+        "ClusterMismatch" => {
+            "ignores its --join or --initial-cluster, which describes another cluster than its \
+             data; remove the option to keep this cluster, or stop the server and move its data \
+             directory away to give it up"
+        }
+        _ => "should not lead; its log and its /readyz have the details",
+    }
+}
+
 pub(super) async fn add_servers(client: &Client, groups: &mut ProblemGroups) {
     let path = read::stoa_collection(None, "members");
     let list: ServerProblemList = read::get(client, &path).await.unwrap_or_default();
-    for ServerProblems { name, problems } in list.items {
-        for reason in problems {
-            let line =
-                format!("server {name} should not lead; its log and its /readyz have the details");
+    for ServerProblems {
+        name,
+        role,
+        problems,
+    } in list.items
+    {
+        let is_down = matches!(&*role, "Unreachable" | "Stopped");
+        for reason in problems.into_iter().chain(is_down.then_some(role)) {
+            let line = format!("server {name} {}", advice(&reason));
             groups.add(
                 (String::new(), format!("server/{reason}")),
                 format!("server {name}"),

@@ -1,11 +1,14 @@
 //! What `member list` says about the quorum.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use store::RaftMember;
+
+use super::{BEHIND, problems, role};
 
 /// The fields of a listed member that matter for the quorum.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct MemberVote {
+pub struct MemberVote {
     name: String,
     role: String,
     votes: bool,
@@ -13,46 +16,75 @@ pub(super) struct MemberVote {
     problems: Vec<String>,
 }
 
+impl From<&RaftMember> for MemberVote {
+    fn from(member: &RaftMember) -> Self {
+        Self {
+            name: member.name.clone(),
+            role: role(member.role).to_owned(),
+            votes: member.is_voter,
+            reachable: member.reachable,
+            problems: problems(member).map(String::from).collect(),
+        }
+    }
+}
+
 impl MemberVote {
-    /// Says why the member should not lead.
-    pub(super) fn warning(&self) -> Option<String> {
+    /// Names the member's problems.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
         let name = &self.name;
         let problems = self.problems.join(", ");
         (!problems.is_empty()).then(|| {
-            format!("{name} is unhealthy: {problems}. Its log and its /readyz have the details")
+            format!("{name} is unhealthy: {problems}. `stoa why -A`, its log and its /readyz have the details")
         })
     }
 }
 
 /// The voters, as the responding server sees them.
 #[derive(Debug)]
-pub(super) struct VoterCount {
+pub struct VoterCount {
     all: usize,
     /// The names of those that are unreachable or have stopped.
     failed: Vec<String>,
-    /// Those that respond and can store writes.
+    /// Those that respond, keep up with the leader, and can store writes.
     working: usize,
+    has_leader: bool,
 }
 
 impl VoterCount {
-    pub(super) fn of(members: &[MemberVote]) -> Self {
+    /// Counts the voters among the members.
+    #[must_use]
+    pub fn of(members: &[MemberVote]) -> Self {
         let voters = members.iter().filter(|member| member.votes);
         let has_failed = |member: &&MemberVote| !member.reachable || member.role == "Stopped";
         let failed = voters.clone().filter(has_failed);
-        let is_of_disk = |problem: &String| matches!(&**problem, "DiskFull" | "DiskStalled");
-        let works = |it: &&MemberVote| !has_failed(it) && !it.problems.iter().any(is_of_disk);
+        let stops_writes =
+            |problem: &String| matches!(&**problem, "DiskFull" | "DiskStalled" | BEHIND);
+        let works = |it: &&MemberVote| !has_failed(it) && !it.problems.iter().any(stops_writes);
         Self {
             working: voters.clone().filter(works).count(),
+            has_leader: members.iter().any(|member| member.role == "Leader"),
             all: voters.count(),
             failed: failed.map(|member| member.name.clone()).collect(),
         }
     }
 
-    /// Says how many more voters may fail before the writes stop.
-    pub(super) fn summary(&self) -> String {
+    /// Returns how many more voters may fail before the writes stop.
+    #[must_use]
+    pub fn tolerated(&self) -> usize {
+        match self.has_leader {
+            true => self.working.saturating_sub(self.needed()),
+            // Nothing is replicated, so no voter has shown that it works.
+            false => 0,
+        }
+    }
+
+    /// Says how many failures are tolerated, and why.
+    #[must_use]
+    pub fn summary(&self) -> String {
         format!(
             "failures tolerated: {} ({} of {} voters work, and a quorum needs {})",
-            self.working.saturating_sub(self.needed()),
+            self.tolerated(),
             self.working,
             self.all,
             self.needed()
@@ -60,7 +92,8 @@ impl VoterCount {
     }
 
     /// Returns warnings about unreachable voters and an even number of voters.
-    pub(super) fn warnings(&self) -> Vec<String> {
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
         let all = self.all;
         let mut warnings = Vec::new();
         if !self.failed.is_empty() {
@@ -75,6 +108,9 @@ impl VoterCount {
                      `stoa member recover --help`"
                 )
             });
+        }
+        if !self.has_leader && self.working >= self.needed() {
+            warnings.push("no server leads: retry after the election".to_owned());
         }
         if all > 0 && all.is_multiple_of(2) {
             warnings.push(format!(
@@ -117,6 +153,7 @@ mod tests {
             {"name": "a", "votes": true, "reachable": true},
             {"name": "b", "votes": true, "reachable": true, "problems": ["ClockSkewed"]},
             {"name": "c", "votes": true, "reachable": true, "problems": ["DiskFull"]},
+            {"name": "d", "votes": true, "reachable": true, "problems": ["Behind"]},
         ]);
         let members: Vec<MemberVote> = serde_json::from_value(listed).unwrap();
         assert_eq!(members[0].warning(), None);
@@ -129,6 +166,7 @@ mod tests {
     fn list_shows_the_tolerated_failures_and_warns() {
         for (roles, tolerated, expected) in [
             ("Leader", 0, None),
+            ("Follower Candidate Follower", 0, Some("no server leads")),
             ("Leader / Unreachable", 0, None),
             ("Leader Follower Follower / Learner Learner", 1, None),
             ("Leader Follower Follower Follower Follower", 2, None),
