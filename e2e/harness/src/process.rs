@@ -137,6 +137,11 @@ impl TestProcess {
         }
     }
 
+    /// Returns true if it has exited by itself. It can then be restarted.
+    pub(crate) fn reap(&mut self) -> bool {
+        self.ensure_alive().is_err() && self.child.take().is_some()
+    }
+
     /// Sends SIGKILL without waiting, for use in `drop`.
     pub fn start_kill(&mut self) {
         if let Some(mut child) = self.child.take() {

@@ -1,6 +1,7 @@
 //! A cluster of store node processes. Nodes are started, killed, frozen, wiped and rejoined by
 //! name, and queried for the leader and for convergence.
 
+mod copies;
 mod node;
 pub(crate) mod plan;
 
@@ -31,6 +32,7 @@ const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct StoreCluster {
     nodes: BTreeMap<String, StoreNodeProcess>,
     net: Option<TestNetwork>,
+    config: StoreClusterConfig,
 }
 
 impl StoreCluster {
@@ -51,7 +53,7 @@ impl StoreCluster {
             let replica = StoreNodeProcess::start(&config, location.clone(), &locations)?;
             nodes.insert(location.name.clone(), replica);
         }
-        let mut stores = Self { nodes, net };
+        let mut stores = Self { nodes, net, config };
         stores.wait_ready().await?;
         Ok(stores)
     }

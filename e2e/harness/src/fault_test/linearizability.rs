@@ -77,12 +77,17 @@ pub async fn run(options: &Options) -> TestResult<TestReport> {
 
 /// Returns the cluster configuration, and whether partitions are available.
 fn cluster_config(options: &Options, root: &tempfile::TempDir) -> (StoreClusterConfig, bool) {
-    let config = StoreClusterConfig::new(3, root.path()).failpoints(&options.failpoints);
+    let nodes = if let FaultMode::Copies(nodes) = options.fault_mode {
+        nodes
+    } else {
+        3
+    };
+    let config = StoreClusterConfig::new(nodes, root.path()).failpoints(&options.failpoints);
     // Force all checkpointed values to be read from disk.
     let config = config.limit("resident-bytes", 0);
     // Make checkpoints and log purges frequent enough to matter.
     let config = match options.fault_mode {
-        FaultMode::All => config
+        FaultMode::All | FaultMode::Copies(_) => config
             .limit("checkpoint-entries", 1_000)
             .limit("keep-entries", 200),
         FaultMode::KillAll

@@ -45,7 +45,8 @@ impl CallError {
     #[must_use]
     pub(crate) fn is_unknown(&self) -> bool {
         match self {
-            Self::Unknown(_) | Self::Store(TxnError::Timeout | TxnError::Stopped(_)) => true,
+            Self::Unknown(_)
+            | Self::Store(TxnError::Timeout | TxnError::Stopped(_) | TxnError::Left(_)) => true,
             Self::NotSent(_) | Self::Store(_) | Self::Refused(_) => false,
         }
     }

@@ -149,11 +149,14 @@ pub struct NodeMember {
     pub role: store::RaftRole,
     /// Its applied index, if it responded.
     pub applied_index: Option<u64>,
+    /// What `stoa member list` counts it by.
+    pub vote: apiserver::MemberVote,
 }
 
 impl From<store::RaftMember> for NodeMember {
     fn from(member: store::RaftMember) -> Self {
         Self {
+            vote: (&member).into(),
             id: member.id,
             name: member.name,
             role: member.role,

@@ -116,6 +116,6 @@ impl StoreClusterConfig {
     }
 }
 
-fn free_loopback_addr() -> TestResult<String> {
+pub(super) fn free_loopback_addr() -> TestResult<String> {
     Ok(format!("127.0.0.1:{}", host::free_port()?))
 }

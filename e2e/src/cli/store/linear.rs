@@ -17,6 +17,10 @@ pub(crate) struct Args {
     /// Duration in seconds.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
+    /// Instead of the usual faults, move, clone and roll back one of this many servers.
+    #[arg(long, value_name = "SERVERS", conflicts_with = "mutant")]
+    #[arg(value_parser = clap::value_parser!(u8).range(3..=7))]
+    copies: Option<u8>,
     /// Inject this bug into the store. The checker must catch it, so the run is expected to fail.
     #[arg(long, value_enum)]
     mutant: Option<StoreMutant>,
@@ -30,7 +34,7 @@ impl Args {
         let options = linearizability::Options {
             seed: self.seed,
             seconds: self.seconds,
-            fault_mode: FaultMode::All,
+            fault_mode: self.copies.map_or(FaultMode::All, FaultMode::Copies),
             failpoints: String::new(),
         };
         Box::pin(linearizability::run(&options)).await
@@ -41,6 +45,9 @@ impl fmt::Display for Args {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, seconds, .. } = self;
         write!(f, "linear --seed {seed} --seconds {seconds}")?;
+        if let Some(servers) = self.copies {
+            write!(f, " --copies {servers}")?;
+        }
         match self.mutant.and_then(|mutant| mutant.to_possible_value()) {
             None => Ok(()),
             Some(mutant) => write!(f, " --mutant {}", mutant.get_name()),

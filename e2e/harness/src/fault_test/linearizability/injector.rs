@@ -1,5 +1,7 @@
 //! Injects faults during a run: one at a time in random order, each healed before the next.
 
+mod copies;
+
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
@@ -24,6 +26,8 @@ const PARTITION_DURATION: Duration = Duration::from_secs(4);
 pub enum FaultMode {
     /// Kills, freezes, partitions and leadership transfers.
     All,
+    /// One node of this many is moved, cloned or rolled back.
+    Copies(u8),
     /// All nodes are killed at once.
     KillAll,
     /// The leader is partitioned from the other nodes, but clients can still reach it.
@@ -38,7 +42,7 @@ impl FaultMode {
     pub(super) fn needs_partitions(self) -> bool {
         match self {
             Self::All | Self::IsolateLeader => true,
-            Self::KillAll | Self::DropWatchEvents | Self::NoFaults => false,
+            Self::Copies(_) | Self::KillAll | Self::DropWatchEvents | Self::NoFaults => false,
         }
     }
 }
@@ -76,6 +80,7 @@ impl<'a> FaultInjector<'a> {
             self.sleep_random(0..INTERVAL_MAX_MS).await;
             match self.mode {
                 FaultMode::All => self.inject_random_fault().await?,
+                FaultMode::Copies(_) => Box::pin(self.move_or_copy()).await?,
                 FaultMode::KillAll => self.kill_all().await?,
                 FaultMode::IsolateLeader => self.isolate_leader().await?,
                 FaultMode::DropWatchEvents => self.drop_watch_event().await?,
@@ -85,13 +90,17 @@ impl<'a> FaultInjector<'a> {
         Ok(std::mem::take(&mut self.faults))
     }
 
-    async fn inject_random_fault(&mut self) -> TestResult<()> {
+    async fn random_victim(&mut self) -> TestResult<String> {
         let leader = self.cluster.leader().await?;
-        let victim = if self.random.random_bool(0.5) {
-            leader
+        if self.random.random_bool(0.5) {
+            Ok(leader)
         } else {
-            self.random_node()?
-        };
+            self.random_node()
+        }
+    }
+
+    async fn inject_random_fault(&mut self) -> TestResult<()> {
+        let victim = self.random_victim().await?;
         match self.random.random_range(0..6) {
             0 | 1 => self.kill(&victim).await,
             2 => self.freeze(&victim).await,
