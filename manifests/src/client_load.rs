@@ -74,7 +74,7 @@ impl ServerLoad {
     #[must_use]
     pub fn is_overloaded_by(&self, client: &ClientLoad) -> bool {
         let is_busy = client.work_ms >= client.window_ms.max(WINDOW_MIN_MS) / 5 * 2;
-        // The operator has asked for the rejections of a throttled user.
+        // The operator expects the rejections of a throttled user.
         is_busy || client.rejected > REJECTED_MAX && !self.throttles.contains_key(&client.user)
     }
 

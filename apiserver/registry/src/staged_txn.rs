@@ -17,7 +17,6 @@ use serde_json::Value;
 use store::{KvItem, StoreView};
 
 pub use self::commit::PreparedCommit;
-use crate::admission::quota::stored_bytes;
 use crate::draft::DecodedForms;
 use crate::launches::PlannedLaunches;
 use crate::vault::Vault;
@@ -251,9 +250,14 @@ impl StagedTxn {
     }
 
     /// Counts a write towards the stored bytes of its namespace, and returns them as they were before.
-    pub(crate) fn add_namespace_bytes(&mut self, namespace: &str, added: usize) -> usize {
+    pub(crate) fn add_namespace_bytes(
+        &mut self,
+        namespace: &str,
+        added: usize,
+        stored: fn(&StoreView, &str) -> usize,
+    ) -> usize {
         let total = self.namespace_bytes.entry(namespace.to_owned());
-        let total = total.or_insert_with(|| stored_bytes::used(&self.view, namespace));
+        let total = total.or_insert_with(|| stored(&self.view, namespace));
         *total += added;
         *total - added
     }

@@ -58,7 +58,7 @@ pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result
     if added == 0 {
         return Ok(());
     }
-    let used = staged.add_namespace_bytes(change.namespace, added);
+    let used = staged.add_namespace_bytes(change.namespace, added, used);
     // A full namespace must keep its leaders, and be able to stop its workloads.
     let is_small_update = change.old.is_some() && added <= SMALL_UPDATE_BYTES;
     let margin = if is_small_update { limit / 10 } else { 0 };
