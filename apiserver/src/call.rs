@@ -118,6 +118,9 @@ pub(crate) struct TransactionCall {
     pub annotations: Annotations,
 }
 
+/// A list of this size is encoded while it is sent. As in Kubernetes, a shorter one is not worth compressing.
+pub(crate) const STREAMED_BYTES_MIN: usize = 128 << 10;
+
 /// The engine's response. The HTTP layer encodes it as JSON, YAML, Table or PartialObjectMetadata.
 #[derive(Clone, Debug)]
 pub(crate) enum EngineReply {

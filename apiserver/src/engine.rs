@@ -8,9 +8,19 @@ pub(crate) mod write;
 
 pub(crate) mod commit;
 
+mod turns;
+
+mod leader_turns;
+
+mod keyed_locks;
+
 pub(crate) mod launch_review;
 
 pub(crate) mod results;
+
+mod list;
+
+mod delete_collection;
 
 mod parse;
 
@@ -40,7 +50,6 @@ use objects::derived::Derived;
 use objects::keys;
 use objects::object::ResponseObject;
 use objects::registry::ResourceRegistry;
-use objects::selector::Selector;
 use objects::status::StatusError;
 use registry::admission::snapshot::AdmissionSnapshot;
 use registry::authorize::{AuthorizationMode, Authorizer};
@@ -49,19 +58,23 @@ use registry::read::{self, ReadRevision};
 use registry::service_ranges::ServiceRangeFlags;
 use registry::staged_txn::StagedTxn;
 use registry::vault::Vault;
-use registry::verbs::{self, collection, scale, transaction};
-use registry::write::{Options, WriteContext, check_read_owner};
+use registry::verbs::{self, scale, transaction};
+use registry::write::{WriteContext, check_read_owner};
 use results::CommittedResult;
 use store::{ReplicatedStore, StoreView};
 use write::WriteRequest;
 
+use self::parse::is_dry_run;
 pub(crate) use self::parse::{decode_transaction, parse};
-use self::parse::{is_dry_run, parse_body};
 use crate::authn::revoked::RevocationList;
 use crate::call::{EngineReply, RequestVerb, ResourceCall, TransactionCall};
+use crate::flow_control::current;
 
 /// Longest wait for a revision that this replica has not reached yet. Kubernetes waits as long.
 const REVISION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// From this size on, a get waits for its turn.
+const LARGE_OBJECT_BYTES: usize = 64 << 10;
 
 /// Largest body of one object.
 pub(crate) const BODY_BYTES_MAX: usize = 3 << 20;
@@ -81,6 +94,8 @@ pub(crate) struct ApiEngine {
     revoked: Arc<Derived<RevocationList>>,
     field_indexes: Arc<field_indexes::FieldIndexCache>,
     quota_locks: Arc<quota_locks::QuotaLocks>,
+    local_turns: Arc<keyed_locks::FairKeyLocks>,
+    pub(crate) leader_turns: Arc<leader_turns::LeaderTurns>,
     webhooks: webhooks::WebhookClient,
     pub(crate) allocator: launch_review::LocalAllocator,
     /// The ranges that this server stores when it leads.
@@ -102,6 +117,8 @@ impl ApiEngine {
             revoked: Arc::default(),
             field_indexes: Arc::default(),
             quota_locks: Arc::default(),
+            local_turns: Arc::default(),
+            leader_turns: Arc::default(),
             allocator: Default::default(),
             service_flags: ServiceRangeFlags::default(),
         }
@@ -175,8 +192,8 @@ impl ApiEngine {
     async fn dispatch(&self, call: &ResourceCall) -> Result<EngineReply, StatusError> {
         match call.verb {
             RequestVerb::Get => self.get(call).await,
-            RequestVerb::List => self.list(call).await,
-            RequestVerb::DeleteCollection => self.delete_collection(call).await,
+            RequestVerb::List => Box::pin(self.list(call)).await,
+            RequestVerb::DeleteCollection => Box::pin(self.delete_collection(call)).await,
             RequestVerb::Create
             | RequestVerb::Update
             | RequestVerb::Patch
@@ -192,8 +209,17 @@ impl ApiEngine {
                 "get",
             ));
         }
-        let view = self.view(read::read_revision(&call.params)?).await?;
-        let item = view.get(&keys::for_object(resource, call.namespace.as_deref(), name));
+        let key = keys::for_object(resource, call.namespace.as_deref(), name);
+        let mut item = self
+            .view(read::read_revision(&call.params)?)
+            .await?
+            .get(&key);
+        // A request must not keep a large object in memory while it waits.
+        let large = item.take_if(|item| item.value.len() >= LARGE_OBJECT_BYTES);
+        if let Some(bytes) = large.map(|item| item.value.len()) {
+            current::reserve_decoding(bytes).await?;
+            item = self.store.view().get(&key);
+        }
         let item = item.ok_or_else(|| StatusError::not_found(&resource.group_resource(), name))?;
         let object = ResponseObject::Stored(self.vault.open(item));
         if call.user.is_in(objects::user::AGENTS) {
@@ -229,48 +255,6 @@ impl ApiEngine {
             object,
             warnings: Vec::new(),
         })
-    }
-
-    async fn list(&self, call: &ResourceCall) -> Result<EngineReply, StatusError> {
-        let resource = &call.resource;
-        if !resource.serves("list") {
-            return Err(StatusError::method_not_allowed(
-                &resource.group_resource(),
-                "list",
-            ));
-        }
-        let params = &call.params;
-        let mut selector =
-            Selector::parse(&params.label_selector, &params.field_selector, resource)?;
-        let versioned = selector.take_versioned(resource);
-        let wanted = read::list_request(params)?;
-        let view = match self.view(wanted.at).await {
-            Err(failure) if wanted.continued && failure.code() == 410 => {
-                return Err(StatusError::expired_continue(read::continue_token(
-                    None,
-                    &wanted.start,
-                    None,
-                )));
-            }
-            other => other?,
-        };
-        let collection = (&**resource, call.namespace.as_deref());
-        let candidates = self.candidates(&view, collection, &selector);
-        let opened = (&view, &*self.vault);
-        let mut list = read::list(
-            opened,
-            collection,
-            &selector,
-            &wanted,
-            candidates.as_deref(),
-        );
-        list.items = self.convert_items(resource, list.items).await?;
-        if !versioned.is_everything() {
-            // The page may now be shorter than its limit, which the API allows.
-            list.items.retain(|item| read::matches(item, &versioned));
-            list.remaining = None;
-        }
-        Ok(EngineReply::List(list))
     }
 
     /// Returns the view that a read requests, waiting until this replica has it.
@@ -313,27 +297,6 @@ impl ApiEngine {
         let one = committed.results.into_iter().next();
         one.map(CommittedResult::reply)
             .ok_or_else(|| StatusError::internal("a write has no result"))
-    }
-
-    async fn delete_collection(&self, call: &ResourceCall) -> Result<EngineReply, StatusError> {
-        let params = &call.params;
-        let resource = Arc::clone(&call.resource);
-        let input = parse_body(&call.body, BODY_BYTES_MAX)?;
-        let wanted = collection::DeleteCollectionRequest {
-            selector: Selector::parse(&params.label_selector, &params.field_selector, &resource)?,
-            options: Options::parse(&input.value, params)?,
-            namespace: call.namespace.clone(),
-            resource,
-        };
-        let request = WriteRequest {
-            dry_run: params.dry_run || wanted.options.is_dry_run(),
-            ..WriteRequest::from_call(call)
-        };
-        let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
-            collection::run(staged, &wanted, context)
-        };
-        let committed = self.write(&request, &plan).await?;
-        Ok(committed.list(&wanted.resource))
     }
 
     /// Handles a transaction.

@@ -1,9 +1,9 @@
 //! Fair queueing: decides which requests may run now and which runs next. A user who sends many
 //! requests fills only their own queue.
 //!
-//! A flow is a user. All flows share the concurrency permits, but no flow may take all of them. A
-//! free permit goes to the waiting flows in round-robin order, and within a flow to its oldest
-//! request.
+//! All flows share the permits, but no flow may take all of them. A request may need several, such as
+//! one for each byte. Free permits go to the waiting flows in round-robin order, and within a flow to its
+//! oldest request. A flow that has had a long turn is skipped for some rounds (deficit round robin).
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -11,9 +11,9 @@ use std::sync::Arc;
 /// The limits of a fair queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FairQueueLimits {
-    /// Maximum number of running requests.
+    /// Maximum number of permits in use.
     pub permits: usize,
-    /// Maximum number of running requests per flow.
+    /// Maximum number of permits in use per flow. A request that needs more runs alone.
     pub flow_permits: usize,
     /// Maximum number of waiting requests.
     pub waiting: usize,
@@ -37,7 +37,7 @@ pub enum FairQueueDecision {
 }
 
 /// Permits and per-flow queues. The caller must call `release` once for every `Run` and every
-/// granted ticket.
+/// granted ticket, and `grant_next` after `release` and `cancel` until it returns `None`.
 #[derive(Debug)]
 pub struct FairQueue {
     limits: FairQueueLimits,
@@ -47,12 +47,16 @@ pub struct FairQueue {
     /// Flows with waiting requests, each once, in round-robin order.
     round_robin: VecDeque<Arc<str>>,
     next_ticket: u64,
+    /// The first flow waits for more permits than are free. Smaller requests must not overtake it.
+    is_blocked: bool,
 }
 
 #[derive(Debug, Default)]
 struct FairQueueFlow {
     running: usize,
-    queue: VecDeque<FairQueueTicket>,
+    /// Each request with the permits that it needs.
+    queue: VecDeque<(FairQueueTicket, usize)>,
+    rounds_to_skip: u32,
 }
 
 impl FairQueue {
@@ -66,42 +70,46 @@ impl FairQueue {
             flows: HashMap::new(),
             round_robin: VecDeque::new(),
             next_ticket: 0,
+            is_blocked: false,
         }
     }
 
     /// Admits, queues or rejects a new request of this flow.
-    pub(crate) fn admit(&mut self, name: &str) -> FairQueueDecision {
+    pub(crate) fn admit(&mut self, name: &Arc<str>, permits: usize) -> FairQueueDecision {
         let limits = self.limits;
-        let (running, queued) = self
-            .flows
-            .get(name)
-            .map_or((0, 0), |flow| (flow.running, flow.queue.len()));
-        if queued == 0 && self.running < limits.permits && running < limits.flow_permits {
-            self.running += 1;
-            self.flow(name).running += 1;
+        let permits = self.capped(permits);
+        let flow = self.flows.entry(Arc::clone(name)).or_default();
+        let queued = flow.queue.len();
+        let is_due = queued == 0 && flow.running + permits <= limits.flow_permits;
+        if is_due && !self.is_blocked && self.running + permits <= limits.permits {
+            self.running += permits;
+            flow.running += permits;
             return FairQueueDecision::Run;
         }
         if self.waiting >= limits.waiting || queued >= limits.flow_waiting {
+            self.remove_if_idle(name);
             return FairQueueDecision::Refuse;
         }
         let ticket = FairQueueTicket(self.next_ticket);
         self.next_ticket += 1;
         self.waiting += 1;
-        self.flow(name).queue.push_back(ticket);
+        self.is_blocked |= is_due;
+        flow.queue.push_back((ticket, permits));
         if queued == 0 {
-            self.round_robin.push_back(name.into());
+            self.round_robin.push_back(Arc::clone(name));
         }
         FairQueueDecision::Wait(ticket)
     }
 
-    /// Releases the permit of a finished request. Returns the ticket that gets it.
-    pub fn release(&mut self, name: &str) -> Option<FairQueueTicket> {
-        self.running = self.running.saturating_sub(1);
+    /// Releases the permits of a finished request, which has used up this many further turns of its flow.
+    pub(crate) fn release(&mut self, name: &str, permits: usize, extra_turns: u32) {
+        let permits = self.capped(permits);
+        self.running = self.running.saturating_sub(permits);
         if let Some(flow) = self.flows.get_mut(name) {
-            flow.running = flow.running.saturating_sub(1);
+            flow.running = flow.running.saturating_sub(permits);
+            flow.rounds_to_skip = flow.rounds_to_skip.max(extra_turns);
         }
         self.remove_if_idle(name);
-        self.grant_next()
     }
 
     /// Removes a cancelled request from its queue. Returns false if its ticket has already been
@@ -110,7 +118,7 @@ impl FairQueue {
         let Some(flow) = self.flows.get_mut(name) else {
             return false;
         };
-        let Some(index) = flow.queue.iter().position(|own| *own == ticket) else {
+        let Some(index) = flow.queue.iter().position(|(own, _)| *own == ticket) else {
             return false;
         };
         flow.queue.remove(index);
@@ -122,35 +130,43 @@ impl FairQueue {
         true
     }
 
-    /// The numbers of running and of waiting requests.
+    /// The numbers of permits in use and of waiting requests.
     #[must_use]
     pub fn load(&self) -> (usize, usize) {
         (self.running, self.waiting)
     }
 
-    fn flow(&mut self, name: &str) -> &mut FairQueueFlow {
-        self.flows.entry(name.into()).or_default()
+    fn capped(&self, permits: usize) -> usize {
+        let most = self.limits.flow_permits.min(self.limits.permits);
+        permits.min(most).max(1)
     }
 
-    fn grant_next(&mut self) -> Option<FairQueueTicket> {
-        if self.running >= self.limits.permits {
-            return None;
-        }
-        for _ in 0..self.round_robin.len() {
-            let name = self.round_robin.pop_front()?;
-            let flow = self.flows.get_mut(&name)?;
-            if flow.running >= self.limits.flow_permits {
-                self.round_robin.push_back(name);
-                continue;
+    /// Returns a ticket that now has its permits.
+    pub(crate) fn grant_next(&mut self) -> Option<FairQueueTicket> {
+        self.is_blocked = false;
+        let mut flows_at_limit = 0;
+        while flows_at_limit < self.round_robin.len() {
+            let flow = self.flows.get_mut(self.round_robin.front()?)?;
+            let (ticket, permits) = *flow.queue.front()?;
+            if flow.running + permits > self.limits.flow_permits {
+                flows_at_limit += 1;
+            } else if self.running + permits > self.limits.permits {
+                self.is_blocked = true;
+                return None;
+            } else if flow.rounds_to_skip > 0 {
+                flow.rounds_to_skip -= 1;
+                flows_at_limit = 0;
+            } else {
+                flow.queue.pop_front();
+                flow.running += permits;
+                self.running += permits;
+                self.waiting -= 1;
+                let served = self.round_robin.pop_front();
+                self.round_robin
+                    .extend(served.filter(|_| !flow.queue.is_empty()));
+                return Some(ticket);
             }
-            let ticket = flow.queue.pop_front()?;
-            flow.running += 1;
-            self.running += 1;
-            self.waiting -= 1;
-            if !flow.queue.is_empty() {
-                self.round_robin.push_back(name);
-            }
-            return Some(ticket);
+            self.round_robin.rotate_left(1);
         }
         None
     }
@@ -167,7 +183,8 @@ impl FairQueue {
 mod tests {
     use super::*;
 
-    /// `+a` arrives, `-a` leaves, `!a3` cancels ticket 3. Returns the result of each step.
+    /// `+a` arrives and `-a` leaves, with one permit or as in `+a3`. `~a3` leaves after three extra turns.
+    /// `!a3` cancels ticket 3. Returns the result of each step.
     fn play(limits: [usize; 4], script: &str) -> String {
         let [permits, flow_permits, waiting, flow_waiting] = limits;
         let mut fair = FairQueue::new(FairQueueLimits {
@@ -179,18 +196,27 @@ mod tests {
         let mut said = Vec::new();
         for step in script.split_whitespace() {
             let (what, name) = step.split_at(1);
+            let (name, number) = name.split_at(1);
+            let number: u16 = number.parse().unwrap_or(1);
             said.push(match what {
-                "+" => match fair.admit(name) {
+                "+" => match fair.admit(&name.into(), number.into()) {
                     FairQueueDecision::Run => "run".to_owned(),
                     FairQueueDecision::Wait(FairQueueTicket(n)) => n.to_string(),
                     FairQueueDecision::Refuse => "no".to_owned(),
                 },
-                "-" => fair
-                    .release(name)
-                    .map_or("-".to_owned(), |FairQueueTicket(n)| format!(">{n}")),
+                "-" | "~" => {
+                    match what {
+                        "-" => fair.release(name, number.into(), 0),
+                        _ => fair.release(name, 1, number.into()),
+                    }
+                    let granted = std::iter::from_fn(|| fair.grant_next());
+                    let granted = granted.map(|FairQueueTicket(n)| format!(">{n}"));
+                    granted
+                        .reduce(|all, one| all + &one)
+                        .unwrap_or("-".to_owned())
+                }
                 _ => {
-                    let (name, ticket) = name.split_at(1);
-                    let gone = fair.cancel(name, FairQueueTicket(ticket.parse().unwrap()));
+                    let gone = fair.cancel(name, FairQueueTicket(number.into()));
                     if gone { "gone" } else { "late" }.to_owned()
                 }
             });
@@ -219,6 +245,18 @@ mod tests {
             // A cancelled request leaves no gap.
             ([1, 1, 9, 9], "+a +b +c !b0 -a", "run 0 1 gone >1"),
             ([1, 1, 9, 9], "+a +b -a !b0 -b", "run 0 >0 late -"),
+            // Small requests do not overtake a large one, and start together after it.
+            ([4, 4, 9, 9], "+a +b4 +c +d -a -b4", "run 0 1 2 >0 >1>2"),
+            // A request beyond its flow's limit runs alone.
+            ([4, 2, 9, 9], "+a9 +a +b2 -a9", "run 0 run >0"),
+            // After a long turn, others have several.
+            (
+                [1, 1, 9, 9],
+                "+a +a +b +b +b ~a2 -b -b -a",
+                "run 0 1 2 3 >1 >2 >0 >3",
+            ),
+            // No permit stays unused for that.
+            ([1, 1, 9, 9], "+a +a ~a50", "run 0 >0"),
         ] {
             assert_eq!(play(limits, script), expected, "{script}");
         }
@@ -232,10 +270,11 @@ mod tests {
             waiting: 9,
             flow_waiting: 9,
         });
-        fair.admit("a");
-        fair.admit("b");
-        fair.release("a");
-        fair.release("b");
+        fair.admit(&"a".into(), 1);
+        fair.admit(&"b".into(), 1);
+        fair.release("a", 1, 0);
+        fair.grant_next();
+        fair.release("b", 1, 0);
         assert_eq!(fair.load(), (0, 0));
         assert!(fair.flows.is_empty() && fair.round_robin.is_empty());
     }

@@ -4,12 +4,13 @@
 //! A watch subscribes at a known revision (`HubSubscription::at`). Later changes arrive through its
 //! queue and earlier ones are replayed, so none is lost or repeated. Queues are bounded: a watch
 //! with a full queue is closed, and its client resumes from the last resourceVersion that it saw.
+//! The queues of one flow also share a budget of bytes.
 
 pub(crate) mod event;
 pub(crate) mod index;
 pub(crate) mod mailbox;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -18,6 +19,7 @@ use mailbox::WatchMailbox;
 use registry::vault::Vault;
 use store::{Compacted, ReplicatedStore, Revision};
 
+use crate::flow_control::{ByteBudget, WATCH_BYTES};
 pub(crate) use event::Event;
 pub(crate) use event::WatchEventType;
 pub(crate) use index::{WatchFilter, WatchIndex};
@@ -26,6 +28,9 @@ pub(crate) use mailbox::WatchCloseReason;
 /// Recent events that are kept in memory. When a server fails, its watches reconnect to others at
 /// once and share these decoded events, instead of each reading the store's history.
 const RECENT_EVENTS_MAX: usize = 256;
+
+/// The recent events are fewer if they are large. A watch that replays them keeps them in memory.
+const RECENT_BYTES_MAX: usize = 2 << 20;
 
 /// How long to collect changes after a batch that woke no watch. The next changes probably match no
 /// watch either. If one does, it is delayed by this much.
@@ -52,6 +57,9 @@ struct WatchHubState {
     /// All changes up to this revision are distributed.
     dispatched: Revision,
     recent: VecDeque<Arc<Event>>,
+    recent_bytes: usize,
+    /// Closed watches that may still have events to deliver.
+    draining: BTreeMap<u64, Arc<HubWatcher>>,
     /// True once the server stops.
     closed: bool,
 }
@@ -60,6 +68,7 @@ struct WatchHubState {
 struct HubWatcher {
     filter: WatchFilter,
     mailbox: WatchMailbox,
+    budget: Arc<ByteBudget>,
 }
 
 /// The receiving end of a watch's queue. Dropping it unsubscribes.
@@ -106,16 +115,19 @@ impl WatchHub {
         &self.vault
     }
 
-    /// Adds a watch. With `after`, later changes are replayed from memory if possible.
+    /// Adds a watch. With `after`, later changes are replayed from memory if possible. Without the budget
+    /// of a flow, it gets one of its own.
     #[must_use]
     pub(crate) fn subscribe(
         &self,
         filter: WatchFilter,
         after: Option<Revision>,
+        budget: Option<Arc<ByteBudget>>,
     ) -> HubSubscription {
         let watcher = Arc::new(HubWatcher {
             filter,
             mailbox: WatchMailbox::default(),
+            budget: budget.unwrap_or_else(|| ByteBudget::new(WATCH_BYTES)),
         });
         let mut state = lock(&self.state);
         let replay = after.and_then(|after| state.replay_after(after, &watcher.filter));
@@ -132,13 +144,6 @@ impl WatchHub {
             id,
             state: Arc::clone(&self.state),
         }
-    }
-
-    /// The revision up to which all changes are in the queues. Read it before taking a queue's
-    /// events: then these include every change up to it.
-    #[must_use]
-    pub(crate) fn dispatched_revision(&self) -> Revision {
-        lock(&self.state).dispatched
     }
 
     /// Number of watchers.
@@ -159,7 +164,7 @@ impl WatchHub {
 }
 
 impl HubSubscription {
-    /// Moves the queued events to the end of `into`, waiting for at least one.
+    /// Moves some queued events to the end of `into`, waiting for at least one.
     ///
     /// # Errors
     /// The reason why the watch was closed, after its last event.
@@ -171,9 +176,10 @@ impl HubSubscription {
         self.watcher.mailbox.poll_take(cx, into)
     }
 
-    /// Moves the waiting events, if any, to the end of `into`.
-    pub(crate) fn take(&mut self, into: &mut VecDeque<Arc<Event>>) {
-        self.watcher.mailbox.take(into);
+    /// Returns a revision up to which the reader has taken all its events, unless some are left or lost.
+    pub(crate) fn taken_revision(&self) -> Option<Revision> {
+        let dispatched = lock(&self.state).dispatched;
+        self.watcher.mailbox.is_up_to_date().then_some(dispatched)
     }
 
     /// What this watch covers.
@@ -185,9 +191,9 @@ impl HubSubscription {
 
 impl Drop for HubSubscription {
     fn drop(&mut self) {
-        lock(&self.state)
-            .index
-            .remove(&self.watcher.filter, self.id);
+        let mut state = lock(&self.state);
+        state.index.remove(&self.watcher.filter, self.id);
+        state.draining.remove(&self.id);
     }
 }
 
@@ -197,6 +203,8 @@ impl WatchHubState {
             index: WatchIndex::default(),
             dispatched,
             recent: VecDeque::new(),
+            recent_bytes: 0,
+            draining: BTreeMap::new(),
             closed: false,
         }
     }
@@ -210,14 +218,21 @@ impl WatchHubState {
             .recent
             .iter()
             .skip(skip)
-            .filter(|event| filter.covers(event));
+            .filter(|event| filter.covers(event.key()));
         Some(wanted.cloned().collect())
     }
 
     fn dispatch(&mut self, event: Arc<Event>, wakers: &mut PendingWakers) {
         let mut cut = Vec::new();
+        let mut charged = BTreeMap::new();
+        let mut exceeded = Vec::new();
         for (id, watcher) in self.index.route(&event) {
-            match watcher.mailbox.push(Arc::clone(&event)) {
+            let budget = &watcher.budget;
+            let queued = charged.entry(Arc::as_ptr(budget)).or_insert_with(|| {
+                exceeded.extend(budget.is_exceeded().then(|| Arc::clone(budget)));
+                Arc::new((Arc::clone(&event), budget.charge(event.bytes())))
+            });
+            match watcher.mailbox.push(Arc::clone(queued)) {
                 Ok(sleeper) => wakers.extend(sleeper),
                 Err(_full) => cut.push((id, Arc::clone(watcher))),
             }
@@ -227,10 +242,38 @@ impl WatchHubState {
             cut.extend(orphans.map(|(id, watcher)| (id, Arc::clone(watcher))));
         }
         self.close_watchers(cut, WatchCloseReason::Resume, wakers);
+        for budget in exceeded {
+            self.close_slowest(&budget, wakers);
+        }
         self.dispatched = event.revision();
+        self.recent_bytes += event.bytes();
         self.recent.push_back(event);
-        if self.recent.len() > RECENT_EVENTS_MAX {
-            self.recent.pop_front();
+        while (self.recent.len() > RECENT_EVENTS_MAX || self.recent_bytes > RECENT_BYTES_MAX)
+            && let Some(oldest) = self.recent.pop_front()
+        {
+            self.recent_bytes -= oldest.bytes();
+        }
+    }
+
+    /// Closes and empties the queues of a flow that are furthest behind. It frees half of the budget, so that
+    /// this search is rare.
+    fn close_slowest(&mut self, budget: &Arc<ByteBudget>, wakers: &mut PendingWakers) {
+        let draining = self.draining.iter().map(|(id, watcher)| (*id, watcher));
+        let all = self.index.iter().chain(draining);
+        let own = all.filter(|(_, watcher)| Arc::ptr_eq(&watcher.budget, budget));
+        let by_age: BTreeMap<_, _> = own
+            .filter_map(|(id, it)| Some(((it.mailbox.oldest_revision()?, id), Arc::clone(it))))
+            .collect();
+        for ((_, id), watcher) in by_age {
+            if budget.used() <= budget.limit() / 2 {
+                return;
+            }
+            self.close_watchers(
+                vec![(id, Arc::clone(&watcher))],
+                WatchCloseReason::Resume,
+                wakers,
+            );
+            watcher.mailbox.clear();
         }
     }
 
@@ -244,6 +287,7 @@ impl WatchHubState {
         for (id, watcher) in watchers {
             self.index.remove(&watcher.filter, id);
             wakers.extend(watcher.mailbox.close(reason));
+            self.draining.insert(id, watcher);
         }
     }
 
@@ -285,6 +329,7 @@ impl WatchHubFeeder {
                 let mut state = lock(&self.state);
                 state.close_all(WatchCloseReason::Expired, &mut wakers);
                 state.recent.clear();
+                state.recent_bytes = 0;
                 state.dispatched = self.store.view().revision().max(oldest);
             }
             wake(wakers);
@@ -340,148 +385,4 @@ fn lock(state: &Mutex<WatchHubState>) -> MutexGuard<'_, WatchHubState> {
 }
 
 #[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use serde_json::json;
-    use store::{KeyChange, KvItem};
-
-    use super::*;
-    use objects::object;
-    use objects::registry::ResourceDescriptor;
-    use objects::selector::Selector;
-
-    fn hub() -> WatchHub {
-        WatchHub {
-            state: Arc::new(Mutex::new(WatchHubState::new(0))),
-            vault: Arc::default(),
-        }
-    }
-
-    /// The revisions of the next events, or why the queue ended.
-    async fn next(subscription: &mut HubSubscription) -> Result<Vec<u64>, WatchCloseReason> {
-        let mut events = VecDeque::new();
-        std::future::poll_fn(|cx| subscription.poll_take(cx, &mut events)).await?;
-        Ok(events.iter().map(|event| event.revision()).collect())
-    }
-
-    fn agent(name: &str) -> WatchFilter {
-        let resource = ResourceDescriptor {
-            selectable: vec!["spec.agent".into()],
-            ..ResourceDescriptor::default()
-        };
-        WatchFilter {
-            group: "stoa.dev".into(),
-            plural: "tasks".into(),
-            namespace: None,
-            selector: Selector::parse("", &format!("spec.agent={name}"), &resource).unwrap(),
-        }
-    }
-
-    fn dispatch(hub: &WatchHub, key: &str, revisions: std::ops::RangeInclusive<u64>, new: bool) {
-        let key = Bytes::from(key.to_owned());
-        let value = object::encode(&json!({
-            "kind": "Task", "apiVersion": "stoa.dev/v1", "metadata": {"name": "x"}, "spec": {"agent": "a1"},
-        }));
-        for revision in revisions {
-            let item = KvItem {
-                key: key.clone(),
-                value: value.clone(),
-                create_revision: 1,
-                mod_revision: revision,
-                version: 1,
-            };
-            let (old, new) = if new {
-                (None, Some(item))
-            } else {
-                (Some(item), None)
-            };
-            let change = KeyChange {
-                revision,
-                key: key.clone(),
-                new,
-                old,
-                stamp_ms: 0,
-            };
-            let mut wakers = PendingWakers::new();
-            let event = Arc::new(Event::new(Arc::new(change)));
-            lock(&hub.state).dispatch(event, &mut wakers);
-            wake(wakers);
-        }
-    }
-
-    const TASK: &str = "/stoa.dev/tasks/default/x";
-
-    #[tokio::test]
-    async fn a_slow_watcher_is_closed_without_affecting_others() {
-        let hub = hub();
-        let (mut slow, mut idle) = (
-            hub.subscribe(agent("a1"), None),
-            hub.subscribe(agent("a2"), None),
-        );
-        let queue = mailbox::QUEUE_CAPACITY as u64;
-        dispatch(&hub, TASK, 1..=queue + 1, true);
-        assert_eq!(hub.watchers(), 1, "the slow one is out");
-        let all: Vec<u64> = (1..=queue).collect();
-        assert_eq!(next(&mut slow).await, Ok(all), "in order, without a gap");
-        assert_eq!(next(&mut slow).await, Err(WatchCloseReason::Resume));
-        let mut nothing = VecDeque::new();
-        idle.take(&mut nothing);
-        assert!(nothing.is_empty());
-        lock(&hub.state).close_all(WatchCloseReason::Expired, &mut PendingWakers::new());
-        assert_eq!(next(&mut idle).await, Err(WatchCloseReason::Expired));
-    }
-
-    #[tokio::test]
-    async fn a_waiting_reader_is_woken_by_events_and_by_close() {
-        let hub = hub();
-        let mut subscription = hub.subscribe(agent("a1"), None);
-        let reader = tokio::spawn(async move {
-            let first = next(&mut subscription).await;
-            (first, next(&mut subscription).await)
-        });
-        tokio::task::yield_now().await;
-        dispatch(&hub, TASK, 1..=1, true);
-        tokio::task::yield_now().await;
-        hub.close();
-        assert_eq!(
-            reader.await.unwrap(),
-            (Ok(vec![1]), Err(WatchCloseReason::Resume))
-        );
-        let mut late = hub.subscribe(agent("a1"), None);
-        assert_eq!(next(&mut late).await, Err(WatchCloseReason::Resume));
-    }
-
-    #[test]
-    fn replay_covers_only_recent_events() {
-        let hub = hub();
-        let recent = RECENT_EVENTS_MAX as u64;
-        dispatch(&hub, TASK, 1..=recent + 10, true);
-        for (after, expected) in [
-            (recent + 10, Some(0)),
-            (recent + 99, Some(0)),
-            (recent, Some(10)),
-            (10, Some(RECENT_EVENTS_MAX)),
-            (9, None),
-        ] {
-            let subscription = hub.subscribe(agent("a1"), Some(after));
-            assert_eq!(subscription.at, recent + 10);
-            assert_eq!(
-                subscription.replay.as_ref().map(VecDeque::len),
-                expected,
-                "after {after}"
-            );
-        }
-        assert_eq!(hub.watchers(), 0, "dropping leaves the hub");
-    }
-
-    #[tokio::test]
-    async fn watches_end_with_their_definition() {
-        let hub = hub();
-        let mut subscription = hub.subscribe(agent("a1"), None);
-        let key = "/apiextensions.k8s.io/customresourcedefinitions/-/tasks.stoa.dev";
-        dispatch(&hub, key, 1..=1, true);
-        assert_eq!(hub.watchers(), 1);
-        dispatch(&hub, key, 2..=2, false);
-        assert_eq!(next(&mut subscription).await, Err(WatchCloseReason::Resume));
-    }
-}
+mod tests;

@@ -44,6 +44,8 @@ pub mod authn;
 
 pub mod fair;
 
+mod flow_control;
+
 pub mod audit;
 
 mod impersonation;
@@ -86,6 +88,7 @@ pub use edge::snapshots::SnapshotSchedule;
 pub use engine::launch_review::{LaunchReviewer, ScoreSource};
 pub use heartbeats::Heartbeats;
 pub use leader_contact::LeaderContact;
+pub use members::quorum::{MemberVote, VoterCount};
 pub use memory_server::{MemoryApiServer, MemoryRestoreWrite};
 pub use reconcilers::MemoryReconcilers;
 pub use registry::apply_order;

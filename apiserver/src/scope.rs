@@ -9,8 +9,6 @@ use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
 use objects::user::RequestAttributes;
 
-use crate::call::EngineReply;
-
 /// The objects that a read is authorised for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReadScope {
@@ -36,24 +34,17 @@ impl ReadScope {
         key.starts_with(&self.prefix) && self.name.as_ref().is_none_or(is_named)
     }
 
-    /// The response to a get or list, without objects outside the scope.
+    /// Checks the response to a get.
     ///
     /// # Errors
-    /// 500 if the single object of the response is outside it.
-    pub(crate) fn restrict(&self, mut reply: EngineReply) -> Result<EngineReply, StatusError> {
-        match &mut reply {
-            EngineReply::List(list) => list.items.retain(|item| self.contains(&item.key)),
-            EngineReply::Object {
-                object: ResponseObject::Stored(item),
-                ..
-            } if !self.contains(&item.key) => {
-                return Err(StatusError::internal("the object is not the requested one"));
+    /// 500 if the object is outside the scope.
+    pub(crate) fn check(&self, object: &ResponseObject) -> Result<(), StatusError> {
+        match object {
+            ResponseObject::Stored(item) if !self.contains(&item.key) => {
+                Err(StatusError::internal("the object is not the requested one"))
             }
-            EngineReply::Object { .. }
-            | EngineReply::Status { .. }
-            | EngineReply::Encoded { .. } => {}
+            ResponseObject::Stored(_) | ResponseObject::Value(_) => Ok(()),
         }
-        Ok(reply)
     }
 }
 

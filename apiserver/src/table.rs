@@ -3,14 +3,12 @@
 use jiff::Timestamp;
 use k8s_openapi::api::storage::v1::StorageClass;
 use manifests::jsonpath::JsonPathExpr;
-use objects::object::ResponseObject;
 use objects::registry::{Column, ColumnSource, ResourceDescriptor};
 use objects::{metadata, partial};
 use registry::admission::quota::QuotaFields;
 use registry::duration::human_duration;
 use registry::kinds::storage::class;
 use registry::kinds::{self, AgeFormatter};
-use registry::read::ListPage;
 use serde_json::{Map, Value, json};
 
 use crate::render;
@@ -39,22 +37,6 @@ impl IncludeObject {
     }
 }
 
-/// A list as a Table.
-#[must_use]
-pub(crate) fn list(
-    resource: &ResourceDescriptor,
-    list: &ListPage,
-    include: IncludeObject,
-    now: Timestamp,
-) -> Value {
-    let rows = list.items.iter().map(|item| {
-        let object = ResponseObject::Stored(item.clone()).to_value();
-        row(resource, object, include, now)
-    });
-    let rows: Vec<Value> = rows.collect();
-    table(&render::list_metadata(list), Some(resource), &rows)
-}
-
 /// One object as a Table with one row. A watch sends the columns only with its first event.
 #[must_use]
 pub(crate) fn single(
@@ -69,17 +51,9 @@ pub(crate) fn single(
         metadata.insert("resourceVersion".into(), version.clone());
     }
     let rows = [row(resource, object, include, now)];
-    table(&metadata, with_columns.then_some(resource), &rows)
-}
-
-fn table(
-    metadata: &Map<String, Value>,
-    columns: Option<&ResourceDescriptor>,
-    rows: &[Value],
-) -> Value {
     json!({
         "kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": metadata,
-        "columnDefinitions": columns.map(definitions), "rows": rows,
+        "columnDefinitions": with_columns.then(|| definitions(resource)), "rows": rows,
     })
 }
 
@@ -98,7 +72,8 @@ pub(crate) fn definitions(resource: &ResourceDescriptor) -> Vec<Value> {
     std::iter::once(name).chain(others).collect()
 }
 
-fn row(
+/// One element of the `rows` of a Table.
+pub(crate) fn row(
     resource: &ResourceDescriptor,
     object: Value,
     include: IncludeObject,

@@ -296,6 +296,20 @@ pub fn decode(item: &KvItem) -> Value {
     object
 }
 
+/// Returns a stored object with nothing but its labels.
+#[must_use]
+pub fn decode_labels(item: &KvItem) -> Value {
+    #[derive(serde::Deserialize)]
+    struct StoredLabels {
+        labels: Value,
+    }
+    let metadata =
+        parts(&item.value).and_then(|(json, start, end)| json.get(start.checked_sub(1)?..=end));
+    let found = metadata.and_then(|json| codec::from_slice::<StoredLabels>(json).ok());
+    let labels = found.map(|found| found.labels).unwrap_or_default();
+    Value::from_iter([("metadata", Value::from_iter([("labels", labels)]))])
+}
+
 /// Parses a stored value without a resourceVersion; `null` if this server did not write it.
 #[must_use]
 pub(crate) fn decode_without_version(value: &[u8]) -> Value {

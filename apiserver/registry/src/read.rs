@@ -1,6 +1,6 @@
 //! Get and list on a view of the store. Objects are parsed only if a selector needs their content.
 
-use std::ops::Bound;
+mod cursor;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -12,15 +12,17 @@ use objects::selector::Selector;
 use objects::status::{StatusCause, StatusError};
 use objects::{keys, object};
 use serde::{Deserialize, Serialize};
-use store::{KvItem, StoreView};
+use store::KvItem;
 
-use crate::vault::Vault;
+pub use cursor::{ListCursor, PageScan};
 
 /// A page of objects.
 #[derive(Clone, Debug, Default)]
 pub struct ListPage {
-    /// In key order.
+    /// The first objects, in key order.
     pub items: Vec<KvItem>,
+    /// The others, if the page is large. They are in their stored version.
+    pub rest: Option<Box<ListCursor>>,
     /// The list's resourceVersion.
     pub revision: u64,
     /// Token for the next page.
@@ -29,6 +31,15 @@ pub struct ListPage {
     pub remaining: Option<u64>,
     /// For the client.
     pub warnings: Vec<String>,
+}
+
+impl ListPage {
+    /// Returns all objects.
+    pub fn into_items(self) -> impl Iterator<Item = KvItem> {
+        self.items
+            .into_iter()
+            .chain(self.rest.into_iter().flatten().flatten())
+    }
 }
 
 /// The consistency that a read requires.
@@ -207,71 +218,14 @@ pub fn continue_token(
     )
 }
 
-/// One page of a list. If `candidates` is given, only the objects with these keys can match.
-#[must_use]
-pub fn list(
-    (view, vault): (&StoreView, &Vault),
-    (resource, namespace): (&ResourceDescriptor, Option<&str>),
-    selector: &Selector,
-    wanted: &ListRequest,
-    candidates: Option<&[Bytes]>,
-) -> ListPage {
-    let prefix = keys::list_prefix(resource, namespace);
-    let revision = view.revision().max(1);
-    let first = [&prefix, wanted.start.as_bytes()].concat();
-    let opened = (view, vault);
-    let (all, some) = match candidates {
-        Some(keys) => (None, Some(items_with_keys(opened, keys, &first))),
-        None => (Some(items_from(opened, (&prefix, &first), selector)), None),
-    };
-    let found = all.into_iter().flatten().chain(some.into_iter().flatten());
-    let mut found = found.filter(|item| matches(item, selector));
-    let limit = usize::try_from(wanted.limit)
-        .ok()
-        .filter(|limit| *limit > 0)
-        .unwrap_or(usize::MAX);
-    let items: Vec<KvItem> = found.by_ref().take(limit).collect();
-    let Some(next) = found.next() else {
-        return ListPage {
-            items,
-            revision,
-            ..ListPage::default()
-        };
-    };
-    let start = String::from_utf8_lossy(&next.key[prefix.len()..]).into_owned();
-    // The number of remaining items is known only without selectors.
-    let known = wanted.remaining.as_ref().filter(|it| it.prefix == prefix);
-    let remaining = selector.is_everything().then(|| match known {
-        Some(before) => before.count.saturating_sub(wanted.limit).max(1),
-        None => view.count_from(&prefix, &next.key) as u64,
-    });
-    let prefix = String::from_utf8_lossy(&prefix).into_owned();
-    let counted = remaining.map(|count| RemainingCount { prefix, count });
-    ListPage {
-        items,
-        revision,
-        continue_: Some(continue_token(Some(revision), &start, counted)),
-        remaining,
-        warnings: Vec::new(),
-    }
-}
-
-/// All matching objects with a key prefix.
-pub fn select<'a>(
-    (view, vault): (&'a StoreView, &'a Vault),
-    prefix: &'a Bytes,
-    selector: &'a Selector,
-) -> impl Iterator<Item = KvItem> + 'a {
-    view.prefix(prefix)
-        .map(|item| vault.open(item))
-        .filter(|item| matches(item, selector))
-}
-
 /// Returns true if the selector matches a stored object.
 pub fn matches(item: &KvItem, selector: &Selector) -> bool {
+    let decode = match selector.fields.is_empty() {
+        true => object::decode_labels,
+        false => object::decode,
+    };
     selector.is_everything()
-        || (selector.may_match(object::stored_json(item))
-            && selector.matches(&object::decode(item)))
+        || (selector.may_match(object::stored_json(item)) && selector.matches(&decode(item)))
 }
 
 /// The key of the only object that can match a selector on name and namespace.
@@ -285,39 +239,6 @@ pub fn single_key(
     let namespace = namespace.or_else(|| selector.exact_field("metadata.namespace"));
     let known = !resource.namespaced || namespace.is_some();
     known.then(|| keys::for_object(resource, namespace, name))
-}
-
-/// The items of a list from a key on. The keys alone exclude most items that a selector on name or
-/// namespace does not match.
-fn items_from<'a>(
-    (view, vault): (&'a StoreView, &'a Vault),
-    (prefix, first): (&'a Bytes, &'a [u8]),
-    selector: &'a Selector,
-) -> impl Iterator<Item = KvItem> + use<'a> {
-    let name = selector.exact_field("metadata.name");
-    let namespace = selector.exact_field("metadata.namespace");
-    let fits = move |key: &[u8]| {
-        keys::parse(key).is_none_or(|parts| {
-            name.is_none_or(|name| parts.name == name)
-                && namespace.is_none_or(|own| parts.namespace.unwrap_or_default() == own)
-        })
-    };
-    let is_open = name.is_none() && namespace.is_none();
-    view.range(Bound::Included(first), Bound::Unbounded)
-        .take_while(|item| item.key.starts_with(prefix))
-        .filter(move |item| is_open || fits(&item.key))
-        .map(|item| vault.open(item))
-}
-
-/// The items with these keys, from a key on.
-fn items_with_keys<'a>(
-    (view, vault): (&'a StoreView, &'a Vault),
-    keys: &'a [Bytes],
-    first: &'a [u8],
-) -> impl Iterator<Item = KvItem> + use<'a> {
-    let after = keys.iter().skip_while(move |key| ***key < *first);
-    let items = after.filter_map(|key| view.get(key));
-    items.map(|item| vault.open(item))
 }
 
 #[cfg(test)]

@@ -20,11 +20,11 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::auth::reauthorizer::ReauthorizationGuard;
 use super::context::ApiContext;
-use super::flow_control::RequestLimiter;
-use super::handlers::resources::{self, RequestInfo};
+use super::handlers::resources::RequestInfo;
 use super::handlers::watch;
 use super::transport::{response, websocket};
 use crate::fair::FairQueueLimits;
+use crate::flow_control::{RequestLimiter, current, flow_name};
 use crate::overview::agents::AgentIndex;
 use crate::overview::pools::PoolIndex;
 use crate::overview::tasks::TaskSums;
@@ -80,7 +80,7 @@ impl Default for LiveState {
             agents: IndexCache::default(),
             pools: IndexCache::default(),
             console_used: Notify::new(),
-            open: RequestLimiter::new(OPEN_MAX, None, Duration::ZERO),
+            open: RequestLimiter::new(OPEN_MAX, Duration::ZERO),
             threads: Arc::new(Semaphore::new((cores / 2).clamp(1, THREADS_MAX))),
             webhook_threads: Arc::new(Semaphore::new(THREADS_MAX)),
         }
@@ -135,16 +135,23 @@ pub(crate) async fn respond<S: LiveSource>(
     let upgrade = is_watch.then(|| websocket::upgrade_request(&request));
     let upgrade = upgrade.transpose()?.flatten();
     let permit = match is_watch {
-        true => Some(context.watches.try_acquire(&info.user.name)?),
-        false => resources::acquire_permit(context, &info.user).await?,
+        true => Some(context.watches.try_acquire(flow_name(&info.user))?),
+        false => current::acquire_permit().await?,
     };
-    let permits = (permit, context.live.open.try_acquire(&info.user.name)?);
+    let permits = (
+        permit,
+        context.live.open.try_acquire(flow_name(&info.user))?,
+    );
     let mut source = open();
     let late = |_elapsed| StatusError::timeout("the request took too long; try it again");
     let first = timeout(context.limits.request_timeout, source.next_line()).await;
     let first = first.map_err(late)??.unwrap_or_default();
     if !is_watch {
-        return Ok(response::bytes(200, response::JSON, first));
+        return Ok(response::bytes(
+            200,
+            response::JSON,
+            current::charge_response(first),
+        ));
     }
     // A task of its own is always polled. A body is not, and must not hold a lock that others need.
     let (sender, mut lines) = mpsc::channel(1);
@@ -164,7 +171,9 @@ pub(crate) async fn respond<S: LiveSource>(
             .map(|line| line.map(Ok::<_, Infallible>))
     });
     let wrap = |body, guard: ReauthorizationGuard| Body::new(guard.wrap(body, |_| Bytes::new()));
-    let body = guards.into_iter().fold(Body::from_stream(lines), wrap);
+    let body = guards
+        .into_iter()
+        .fold(current::fair_body(Body::from_stream(lines)), wrap);
     let body = context
         .reauthorizer
         .register(info.grant)

@@ -237,7 +237,23 @@ async fn authenticate_and_dispatch(
         summary.user = user.as_ref().map(|user| user.name.clone());
     }
     let request = Request::from_parts(head, body);
-    let result = dispatch(context, origin, (user, authentication), target, request).await;
+    let work = user
+        .as_ref()
+        .map(|user| context.admit(user, summary.labels.route()));
+    let caller = (user, authentication);
+    let handler = dispatch(
+        Arc::clone(context),
+        origin.is_tls(),
+        caller,
+        target,
+        request,
+    )
+    .boxed();
+    let result = match work {
+        Some(Ok(work)) => work.run(handler).await,
+        Some(Err(failure)) => Err(failure),
+        None => handler.await,
+    };
     result.unwrap_or_else(|failure| response::failure(&failure))
 }
 
@@ -335,16 +351,17 @@ async fn authenticate(
 }
 
 async fn dispatch(
-    context: &Arc<ApiContext>,
-    origin: &RequestOrigin,
+    context: Arc<ApiContext>,
+    is_tls: bool,
     (user, authentication): (Option<User>, Authentication),
     target: PathTarget,
     request: Request,
 ) -> Result<Response, StatusError> {
+    let context = &context;
     if let PathTarget::Resource(path) = target {
         resources::handle(context, (user, authentication), path, request).await
     } else if let PathTarget::Console(path) = target {
-        let client = (authentication, origin.is_tls());
+        let client = (authentication, is_tls);
         Box::pin(console::handle(context, client, &path, request)).await
     } else if target == PathTarget::Root && console::is_page_request(&request) {
         Ok(console::redirect())

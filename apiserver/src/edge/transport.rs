@@ -8,6 +8,7 @@ mod drained_body;
 pub(crate) mod http2;
 pub(crate) mod in_process_client;
 pub(crate) mod join_client;
+pub(crate) mod list_response;
 pub(crate) mod listener;
 pub(crate) mod negotiate;
 pub(crate) mod request_body;

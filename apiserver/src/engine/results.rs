@@ -7,8 +7,7 @@ use bytes::Bytes;
 use manifests::kinds::API_VERSION;
 use objects::object::{ResponseObject, VERSION_BYTES_MAX};
 use objects::registry::ResourceDescriptor;
-use objects::{metadata, object, order};
-use registry::read::ListPage;
+use objects::{keys, metadata, object};
 use registry::staged_txn::{PreparedCommit, StagedTxn};
 use registry::vault::Vault;
 use registry::verbs::{PlannedResult, ResultBody};
@@ -147,6 +146,24 @@ fn with_resource_version(mut object: Value, revision: Option<u64>) -> Value {
 }
 
 impl CommittedResult {
+    /// The object as an element of a list.
+    pub(super) fn into_item(self) -> KvItem {
+        let value = match self.object {
+            ResponseObject::Stored(item) => return item,
+            ResponseObject::Value(value) => value,
+        };
+        let text = |field| metadata::text(&value, field);
+        let namespace = self.resource.namespaced.then(|| text("namespace"));
+        let revision = text("resourceVersion").parse().unwrap_or(0);
+        KvItem {
+            key: keys::for_object(&self.resource, namespace, text("name")),
+            value: object::encode(&value),
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+        }
+    }
+
     /// The resource that was written.
     #[must_use]
     pub(crate) fn resource(&self) -> &ResourceDescriptor {
@@ -188,30 +205,6 @@ impl CommittedResult {
 }
 
 impl CommittedResults {
-    /// The reply to a deletecollection.
-    #[must_use]
-    pub(crate) fn list(self, resource: &ResourceDescriptor) -> EngineReply {
-        let mut items = Vec::new();
-        for result in &self.results {
-            let mut item = result.object.to_value();
-            resource.to_view(&mut item);
-            items.push(item);
-        }
-        let head = ListPage {
-            revision: self.revision,
-            ..ListPage::default()
-        };
-        let list = json!({
-            "kind": resource.list_kind, "apiVersion": resource.api_version(),
-            "metadata": render::list_metadata(&head), "items": items,
-        });
-        EngineReply::Encoded {
-            code: 200,
-            json: order::to_json_line(&list),
-            warnings: Vec::new(),
-        }
-    }
-
     /// The reply to a transaction.
     #[must_use]
     pub(crate) fn transaction_result(self) -> EngineReply {

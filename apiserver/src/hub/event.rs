@@ -42,8 +42,8 @@ pub(crate) struct Event {
     change: Arc<KeyChange>,
     /// The last state with the revision of the deletion, for DELETED events.
     final_state: Option<KvItem>,
-    new_value: OnceLock<Value>,
-    old_value: OnceLock<Value>,
+    /// The object before and after the change, with nothing but its labels.
+    labels: [OnceLock<Value>; 2],
     /// The old and new value of each field that a watch has selected by.
     fields: Mutex<BTreeMap<String, FieldValues>>,
     frames: [OnceLock<Bytes>; 3],
@@ -60,8 +60,7 @@ impl Event {
         Self {
             change,
             final_state,
-            new_value: OnceLock::new(),
-            old_value: OnceLock::new(),
+            labels: Default::default(),
             fields: Mutex::default(),
             frames: [const { OnceLock::new() }; 3],
         }
@@ -91,16 +90,11 @@ impl Event {
         self.change.new.is_none()
     }
 
-    /// The object after the change.
-    fn new_value(&self) -> Option<&Value> {
-        let item = self.change.new.as_ref()?;
-        Some(self.new_value.get_or_init(|| object::decode(item)))
-    }
-
-    /// The object before the change, with the revision of the change.
-    fn old_value(&self) -> Option<&Value> {
-        let item = self.final_state.as_ref()?;
-        Some(self.old_value.get_or_init(|| object::decode(item)))
+    /// The bytes of the object before and after the change.
+    #[must_use]
+    pub(crate) fn bytes(&self) -> usize {
+        let items = self.change.old.iter().chain(&self.change.new);
+        items.map(|item| item.value.len()).sum()
     }
 
     /// Returns the values of a selectable field. Nothing else of the object is parsed.
@@ -120,15 +114,15 @@ impl Event {
     /// object that starts to match is ADDED; one that stops matching is DELETED.
     #[must_use]
     pub(crate) fn kind_for(&self, selector: &Selector) -> Option<WatchEventType> {
-        let has_labels = |item: &KvItem, value: fn(&Self) -> Option<&Value>| {
+        let has_labels = |item: &KvItem, labels: &OnceLock<Value>| {
             // A search in the text excludes most objects without parsing them.
             selector.labels.is_empty()
                 || selector.may_match(object::stored_json(item))
-                    && value(self).is_some_and(|value| selector.matches_labels(value))
+                    && selector.matches_labels(labels.get_or_init(|| object::decode_labels(item)))
         };
         let (old, new) = (self.change.old.as_ref(), self.change.new.as_ref());
-        let mut old = old.is_some_and(|item| has_labels(item, Self::old_value));
-        let mut new = new.is_some_and(|item| has_labels(item, Self::new_value));
+        let mut old = old.is_some_and(|item| has_labels(item, &self.labels[0]));
+        let mut new = new.is_some_and(|item| has_labels(item, &self.labels[1]));
         for field in &selector.fields {
             let [before, after] = self.field_values(&field.path);
             old &= before.is_some_and(|value| field.accepts(&value));

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use objects::keys;
 use objects::selector::Selector;
 
 use super::event::Event;
@@ -27,8 +28,8 @@ impl WatchFilter {
     /// Returns true if the object has the watch's resource and namespace. The selector is not
     /// evaluated.
     #[must_use]
-    pub(crate) fn covers(&self, event: &Event) -> bool {
-        event.parts().is_some_and(|parts| {
+    pub(crate) fn covers(&self, key: &[u8]) -> bool {
+        keys::parse(key).is_some_and(|parts| {
             parts.group == self.group
                 && parts.plural == self.plural
                 && self

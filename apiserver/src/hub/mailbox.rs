@@ -4,13 +4,22 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use store::Revision;
+
 use super::event::Event;
+use crate::flow_control::ByteCharge;
 
 /// How many events a watch may fall behind before it is closed.
 pub(crate) const QUEUE_CAPACITY: usize = 1024;
 
 /// Capacity that an empty queue keeps. Thousands of idle watches have one each.
 const IDLE_CAPACITY: usize = 16;
+
+/// A reader takes about this many bytes at once. They then no longer count towards its budget.
+const TAKE_BYTES: usize = 64 << 10;
+
+/// An event that counts once towards a flow's budget, however many of its queues hold it.
+pub(super) type QueuedEvent = Arc<(Arc<Event>, ByteCharge)>;
 
 /// Why a watch's queue was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +36,7 @@ pub(crate) struct WatchMailbox(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    events: VecDeque<Arc<Event>>,
+    events: VecDeque<QueuedEvent>,
     close_reason: Option<WatchCloseReason>,
     reader: Option<Waker>,
 }
@@ -39,7 +48,7 @@ pub(super) struct MailboxFull;
 impl WatchMailbox {
     /// Adds an event. Returns the waker of a waiting reader, which the caller must wake after all
     /// queues are filled.
-    pub(super) fn push(&self, event: Arc<Event>) -> Result<Option<Waker>, MailboxFull> {
+    pub(super) fn push(&self, event: QueuedEvent) -> Result<Option<Waker>, MailboxFull> {
         let mut inner = self.lock();
         if inner.events.len() >= QUEUE_CAPACITY {
             return Err(MailboxFull);
@@ -55,12 +64,22 @@ impl WatchMailbox {
         inner.reader.take()
     }
 
-    /// Moves all events to the end of `into`.
-    pub(super) fn take(&self, into: &mut VecDeque<Arc<Event>>) {
-        self.lock().drain_into(into);
+    /// Drops the events of a closed queue.
+    pub(super) fn clear(&self) {
+        self.lock().events = VecDeque::new();
     }
 
-    /// Moves the events to the end of `into`, at least one. `Err` if no more will come.
+    pub(super) fn oldest_revision(&self) -> Option<Revision> {
+        self.lock().events.front().map(|queued| queued.0.revision())
+    }
+
+    /// Returns true if the reader has taken every event so far, and has missed none.
+    pub(super) fn is_up_to_date(&self) -> bool {
+        let inner = self.lock();
+        inner.events.is_empty() && inner.close_reason.is_none()
+    }
+
+    /// Moves some events to the end of `into`, at least one. `Err` if no more will come.
     pub(super) fn poll_take(
         &self,
         cx: &mut Context<'_>,
@@ -86,7 +105,15 @@ impl WatchMailbox {
 
 impl Inner {
     fn drain_into(&mut self, into: &mut VecDeque<Arc<Event>>) {
-        into.append(&mut self.events);
-        self.events.shrink_to(IDLE_CAPACITY);
+        let mut bytes = 0;
+        while bytes < TAKE_BYTES
+            && let Some(queued) = self.events.pop_front()
+        {
+            bytes += queued.0.bytes();
+            into.push_back(Arc::clone(&queued.0));
+        }
+        if self.events.is_empty() {
+            self.events.shrink_to(IDLE_CAPACITY);
+        }
     }
 }

@@ -22,6 +22,8 @@ async fn a_noisy_user_does_not_starve_others() {
             flow_waiting: 8,
         };
         options.limits.queue_timeout = TIMEOUT;
+        // A hundred handshakes start at once.
+        options.limits.handshake_timeout = TIMEOUT;
         options.limits.user_watches = 2;
     })
     .await;

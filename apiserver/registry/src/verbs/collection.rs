@@ -1,4 +1,4 @@
-//! DELETE of a collection: deletes every selected object in one transaction.
+//! DELETE of a collection: deletes one batch of the selected objects in one transaction.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use objects::registry::ResourceDescriptor;
 use objects::selector::Selector;
 use objects::status::StatusError;
 use serde_json::Value;
+use store::KvItem;
 
 use super::{PlannedResult, ResultBody, delete, versions};
 use crate::read;
@@ -20,34 +21,28 @@ use crate::write::{ObjectWrite, Options, WriteAction, WriteContext};
 pub struct DeleteCollectionRequest {
     /// The resource.
     pub resource: Arc<ResourceDescriptor>,
-    /// Their namespace; none means all.
-    pub namespace: Option<String>,
     /// The selectors.
     pub selector: Selector,
     /// How each is deleted.
     pub options: Options,
 }
 
-/// Deletes the collection.
+/// Deletes the objects with the keys of this batch, if the selector still matches them.
 ///
 /// # Errors
 /// Any error from deleting one of the objects.
 pub fn run(
     staged: &mut StagedTxn,
     wanted: &DeleteCollectionRequest,
+    batch: &[KvItem],
     context: &WriteContext<'_>,
 ) -> Result<Vec<PlannedResult>, StatusError> {
-    if !wanted.resource.serves("deletecollection") {
-        return Err(StatusError::method_not_allowed(
-            &wanted.resource.group_resource(),
-            "deletecollection",
-        ));
-    }
-    let prefix = keys::list_prefix(&wanted.resource, wanted.namespace.as_deref());
     let mut selector = wanted.selector.clone();
     let versioned = selector.take_versioned(&wanted.resource);
-    let found = read::select((staged.view(), staged.vault()), &prefix, &selector);
+    let found = batch.iter().filter_map(|item| staged.view().get(&item.key));
     let names: Vec<(Option<String>, String)> = found
+        .map(|item| staged.vault().open(item))
+        .filter(|item| read::matches(item, &selector))
         .filter_map(|item| {
             let parts = keys::parse(&item.key)?;
             Some((parts.namespace.map(String::from), parts.name.to_owned()))

@@ -318,7 +318,7 @@ pub(crate) async fn list(
     let namespace = info.path.namespace.as_deref();
     match read(context, namespace, RequestVerb::List, (GROUP, plural), None).await? {
         EngineReply::List(list) => {
-            let items = list.items.into_iter();
+            let items = list.into_items();
             Ok(items
                 .map(|item| ResponseObject::Stored(item).to_value())
                 .collect())

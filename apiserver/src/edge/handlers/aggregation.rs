@@ -124,7 +124,7 @@ pub(crate) async fn forward(
     let mut request = http::Request::new(Full::new(
         context
             .body_reader
-            .read(body, context.limits.body_bytes)
+            .receive(body, context.limits.body_bytes)
             .await?,
     ));
     (*request.method_mut(), *request.headers_mut()) =

@@ -24,6 +24,7 @@ use crate::edge::auth::access_grant::Authentication;
 use crate::edge::auth::{browser_checks, console_sessions};
 use crate::edge::context::ApiContext;
 use crate::edge::transport::{negotiate, response};
+use crate::flow_control::current;
 
 const ROOT: &str = "/console/";
 
@@ -150,7 +151,9 @@ async fn sign_in(
     // A token may start a session if it may create a link. A join token may not.
     let authorizer = context.engine.authorizer();
     authorizer.authorize(&user, &attributes("create", "consolelinks", ""))?;
-    let _permit = context.requests.acquire(&user.name).await?;
+    // The pipeline did not know the user yet.
+    let work = context.admit(&user, ("create", "consolesessions"))?;
+    let _permit = work.run(Box::pin(current::acquire_permit())).await?;
     let [cookie, half] = std::array::from_fn(|_| console_sessions::new_secret());
     let secret = format!("{cookie}.{half}");
     let session =

@@ -17,12 +17,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::resources::RequestInfo;
 use crate::edge::context::ApiContext;
-use crate::edge::flow_control::RequestLimiter;
 use crate::edge::pipeline::ApiHandler;
 use crate::edge::transport::in_process_client::InProcessClient;
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::response;
 use crate::fair::FairQueueLimits;
+use crate::flow_control::{RequestLimiter, flow_name};
 
 /// Time limit for an explanation, from when it has its permit.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -109,8 +109,8 @@ impl ExplanationRoutes {
     pub(crate) fn new(source: Arc<dyn ExplanationSource>, queue_timeout: Duration) -> Self {
         Self {
             source,
-            why: RequestLimiter::new(WHY_LIMITS, None, queue_timeout),
-            what_if: RequestLimiter::new(WHAT_IF_LIMITS, None, WHAT_IF_QUEUE_TIMEOUT),
+            why: RequestLimiter::new(WHY_LIMITS, queue_timeout),
+            what_if: RequestLimiter::new(WHAT_IF_LIMITS, WHAT_IF_QUEUE_TIMEOUT),
         }
     }
 }
@@ -151,7 +151,7 @@ pub(crate) async fn handle(
             "run `stoa simulate --weight` on your own host instead",
         ),
     };
-    let permit = limiter.acquire(&info.user.name).await?;
+    let permit = limiter.acquire(flow_name(&info.user)).await?;
     let client = InProcessClient::client(ApiHandler::new(Arc::clone(context)), info.user);
     let (source, cancelled) = (Arc::clone(&routes.source), context.shutdown.child_token());
     // Ends the work when the caller disconnects or the time is over.

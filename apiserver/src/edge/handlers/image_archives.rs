@@ -106,7 +106,7 @@ async fn transfer_chunk(
     if info.verb == "create" {
         let chunk = context
             .body_reader
-            .read(request.into_body(), ArchivedImage::CHUNK_BYTES)
+            .receive(request.into_body(), ArchivedImage::CHUNK_BYTES)
             .await?;
         files.write(archive, index, chunk).await.map_err(|error| {
             StatusError::internal(format!("the server cannot store the archive: {error}"))

@@ -7,13 +7,13 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderMap, header};
 use objects::body::RawBody;
-use objects::discovery;
 use objects::managed::field_manager;
 use objects::params::Params;
 use objects::registry::{ResourceDescriptor, ResourceOrigin};
 use objects::selector::field;
 use objects::status::{GroupResource, StatusError};
 use objects::user::{RequestAttributes, User};
+use objects::{discovery, keys};
 
 use super::{
     agent_images, aggregation, claim_transfer, exec, explanations, overview, reviews,
@@ -24,11 +24,12 @@ use crate::call::{EngineReply, RequestVerb, ResourceCall};
 use crate::edge::audit::AuditRecord;
 use crate::edge::auth::access_grant::{AccessGrant, Authentication};
 use crate::edge::context::ApiContext;
-use crate::edge::flow_control::RequestPermit;
+use crate::edge::transport::list_response::ListEncoder;
 use crate::edge::transport::negotiate::{self, Representation, ResponseKind};
 use crate::edge::transport::request_info::{self, ResourcePath};
 use crate::edge::transport::response::{self, ResponseFormat};
 use crate::edge::transport::websocket;
+use crate::flow_control::{current, flow_name};
 use crate::scope::ReadScope;
 
 /// Handles a resource request.
@@ -75,7 +76,7 @@ pub(crate) async fn handle(
         return Box::pin(overview::handle(context, info, request)).await;
     }
     if stoa_routes::serves(&info.path) {
-        let _permit = acquire_permit(context, &info.user).await?;
+        let _permit = current::acquire_permit().await?;
         return Box::pin(stoa_routes::handle(context, info, request)).await;
     }
     let resource = match find_resource(context, &info) {
@@ -87,7 +88,7 @@ pub(crate) async fn handle(
     if verb == "watch" {
         return start_watch(context, info, resource, &request);
     }
-    let _permit = acquire_permit(context, &info.user).await?;
+    let _permit = current::acquire_permit().await?;
     let limit = context.limits.request_timeout;
     let call = Box::pin(call(context, info, resource, request));
     let late = || StatusError::timeout("the request took too long; its outcome is unknown");
@@ -152,18 +153,6 @@ pub(crate) struct RequestInfo {
     pub(crate) verb: &'static str,
     /// Used to re-authorize long-running requests.
     pub(crate) grant: AccessGrant,
-}
-
-/// Waits for a concurrency permit. The cluster's controllers are exempt: they limit themselves, and
-/// everything depends on them. So are servers, which wait here for the tunnels of agents.
-pub(crate) async fn acquire_permit(
-    context: &ApiContext,
-    user: &User,
-) -> Result<Option<RequestPermit>, StatusError> {
-    if user.is_system() {
-        return Ok(None);
-    }
-    context.requests.acquire(&user.name).await.map(Some)
 }
 
 fn attributes(verb: &str, path: &ResourcePath, params: &Params) -> RequestAttributes {
@@ -246,7 +235,7 @@ fn start_watch(
     let accept = header_text(request.headers(), header::ACCEPT);
     let (_, representation) = negotiate::accept(accept, ResponseKind::Watch)?;
     let call = websocket::upgrade_request(request)?;
-    let permit = context.watches.try_acquire(&user.name)?;
+    let permit = context.watches.try_acquire(flow_name(&user))?;
     if let Some(name) = &path.name {
         // The old `/watch/.../NAME`, and GET of a name with `watch=true`.
         let comma = if params.field_selector.is_empty() {
@@ -319,11 +308,11 @@ async fn call(
         encoding,
         representation,
     };
+    current::reserve_decoding(decoded_bytes(context, &call)).await?;
     let mut reply = context.engine.call(call).await?;
-    if matches!(verb, RequestVerb::Get | RequestVerb::List) {
-        reply = ReadScope::new(&resource, grant.attributes()).restrict(reply)?;
-    }
+    let scope = || ReadScope::new(&resource, grant.attributes());
     if let (Some(user), EngineReply::Object { object, .. }) = (&reader, &mut reply) {
+        scope().check(object)?;
         let authorizer = context.engine.authorizer();
         authorizer.redact_pool(user, grant.attributes(), object)?;
     }
@@ -333,16 +322,19 @@ async fn call(
     {
         record.set_created_name(object);
     }
-    match reply {
-        EngineReply::List(list) if response::is_streamed(&list, format) => {
-            let limit = context.limits.request_timeout;
-            Ok(response::streamed(list, &resource, gzip, limit))
-        }
-        EngineReply::List(_)
-        | EngineReply::Object { .. }
-        | EngineReply::Status { .. }
-        | EngineReply::Encoded { .. } => response::reply(reply, format),
-    }
+    let EngineReply::List(list) = reply else {
+        return response::reply(reply, format);
+    };
+    let limit = context.limits.request_timeout;
+    ListEncoder::new(&resource, scope(), format).respond(list, format, gzip, limit)
+}
+
+/// A write decodes its body and the object that it changes.
+fn decoded_bytes(context: &ApiContext, call: &ResourceCall) -> usize {
+    let name = call.name.as_ref().filter(|_| call.verb != RequestVerb::Get);
+    let key = name.map(|name| keys::for_object(&call.resource, call.namespace.as_deref(), name));
+    let stored = key.and_then(|key| context.store().view().size(&key));
+    call.body.bytes.len() + stored.unwrap_or(0)
 }
 
 const fn response_kind(verb: RequestVerb) -> ResponseKind {
@@ -406,7 +398,7 @@ async fn read_body(
     let record = request.extensions().get::<AuditRecord>().cloned();
     let bytes = context
         .body_reader
-        .read(request.into_body(), context.limits.body_bytes)
+        .receive(request.into_body(), context.limits.body_bytes)
         .await?;
     if let Some(record) = record {
         record.set_request_body(&bytes);

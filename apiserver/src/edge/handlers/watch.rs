@@ -22,10 +22,10 @@ use tokio::time::Instant;
 
 use crate::ambient;
 use crate::edge::auth::reauthorizer::ReauthorizationGuard;
-use crate::edge::flow_control::RequestPermit;
 use crate::edge::transport::negotiate::Representation;
 use crate::edge::transport::response;
 use crate::engine::ApiEngine;
+use crate::flow_control::{RequestPermit, current};
 use crate::hub::{WatchFilter, WatchHub};
 use crate::scope::ReadScope;
 use crate::table::IncludeObject;
@@ -123,8 +123,9 @@ pub(crate) fn start(
     };
     watch.schedule_bookmark(now);
     let body = match converter {
-        Some(converter) => Body::new(guard.wrap(converter.body(watch), encoder::error)),
-        None => Body::new(guard.wrap(watch, encoder::error)),
+        Some(converter) => converter.body(watch),
+        None => Body::new(watch),
     };
+    let body = Body::new(guard.wrap(current::fair_body(body), encoder::error));
     Ok(response::bytes(200, response::JSON, body))
 }

@@ -16,7 +16,7 @@ use crate::object_index::ChangedKeys;
 pub(crate) struct KeyFeed {
     hub: WatchHub,
     subscription: HubSubscription,
-    /// At most two of the hub's queues.
+    /// Those that `poll_changed` has taken from the queue.
     events: VecDeque<Arc<Event>>,
     has_gap: bool,
 }
@@ -35,7 +35,7 @@ impl KeyFeed {
         };
         Self {
             hub: hub.clone(),
-            subscription: hub.subscribe(filter, None),
+            subscription: hub.subscribe(filter, None, None),
             events: VecDeque::new(),
             has_gap: true,
         }
@@ -51,7 +51,9 @@ impl KeyFeed {
 
     /// Returns the changes since the last call, if there are any.
     pub(crate) fn take(&mut self) -> Option<ChangedKeys> {
-        let _more = self.poll_hub(&mut Context::from_waker(Waker::noop()));
+        let mut cx = Context::from_waker(Waker::noop());
+        // A closed hub reports a gap for ever.
+        while self.poll_hub(&mut cx).is_ready() && !self.has_gap {}
         let events = std::mem::take(&mut self.events);
         if std::mem::take(&mut self.has_gap) {
             return Some(ChangedKeys::Unknown);
@@ -64,7 +66,9 @@ impl KeyFeed {
         let taken = self.subscription.poll_take(cx, &mut self.events);
         taken.map(|taken| {
             if taken.is_err() {
-                self.subscription = self.hub.subscribe(self.subscription.filter().clone(), None);
+                self.subscription =
+                    self.hub
+                        .subscribe(self.subscription.filter().clone(), None, None);
                 self.has_gap = true;
             }
         })

@@ -6,33 +6,21 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-/// As in Kubernetes, shorter responses are not compressed: it would cost more time than it saves.
-pub(crate) const BYTES_MIN: usize = 128 << 10;
-
 /// The fastest level, as in Kubernetes. JSON of objects is so repetitive that higher levels gain
 /// little.
 const LEVEL: u32 = 1;
 
-/// Compresses the chunks into one gzip stream. A chunk that only fills the encoder's buffer yields
-/// nothing.
-pub(crate) fn gzip(chunks: impl Iterator<Item = Bytes>) -> impl Iterator<Item = Bytes> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::new(LEVEL));
-    let mut chunks = chunks.fuse();
-    let mut is_finished = false;
+/// Compresses the chunks into one gzip stream. A chunk that only fills the encoder's buffer yields an
+/// empty one, so that no step does more than one chunk's work.
+pub(crate) fn gzip(mut chunks: impl Iterator<Item = Bytes>) -> impl Iterator<Item = Bytes> {
+    let mut encoder = Some(GzEncoder::new(Vec::new(), Compression::new(LEVEL)));
     std::iter::from_fn(move || {
-        while !is_finished {
-            match chunks.next() {
-                Some(chunk) => encoder.write_all(&chunk).ok()?,
-                None => {
-                    is_finished = true;
-                    encoder.try_finish().ok()?;
-                }
-            }
-            if !encoder.get_ref().is_empty() {
-                return Some(std::mem::take(encoder.get_mut()).into());
-            }
-        }
-        None
+        let open = encoder.as_mut()?;
+        let Some(chunk) = chunks.next() else {
+            return encoder.take()?.finish().ok().map(Bytes::from);
+        };
+        open.write_all(&chunk).ok()?;
+        Some(std::mem::take(open.get_mut()).into())
     })
 }
 

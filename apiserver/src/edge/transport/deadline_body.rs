@@ -45,12 +45,17 @@ impl<I: Iterator<Item = Bytes> + Send + 'static> DeadlineStream<I> {
 impl<I: Iterator<Item = Bytes>> Stream for DeadlineStream<I> {
     type Item = io::Result<Bytes>;
 
-    fn poll_next(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
         let mut source = self.source.lock().unwrap_or_else(PoisonError::into_inner);
-        Poll::Ready(match source.as_mut() {
-            Some(chunks) => chunks.next().map(Ok),
-            None => Some(Err(io::ErrorKind::TimedOut.into())),
-        })
+        match source.as_mut().map(Iterator::next) {
+            // Other tasks run before the next attempt.
+            Some(Some(chunk)) if chunk.is_empty() => {
+                cx.waker().wake_by_ref();
+                Poll::Pending
+            }
+            Some(chunk) => Poll::Ready(chunk.map(Ok)),
+            None => Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into()))),
+        }
     }
 }
 

@@ -18,6 +18,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use log_throttle::LogThrottle;
+use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -38,6 +39,10 @@ use crate::edge::pipeline::{ApiHandler, RequestOrigin};
 
 /// Backoff after a failed accept. The usual cause is running out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+/// What a socket buffers beyond the bytes in flight. By default the kernel takes megabytes for each client
+/// that does not read, and charges them to the server's cgroup.
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
 
 /// Minimum interval between log lines about expired or not yet valid certificates.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -86,6 +91,7 @@ impl ApiListener {
                 };
                 // Without `TCP_NODELAY`, small responses would wait for a full packet.
                 let _best_effort = stream.set_nodelay(true);
+                let _best_effort = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
                 let lease = ConnectionLease {
                     permit: Arc::new(permit),
                     tasks: acceptor.tasks.clone(),

@@ -1,16 +1,15 @@
 //! Reads a request's body within limits of size and time.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
 use http_body::Body as _;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+use http_body_util::BodyExt;
 use objects::status::StatusError;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::edge::context::ApiLimits;
+use crate::flow_control::current;
 
 /// How much of a rejected body is still drained. Many clients read the response only after sending
 /// the whole body (Python's requests), and curl before 8 reports the reset of an HTTP/2 stream as a
@@ -22,96 +21,66 @@ const DRAIN_BYTES: usize = 64 << 20;
 /// status updates never wait behind large uploads.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// Reads request bodies, within a memory budget that all requests share.
+/// Reads request bodies, within the budgets of their flows.
 #[derive(Debug)]
 pub(crate) struct BodyReader {
-    budget: Arc<Semaphore>,
-    budget_bytes: usize,
-    budget_timeout: Duration,
     timeout: Duration,
 }
 
-/// A body that counts towards the limit until it is dropped.
-struct BodyWithPermit {
-    bytes: Bytes,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl AsRef<[u8]> for BodyWithPermit {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
 impl BodyReader {
-    pub(crate) fn new(limits: &ApiLimits) -> Self {
-        // The largest number of permits that a semaphore supports.
-        let budget_bytes = limits.body_budget_bytes.min(u32::MAX as usize >> 3);
+    pub(crate) const fn new(limits: &ApiLimits) -> Self {
         Self {
-            budget: Arc::new(Semaphore::new(budget_bytes)),
-            budget_bytes,
-            budget_timeout: limits.body_budget_timeout,
             timeout: limits.body_timeout,
         }
     }
 
-    /// Reads the whole body. It counts towards the budget until its last clone is dropped.
+    /// Reads the whole body, and waits until the handler may decode it.
     ///
     /// # Errors
-    /// 413 if it is longer than `bytes_max`, 429 if the budget is exhausted, 400 if it is truncated
+    /// 413 if it is longer than `bytes_max`, 429 if a budget is exhausted, 400 if it is truncated
     /// or arrives too slowly.
-    pub(crate) async fn read(
-        &self,
-        mut body: Body,
-        bytes_max: usize,
-    ) -> Result<Bytes, StatusError> {
-        let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-        if declared > bytes_max {
-            return Err(too_large(body, bytes_max, self.timeout));
-        }
-        let exact = body.size_hint().exact().is_some();
-        let permit = self
-            .reserve(if exact { declared } else { bytes_max })
-            .await?;
-        let whole = Limited::new(&mut body, bytes_max).collect();
-        match tokio::time::timeout(self.timeout, whole).await {
-            Ok(Ok(collected)) => Ok(attach_permit(collected.to_bytes(), permit)),
-            Ok(Err(error)) if error.is::<LengthLimitError>() => {
-                Err(too_large(body, bytes_max, self.timeout))
+    pub(crate) async fn read(&self, body: Body, bytes_max: usize) -> Result<Bytes, StatusError> {
+        let bytes = self.receive(body, bytes_max).await?;
+        current::reserve_decoding(bytes.len()).await?;
+        Ok(bytes)
+    }
+
+    /// Like [`Self::read`], for a caller that does not decode the body, or reserves more.
+    pub(crate) async fn receive(&self, body: Body, bytes_max: usize) -> Result<Bytes, StatusError> {
+        let late = |_elapsed| StatusError::bad_request("the body did not arrive in time");
+        let whole = tokio::time::timeout(self.timeout, self.collect(body, bytes_max));
+        let bytes = whole.await.map_err(late)??;
+        current::count_received(bytes.len());
+        Ok(bytes.into())
+    }
+
+    async fn collect(&self, mut body: Body, bytes_max: usize) -> Result<Vec<u8>, StatusError> {
+        let declared = body.size_hint().exact();
+        let declared = declared.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        let mut bytes = Vec::new();
+        let mut is_reserved = false;
+        loop {
+            let length = bytes.len().max(declared.unwrap_or(0));
+            if length > bytes_max {
+                return Err(too_large(body, bytes_max, self.timeout));
             }
-            Ok(Err(error)) => Err(StatusError::bad_request(format!(
-                "the body cannot be read: {error}"
-            ))),
-            Err(_elapsed) => Err(StatusError::bad_request("the body did not arrive in time")),
+            if length > SMALL_BYTES && !is_reserved {
+                let reserved = current::reserve_upload(declared.unwrap_or(bytes_max));
+                if let Err(failure) = Box::pin(reserved).await {
+                    tokio::spawn(tokio::time::timeout(self.timeout, drain(body)));
+                    return Err(failure);
+                }
+                is_reserved = true;
+            }
+            let Some(frame) = body.frame().await else {
+                return Ok(bytes);
+            };
+            let broken =
+                |error| StatusError::bad_request(format!("the body cannot be read: {error}"));
+            bytes.reserve(length - bytes.len());
+            bytes.extend_from_slice(&frame.map_err(broken)?.into_data().unwrap_or_default());
         }
     }
-
-    /// Reserves budget for a body. A body of unknown length reserves the maximum.
-    async fn reserve(&self, bytes: usize) -> Result<Option<OwnedSemaphorePermit>, StatusError> {
-        if bytes <= SMALL_BYTES {
-            return Ok(None);
-        }
-        const TEXT: &str = "this server is receiving too many large requests; try again later";
-        let full = || StatusError::too_many_requests(TEXT);
-        let bytes = u32::try_from(bytes.min(self.budget_bytes)).unwrap_or(u32::MAX);
-        let permit = Arc::clone(&self.budget).acquire_many_owned(bytes);
-        let permit = tokio::time::timeout(self.budget_timeout, permit).await;
-        let permit = permit.map_err(|_elapsed| full())?;
-        Ok(Some(permit.map_err(|_closed| full())?))
-    }
-}
-
-/// Releases the part of the reservation that the body did not need.
-fn attach_permit(bytes: Bytes, permit: Option<OwnedSemaphorePermit>) -> Bytes {
-    let Some(mut permit) = permit else {
-        return bytes;
-    };
-    let unused = permit.num_permits().saturating_sub(bytes.len());
-    drop(permit.split(unused));
-    Bytes::from_owner(BodyWithPermit {
-        bytes,
-        _permit: permit,
-    })
 }
 
 /// Returns the 413 immediately, and drains the rest of the body in the background.
@@ -132,81 +101,61 @@ async fn drain(mut body: Body) {
 
 #[cfg(test)]
 mod tests {
+    use futures::{FutureExt, StreamExt, stream};
+    use objects::user::User;
+
     use super::*;
-    use futures::StreamExt;
+    use crate::flow_control::FlowControl;
 
     const MIB: usize = 1 << 20;
 
-    fn body_reader() -> BodyReader {
-        BodyReader::new(&ApiLimits {
-            body_budget_bytes: 4 * MIB,
-            body_budget_timeout: Duration::from_millis(20),
-            ..ApiLimits::default()
-        })
+    fn flows() -> FlowControl {
+        FlowControl::new(ApiLimits::default().requests, Duration::ZERO)
+    }
+
+    async fn read(flows: &FlowControl, body: Body, bytes_max: usize) -> Result<usize, u16> {
+        let work = flows
+            .admit(&User::default(), ("create", "pods"), None)
+            .unwrap();
+        let reader = BodyReader::new(&ApiLimits::default());
+        let read = work.run(async move { reader.read(body, bytes_max).await }.boxed());
+        read.await
+            .map(|bytes| bytes.len())
+            .map_err(|failure| failure.code())
     }
 
     fn chunked(bytes: usize) -> Body {
-        let one = futures::stream::once(async move { Ok::<_, std::io::Error>(vec![b' '; bytes]) });
-        Body::from_stream(one)
+        Body::from_stream(stream::iter([Ok::<_, std::io::Error>(vec![b' '; bytes])]))
     }
 
-    #[tokio::test]
+    /// Takes the whole budget, because it may become that long.
+    async fn read_endless(flows: &FlowControl) -> Result<usize, u16> {
+        let endless = chunked(MIB).into_data_stream().chain(stream::pending());
+        read(flows, Body::from_stream(endless), 64 * MIB).await
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn bodies_share_the_budget() {
-        let intake = body_reader();
-        let whole = |bytes: usize| Body::from(vec![b' '; bytes]);
-        let first = intake.read(whole(3 * MIB), 4 * MIB).await.unwrap();
-        assert_eq!(first.len(), 3 * MIB);
-        let refused = intake.read(whole(2 * MIB), 4 * MIB).await.unwrap_err();
-        assert_eq!(refused.code(), 429);
-        let refused = intake.read(chunked(1), 4 * MIB).await.unwrap_err();
-        assert_eq!(refused.code(), 429, "it may become long");
-        for small in [0, 1, SMALL_BYTES] {
-            assert_eq!(
-                intake.read(whole(small), 4 * MIB).await.unwrap().len(),
-                small
-            );
-        }
-        let part = first.slice(..1);
-        drop(first);
-        assert_eq!(
-            intake
-                .read(whole(2 * MIB), 4 * MIB)
-                .await
-                .unwrap_err()
-                .code(),
-            429
-        );
-        drop(part);
-        // A body of unknown length may be larger than the whole budget. It is read alone and keeps
-        // only what it needs.
-        let short = intake.read(chunked(MIB), 64 * MIB).await.unwrap();
-        assert_eq!(short.len(), MIB);
-        assert_eq!(
-            intake.read(whole(3 * MIB), 4 * MIB).await.unwrap().len(),
-            3 * MIB
-        );
-        drop(short);
-        assert_eq!(
-            intake.read(chunked(3), 2).await.unwrap_err().code(),
-            413,
-            "a rejected body releases its reservation"
-        );
-        assert_eq!(intake.budget.available_permits(), 4 * MIB);
+        let flows = flows();
+        let others = async {
+            assert_eq!(read(&flows, vec![0; MIB].into(), MIB).await, Err(429));
+            assert_eq!(read(&flows, chunked(MIB), MIB).await, Err(429));
+            assert_eq!(read(&flows, chunked(3), 2).await, Err(413));
+            for small in [0, 1, SMALL_BYTES] {
+                assert_eq!(read(&flows, chunked(small), MIB).await, Ok(small));
+            }
+        };
+        assert_eq!(futures::join!(read_endless(&flows), others).0, Err(400));
+        assert_eq!(read(&flows, chunked(MIB), 64 * MIB).await, Ok(MIB));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_waiting_body_is_read_once_budget_is_free() {
-        let intake = BodyReader {
-            budget_timeout: Duration::from_secs(30),
-            ..body_reader()
-        };
-        let silent =
-            Body::from_stream(futures::stream::pending::<Result<Bytes, std::io::Error>>().boxed());
-        let (aborted, handle) = futures::future::abortable(intake.read(silent, 4 * MIB));
-        let waiting = intake.read(Body::from(vec![b' '; MIB]), 4 * MIB);
-        let (first, second, ()) = tokio::join!(aborted, waiting, async { handle.abort() });
+        let flows = flows();
+        let (aborted, handle) = futures::future::abortable(read_endless(&flows));
+        let waiting = read(&flows, chunked(MIB), MIB);
+        let (first, second, ()) = futures::join!(aborted, waiting, async { handle.abort() });
         assert!(first.is_err(), "the client went away");
-        assert_eq!(second.unwrap().len(), MIB);
-        assert_eq!(intake.budget.available_permits(), 4 * MIB);
+        assert_eq!(second, Ok(MIB));
     }
 }

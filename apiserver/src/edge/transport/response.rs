@@ -1,8 +1,5 @@
 //! Encodes replies and failures as HTTP responses.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -12,19 +9,17 @@ use objects::order;
 use objects::params::Params;
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
-use registry::read::ListPage;
 use serde_json::Value;
 
 use super::negotiate::{NegotiatedEncoding, Representation};
-use super::{compress, deadline_body};
 use crate::call::EngineReply;
+use crate::flow_control::current;
 use crate::table::{self, IncludeObject};
 use crate::{ambient, render};
 
 pub(crate) const JSON: &str = "application/json";
 
-/// Lists with more bytes are encoded while they are sent.
-const STREAM_BYTES_MIN: usize = 64 << 10;
+pub(super) const YAML: &str = "application/yaml";
 
 /// Builds a response from bytes of the given media type.
 pub(crate) fn bytes(code: u16, media: &'static str, body: impl Into<Body>) -> Response {
@@ -39,7 +34,11 @@ pub(crate) fn bytes(code: u16, media: &'static str, body: impl Into<Body>) -> Re
 
 /// Builds a JSON response from a value that is not a stored object.
 pub(crate) fn value(code: u16, value: &Value) -> Response {
-    bytes(code, JSON, order::to_json_line(value))
+    bytes(
+        code,
+        JSON,
+        current::charge_response(order::to_json_line(value)),
+    )
 }
 
 /// Plain text. It may be a task's output, which a browser must not run as a page or a script.
@@ -111,12 +110,6 @@ pub(crate) fn reply(
         ..
     } = format;
     let include = IncludeObject::from_param(&params.include_object);
-    let encode_table = |mut table: serde_json::Value| {
-        if representation == Representation::BetaTable {
-            table["apiVersion"] = "meta.k8s.io/v1beta1".into();
-        }
-        order::to_json_line(&table)
-    };
     let (code, json, warnings) = match (reply, representation) {
         (
             EngineReply::Object {
@@ -126,8 +119,12 @@ pub(crate) fn reply(
             },
             Representation::Table | Representation::BetaTable,
         ) => {
-            let table = table::single(resource, object.to_value(), include, true, ambient::now());
-            (code, encode_table(table), warnings)
+            let mut table =
+                table::single(resource, object.to_value(), include, true, ambient::now());
+            if representation == Representation::BetaTable {
+                table["apiVersion"] = "meta.k8s.io/v1beta1".into();
+            }
+            (code, order::to_json_line(&table), warnings)
         }
         (
             EngineReply::Object {
@@ -145,15 +142,8 @@ pub(crate) fn reply(
             },
             Representation::Full | Representation::Discovery,
         ) => (code, render::object(resource, &object), warnings),
-        (EngineReply::List(list), Representation::Table | Representation::BetaTable) => {
-            let table = table::list(resource, &list, include, ambient::now());
-            (200, encode_table(table), list.warnings)
-        }
-        (EngineReply::List(list), Representation::Partial) => {
-            (200, render::partial_list(&list), list.warnings)
-        }
-        (EngineReply::List(list), Representation::Full | Representation::Discovery) => {
-            (200, render::list(resource, &list), list.warnings)
+        (EngineReply::List(_), _) => {
+            return Err(StatusError::internal("a list needs a read scope"));
         }
         (EngineReply::Status { code, status }, _) => {
             (code, order::to_json_line(&status), Vec::new())
@@ -172,56 +162,21 @@ pub(crate) fn reply(
     Ok(response)
 }
 
-/// Returns true for a large list that is sent as stored, and can therefore be streamed.
-pub(crate) fn is_streamed(list: &ListPage, format: ResponseFormat<'_>) -> bool {
-    let plain = format.encoding == NegotiatedEncoding::Json && !format.params.pretty;
-    plain
-        && matches!(
-            format.representation,
-            Representation::Full | Representation::Discovery
-        )
-        && render::size(list) > STREAM_BYTES_MIN
-}
-
-/// Streams a large list, encoding it on the fly within the time limit. Compresses it if the client
-/// accepts gzip.
-pub(crate) fn streamed(
-    list: ListPage,
-    resource: &Arc<ResourceDescriptor>,
-    gzip: bool,
-    limit: Duration,
-) -> Response {
-    let compressed = gzip && render::size(&list) >= compress::BYTES_MIN;
-    let warnings = list.warnings.clone();
-    let chunks = render::ListChunks::new(resource, list);
-    let body = if compressed {
-        deadline_body::body(compress::gzip(chunks), limit)
-    } else {
-        deadline_body::body(chunks, limit)
-    };
-    let mut response = bytes(200, JSON, body);
-    let headers = response.headers_mut();
-    if compressed {
-        headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    }
-    let by_encoding = HeaderValue::from_static("Accept-Encoding");
-    headers.insert(header::VARY, by_encoding);
-    add_warnings(&mut response, warnings.iter().chain(&resource.deprecation));
-    response
-}
-
-fn encoded(code: u16, json: Bytes, format: ResponseFormat<'_>) -> Result<Response, StatusError> {
-    match format.encoding {
-        NegotiatedEncoding::Json if format.params.pretty => {
-            Ok(bytes(code, JSON, order::indented(&json)))
-        }
-        NegotiatedEncoding::Json => Ok(bytes(code, JSON, json)),
+pub(super) fn encoded(
+    code: u16,
+    json: Bytes,
+    format: ResponseFormat<'_>,
+) -> Result<Response, StatusError> {
+    let (media, body) = match format.encoding {
+        NegotiatedEncoding::Json if format.params.pretty => (JSON, order::indented(&json).into()),
+        NegotiatedEncoding::Json => (JSON, json),
         NegotiatedEncoding::Yaml => {
             let value: Value = codec::from_slice(&json).map_err(StatusError::internal)?;
             let text = serde_saphyr::to_string(&value).map_err(StatusError::internal)?;
-            Ok(bytes(code, "application/yaml", text))
+            (YAML, text.into())
         }
-    }
+    };
+    Ok(bytes(code, media, current::charge_response(body)))
 }
 
 /// Adds `Warning` headers. Their number is limited, because clients limit the size of headers.
@@ -252,7 +207,11 @@ fn warning_text(warning: &str) -> String {
 /// Builds a response from an object that is not a resource. It is always JSON.
 pub(crate) fn object(code: u16, object: &impl serde::Serialize) -> Result<Response, StatusError> {
     let text = serde_json::to_string(object).map_err(StatusError::internal)?;
-    Ok(bytes(code, JSON, text + "\n"))
+    Ok(bytes(
+        code,
+        JSON,
+        current::charge_response((text + "\n").into()),
+    ))
 }
 
 #[cfg(test)]

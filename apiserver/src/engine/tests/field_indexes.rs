@@ -62,12 +62,21 @@ fn assert_matches_scan(
     let mut wanted = read::list_request(&Params::parse(&format!("limit={page}")).unwrap()).unwrap();
     let place = (&*resource, namespace);
     let candidates = engine.candidates(view, place, &selector);
-    let opened = (view, &**engine.vault());
     loop {
-        let all = read::list(opened, place, &selector, &wanted, None);
-        let some = read::list(opened, place, &selector, &wanted, candidates.as_deref());
+        let list = |candidates, bytes_max| {
+            let opened = (view.clone(), std::sync::Arc::clone(engine.vault()));
+            let prefix = objects::keys::list_prefix(&resource, namespace);
+            let cursor = read::ListCursor::new(opened, prefix, selector.clone(), candidates);
+            let mut scan = read::PageScan::new(cursor, &wanted, bytes_max);
+            std::iter::repeat_with(|| scan.step())
+                .flatten()
+                .next()
+                .unwrap()
+        };
+        let all = list(None, usize::MAX);
+        let some = list(candidates.clone(), 1);
         let names = |list: &registry::read::ListPage| {
-            let keys = list.items.iter().map(|item| item.key.clone());
+            let keys = list.clone().into_items().map(|item| item.key);
             keys.collect::<Vec<_>>()
         };
         assert_eq!(

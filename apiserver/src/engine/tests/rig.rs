@@ -57,8 +57,8 @@ impl TestPage {
 
 impl From<ListPage> for TestPage {
     fn from(list: ListPage) -> Self {
-        let name = |item: &KvItem| objects::keys::parse(&item.key).unwrap().name.to_owned();
-        let names = list.items.iter().map(name).collect();
+        let name = |item: KvItem| objects::keys::parse(&item.key).unwrap().name.to_owned();
+        let names = list.clone().into_items().map(name).collect();
         Self {
             remaining: list.remaining,
             continue_: list.continue_,
@@ -365,7 +365,7 @@ impl EngineFixture {
             call.verb = RequestVerb::DeleteCollection;
             call.params = Params::parse(query).unwrap();
         };
-        self.object(plural, adjust).await
+        Ok(json!({"items": self.object(plural, adjust).await?}))
     }
 
     pub(super) async fn list(&self, plural: &str, query: &str) -> Result<TestPage, StatusError> {
@@ -450,9 +450,8 @@ pub(super) fn value(reply: EngineReply) -> (Value, Vec<String>) {
             (serde_json::from_slice(&json).unwrap(), warnings)
         }
         EngineReply::List(list) => (
-            list.items
-                .iter()
-                .map(object::decode)
+            list.into_items()
+                .map(|item| object::decode(&item))
                 .collect::<Vec<_>>()
                 .into(),
             Vec::new(),

@@ -84,10 +84,7 @@ impl WatchEncoder {
         let form = match self.resource.crd_versions.is_none() || self.can_send_as_stored(kind, item)
         {
             true => ResponseObject::Stored(item.clone()),
-            false => ResponseObject::Stored(
-                self.resource
-                    .item_with_value(item, &self.resource.decode_normalized(item)),
-            ),
+            false => ResponseObject::Stored(render::normalized(&self.resource, item)),
         };
         match self.representation {
             Representation::Full

@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use objects::params::{Params, ResourceVersionMatch};
 use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
-use registry::vault::Vault;
-use store::{ReplicatedStore, Revision, StoreView};
+use registry::read::ListCursor;
+use store::{ReplicatedStore, Revision};
 
 use crate::engine::ApiEngine;
+use crate::flow_control::current;
 use crate::hub::{Event, HubSubscription, WatchFilter, WatchHub};
 
 /// How long a watch waits for a future revision, as in Kubernetes.
@@ -39,8 +39,10 @@ pub(super) struct StartedWatch {
 
 /// What the watch sends first.
 pub(super) enum InitialEvents {
-    /// The current objects. If keys are given, only these objects can match.
-    State(StoreView, Option<Arc<[Bytes]>>),
+    /// The current objects.
+    State(Box<ListCursor>),
+    /// The changes before the subscription, from the store's history.
+    History,
     /// Past changes, if any, then new ones.
     Live(VecDeque<Arc<Event>>),
 }
@@ -88,31 +90,34 @@ pub(super) async fn start(
     from: WatchFrom,
 ) -> Result<StartedWatch, StatusError> {
     let store = engine.store();
+    let budget = current::watch_budget();
     match from {
         WatchFrom::State(requested) => {
             match requested {
                 None => _ = store.barrier().await?,
                 Some(at_least) => wait_for_revision(store, at_least).await?,
             }
-            let subscription = hub.subscribe(filter, None);
+            let collection = (&*resource, filter.namespace.as_deref());
+            if engine
+                .cursor(store.view(), collection, &filter.selector)
+                .is_large()
+            {
+                current::start_list(false).await?;
+            }
+            let subscription = hub.subscribe(filter.clone(), None, budget);
             // Taken after subscribing, so that no change is lost between the view and the queue.
             let view = store.view();
-            let WatchFilter {
-                namespace,
-                selector,
-                ..
-            } = subscription.filter();
-            let collection = (&*resource, namespace.as_deref());
-            let candidates = engine.candidates(&view, collection, selector);
             Ok(StartedWatch {
                 subscription,
                 sent: view.revision(),
-                start: InitialEvents::State(view, candidates.map(Arc::from)),
+                start: InitialEvents::State(
+                    engine.cursor(view, collection, &filter.selector).into(),
+                ),
             })
         }
         WatchFrom::Now => {
             store.barrier().await?;
-            let subscription = hub.subscribe(filter, None);
+            let subscription = hub.subscribe(filter, None, budget);
             let sent = subscription.at.max(store.view().revision());
             let start = InitialEvents::Live(VecDeque::new());
             Ok(StartedWatch {
@@ -123,23 +128,12 @@ pub(super) async fn start(
         }
         WatchFrom::After(revision) => {
             // No replica has this revision yet. The watch waits for it and skips earlier changes.
-            let mut subscription = hub.subscribe(filter, Some(revision));
-            let replay = match subscription.replay.take() {
-                Some(replay) => replay,
-                None => {
-                    history(
-                        (store, hub.vault()),
-                        subscription.filter(),
-                        revision,
-                        subscription.at,
-                    )
-                    .await?
-                }
-            };
+            let mut subscription = hub.subscribe(filter, Some(revision), budget);
+            let replay = subscription.replay.take();
             Ok(StartedWatch {
                 subscription,
                 sent: revision,
-                start: InitialEvents::Live(replay),
+                start: replay.map_or(InitialEvents::History, InitialEvents::Live),
             })
         }
     }
@@ -150,33 +144,6 @@ async fn wait_for_revision(store: &ReplicatedStore, at_least: Revision) -> Resul
         Ok(_) => Ok(()),
         Err(too_new) => Err(StatusError::timeout_too_new(at_least, too_new.current)),
     }
-}
-
-/// Returns the changes in `(after, until]` that match this watch, from the store's history.
-async fn history(
-    (store, vault): (&ReplicatedStore, &Vault),
-    filter: &WatchFilter,
-    after: Revision,
-    until: Revision,
-) -> Result<VecDeque<Arc<Event>>, StatusError> {
-    let expired = |error: store::Compacted| StatusError::expired(after, error.oldest);
-    let mut found = VecDeque::new();
-    let mut reached = after;
-    if reached >= until {
-        return Ok(found);
-    }
-    let mut cursor = store.changes(after).map_err(expired)?;
-    while reached < until {
-        for change in cursor.next().await.map_err(expired)? {
-            reached = change.revision;
-            let event = Event::new(vault.open_change(change));
-            if reached <= until && filter.covers(&event) {
-                found.push_back(Arc::new(event));
-            }
-        }
-        tokio::task::yield_now().await;
-    }
-    Ok(found)
 }
 
 #[cfg(test)]
@@ -254,11 +221,11 @@ mod tests {
             let begun = start(engine.clone(), hub, what, WatchFrom::State(None))
                 .await
                 .unwrap();
-            let InitialEvents::State(view, among) = begun.start else {
+            let InitialEvents::State(cursor) = begun.start else {
                 panic!("{fields}: no state");
             };
-            assert_eq!(view.revision(), begun.sent);
-            let names = among.as_ref().map(|keys| {
+            assert_eq!(engine.store().view().revision(), begun.sent);
+            let names = cursor.candidates().map(|keys| {
                 let names = keys.iter().map(|key| keys::parse(key).unwrap().name);
                 names.collect::<Vec<_>>()
             });

@@ -4,24 +4,24 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::mem;
-use std::ops::Bound;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use http_body::{Body, Frame};
 use objects::status::StatusError;
-use objects::{keys, object};
-use store::{KvItem, ReplicatedStore, Revision, StoreView};
+use registry::read::ListCursor;
+use store::{Compacted, ReplicatedStore, Revision};
 use tokio::time::{Instant, Sleep};
 
 use super::encoder::{self, WatchEncoder};
 use super::starting_point::{InitialEvents, StartedWatch};
 use crate::ambient;
-use crate::edge::flow_control::RequestPermit;
+use crate::flow_control::{RequestPermit, current};
 use crate::hub::{Event, HubSubscription, WatchCloseReason, WatchEventType, WatchFilter, WatchHub};
 use crate::scope::ReadScope;
 
@@ -35,9 +35,6 @@ const LAST_BOOKMARK_MARGIN: Duration = Duration::from_secs(2);
 /// Bytes per chunk.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// How many objects are processed before yielding to other tasks.
-const BATCH: usize = 256;
-
 /// An empty queue keeps capacity for this many events.
 const IDLE_QUEUE_CAPACITY: usize = 16;
 
@@ -45,11 +42,9 @@ pub(super) enum WatchPhase {
     Starting(BoxFuture<'static, Result<StartedWatch, StatusError>>),
     State {
         subscription: HubSubscription,
-        view: StoreView,
-        /// Only the objects with these keys can match.
-        candidates: Option<Arc<[Bytes]>>,
-        last: Option<Bytes>,
+        cursor: Box<ListCursor>,
     },
+    History(HubSubscription),
     Live {
         subscription: HubSubscription,
         pending: VecDeque<Arc<Event>>,
@@ -115,14 +110,16 @@ impl WatchBody {
             },
             WatchPhase::State {
                 subscription,
-                view,
-                candidates,
-                last,
-            } => Poll::Ready(Some(self.initial_state_chunk(
-                subscription,
-                (view, candidates),
-                last,
-            ))),
+                cursor,
+            } => Poll::Ready(Some(self.initial_state_chunk(subscription, cursor))),
+            WatchPhase::History(subscription) => {
+                let chunk = self
+                    .history_chunk(subscription)
+                    .unwrap_or_else(|compacted| {
+                        encoder::error(&StatusError::expired(self.sent_revision, compacted.oldest))
+                    });
+                Poll::Ready(Some(chunk))
+            }
             WatchPhase::Live {
                 subscription,
                 pending,
@@ -131,7 +128,7 @@ impl WatchBody {
         }
     }
 
-    // Starting → State | Live
+    // Starting → State | History | Live
     fn enter(&mut self, begun: StartedWatch) {
         let StartedWatch {
             subscription,
@@ -140,12 +137,11 @@ impl WatchBody {
         } = begun;
         self.sent_revision = sent;
         self.phase = match start {
-            InitialEvents::State(view, candidates) => WatchPhase::State {
+            InitialEvents::State(cursor) => WatchPhase::State {
                 subscription,
-                view,
-                candidates,
-                last: None,
+                cursor,
             },
+            InitialEvents::History => WatchPhase::History(subscription),
             InitialEvents::Live(pending) => WatchPhase::Live {
                 subscription,
                 pending,
@@ -157,40 +153,63 @@ impl WatchBody {
     fn initial_state_chunk(
         &mut self,
         subscription: HubSubscription,
-        (view, candidates): (StoreView, Option<Arc<[Bytes]>>),
-        mut last: Option<Bytes>,
+        mut cursor: Box<ListCursor>,
     ) -> Bytes {
+        let Some(batch) = cursor.next() else {
+            self.start_live(subscription);
+            return match self.bookmarks_initial_end {
+                true => self.encoder.bookmark(self.sent_revision, true),
+                false => Bytes::new(),
+            };
+        };
+        self.phase = WatchPhase::State {
+            subscription,
+            cursor,
+        };
+        let items = batch.iter().filter(|item| self.scope.contains(&item.key));
+        let lines = items.map(|item| self.encoder.encode(WatchEventType::Added, item));
+        lines.collect::<Vec<_>>().concat().into()
+    }
+
+    // History → History | Live | End
+    fn history_chunk(&mut self, subscription: HubSubscription) -> Result<Bytes, Compacted> {
+        // The records are read again for each chunk, so that a slow reader keeps none in memory.
+        let mut changes = self.store.changes(self.sent_revision)?;
+        let records = changes.next_records().now_or_never().transpose()?;
         let filter = subscription.filter();
-        let prefix = keys::list_prefix(&self.encoder.resource, filter.namespace.as_deref());
-        let after = last.clone();
+        let mut reached = changes.position();
         let mut chunk = Vec::new();
-        let mut seen = 0;
-        for item in items_after(&view, (&prefix, candidates.as_deref()), after.as_ref()) {
-            let item = self.hub.vault().open(item);
-            seen += 1;
-            if self.scope.contains(&item.key) && selects(filter, &item) {
-                chunk.extend_from_slice(&self.encoder.encode(WatchEventType::Added, &item));
-            }
-            last = Some(item.key);
-            if seen == BATCH || chunk.len() > CHUNK_BYTES {
-                self.phase = WatchPhase::State {
-                    view: view.clone(),
-                    candidates: candidates.clone(),
-                    subscription,
-                    last,
-                };
-                return chunk.into();
+        let mut bytes = 0;
+        for record in records
+            .iter()
+            .flatten()
+            .filter(|it| filter.covers(it.key()))
+        {
+            let event = Event::new(self.hub.vault().open_change(record.change().into()));
+            chunk.extend_from_slice(&self.line(filter, &event));
+            bytes += event.bytes();
+            if bytes > CHUNK_BYTES {
+                reached = event.revision();
+                current::set_large(true);
+                break;
             }
         }
-        if self.bookmarks_initial_end {
-            chunk.extend_from_slice(&self.encoder.bookmark(self.sent_revision, true));
+        self.sent_revision = reached;
+        // The queue repeats what was sent beyond its start, and `line` skips that.
+        match reached < subscription.at {
+            true => self.phase = WatchPhase::History(subscription),
+            false => self.start_live(subscription),
         }
+        Ok(chunk.into())
+    }
+
+    fn start_live(&mut self, subscription: HubSubscription) {
+        current::set_large(false);
         let pending = VecDeque::new();
         self.phase = WatchPhase::Live {
             subscription,
             pending,
         };
-        chunk.into()
     }
 
     // Live → Live | End
@@ -207,7 +226,10 @@ impl WatchBody {
             }
             self.schedule_bookmark(now);
             self.timer = None;
-            let chunk = self.bookmark_chunk(&mut subscription, &mut pending);
+            // A watch that is behind gets the revision of its last event.
+            let taken = subscription.taken_revision().filter(|_| pending.is_empty());
+            self.sent_revision = self.sent_revision.max(taken.unwrap_or(0));
+            let chunk = self.encoder.bookmark(self.sent_revision, false);
             self.phase = WatchPhase::Live {
                 subscription,
                 pending,
@@ -278,25 +300,6 @@ impl WatchBody {
         if more.is_empty() { first } else { more.into() }
     }
 
-    /// Encodes the pending events, followed by a bookmark.
-    fn bookmark_chunk(
-        &mut self,
-        subscription: &mut HubSubscription,
-        pending: &mut VecDeque<Arc<Event>>,
-    ) -> Bytes {
-        // Read before the queue: all events up to this revision are queued by now, or do not match
-        // this watch.
-        let reached = self.hub.dispatched_revision();
-        subscription.take(pending);
-        let mut chunk = Vec::new();
-        while !pending.is_empty() {
-            chunk.extend_from_slice(&self.chunk(subscription.filter(), pending));
-        }
-        self.sent_revision = self.sent_revision.max(reached);
-        chunk.extend_from_slice(&self.encoder.bookmark(self.sent_revision, false));
-        chunk.into()
-    }
-
     /// Sets the time of the next bookmark, with some jitter, so that a thousand watches do not wake
     /// at once.
     pub(super) fn schedule_bookmark(&mut self, now: Instant) {
@@ -321,32 +324,4 @@ impl WatchBody {
         let kind = event.kind_for(&filter.selector);
         kind.map_or_else(Bytes::new, |kind| self.encoder.event(event, kind))
     }
-}
-
-/// The objects of a view after a key: all with a prefix, or only those with certain keys.
-fn items_after<'a>(
-    view: &'a StoreView,
-    (prefix, candidates): (&'a Bytes, Option<&'a [Bytes]>),
-    after: Option<&'a Bytes>,
-) -> impl Iterator<Item = KvItem> + use<'a> {
-    let start = match after {
-        Some(key) => Bound::Excluded(&key[..]),
-        None => Bound::Included(&prefix[..]),
-    };
-    let all = candidates.is_none().then(|| {
-        let items = view.range(start, Bound::Unbounded);
-        items.take_while(|item| item.key.starts_with(prefix))
-    });
-    let some = candidates.map(|keys| {
-        let first = after.map_or(0, |after| keys.partition_point(|key| key <= after));
-        keys[first..].iter().filter_map(|key| view.get(key))
-    });
-    let (all, some) = (all.into_iter().flatten(), some.into_iter().flatten());
-    all.chain(some)
-}
-
-fn selects(filter: &WatchFilter, item: &KvItem) -> bool {
-    let selector = &filter.selector;
-    selector.is_everything()
-        || selector.may_match(object::stored_json(item)) && selector.matches(&object::decode(item))
 }

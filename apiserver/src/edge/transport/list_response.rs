@@ -1,0 +1,245 @@
+//! Encodes a list in every format. A large one is encoded and compressed in chunks while it is sent.
+
+use std::iter::once;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::response::Response;
+use bytes::Bytes;
+use http::{HeaderValue, header};
+use jiff::Timestamp;
+use manifests::codec;
+use objects::object::{self, ResponseObject};
+use objects::order;
+use objects::registry::ResourceDescriptor;
+use objects::status::StatusError;
+use registry::read::ListPage;
+use serde_json::{Value, json};
+use store::KvItem;
+
+use super::negotiate::{NegotiatedEncoding, Representation};
+use super::response::{self, ResponseFormat};
+use super::{compress, deadline_body};
+use crate::call::STREAMED_BYTES_MIN;
+use crate::flow_control::current;
+use crate::scope::ReadScope;
+use crate::table::{self, IncludeObject};
+use crate::{ambient, render};
+
+/// How the elements of a streamed list are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ListSyntax {
+    Json,
+    IndentedJson,
+    Yaml,
+}
+
+/// Encodes one list.
+#[derive(Debug)]
+pub(crate) struct ListEncoder {
+    resource: Arc<ResourceDescriptor>,
+    scope: ReadScope,
+    representation: Representation,
+    include: IncludeObject,
+    now: Timestamp,
+    has_elements: bool,
+}
+
+impl ListEncoder {
+    pub(crate) fn new(
+        resource: &Arc<ResourceDescriptor>,
+        scope: ReadScope,
+        format: ResponseFormat<'_>,
+    ) -> Self {
+        Self {
+            resource: Arc::clone(resource),
+            scope,
+            representation: format.representation,
+            include: IncludeObject::from_param(&format.params.include_object),
+            now: ambient::now(),
+            has_elements: false,
+        }
+    }
+
+    /// Responds with a list, which must be sent within the time limit.
+    pub(crate) fn respond(
+        self,
+        mut list: ListPage,
+        format: ResponseFormat<'_>,
+        accepts_gzip: bool,
+        limit: Duration,
+    ) -> Result<Response, StatusError> {
+        let warnings = std::mem::take(&mut list.warnings);
+        let mut response = if list.rest.is_none() && size(&list.items) < STREAMED_BYTES_MIN {
+            let chunks: Vec<Bytes> = self.chunks(list, ListSyntax::Json).collect();
+            response::encoded(200, chunks.concat().into(), format)?
+        } else {
+            let (syntax, media) = match format.encoding {
+                NegotiatedEncoding::Json if format.params.pretty => {
+                    (ListSyntax::IndentedJson, response::JSON)
+                }
+                NegotiatedEncoding::Json => (ListSyntax::Json, response::JSON),
+                NegotiatedEncoding::Yaml => (ListSyntax::Yaml, response::YAML),
+            };
+            streamed(self.chunks(list, syntax), media, accepts_gzip, limit)
+        };
+        response::add_warnings(
+            &mut response,
+            warnings.iter().chain(&format.resource.deprecation),
+        );
+        Ok(response)
+    }
+
+    fn chunks(mut self, list: ListPage, syntax: ListSyntax) -> impl Iterator<Item = Bytes> {
+        let (head, key) = self.head(&list);
+        // The engine has converted the objects that it has loaded.
+        let loaded = in_batches(list.items).map(|batch| (batch, true));
+        let rest = list.rest.into_iter().flatten().map(|batch| (batch, false));
+        let batches = loaded
+            .chain(rest)
+            .map(move |(batch, is_converted)| self.encode(batch, is_converted, syntax));
+        let start = once(syntax.start(&head, key).into());
+        start.chain(batches).chain(once(syntax.end().into()))
+    }
+
+    /// Returns the list without its elements, and the key of those.
+    fn head(&self, list: &ListPage) -> (Value, &'static str) {
+        let (kind, version, key) = match self.representation {
+            Representation::Full | Representation::Discovery => (
+                &*self.resource.list_kind,
+                self.resource.api_version(),
+                "items",
+            ),
+            Representation::Partial => (
+                "PartialObjectMetadataList",
+                "meta.k8s.io/v1".into(),
+                "items",
+            ),
+            Representation::Table => ("Table", "meta.k8s.io/v1".into(), "rows"),
+            Representation::BetaTable => ("Table", "meta.k8s.io/v1beta1".into(), "rows"),
+        };
+        let metadata = render::list_metadata(list);
+        let mut head = json!({"kind": kind, "apiVersion": version, "metadata": metadata});
+        if key == "rows" {
+            head["columnDefinitions"] = table::definitions(&self.resource).into();
+        }
+        (head, key)
+    }
+
+    fn encode(&mut self, batch: Vec<KvItem>, is_converted: bool, syntax: ListSyntax) -> Bytes {
+        let resource = &*self.resource;
+        let may_be_outdated = !is_converted && resource.crd_versions.is_some();
+        let mut out = Vec::with_capacity(size(&batch));
+        for mut item in batch
+            .into_iter()
+            .filter(|item| self.scope.contains(&item.key))
+        {
+            if may_be_outdated && !resource.can_serve_unchanged(&item, item.mod_revision) {
+                item = render::normalized(resource, &item);
+            }
+            if std::mem::replace(&mut self.has_elements, true) && syntax != ListSyntax::Yaml {
+                out.push(b',');
+            }
+            let start = out.len();
+            match self.representation {
+                Representation::Full | Representation::Discovery => {
+                    render::append(&mut out, resource, &ResponseObject::Stored(item));
+                }
+                Representation::Partial => object::append_partial(&mut out, &item),
+                Representation::Table | Representation::BetaTable => {
+                    let row = table::row(resource, object::decode(&item), self.include, self.now);
+                    order::append(&mut out, &row);
+                }
+            }
+            syntax.rewrite_element(&mut out, start);
+        }
+        // The flow's budget counts only the length.
+        out.shrink_to_fit();
+        out.into()
+    }
+}
+
+impl ListSyntax {
+    /// Returns the text before the first element.
+    fn start(self, head: &Value, key: &str) -> Vec<u8> {
+        let mut json = Vec::new();
+        order::append(&mut json, head);
+        json.pop();
+        json.extend_from_slice(format!(",\"{key}\":[").as_bytes());
+        match self {
+            Self::Json => json,
+            Self::IndentedJson => order::indented(&json).trim_ascii_end().to_vec(),
+            Self::Yaml => format!("{}{key}:\n", to_yaml(head)).into(),
+        }
+    }
+
+    /// Rewrites the compact JSON from `start` on.
+    fn rewrite_element(self, out: &mut Vec<u8>, start: usize) {
+        match self {
+            Self::Json => {}
+            Self::IndentedJson => {
+                let indented = order::indented(&out.split_off(start));
+                for line in indented.trim_ascii_end().split(|byte| *byte == b'\n') {
+                    out.extend_from_slice(b"\n    ");
+                    out.extend_from_slice(line);
+                }
+            }
+            Self::Yaml => {
+                let element = codec::from_slice(&out.split_off(start)).unwrap_or_default();
+                out.extend_from_slice(to_yaml(&Value::Array(vec![element])).as_bytes());
+            }
+        }
+    }
+
+    const fn end(self) -> &'static str {
+        match self {
+            Self::Json => "]}\n",
+            Self::IndentedJson => "\n  ]\n}\n",
+            Self::Yaml => "",
+        }
+    }
+}
+
+fn in_batches(items: Vec<KvItem>) -> impl Iterator<Item = Vec<KvItem>> {
+    let mut items = items.into_iter();
+    std::iter::from_fn(move || {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while bytes < STREAMED_BYTES_MIN
+            && let Some(item) = items.next()
+        {
+            bytes += item.value.len();
+            batch.push(item);
+        }
+        (!batch.is_empty()).then_some(batch)
+    })
+}
+
+fn to_yaml(value: &Value) -> String {
+    serde_saphyr::to_string(value).expect("YAML can express every JSON value")
+}
+
+/// The size of the objects as JSON, at most.
+fn size(items: &[KvItem]) -> usize {
+    let sizes = items.iter().map(|item| item.value.len());
+    sizes.sum::<usize>() + items.len() * object::VERSION_BYTES_MAX
+}
+
+fn streamed(
+    chunks: impl Iterator<Item = Bytes> + Send + 'static,
+    media: &'static str,
+    accepts_gzip: bool,
+    limit: Duration,
+) -> Response {
+    let body = match accepts_gzip {
+        true => deadline_body::body(compress::gzip(chunks), limit),
+        false => deadline_body::body(chunks, limit),
+    };
+    let mut response = response::bytes(200, media, current::fair_body(body));
+    let headers = response.headers_mut();
+    if accepts_gzip {
+        headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    headers.insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+    response
+}

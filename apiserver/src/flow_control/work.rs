@@ -1,0 +1,229 @@
+//! Polls a request's handler and its response body, measures each poll, and decides where it runs.
+//!
+//! A connection polls nothing while its client does not read. So only a task of its own ever waits for a
+//! thread, and it holds the thread for one poll.
+
+use std::future::poll_fn;
+use std::panic::resume_unwind;
+use std::pin::Pin;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http_body::{Body as _, Frame};
+use objects::status::StatusError;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::task::block_in_place;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::capacity::{ClassCapacity, ClientFlow};
+use super::usage::RouteUsage;
+use super::{ClientClass, RequestKind, RequestLimiter, RequestPermit};
+
+/// About the time to compress one chunk of a list. A longer poll counts as several turns.
+const TURN: Duration = Duration::from_millis(2);
+
+/// Smaller bodies and responses take less memory than their request does anyway.
+pub(super) const COUNTED_BYTES_MIN: usize = 4 << 10;
+
+tokio::task_local! {
+    /// The request that is being polled.
+    pub(super) static CURRENT: Arc<RequestWork>;
+}
+
+/// One request's part of the server's capacity.
+#[derive(Debug)]
+pub(crate) struct RequestWork {
+    pub(super) class: ClientClass,
+    pub(super) kind: RequestKind,
+    pub(super) capacity: Arc<ClassCapacity>,
+    pub(super) flow: Arc<ClientFlow>,
+    pub(super) route: Arc<RouteUsage>,
+    /// True while the request works on so many bytes that its polls are long.
+    pub(super) is_large: AtomicBool,
+    pub(super) permits: Mutex<HeldPermits>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct HeldPermits {
+    pub(super) upload: Option<RequestPermit>,
+    pub(super) decoded: Option<RequestPermit>,
+    /// The only one that outlasts the handler.
+    pub(super) list: Option<RequestPermit>,
+}
+
+type PolledFrame = Option<Result<Frame<Bytes>, axum::Error>>;
+
+/// A response body that is produced within its flow's share.
+pub(super) struct FairBody {
+    pub(super) work: Arc<RequestWork>,
+    /// Empty while `producer` has it.
+    pub(super) body: Body,
+    pub(super) producer: Option<AbortOnDropHandle<(Body, PolledFrame)>>,
+}
+
+impl RequestWork {
+    /// Runs the request's handler.
+    pub(crate) async fn run<T: Send + 'static>(
+        self: Arc<Self>,
+        mut handler: BoxFuture<'static, Result<T, StatusError>>,
+    ) -> Result<T, StatusError> {
+        let inline = poll_fn(|cx| match self.needs_thread() {
+            true => Poll::Ready(None),
+            false => self.measure(|| handler.poll_unpin(cx)).map(Some),
+        });
+        if let Some(outcome) = inline.await {
+            return self.finish(outcome);
+        }
+        let task = tokio::spawn(async move {
+            let outcome = self.poll_in_turns(false, |cx| handler.poll_unpin(cx)).await;
+            self.finish(outcome)
+        });
+        match AbortOnDropHandle::new(task).await {
+            Ok(outcome) => outcome,
+            Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+            Err(_cancelled) => Err(StatusError::unavailable("the server is shutting down")),
+        }
+    }
+
+    fn finish<T>(&self, outcome: Result<T, StatusError>) -> Result<T, StatusError> {
+        let mut permits = self.permits();
+        permits.upload = None;
+        permits.decoded = None;
+        outcome
+    }
+
+    /// Waits for permits of this request's flow. `None` is a rejection.
+    pub(super) async fn acquire(
+        &self,
+        limiter: &Arc<RequestLimiter>,
+        permits: usize,
+    ) -> Option<RequestPermit> {
+        let report_wait = |waited: Duration| self.route.waited_us.add(waited.as_micros());
+        let flow = Arc::clone(&self.flow.name);
+        let permit = limiter.acquire_many(flow, permits, report_wait).await;
+        if permit.is_none() {
+            self.route.rejected.add(1);
+        }
+        permit
+    }
+
+    pub(super) fn permits(&self) -> MutexGuard<'_, HeldPermits> {
+        self.permits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts a part of the response until the connection has sent it.
+    pub(super) fn charge_response(&self, bytes: Bytes) -> Bytes {
+        self.route.sent_bytes.add(bytes.len());
+        if bytes.len() < COUNTED_BYTES_MIN || self.class == ClientClass::System {
+            return bytes;
+        }
+        self.flow.responses.attach(bytes)
+    }
+
+    fn needs_thread(&self) -> bool {
+        // On a busy host any poll may seem long. That must not make these wait.
+        let is_urgent = self.kind == RequestKind::Renewal || self.class == ClientClass::System;
+        self.is_large.load(Relaxed) || self.route.is_expensive() && !is_urgent
+    }
+
+    fn measure<T>(self: &Arc<Self>, poll: impl FnOnce() -> T) -> T {
+        let started = Instant::now();
+        let polled = CURRENT.sync_scope(Arc::clone(self), poll);
+        self.route.record_poll(started.elapsed());
+        polled
+    }
+
+    /// Polls until there is a result. With `needs_space`, only while the flow's responses are within their
+    /// budget.
+    async fn poll_in_turns<T>(
+        self: &Arc<Self>,
+        needs_space: bool,
+        mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
+    ) -> T {
+        let can_block = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
+        loop {
+            let thread = match can_block && self.needs_thread() {
+                true => self.acquire(&self.capacity.threads, 1).await,
+                false => None,
+            };
+            if needs_space && self.flow.responses.is_exceeded() {
+                drop(thread);
+                self.flow.responses.wait_for_space().await;
+                continue;
+            }
+            let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+            let mut measured = || self.measure(|| poll(&mut Context::from_waker(&waker)));
+            if let Poll::Ready(output) = match thread {
+                Some(thread) => run_blocking(thread, measured),
+                None => measured(),
+            } {
+                return output;
+            }
+            // The poll has registered this task's waker.
+            futures::pending!();
+        }
+    }
+
+    fn poll_body(&self, body: &mut Body, cx: &mut Context<'_>) -> Poll<PolledFrame> {
+        let polled = Pin::new(body).poll_frame(cx);
+        polled.map_ok(|frame| frame.map_data(|data| self.charge_response(data)))
+    }
+}
+
+/// Computes while another thread takes over this worker's other tasks.
+fn run_blocking<T>(mut thread: RequestPermit, compute: impl FnOnce() -> T) -> T {
+    let started = Instant::now();
+    let output = block_in_place(compute);
+    thread.extra_turns = started.elapsed().div_duration_f32(TURN) as u32;
+    output
+}
+
+impl FairBody {
+    fn ensure_producer_if_needed(&mut self) {
+        let must_wait = self.work.needs_thread() || self.work.flow.responses.is_exceeded();
+        if self.producer.is_some() || !must_wait {
+            return;
+        }
+        let work = Arc::clone(&self.work);
+        let mut body = std::mem::take(&mut self.body);
+        self.producer = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            let frame = work
+                .poll_in_turns(true, |cx| work.poll_body(&mut body, cx))
+                .await;
+            (body, frame)
+        })));
+    }
+}
+
+impl http_body::Body for FairBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<PolledFrame> {
+        self.ensure_producer_if_needed();
+        let Self {
+            work,
+            body,
+            producer,
+        } = &mut *self;
+        let Some(task) = producer else {
+            return work.measure(|| work.poll_body(body, cx));
+        };
+        let produced = ready!(task.poll_unpin(cx));
+        *producer = None;
+        let (returned, frame) = produced.map_err(axum::Error::new)?;
+        *body = returned;
+        if matches!(frame, Some(Ok(_))) {
+            // The next chunk is produced while this one is sent.
+            self.ensure_producer_if_needed();
+        }
+        Poll::Ready(frame)
+    }
+}
