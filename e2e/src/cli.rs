@@ -8,6 +8,7 @@ pub(crate) mod bench_api;
 pub(crate) mod bench_console;
 pub(crate) mod bench_growth;
 pub(crate) mod bench_mesos;
+pub(crate) mod bench_overload;
 pub(crate) mod bench_pods;
 pub(crate) mod bench_store;
 pub(crate) mod bench_traffic;

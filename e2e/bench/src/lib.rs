@@ -18,6 +18,7 @@ pub mod growth;
 mod latency;
 mod memory;
 pub mod mesos_api;
+pub mod overload;
 pub mod pods;
 pub mod store;
 pub mod traffic;
