@@ -43,6 +43,7 @@ use crate::engine::launch_review::{LaunchReviewer, ScoreSource};
 use crate::hub::{WatchHub, WatchHubFeeder};
 use crate::pki::CaSet;
 use crate::reconcilers::StoreReconcilers;
+use cluster_mismatch::ClusterMismatchCheck;
 
 pub use crate::edge::audit::Options as AuditOptions;
 pub use crate::edge::context::ApiLimits;
@@ -166,7 +167,7 @@ pub struct Service {
     data_dir: PathBuf,
     cert_rotator: CertRotator,
     outages: OutageMeter,
-    mismatch: cluster_mismatch::ClusterMismatchCheck,
+    mismatch: ClusterMismatchCheck,
 }
 
 /// The handle through which the rest of the process uses the server. Cloning is cheap.
@@ -219,10 +220,7 @@ impl Service {
             let (leadership_publisher, leadership) =
                 leadership::LeadershipPublisher::new(&context, &options);
             let tls = Arc::new(identity.tls.api_server()?);
-            let mismatch = cluster_mismatch::ClusterMismatchCheck {
-                bootstrap: options.bootstrap,
-                tls: Arc::new(identity.tls.client()?),
-            };
+            let mismatch = ClusterMismatchCheck::new(options.bootstrap, identity.tls.client()?);
             let cert_rotator = CertRotator::new(
                 Arc::clone(&context),
                 identity.files,

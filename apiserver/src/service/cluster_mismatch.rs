@@ -29,8 +29,8 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Compares a server's options with its stored cluster.
 #[derive(Debug)]
 pub(super) struct ClusterMismatchCheck {
-    pub(super) bootstrap: ServerBootstrap,
-    pub(super) tls: Arc<ClientConfig>,
+    bootstrap: ServerBootstrap,
+    tls: Arc<ClientConfig>,
 }
 
 #[derive(Deserialize)]
@@ -46,6 +46,11 @@ struct JoinTargetMember {
 }
 
 impl ClusterMismatchCheck {
+    pub(super) fn new(bootstrap: ServerBootstrap, tls: ClientConfig) -> Self {
+        let tls = Arc::new(tls);
+        Self { bootstrap, tls }
+    }
+
     /// Checks until the options and the data are seen to agree.
     pub(super) async fn run(self, store: ReplicatedStore) {
         while let Ok(members) = store.members().await {
