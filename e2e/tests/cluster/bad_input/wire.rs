@@ -153,7 +153,7 @@ fn cases() -> Vec<BadRequestCase> {
             "YAML that grows without bound",
             "application/yaml",
             billion_laughs(),
-            "400",
+            "413",
             "",
         ),
     ];
