@@ -10,10 +10,18 @@ use store::{Txn, TxnError, TxnGuard, TxnOutcome};
 
 use super::ApiEngine;
 use super::results::{CommittedResults, committed_results, earlier_attempt_results};
+use super::turns::WriteTurns;
 use super::write::{ReplanReason, WriteJob};
 
+/// From this attempt on, the first guard of a commit with a client's request id always holds. So
+/// a lookup that fails there has found an unused id. Release 0.3.0 made no later attempt.
+const FIRST_MARKED_ATTEMPT: u32 = 5;
+
+/// A key that never exists.
+const NEVER: &[u8] = b"/never";
+
 impl ApiEngine {
-    /// Commits a plan. Returns `None` if an object that it read has changed.
+    /// Commits a plan. Returns the reason to plan again if a guard has failed.
     ///
     /// # Errors
     /// 409 if the leadership epoch that it requires has ended, 413 if an object is too large, 503
@@ -23,20 +31,26 @@ impl ApiEngine {
         job: &WriteJob<'_>,
         staged: StagedTxn,
         results: &[PlannedResult],
-    ) -> Result<Option<CommittedResults>, StatusError> {
+        turns: &mut WriteTurns<'_>,
+    ) -> Result<Result<CommittedResults, ReplanReason>, StatusError> {
+        turns.before_commit(&staged).await;
         let mut commit = staged.commit(job.id(), job.request.stamp_ms())?;
         if commit.is_empty() && commit.txn.guards.is_empty() {
             let revision = commit.view_revision;
-            return Ok(Some(committed_results(
-                &commit,
-                &[],
-                results,
-                &[],
-                revision,
-            )));
+            return Ok(Ok(committed_results(&commit, &[], results, &[], revision)));
         }
         let ops = commit.txn.ops.clone();
-        let txn = std::mem::replace(&mut commit.txn, empty_txn(0, 0));
+        let mut txn = std::mem::replace(&mut commit.txn, empty_txn(0, 0));
+        let epochs = txn
+            .guards
+            .iter()
+            .take_while(|it| matches!(it, TxnGuard::Epoch(_)))
+            .count();
+        let is_marked = job.request.has_request_id && job.attempt >= FIRST_MARKED_ATTEMPT;
+        if is_marked {
+            txn.guards
+                .insert(0, TxnGuard::Absent(Bytes::from_static(NEVER)));
+        }
         // An earlier attempt has used this id if the outcome is older than the plan, or equally old
         // although the plan creates something. The store then returns that attempt's outcome.
         let creates = results.iter().any(|response| response.code == 201);
@@ -48,7 +62,7 @@ impl ApiEngine {
             TxnOutcome::Applied {
                 revision,
                 revisions,
-            } if is_earlier(revision) => Ok(Some(self.earlier_results(
+            } if is_earlier(revision) => Ok(Ok(self.earlier_results(
                 job,
                 (revision, &revisions),
                 results,
@@ -56,13 +70,19 @@ impl ApiEngine {
             TxnOutcome::Applied {
                 revision,
                 revisions,
-            } => Ok(Some(committed_results(
+            } => Ok(Ok(committed_results(
                 &commit, &ops, results, &revisions, revision,
             ))),
-            TxnOutcome::Refused { guard, .. } if commit.is_epoch_guard(guard) => {
-                Err(epoch_ended(guard))
+            TxnOutcome::Refused { guard, current, .. } => {
+                match guard.checked_sub(usize::from(is_marked)) {
+                    Some(guard) if commit.is_epoch_guard(guard) => Err(epoch_ended(guard)),
+                    Some(guard) if guard < epochs => Ok(Err(ReplanReason::NewAllocator)),
+                    Some(_) | None => {
+                        turns.on_conflict(current.as_ref().map(|item| &*item.key));
+                        Ok(Err(ReplanReason::Conflict))
+                    }
+                }
             }
-            TxnOutcome::Refused { .. } => Ok(None),
         }
     }
 
@@ -77,17 +97,18 @@ impl ApiEngine {
         if !job.request.has_request_id || job.request.dry_run {
             return Err(failure);
         }
-        for id in job.ids() {
+        let ids = IdSequence::new(job.request.seed);
+        for attempt in 0..u32::MAX {
             // The guard always fails, so this lookup writes nothing.
-            let never = TxnGuard::Exists(Bytes::from_static(b"/never"));
-            let mut txn = empty_txn(id, job.request.stamp_ms());
-            txn.guards.push(never);
-            if let TxnOutcome::Applied {
-                revision,
-                revisions,
-            } = self.store.txn(txn).await?
-            {
-                return Ok(self.earlier_results(job, (revision, &revisions), &[]));
+            let mut txn = empty_txn(ids.request_id(attempt), job.request.stamp_ms());
+            txn.guards.push(TxnGuard::Exists(Bytes::from_static(NEVER)));
+            match self.store.txn(txn).await? {
+                TxnOutcome::Applied {
+                    revision,
+                    revisions,
+                } => return Ok(self.earlier_results(job, (revision, &revisions), &[])),
+                TxnOutcome::Refused { guard: 0, .. } if attempt >= FIRST_MARKED_ATTEMPT => break,
+                TxnOutcome::Refused { .. } => {}
             }
         }
         Err(failure)
@@ -108,14 +129,6 @@ impl ApiEngine {
         let view = view.unwrap_or_else(|_compacted| self.store.view());
         let results = planned.as_deref().unwrap_or(results);
         earlier_attempt_results((&view, &self.vault), results, revision)
-    }
-}
-
-impl WriteJob<'_> {
-    /// All ids that an earlier attempt may have used.
-    fn ids(&self) -> impl Iterator<Item = u128> {
-        let ids = IdSequence::new(self.request.seed);
-        (0..ReplanReason::Conflict.attempts_max()).map(move |attempt| ids.request_id(attempt))
     }
 }
 

@@ -3,8 +3,7 @@
 //! even across replicas; the locks only save work. All writes of Ingresses take one more lock, because
 //! any of them may claim the same host.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::BTreeSet;
 
 use k8s_openapi::api::networking::v1::Ingress;
 use registry::admission::quota;
@@ -13,15 +12,14 @@ use store::StoreView;
 use tokio::sync::OwnedMutexGuard;
 
 use super::ApiEngine;
+use super::keyed_locks::KeyedLocks;
 
 /// The name of the lock of Ingresses. No namespace has it.
 const INGRESS_LOCK: &str = "";
 
-type NamespaceLock = Arc<tokio::sync::Mutex<()>>;
-
 /// One lock for each namespace in which a write holds or waits for it.
 #[derive(Debug, Default)]
-pub(crate) struct QuotaLocks(Mutex<BTreeMap<String, NamespaceLock>>);
+pub(crate) struct QuotaLocks(KeyedLocks<String>);
 
 /// Releases the locks when dropped.
 #[derive(Debug)]
@@ -88,16 +86,9 @@ impl QuotaLocks {
     pub(crate) async fn lock_all(&self, namespaces: &BTreeSet<String>) -> QuotaLockGuard {
         let mut held = Vec::with_capacity(namespaces.len());
         for namespace in namespaces {
-            held.push(self.lock_for(namespace).lock_owned().await);
+            held.push(self.0.get(namespace.clone()).lock_owned().await);
         }
         QuotaLockGuard { _held: held }
-    }
-
-    fn lock_for(&self, namespace: &str) -> NamespaceLock {
-        let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // Drop the locks that no write holds or waits for.
-        queues.retain(|_, queue| Arc::strong_count(queue) > 1);
-        Arc::clone(queues.entry(namespace.to_owned()).or_default())
     }
 }
 
@@ -106,7 +97,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn locks_are_exclusive_and_unused_ones_are_dropped() {
+    async fn locks_are_exclusive() {
         let locks = QuotaLocks::default();
         let both: BTreeSet<String> = ["a", "b"].map(String::from).into();
         let first = locks.lock_all(&both).await;
@@ -117,7 +108,5 @@ mod tests {
         drop(locks.lock_all(&other).await);
         drop(first);
         drop(second.await);
-        drop(locks.lock_all(&BTreeSet::from(["d".to_owned()])).await);
-        assert_eq!(locks.0.lock().unwrap().len(), 1);
     }
 }

@@ -24,10 +24,16 @@ use registry::vault::Vault;
 use registry::verbs::{PlannedResult, paired};
 use registry::write::{ObjectWrite, WriteContext};
 use store::StoreView;
+use tokio::time::Instant;
 
 use super::ApiEngine;
 use super::results::{CommittedResults, dry_run_results};
+use super::turns::WriteTurns;
 use crate::call::{Annotations, ResourceCall, TransactionCall};
+
+/// How long a write is planned again after its first conflict. A client's request ends before that, at
+/// its own deadline.
+const CONFLICT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Plans a write. It is a pure function of the state, so the loop may call it many times.
 pub(crate) type WritePlanner<'a> = dyn Fn(&mut StagedTxn, &mut WriteContext<'_>) -> Result<Vec<PlannedResult>, StatusError>
@@ -73,6 +79,8 @@ pub(crate) enum ReplanReason {
     NoDataKey,
     /// Another write changed an object that the plan had read.
     Conflict,
+    /// The allocator that has allowed the launches no longer leads.
+    NewAllocator,
     /// The allocator cannot check the plan's launches yet.
     NoVerdict,
     /// The allocator has allowed the launches on other terms than the plan has stored.
@@ -88,13 +96,15 @@ pub(crate) struct WriteJob<'a> {
     pub(super) launch_terms: BTreeMap<String, RunTerms>,
     /// The reasons for which it has been planned again so far.
     replans: Vec<ReplanReason>,
+    /// The number of commits that the store has refused.
+    pub(super) attempt: u32,
 }
 
 impl ApiEngine {
     /// Plans and commits. Returns once the write is durable.
     ///
     /// # Errors
-    /// The plan's own failure, 409 after too many conflicts, 503 without a leader.
+    /// The plan's own failure, 503 without a leader, 504 if conflicts do not end.
     pub(crate) async fn write(
         &self,
         request: &WriteRequest<'_>,
@@ -105,11 +115,10 @@ impl ApiEngine {
             // A dry run has no guards that would fail on a stale view.
             self.store.barrier().await?;
         }
-        let mut quota_lock = None;
+        let mut turns = WriteTurns::new(self, request);
+        let mut first_conflict = None;
         loop {
-            if quota_lock.is_none() {
-                quota_lock = self.lock_quotas(request.writes).await;
-            }
+            turns.acquire().await;
             let (mut staged, planned) = self.plan(&job, self.store.view());
             let reviewed = match planned {
                 Ok(results) if !staged.launches.is_empty() => {
@@ -123,36 +132,51 @@ impl ApiEngine {
                 Ok((_, Some(reason))) => Err(reason),
                 Ok((results, None)) if request.dry_run => Ok(dry_run_results(&staged, results)),
                 Ok(_) if staged.needs_data_key() => Err(ReplanReason::NoDataKey),
-                Ok((results, None)) => {
-                    let committed = self.commit(&job, staged, &results).await?;
-                    committed.ok_or(ReplanReason::Conflict)
-                }
+                Ok((results, None)) => self.commit(&job, staged, &results, &mut turns).await?,
                 Err(failure) => match job.replan_reason(&failure) {
                     Some(reason) => Err(reason),
                     None => Ok(self.recover_earlier_result(&job, failure).await?),
                 },
             };
-            // Other writes must not wait for webhooks, including those that convert the results.
-            // Only a write that lost a race keeps its quota lock, so that it does not queue again.
-            if !matches!(outcome, Err(ReplanReason::Conflict)) {
-                quota_lock = None;
-            }
             let reason = match outcome {
-                Ok(committed) => return self.convert_results(committed).await,
+                Ok(committed) => {
+                    // Other writes must not wait for the webhooks that convert the results.
+                    drop(turns);
+                    return self.convert_results(committed).await;
+                }
                 Err(reason) => reason,
             };
             job.record_replan(reason)?;
-            match reason {
-                ReplanReason::WebhookPending => self.call_webhooks(&job.webhook_calls).await,
-                ReplanReason::Unconfirmed => _ = self.store.barrier().await?,
-                ReplanReason::NoDataKey => self.ensure_data_key(request).await?,
-                ReplanReason::NoVerdict => {
-                    tokio::time::sleep(Duration::from_millis(1 << job.count(reason))).await;
-                }
-                // The next view includes the conflicting change.
-                ReplanReason::Redefined | ReplanReason::Conflict | ReplanReason::NewTerms => {}
+            if reason != ReplanReason::Conflict {
+                turns
+                    .wait_for(Box::pin(self.prepare_replan(&job, reason)))
+                    .await?;
+            } else if first_conflict.get_or_insert_with(Instant::now).elapsed() > CONFLICT_TIMEOUT {
+                return Err(reason.exhausted_error());
             }
         }
+    }
+
+    /// Obtains what the last plan lacked.
+    async fn prepare_replan(
+        &self,
+        job: &WriteJob<'_>,
+        reason: ReplanReason,
+    ) -> Result<(), StatusError> {
+        match reason {
+            ReplanReason::WebhookPending => self.call_webhooks(&job.webhook_calls).await,
+            ReplanReason::Unconfirmed => _ = self.store.barrier().await?,
+            ReplanReason::NoDataKey => self.ensure_data_key(job.request).await?,
+            ReplanReason::NoVerdict => {
+                tokio::time::sleep(Duration::from_millis(1 << job.count(reason))).await;
+            }
+            // The next view includes the conflicting change.
+            ReplanReason::Redefined
+            | ReplanReason::Conflict
+            | ReplanReason::NewAllocator
+            | ReplanReason::NewTerms => {}
+        }
+        Ok(())
     }
 
     /// Plans on a view. Only the annotations of the last plan reach the audit log.
@@ -228,6 +252,7 @@ impl<'a> WriteJob<'a> {
             webhook_calls: WebhookCalls::default(),
             launch_terms: BTreeMap::new(),
             replans: Vec::new(),
+            attempt: 0,
         }
     }
 
@@ -235,8 +260,7 @@ impl<'a> WriteJob<'a> {
     /// id, including failed guards, so each commit needs its own. The sequence is deterministic, so
     /// that a retry can find them again.
     pub(super) fn id(&self) -> u128 {
-        let conflicts = self.count(ReplanReason::Conflict);
-        IdSequence::new(self.request.seed).request_id(conflicts)
+        IdSequence::new(self.request.seed).request_id(self.attempt)
     }
 
     /// Returns the reason why another plan may succeed where this one failed, or `None` if the
@@ -244,7 +268,7 @@ impl<'a> WriteJob<'a> {
     fn replan_reason(&self, failure: &StatusError) -> Option<ReplanReason> {
         let is_confirmed = self.request.dry_run
             || self.replans.contains(&ReplanReason::Unconfirmed)
-            || self.replans.contains(&ReplanReason::Conflict);
+            || self.attempt > 0;
         match failure.code() {
             _ if failure.is_webhook_pending() => Some(ReplanReason::WebhookPending),
             _ if failure.is_crd_changed() => Some(ReplanReason::Redefined),
@@ -257,6 +281,13 @@ impl<'a> WriteJob<'a> {
 
     /// Records a reason to plan again. Fails once that reason has occurred too often.
     pub(crate) fn record_replan(&mut self, reason: ReplanReason) -> Result<(), StatusError> {
+        use ReplanReason::{Conflict, NewAllocator, NewTerms, WebhookPending};
+        if matches!(reason, Conflict | NewAllocator) {
+            self.attempt += 1;
+            // Each attempt calls the webhooks and the allocator again, with the new state.
+            self.replans
+                .retain(|it| !matches!(it, Conflict | WebhookPending | NewTerms));
+        }
         self.replans.push(reason);
         if self.count(reason) < reason.attempts_max() {
             return Ok(());
@@ -272,13 +303,13 @@ impl<'a> WriteJob<'a> {
 
 impl ReplanReason {
     /// Returns how many occurrences of this reason make a write fail.
-    pub(super) const fn attempts_max(self) -> u32 {
+    const fn attempts_max(self) -> u32 {
         match self {
-            // Mutating webhooks are called one after the other, some of them twice. After a
-            // conflict they are called again with the new state.
+            // Mutating webhooks are called one after the other, some of them twice.
             Self::WebhookPending => 100,
-            // Kubernetes retries patches the same number of times.
-            Self::Conflict | Self::NoDataKey | Self::Unconfirmed => 6,
+            // Only time limits conflicts, as in Kubernetes.
+            Self::Conflict => u32::MAX,
+            Self::NewAllocator | Self::NoDataKey | Self::Unconfirmed => 6,
             Self::Redefined | Self::NewTerms => 4,
             // The delay doubles each time, so this waits 4 s for a new leader's allocator.
             Self::NoVerdict => 12,
@@ -286,18 +317,21 @@ impl ReplanReason {
     }
 
     fn exhausted_error(self) -> StatusError {
-        const RACES: &str = "too many writers at once on the same objects: try again";
         match self {
             Self::WebhookPending => {
                 StatusError::internal("too many rounds of webhook calls for one request")
             }
             Self::Redefined => StatusError::crd_changed(),
-            Self::NoVerdict => StatusError::unavailable(
+            Self::NoVerdict | Self::NewAllocator => StatusError::unavailable(
                 "the leader's allocator is not ready, so nothing was launched: try again",
             )
             .retry_after(1),
-            Self::Conflict | Self::NoDataKey | Self::Unconfirmed | Self::NewTerms => {
-                StatusError::conflict_text(RACES).retry_after(1)
+            Self::Conflict => StatusError::timeout(
+                "other writers kept changing the same objects, so nothing was written: try again",
+            ),
+            Self::NoDataKey | Self::Unconfirmed | Self::NewTerms => {
+                StatusError::unavailable("the cluster changed during the write: try again")
+                    .retry_after(1)
             }
         }
     }

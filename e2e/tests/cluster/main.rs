@@ -39,6 +39,7 @@ mod restored;
 mod retry;
 mod service_proxy;
 mod shares;
+mod simultaneous;
 mod stateful_claims;
 mod stateful_examples;
 mod time;

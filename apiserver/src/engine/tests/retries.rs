@@ -1,4 +1,4 @@
-//! Writes that lose races against others are planned again, a bounded number of times.
+//! Writes that lose races against others are planned again.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -34,7 +34,11 @@ async fn write_directly(store: &ReplicatedStore, name: &str, value: &str) {
 
 /// Copies the data of `a` into `b`, while another writer changes `a` during the first `races` plans. Returns
 /// the number of plans.
-async fn copy(fixture: &EngineFixture, races: u32) -> (u32, Result<(), StatusError>) {
+async fn copy(
+    fixture: &EngineFixture,
+    request: &WriteRequest<'_>,
+    races: u32,
+) -> (u32, Result<(), StatusError>) {
     let plans = AtomicU32::new(0);
     let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
         let found = staged.read(&key("a")).unwrap();
@@ -51,30 +55,54 @@ async fn copy(fixture: &EngineFixture, races: u32) -> (u32, Result<(), StatusErr
         );
         Ok(Vec::new())
     };
-    let request = WriteRequest::internal(now(), fixture.seed());
-    let outcome = fixture.engine.write(&request, &plan).await;
+    let outcome = fixture.engine.write(request, &plan).await;
     (plans.into_inner(), outcome.map(|_committed| ()))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_that_lost_a_race_is_planned_again_but_not_for_ever() {
+async fn a_write_that_lost_a_race_is_planned_again() {
     let fixture = EngineFixture::start().await;
     write_directly(fixture.engine.store(), "a", "0").await;
-    for races in [0, 1, 5] {
-        let (plans, outcome) = copy(&fixture, races).await;
+    for races in [0, 1, 20] {
+        let request = WriteRequest::internal(now(), fixture.seed());
+        let (plans, outcome) = copy(&fixture, &request, races).await;
         outcome.unwrap();
         assert_eq!(plans, races + 1);
         let [a, b] = ["a", "b"].map(|name| fixture.get("configmaps", name));
         let (a, b) = (a.await.unwrap(), b.await.unwrap());
         assert_eq!(a["data"], b["data"], "after {races} races");
     }
-    let before = fixture.get("configmaps", "b").await.unwrap();
-    let (plans, outcome) = copy(&fixture, u32::MAX).await;
-    let failure = outcome.unwrap_err();
-    let text = "too many writers at once on the same objects: try again";
-    assert_eq!((failure.code(), failure.message()), (409, text));
-    assert_eq!(plans, 6);
-    assert_eq!(fixture.get("configmaps", "b").await.unwrap(), before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_finds_the_outcome_after_any_number_of_conflicts() {
+    let fixture = EngineFixture::start().await;
+    write_directly(fixture.engine.store(), "a", "0").await;
+    let fails = |_: &mut StagedTxn, _: &mut WriteContext<'_>| Err(StatusError::bad_request("no"));
+    let [applied, failed] = [7, 8].map(|seed| WriteRequest {
+        has_request_id: true,
+        ..WriteRequest::internal(now(), seed)
+    });
+    copy(&fixture, &applied, 12).await.1.unwrap();
+    fixture.engine.write(&applied, &fails).await.unwrap();
+
+    assert!(fixture.engine.write(&failed, &fails).await.is_err());
+}
+
+#[tokio::test]
+async fn simultaneous_patches_all_apply() {
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create("configmaps", config_map("c", "1"))
+        .await
+        .unwrap();
+    let patches = Vec::from_iter((0..30).map(|n| json!({"data": {format!("own{n}"): "1"}})));
+    let sent = patches
+        .iter()
+        .map(|it| fixture.patch("configmaps", "c", "merge-patch", it));
+    futures::future::try_join_all(sent).await.unwrap();
+    let stored = fixture.get("configmaps", "c").await.unwrap();
+    assert_eq!(stored["data"].as_object().unwrap().len(), 31);
 }
 
 /// The first attempt fails on a stale view and succeeds on the next. A retry after a lost response
