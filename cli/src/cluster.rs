@@ -1,6 +1,7 @@
 //! The CLI's API client: sends requests, and returns JSON or a user-facing error.
 
 mod foreign;
+mod retry_after;
 
 use std::time::Duration;
 
@@ -186,7 +187,7 @@ impl ClusterConnection {
             CliError::new(format!("cannot use the credentials in {origin}")).with_cause(e)
         })?;
         Ok(Self {
-            client: DebugKubeClient(client),
+            client: DebugKubeClient(retry_after::with_retries(client)),
             default_namespace: namespace.clone(),
             namespace,
             namespace_is_fixed: false,
