@@ -54,7 +54,19 @@ impl ClusterMismatchCheck {
     /// Checks until the options and the data are seen to agree.
     pub(super) async fn run(self, store: ReplicatedStore) {
         while let Ok(members) = store.members().await {
+            let outdated = self
+                .with_outdated_address(&members, store.status().id)
+                .await;
+            // Behind NAT a server may not reach its own address, although the others do.
+            if let Some(own) = outdated.filter(|own| own.is_behind) {
+                tracing::error!(
+                    "this server gets no log: --initial-cluster gives its address as {}, where it does not \
+                     respond. If it has moved, remove that option, and restart it",
+                    own.peer_addr
+                );
+            }
             match Box::pin(self.mismatch(&members, store.founder_names())).await {
+                Ok(None) if outdated.is_some() => {}
                 Ok(None) => return store.report_cluster_mismatch(false),
                 Ok(Some(mismatch)) => {
                     store.report_cluster_mismatch(true);
@@ -70,6 +82,18 @@ impl ClusterMismatchCheck {
             }
             sleep(INTERVAL).await;
         }
+    }
+
+    /// Returns this member if the address that it has taken from `--initial-cluster` accepts no connection.
+    async fn with_outdated_address<'a>(
+        &self,
+        members: &'a [RaftMember],
+        id: NodeId,
+    ) -> Option<&'a RaftMember> {
+        let is_listed = matches!(self.bootstrap, ServerBootstrap::Initial(_));
+        let own = members.iter().find(|it| is_listed && it.id == id)?;
+        let connected = timeout(INTERVAL, TcpStream::connect(&own.peer_addr)).await;
+        (!matches!(connected, Ok(Ok(_)))).then_some(own)
     }
 
     async fn mismatch(

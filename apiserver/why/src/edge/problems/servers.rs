@@ -25,7 +25,8 @@ fn advice(reason: &str) -> &'static str {
     match reason {
         "Unreachable" | "Stopped" => {
             "does not respond, and counts towards no quorum; check its process, its log and its \
-             peer port. `stoa member list` shows how many more failures are tolerated"
+             peer port. If it has moved, remove its --initial-cluster. `stoa member list` shows how \
+             many more failures are tolerated"
         }
         "Behind" => {
             "responds, but does not keep up with the leader, and counts as failed; if APPLIED in \
@@ -36,6 +37,7 @@ fn advice(reason: &str) -> &'static str {
              data; remove the option to keep this cluster, or stop the server and move its data \
              directory away to give it up"
         }
+        "DiskFull" => "has too little disk space for its log; free some, or delete objects",
         _ => "should not lead; its log and its /readyz have the details",
     }
 }
