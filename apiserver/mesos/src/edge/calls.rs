@@ -104,7 +104,7 @@ fn response(done: kube::Result<()>) -> MesosResponse {
         Err(error) => {
             let status = StatusCode::from_u16(status_code(&error))
                 .unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-            text(status, error.to_string())
+            text(status, client::ApiRequestError::from(error).to_string())
         }
     }
 }

@@ -51,17 +51,15 @@ enum SubscribeError {
 
 impl From<kube::Error> for SubscribeError {
     fn from(error: kube::Error) -> Self {
-        match status_code(&error) {
+        let code = status_code(&error);
+        let error = client::ApiRequestError::from(error);
+        match code {
             // Many clients give up after an ERROR event, so transient failures must not produce
             // one.
             // For a 503, they expect the text of Mesos.
             503 => Self::Unavailable("No leader elected".to_owned()),
-            0 | 409 | 429 | 500..=599 => {
-                Self::Unavailable(client::ApiRequestError::from(error).to_string())
-            }
-            403 => Self::Rejected(format!(
-                "Not authorized to use the framework's roles: {error}"
-            )),
+            0 | 409 | 429 | 500..=599 => Self::Unavailable(error.to_string()),
+            403 => Self::Rejected(format!("Not authorized to subscribe: {error}")),
             _ => Self::Rejected(error.to_string()),
         }
     }

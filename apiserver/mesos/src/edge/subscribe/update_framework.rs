@@ -56,16 +56,13 @@ pub(in crate::edge) async fn modify_spec(
     modify: impl Fn(&mut FrameworkSpec) -> Result<(), String>,
 ) -> Result<(), (StatusCode, String)> {
     let frameworks: Api<Framework> = Api::namespaced(caller.client.clone(), &caller.namespace);
-    let failed = |error: &kube::Error| {
+    let failed = |error: kube::Error| {
         let code =
-            StatusCode::from_u16(status_code(error)).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-        (code, error.to_string())
+            StatusCode::from_u16(status_code(&error)).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
+        (code, client::ApiRequestError::from(error).to_string())
     };
     for _ in 0..ATTEMPTS_MAX {
-        let found = frameworks
-            .get_opt(name)
-            .await
-            .map_err(|error| failed(&error))?;
+        let found = frameworks.get_opt(name).await.map_err(failed)?;
         let Some(mut known) = found else {
             return Err((StatusCode::CONFLICT, "Framework was removed".to_owned()));
         };
@@ -80,7 +77,7 @@ pub(in crate::edge) async fn modify_spec(
         {
             Ok(_) => return Ok(()),
             Err(error) if status_code(&error) == 409 => {}
-            Err(error) => return Err(failed(&error)),
+            Err(error) => return Err(failed(error)),
         }
     }
     Err((
