@@ -159,7 +159,7 @@ fn check_limits(
         let wait_s = wait.as_secs_f64().ceil() as u32;
         return Err(StatusError::too_many_requests(text).retry_after(wait_s));
     }
-    // Large responses stop at the limit. Small ones have as much again, and renewals still more.
+    // Large responses stop earlier, and renewals last.
     let responses = &usage.flow.responses;
     let factor = if kind == RequestKind::Renewal { 3 } else { 2 };
     if responses.used() > factor * responses.limit() {

@@ -44,7 +44,7 @@ pub struct ClientLoad {
     pub user: String,
     /// The number of requests.
     pub requests: u64,
-    /// Requests that got 429, and watches that were closed because they were not read.
+    /// Requests that got 429.
     pub rejected: u64,
     /// The time that the server has computed for the user.
     pub work_ms: u64,
@@ -56,7 +56,7 @@ pub struct ClientLoad {
     pub sent_bytes: u64,
     /// The period of the counters: 10 to 20 s, or less after the server's start.
     pub window_ms: u64,
-    /// The memory that the user's responses and watch queues hold now.
+    /// The memory that the user's responses and watch queues hold now. A namespace's service accounts share it.
     pub held_bytes: u64,
     /// The watches that are open now.
     pub watches: u64,
@@ -70,10 +70,12 @@ impl ServerLoadList {
 }
 
 impl ServerLoad {
-    /// Returns true if the user keeps nearly half a core busy, or keeps exceeding its limits.
+    /// Returns true if the user keeps most of a core busy or five requests waiting, or keeps exceeding its limits.
     #[must_use]
     pub fn is_overloaded_by(&self, client: &ClientLoad) -> bool {
-        let is_busy = client.work_ms >= client.window_ms.max(WINDOW_MIN_MS) / 5 * 2;
+        let window_ms = client.window_ms.max(WINDOW_MIN_MS);
+        // The work leaves out TLS, which is most of a list without compression.
+        let is_busy = client.work_ms >= window_ms / 5 * 4 || client.waited_ms / 5 >= window_ms;
         // The operator expects the rejections of a throttled user.
         is_busy || client.rejected > REJECTED_MAX && !self.throttles.contains_key(&client.user)
     }
@@ -105,12 +107,12 @@ mod tests {
             ..ServerLoad::default()
         };
         for (user, work_ms, rejected, window_ms, expected) in [
-            ("ann", 5_000, 0, 10_000, true),
-            ("ann", 5_000, 20, 20_000, false),
+            ("ann", 9_000, 0, 10_000, true),
+            ("ann", 9_000, 20, 20_000, false),
             ("ann", 900, 0, 1_000, false),
             ("ann", 0, 200, 10_000, true),
             ("throttled", 0, 200, 10_000, false),
-            ("throttled", 5_000, 200, 10_000, true),
+            ("throttled", 9_000, 200, 10_000, true),
         ] {
             let client = ClientLoad {
                 user: user.to_owned(),
@@ -120,6 +122,11 @@ mod tests {
                 ..ClientLoad::default()
             };
             assert_eq!(server.is_overloaded_by(&client), expected, "{client:?}");
+            let waiting = ClientLoad {
+                waited_ms: 100_000,
+                ..client
+            };
+            assert!(server.is_overloaded_by(&waiting));
         }
     }
 }

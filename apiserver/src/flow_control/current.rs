@@ -76,12 +76,14 @@ async fn wait_for_decoding(bytes: usize) -> Result<(), StatusError> {
     loop {
         let permit = work.acquire(&work.capacity.decoded_bytes, bytes).await;
         let permit = permit.ok_or_else(too_many_large_requests)?;
-        if !is_large || !work.flow.responses.is_exceeded() {
+        // Lists and watches pause at the limit itself, so that unread ones do not stop their user's writes.
+        let responses = &work.flow.responses;
+        if !is_large || responses.used() <= responses.limit() * 3 / 2 {
             work.permits().decoded = Some(permit);
             return Ok(());
         }
         drop(permit);
-        let space = work.flow.responses.wait_for_space();
+        let space = responses.wait_for_space();
         if tokio::time::timeout(UNREAD_TIMEOUT, space).await.is_err() {
             work.route.rejected.add(1);
             return Err(unread_responses());
@@ -94,8 +96,8 @@ async fn wait_for_decoding(bytes: usize) -> Result<(), StatusError> {
 /// # Errors
 /// 429.
 pub(crate) async fn start_list(is_loaded_whole: bool) -> Result<(), StatusError> {
-    const TEXT: &str = "too many large lists are in progress; try again later, \
-        and watch for changes instead of listing repeatedly";
+    const TEXT: &str = "too many large lists and starting watches are in progress; try again later, \
+        list less often, and close watches that are not read";
     let Some(work) = limited() else {
         return Ok(());
     };

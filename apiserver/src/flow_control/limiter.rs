@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use objects::status::StatusError;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::fair::{FairQueue, FairQueueDecision, FairQueueLimits, FairQueueTicket};
 

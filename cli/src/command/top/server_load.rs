@@ -69,7 +69,10 @@ fn client_cells(server: &ServerLoad, one: &ClientLoad) -> Vec<String> {
         format!("{}m", one.per_second(one.work_ms)),
         one.per_second(one.requests).to_string(),
         one.per_second(one.rejected).to_string(),
-        format!("{}ms", one.waited_ms / one.requests.max(1)),
+        format!(
+            "{}ms",
+            one.waited_ms / one.requests.max(one.rejected).max(1)
+        ),
         format_size(one.per_second(one.received_bytes)),
         format_size(one.per_second(one.sent_bytes)),
         format_size(one.held_bytes),

@@ -104,7 +104,7 @@ fn expensive_request(number: usize) -> TestResult<Request<Bytes>> {
         ),
         3 => (create(), records(r#""1234567","#, 1)),
         _ => {
-            let keys: Vec<_> = (0..60_000).map(|key| format!(r#""{key:x}":"""#)).collect();
+            let keys: Vec<_> = (0..45_000).map(|key| format!(r#""{key:x}":"""#)).collect();
             (
                 create(),
                 format!(r#"{start},"data":{{{}}}}}"#, keys.join(",")),
