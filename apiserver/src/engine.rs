@@ -197,7 +197,7 @@ impl ApiEngine {
             RequestVerb::Create
             | RequestVerb::Update
             | RequestVerb::Patch
-            | RequestVerb::Delete => self.write_one(call).await,
+            | RequestVerb::Delete => Box::pin(self.write_one(call)).await,
         }
     }
 

@@ -8,6 +8,7 @@ mod byte_budget;
 mod capacity;
 pub(crate) mod current;
 mod limiter;
+mod threads;
 mod usage;
 mod work;
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use objects::user::User;
 
+use super::threads::LongPollThreads;
 use super::{ByteBudget, RequestLimiter};
 use crate::fair::FairQueueLimits;
 
@@ -44,6 +45,7 @@ pub(super) struct ClassCapacity {
     pub(super) lists: Arc<RequestLimiter>,
     /// For polls that compute for milliseconds.
     pub(super) threads: Arc<RequestLimiter>,
+    pub(super) pool: LongPollThreads,
 }
 
 impl ClassCapacity {
@@ -68,6 +70,7 @@ impl ClassCapacity {
             lists: limiter(16 * LISTS, LISTS, timeout),
             // A poll cannot be interrupted. With the spare thread, nobody waits for one flow's long polls.
             threads: limiter(threads + 1, threads, Duration::MAX),
+            pool: LongPollThreads::new(threads + 1),
         })
     }
 }

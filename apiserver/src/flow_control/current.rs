@@ -118,7 +118,7 @@ pub(crate) fn set_large(is_large: bool) {
     });
 }
 
-/// Lets other requests run. Tokio's `yield_now` would wait for this worker, which a blocking poll has left.
+/// Lets other requests run.
 pub(crate) async fn end_turn() {
     poll_fn(|cx| Poll::Ready(cx.waker().clone())).await.wake();
     futures::pending!();

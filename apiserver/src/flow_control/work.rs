@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use http_body::{Body as _, Frame};
 use objects::status::StatusError;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::task::block_in_place;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -83,7 +83,9 @@ impl RequestWork {
             return self.finish(outcome);
         }
         let task = tokio::spawn(async move {
-            let outcome = self.poll_in_turns(false, |cx| handler.poll_unpin(cx)).await;
+            let outcome = self
+                .poll_in_turns(false, move |cx| handler.poll_unpin(cx))
+                .await;
             self.finish(outcome)
         });
         match AbortOnDropHandle::new(task).await {
@@ -143,11 +145,12 @@ impl RequestWork {
 
     /// Polls until there is a result. With `needs_space`, only while the flow's responses are within their
     /// budget.
-    async fn poll_in_turns<T>(
+    async fn poll_in_turns<T: Send + 'static>(
         self: &Arc<Self>,
         needs_space: bool,
-        mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
+        mut poll: impl FnMut(&mut Context<'_>) -> Poll<T> + Send + 'static,
     ) -> T {
+        let woken = Arc::new(PollWakeup::default());
         let can_block = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         loop {
             let thread = match can_block && self.needs_thread() {
@@ -159,16 +162,25 @@ impl RequestWork {
                 self.flow.responses.wait_for_space().await;
                 continue;
             }
-            let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
-            let mut measured = || self.measure(|| poll(&mut Context::from_waker(&waker)));
-            if let Poll::Ready(output) = match thread {
-                Some(thread) => run_blocking(thread, measured),
-                None => measured(),
-            } {
-                return output;
+            let waker = Waker::from(Arc::clone(&woken));
+            let work = Arc::clone(self);
+            let compute = move || {
+                (
+                    work.measure(|| poll(&mut Context::from_waker(&waker))),
+                    poll,
+                )
+            };
+            let polled;
+            (polled, poll) = match thread {
+                Some(thread) => self.capacity.pool.run(|| take_turn(thread, compute)).await,
+                None => compute(),
+            };
+            match polled {
+                Poll::Ready(output) => return output,
+                Poll::Pending => woken.0.notified().await,
             }
-            // The poll has registered this task's waker.
-            futures::pending!();
+            // A poll that has woken itself must not keep the worker.
+            super::current::end_turn().await;
         }
     }
 
@@ -178,12 +190,21 @@ impl RequestWork {
     }
 }
 
-/// Computes while another thread takes over this worker's other tasks.
-fn run_blocking<T>(mut thread: RequestPermit, compute: impl FnOnce() -> T) -> T {
+fn take_turn<T>(mut thread: RequestPermit, compute: impl FnOnce() -> T) -> T {
     let started = Instant::now();
-    let output = block_in_place(compute);
+    let output = compute();
     thread.extra_turns = started.elapsed().div_duration_f32(TURN) as u32;
     output
+}
+
+/// Remembers a wake-up that arrives during a poll on another thread.
+#[derive(Default)]
+struct PollWakeup(Notify);
+
+impl Wake for PollWakeup {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
 }
 
 impl FairBody {
@@ -195,10 +216,12 @@ impl FairBody {
         let work = Arc::clone(&self.work);
         let mut body = std::mem::take(&mut self.body);
         self.producer = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-            let frame = work
-                .poll_in_turns(true, |cx| work.poll_body(&mut body, cx))
-                .await;
-            (body, frame)
+            let own = Arc::clone(&work);
+            let poll = move |cx: &mut Context<'_>| {
+                let frame = ready!(own.poll_body(&mut body, cx));
+                Poll::Ready((std::mem::take(&mut body), frame))
+            };
+            work.poll_in_turns(true, poll).await
         })));
     }
 }
