@@ -241,8 +241,11 @@ async fn server_disconnect_fails_all_callers() -> TestResult<()> {
         .call(get("/1"), StatusCode::OK)
         .await
         .unwrap_err();
+    // A socket that is closed with unread input sends a reset.
     assert!(
-        fault.to_string().contains("clos") || fault.to_string().contains("ended"),
+        ["clos", "ended", "reset"]
+            .iter()
+            .any(|word| fault.to_string().contains(word)),
         "{fault}"
     );
     Ok(())
