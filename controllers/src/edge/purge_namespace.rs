@@ -94,7 +94,7 @@ async fn delete_all(api: &Api<DynamicObject>) -> Result<(RemainingObjects, Optio
     }
     let refused = delete(api, None).await.err();
     if refused.is_some() {
-        // Deleting a collection is all-or-nothing. Delete individually, so that one protected
+        // A refusal ends the deletion of a collection. Delete individually, so that one protected
         // object does not block the rest.
         delete_each(api, &undeleted).await;
     }
