@@ -45,6 +45,13 @@ pub const BIND_COMPLETED_ANNOTATION: &str = "pv.kubernetes.io/bind-completed";
 /// server admits the claim.
 pub const STATEFUL_SET_ANNOTATION: &str = "stoa.dev/statefulset-uid";
 
+/// On a claim, with the value `true`: no task starts on it before an import has completed. The server
+/// then removes it.
+pub const AWAITS_IMPORT_ANNOTATION: &str = "stoa.dev/awaits-import";
+
+/// On a claim from a backup: the uid of the original. It gets the original's volume, if that was retained.
+pub const RESTORED_FROM_ANNOTATION: &str = "stoa.dev/restored-from";
+
 /// The access mode that admits only one task at a time.
 pub const READ_WRITE_ONCE_POD: &str = "ReadWriteOncePod";
 
@@ -206,6 +213,13 @@ pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim)
 pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     let status = claim.status.as_ref();
     status.is_some_and(|status| status.phase.as_deref() == Some("Bound"))
+}
+
+/// Whether a claim has the [`AWAITS_IMPORT_ANNOTATION`].
+#[must_use]
+pub fn awaits_import(claim: &PersistentVolumeClaim) -> bool {
+    let annotations = claim.metadata.annotations.as_ref();
+    annotations.is_some_and(|all| all.contains_key(AWAITS_IMPORT_ANNOTATION))
 }
 
 /// Whether the claim and the volume name each other.
