@@ -5,6 +5,8 @@ use std::fmt;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::conditions::STUCK_AFTER;
+
 /// How long something may take to become ready, or to stop, before that is a problem. It is two
 /// periods of a default readiness probe.
 const GRACE: SignedDuration = SignedDuration::from_secs(20);
@@ -66,6 +68,22 @@ impl Health {
         let until = since.and_then(|since| since.checked_add(GRACE).ok());
         if until.is_some_and(|until| until <= now) {
             return Self::problem(reason);
+        }
+        Self {
+            until,
+            ..HealthLevel::Progressing.into()
+        }
+    }
+
+    /// Returns `Progressing` until [`STUCK_AFTER`] has passed, and then `Degraded`.
+    #[must_use]
+    pub fn stuck(reason: &str, since: Option<Timestamp>, now: Timestamp) -> Self {
+        let until = since.and_then(|since| since.checked_add(STUCK_AFTER).ok());
+        if until.is_some_and(|until| until <= now) {
+            return Self {
+                reason: reason.to_owned(),
+                ..HealthLevel::Degraded.into()
+            };
         }
         Self {
             until,

@@ -14,6 +14,8 @@
 
 mod level;
 
+pub mod conditions;
+
 mod container;
 
 mod run;
