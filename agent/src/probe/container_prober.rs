@@ -38,6 +38,9 @@ struct ProbeTracker {
     next_ms: u64,
     /// Whether an attempt is in flight.
     is_in_flight: bool,
+    /// Whether the next result is that of a startup probe's first attempt. That attempt precedes a
+    /// kubelet's, so that a quick program does not wait for a period, and only its success counts.
+    is_early: bool,
     /// The last result, and how many times in a row it occurred.
     streak: (bool, u32),
 }
@@ -60,40 +63,21 @@ impl ContainerProber {
             is_started: !has(ProbeKind::Startup),
             is_ready: !has(ProbeKind::Readiness),
         };
-        Self::from_parts(probes, results, |probe| {
-            since_ms.saturating_add(probe.delay_ms)
-        })
-    }
-
-    /// Resumes probing after an agent restart, with no failures counted for the downtime. `spread`
-    /// is any number that differs between runs, so that the runs are not all probed at once.
-    pub(crate) fn resumed(
-        probes: Vec<ProbeSpec>,
-        results: ProbeResults,
-        now_ms: u64,
-        spread: u64,
-    ) -> Self {
-        Self::from_parts(probes, results, |probe| {
-            now_ms.saturating_add(spread % probe.period_ms.max(1))
-        })
-    }
-
-    fn from_parts(
-        probes: Vec<ProbeSpec>,
-        results: ProbeResults,
-        first_ms: impl Fn(&ProbeSpec) -> u64,
-    ) -> Self {
-        let tracker = |probe: ProbeSpec| ProbeTracker {
-            next_ms: first_ms(&probe),
-            probe,
-            is_in_flight: false,
-            streak: (true, 0),
-        };
+        let tracker = |probe: ProbeSpec| ProbeTracker::new(probe, since_ms);
         Self {
             probes: probes.into_iter().map(tracker).collect(),
             results,
             reason: None,
             has_failed: false,
+        }
+    }
+
+    /// Resumes probing after an agent restart, with no failures counted for the downtime. `spread`
+    /// is any number that differs between runs, so that the runs are not all probed at once.
+    pub(crate) fn resume(&mut self, results: ProbeResults, now_ms: u64, spread: u64) {
+        self.results = results;
+        for tracker in &mut self.probes {
+            tracker.postpone(now_ms.saturating_add(spread % tracker.probe.period_ms.max(1)));
         }
     }
 
@@ -162,12 +146,16 @@ impl ContainerProber {
     ) -> Option<ProbeFailure> {
         let tracker = self.probes.get_mut(index)?;
         tracker.is_in_flight = false;
-        tracker.record(result.is_ok());
+        let is_early = std::mem::take(&mut tracker.is_early);
+        if result.is_ok() || !is_early {
+            tracker.record(result.is_ok());
+        }
         let (count, probe) = (tracker.streak.1, &tracker.probe);
         match (probe.kind, result) {
             (ProbeKind::Startup, Ok(())) => {
                 if count >= probe.success_threshold {
-                    (self.results.is_started, self.reason) = (true, None);
+                    let started_ms = if is_early { tracker.next_ms } else { now_ms };
+                    self.on_started(started_ms);
                 }
             }
             (ProbeKind::Readiness, Ok(())) => {
@@ -192,6 +180,18 @@ impl ContainerProber {
             (ProbeKind::Liveness, Err(_once)) => {}
         }
         None
+    }
+
+    /// Enables the other probes. `started_ms` is when a kubelet would have noticed the start, and
+    /// its next liveness probe would come up to a period later.
+    fn on_started(&mut self, started_ms: u64) {
+        self.results.is_started = true;
+        self.reason = None;
+        for tracker in &mut self.probes {
+            if tracker.probe.kind == ProbeKind::Liveness {
+                tracker.postpone(started_ms.saturating_add(tracker.probe.period_ms));
+            }
+        }
     }
 
     fn record_reason(&mut self, reason: String, now_ms: u64) {
@@ -219,6 +219,27 @@ impl ContainerProber {
 }
 
 impl ProbeTracker {
+    /// A kubelet probes at the ticks of a timer that starts before the container, so its first
+    /// attempt comes up to a period after the initial delay. Programs rely on that time, and no
+    /// failure within it may stop them.
+    fn new(probe: ProbeSpec, since_ms: u64) -> Self {
+        let delay_ms = match probe.kind {
+            ProbeKind::Startup | ProbeKind::Readiness => probe.delay_ms,
+            ProbeKind::Liveness => probe.delay_ms + probe.period_ms,
+        };
+        Self {
+            next_ms: since_ms.saturating_add(delay_ms),
+            is_early: probe.kind == ProbeKind::Startup,
+            probe,
+            is_in_flight: false,
+            streak: (true, 0),
+        }
+    }
+
+    fn postpone(&mut self, until_ms: u64) {
+        self.next_ms = self.next_ms.max(until_ms);
+    }
+
     const fn record(&mut self, is_success: bool) {
         let (before, count) = self.streak;
         self.streak = if before == is_success {
@@ -308,10 +329,11 @@ mod tests {
 2 Startup - starting
 4 Startup + not ready
 4 Readiness + ready
-6 Liveness + ready
 9 Readiness + ready
+14 Readiness + ready
+16 Liveness + ready
 ";
-        assert_eq!(simulate(&mut prober, "--++++"), expected);
+        assert_eq!(simulate(&mut prober, "--+++++"), expected);
         assert_eq!(prober.reason(), None);
     }
 
@@ -320,10 +342,30 @@ mod tests {
         let probes = json!({"startupProbe": {"failureThreshold": 2}, "livenessProbe": {}});
         let mut prober = ContainerProber::new(all(&probes), 0);
         let expected = "0 Startup - starting
-10 Startup - its startup probe failed 2 times: no
+10 Startup - starting
+20 Startup - its startup probe failed 2 times: no
 ";
         assert_eq!(simulate(&mut prober, "----"), expected);
         assert_eq!(prober.wake_ms(), None, "no more probes run");
+    }
+
+    #[test]
+    fn liveness_starts_a_period_after_a_kubelet_would_notice_the_start() {
+        let probes = json!({"startupProbe": {"periodSeconds": 30}, "livenessProbe": {}});
+        for (results, second) in [("+", 40), ("-+", 40), ("--+", 70)] {
+            let mut prober = ContainerProber::new(all(&probes), 0);
+            let reported = simulate(&mut prober, &format!("{results}+"));
+            let last = format!("{second} Liveness + started\n");
+            assert!(reported.ends_with(&last), "{reported}");
+        }
+    }
+
+    #[test]
+    fn an_agent_restart_does_not_shorten_the_initial_delay() {
+        let probes = json!({"livenessProbe": {"initialDelaySeconds": 300}});
+        let mut prober = ContainerProber::new(all(&probes), 0);
+        prober.resume(prober.results(), 5_000, 0);
+        assert_eq!(prober.wake_ms(), Some(310_000));
     }
 
     #[test]
@@ -345,7 +387,7 @@ mod tests {
         let live = json!({"livenessProbe": {"terminationGracePeriodSeconds": 7}});
         let mut prober = ContainerProber::new(all(&live), 0);
         let reported = simulate(&mut prober, "--+---");
-        assert!(reported.ends_with("50 Liveness - its liveness probe failed 3 times: no\n"));
+        assert!(reported.ends_with("60 Liveness - its liveness probe failed 3 times: no\n"));
         assert_eq!(reported.lines().count(), 6);
     }
 
@@ -356,7 +398,8 @@ mod tests {
             is_started: true,
             is_ready: true,
         };
-        let mut prober = ContainerProber::resumed(all(&probes), known, 100_000, 13_000);
+        let mut prober = ContainerProber::new(all(&probes), 0);
+        prober.resume(known, 100_000, 13_000);
         assert_eq!(
             (prober.ready(), prober.wake_ms()),
             (Some(true), Some(103_000))

@@ -168,17 +168,14 @@ impl RunProber {
             probed_container.prober = record.running.map(|running| {
                 let probes = probe_specs(&container.spec, &self.pod.ports, self.is_on_host);
                 let saved = self.saved_state.processes.remove(name);
-                match saved.filter(|saved| saved.running == running) {
-                    Some(saved) => {
-                        ContainerProber::resumed(probes, saved.known, now.ms, self.spread)
-                    }
-                    None => ContainerProber::new(
-                        probes,
-                        record
-                            .started_us
-                            .map_or(now.ms, |at| now.to_monotonic_ms(at)),
-                    ),
+                let since_ms = record
+                    .started_us
+                    .map_or(now.ms, |at| now.to_monotonic_ms(at));
+                let mut prober = ContainerProber::new(probes, since_ms);
+                if let Some(saved) = saved.filter(|saved| saved.running == running) {
+                    prober.resume(saved.known, now.ms, self.spread);
                 }
+                prober
             });
         }
         probed_container.record = record;
@@ -439,7 +436,7 @@ mod tests {
                 grace_ms: None,
             })
         };
-        assert_eq!(complete_probes(&mut alone, 0, &bad), [fault(reason)]);
+        assert_eq!(complete_probes(&mut alone, 10, &bad), [fault(reason)]);
         assert_eq!(alone.saved_state().fault.as_deref(), Some(reason));
         let mut both = run_prober(&json!([beside, main]), SavedProbeState::default());
         both.observe("beside", running(6, 0), at(0));
@@ -447,11 +444,11 @@ mod tests {
             running: (6, 1),
             grace_ms: None,
         };
-        assert_eq!(complete_probes(&mut both, 0, &bad), [process]);
-        both.observe("beside", running(8, 9), at(9));
-        both.observe("main", running(7, 9), at(9));
+        assert_eq!(complete_probes(&mut both, 10, &bad), [process]);
+        both.observe("beside", running(8, 19), at(19));
+        both.observe("main", running(7, 19), at(19));
         let named = format!("main: {reason}");
-        let ended = complete_probes(&mut both, 9, &bad);
+        let ended = complete_probes(&mut both, 29, &bad);
         assert_eq!(ended.last(), Some(&fault(&named)));
     }
 
@@ -462,9 +459,9 @@ mod tests {
             SavedProbeState::default(),
         );
         prober.observe("main", running(7, 0), at(0));
-        let due_probe = prober.due_probes(at(0)).remove(0);
-        prober.observe("main", running(8, 1), at(1));
-        let late = prober.on_result(&due_probe, Err("no".to_owned()), at(1));
+        let due_probe = prober.due_probes(at(10)).remove(0);
+        prober.observe("main", running(8, 11), at(11));
+        let late = prober.on_result(&due_probe, Err("no".to_owned()), at(11));
         assert_eq!(late, None);
     }
 

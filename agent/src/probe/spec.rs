@@ -54,7 +54,7 @@ pub(crate) struct ProbeSpec {
     /// The grace period if the container is stopped because of this probe. `None` means that the
     /// task's grace period applies.
     pub(crate) grace_ms: Option<u64>,
-    /// Delay from the container's start to the first attempt.
+    /// No attempt comes sooner after the container's start.
     pub(super) delay_ms: u64,
     /// Interval between attempts.
     pub(super) period_ms: u64,
