@@ -3,7 +3,7 @@
 //!
 //! An index file consists of 12-byte entries: 32 bits of Unix seconds, 44 bits of segment offset,
 //! and 20 bits of microseconds, which earlier releases left zero. An entry gives the time of all
-//! bytes up to the next entry.
+//! bytes up to the next entry, each of which counts as a nanosecond later than the one before.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -32,6 +32,14 @@ pub struct LogTimeEntry {
 }
 
 impl LogTimeEntry {
+    /// Returns the Unix time of the byte at `offset`, in nanoseconds. It differs between the lines
+    /// of an entry, and does not depend on where a reader has started.
+    #[must_use]
+    pub const fn time_ns_at(self, offset: u64) -> i64 {
+        let start_ns = self.time_us.saturating_mul(1_000);
+        start_ns.saturating_add_unsigned(offset.saturating_sub(self.offset))
+    }
+
     fn encode(self) -> [u8; ENTRY_BYTES] {
         let second = u32::try_from(self.time_us / 1_000_000).unwrap_or(0);
         let micros = (self.time_us % 1_000_000).unsigned_abs();
@@ -133,10 +141,11 @@ pub fn position_since(segments: &LogSegments, from_us: i64) -> io::Result<LogPos
         let length = segment.metadata()?.len();
         let entries = read_entries(&segments.time_index_path(number), 0, usize::MAX)?;
         // Scan backwards, so that entries from before a backward clock step are ignored.
-        let later = entries
-            .iter()
-            .rev()
-            .take_while(|entry| entry.time_us >= from_us);
+        let mut end = length;
+        let later = entries.iter().rev().take_while(|entry| {
+            // A client that resumes at the time of its last line needs the rest of that entry.
+            entry.time_ns_at(std::mem::replace(&mut end, entry.offset)) / 1_000 >= from_us
+        });
         let first = match later.last() {
             Some(entry) => Some(entry.offset.min(length)),
             None if entries.is_empty() && length > 0 => {

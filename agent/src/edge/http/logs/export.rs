@@ -313,7 +313,7 @@ fn read_batch(
         batch.write_all(b"\n")
     };
     // A line that a read has cut in two is put together again.
-    let mut held: Option<(i64, usize, Vec<u8>)> = None;
+    let mut held: Option<(Timestamp, usize, Vec<u8>)> = None;
     loop {
         let next = if batch.len() < BATCH_BYTES_MAX || held.is_some() {
             merger.next_part()?
@@ -323,21 +323,16 @@ fn read_batch(
         let continues = |stream: usize| next.as_ref().is_some_and(|(_, other, _)| *other == stream);
         let is_last = next.is_none();
         let mut due = Vec::from_iter(held.take_if(|(_, stream, _)| !continues(*stream)));
-        if let Some((time_us, stream, text)) = next {
-            held.get_or_insert((time_us, stream, Vec::new()))
+        if let Some((time, stream, text)) = next {
+            held.get_or_insert((time, stream, Vec::new()))
                 .2
                 .extend(&text);
             due.extend(
                 held.take_if(|(_, _, text)| text.ends_with(b"\n") || text.len() >= CHUNK_BYTES),
             );
         }
-        for (time_us, stream, text) in due {
-            add(
-                &mut batch,
-                Timestamp::from_microsecond(time_us).unwrap_or_default(),
-                stream,
-                &text,
-            )?;
+        for (time, stream, text) in due {
+            add(&mut batch, time, stream, &text)?;
             progress.in_line[stream] = !text.ends_with(b"\n");
         }
         if is_last {

@@ -10,6 +10,9 @@ use runtime::edge::files::segments::LogSegments;
 use super::reader::SegmentReader;
 use super::{CHUNK_BYTES, LogReadOptions, LogStreamSelector};
 
+/// A time that is this much before the previous line's comes from a step of the clock, and is kept.
+const CLOCK_STEP_MIN_NS: i64 = 1_000_000_000;
+
 /// Reads the selected output streams of one process as a single log. All methods block.
 #[derive(Debug)]
 pub(super) struct LogMerger {
@@ -21,6 +24,8 @@ pub(super) struct LogMerger {
     /// Lines to skip, because each reader starts at its own last `tailLines` lines.
     surplus_lines: u64,
     bytes_left: u64,
+    /// The time of the previous line, in Unix nanoseconds.
+    last_ns: i64,
 }
 
 impl LogMerger {
@@ -41,6 +46,7 @@ impl LogMerger {
             instances,
             in_line: None,
             surplus_lines: 0,
+            last_ns: i64::MIN,
             bytes_left: options.limit_bytes.unwrap_or(u64::MAX),
         };
         let is_merged = options.stream == LogStreamSelector::All;
@@ -61,9 +67,9 @@ impl LogMerger {
         let max = self.options.tail_lines.unwrap_or(0).saturating_mul(2);
         let mut count = 0;
         while count < max
-            && let Some((line_time_us, _)) = copy.next_text()?
+            && let Some((line_time, _)) = copy.next_text()?
         {
-            count += u64::from(line_time_us.is_some());
+            count += u64::from(line_time.is_some());
         }
         Ok(count)
     }
@@ -82,21 +88,20 @@ impl LogMerger {
     pub(super) fn read(&mut self) -> io::Result<Bytes> {
         let mut chunk = Vec::new();
         while chunk.len() < CHUNK_BYTES && !self.is_at_limit() {
-            let Some((line_time_us, text)) = self.next_text()? else {
+            let Some((line_time, text)) = self.next_text()? else {
                 break;
             };
             if self.surplus_lines > 0 {
                 self.surplus_lines -= u64::from(text.ends_with(b"\n"));
                 continue;
             }
-            match line_time_us.filter(|_| self.options.timestamps) {
+            match line_time.filter(|_| self.options.timestamps) {
                 // A Pod's log has the kubelet's format, and its limit counts the timestamps.
-                Some(time_us) if self.options.instance.is_some() => {
-                    let time = Timestamp::from_microsecond(time_us).unwrap_or_default();
+                Some(time) if self.options.instance.is_some() => {
                     self.append(&mut chunk, format!("{time:.9} ").as_bytes());
                 }
-                Some(time_us) => {
-                    let time = Timestamp::from_second(time_us / 1_000_000).unwrap_or_default();
+                Some(time) => {
+                    let time = Timestamp::from_second(time.as_second()).unwrap_or_default();
                     chunk.extend_from_slice(format!("{time} ").as_bytes());
                 }
                 None => {}
@@ -115,26 +120,36 @@ impl LogMerger {
 
     /// Returns the next line or part of a line, with its time if it starts a line. A line is
     /// completed before the other stream continues, if its rest has been written.
-    fn next_text(&mut self) -> io::Result<Option<(Option<i64>, Bytes)>> {
+    fn next_text(&mut self) -> io::Result<Option<(Option<Timestamp>, Bytes)>> {
         let starts_line = self.in_line.is_none();
         Ok(self
             .next_part()?
-            .map(|(time_us, _, text)| (starts_line.then_some(time_us), text)))
+            .map(|(time, _, text)| (starts_line.then_some(time), text)))
     }
 
     /// Like [`Self::next_text`], always with the time, and with the index of the reader.
-    pub(super) fn next_part(&mut self) -> io::Result<Option<(i64, usize, Bytes)>> {
+    pub(super) fn next_part(&mut self) -> io::Result<Option<(Timestamp, usize, Bytes)>> {
         self.fill()?;
         let pending = self.readers.iter().enumerate();
         let pending = pending.filter_map(|(index, reader)| Some((reader.next_time_us()?, index)));
         let next = pending.min_by_key(|&(time_us, index)| (Some(index) != self.in_line, time_us));
-        let Some((time_us, index)) = next else {
-            return Ok(None);
-        };
-        let text = self.readers[index].take_line();
+        Ok(next.and_then(|(_, index)| {
+            let (time_ns, text) = self.readers[index].take_line()?;
+            self.in_line = (!text.ends_with(b"\n")).then_some(index);
+            Some((self.distinct_time(time_ns), index, text))
+        }))
+    }
 
-        self.in_line = (!text.ends_with(b"\n")).then_some(index);
-        Ok(Some((time_us, index, text)))
+    /// Returns a time after the previous line's, also where the times of two entries overlap. Clients
+    /// such as Dagster join or drop lines whose times do not increase.
+    fn distinct_time(&mut self, time_ns: i64) -> Timestamp {
+        let overlaps = (0..CLOCK_STEP_MIN_NS).contains(&self.last_ns.saturating_sub(time_ns));
+        self.last_ns = if overlaps {
+            self.last_ns.saturating_add(1)
+        } else {
+            time_ns
+        };
+        Timestamp::from_nanosecond(self.last_ns.into()).unwrap_or_default()
     }
 
     /// Reads more output if a reader has run out. An idle stream is only read after the other one

@@ -7,7 +7,7 @@ use std::{io, mem};
 
 use bytes::Bytes;
 use runtime::edge::files::segments::{LogPosition, LogSegments};
-use runtime::edge::files::time_index;
+use runtime::edge::files::time_index::{self, LogTimeEntry};
 
 use super::{CHUNK_BYTES, LogReadOptions};
 
@@ -29,11 +29,11 @@ pub(super) struct SegmentReader {
     is_idle: bool,
 }
 
-/// Consecutive bytes of a log that have the same time.
+/// Consecutive bytes of a log that have the same entry in the time index.
 #[derive(Debug)]
 struct LogSpan {
     start: LogPosition,
-    time_us: i64,
+    entry: LogTimeEntry,
     bytes: Bytes,
 }
 
@@ -93,14 +93,14 @@ impl SegmentReader {
     pub(super) fn next_time_us(&self) -> Option<i64> {
         let span = self.pending.front()?;
         let is_inside = self.end.is_none_or(|end| span.start < end);
-        is_inside.then_some(span.time_us)
+        is_inside.then_some(span.entry.time_us)
     }
 
-    /// Takes the pending bytes up to the end of their line. The line may continue in the next span.
-    pub(super) fn take_line(&mut self) -> Bytes {
-        let Some(span) = self.pending.front_mut() else {
-            return Bytes::new();
-        };
+    /// Takes the pending bytes up to the end of their line, with their Unix time in nanoseconds. The
+    /// line may continue in the next span.
+    pub(super) fn take_line(&mut self) -> Option<(i64, Bytes)> {
+        let span = self.pending.front_mut()?;
+        let time_ns = span.entry.time_ns_at(span.start.1);
         let newline = span.bytes.iter().position(|byte| *byte == b'\n');
         let mut length = newline.map_or(span.bytes.len(), |at| at + 1);
         if let Some((_, end)) = self.end.filter(|end| end.0 == span.start.0) {
@@ -112,7 +112,7 @@ impl SegmentReader {
         if span.bytes.is_empty() {
             self.pending.pop_front();
         }
-        line
+        Some((time_ns, line))
     }
 
     /// Returns true if all pending output is taken, and the log may have more.
@@ -133,14 +133,17 @@ impl SegmentReader {
         // The index is read after the chunk, because it is written before it.
         let index = self.segments.time_index_path(self.number);
         let entries = time_index::read_entries(&index, self.offset, SPANS_MAX)?;
-        let mut time_us = match entries.first() {
-            Some(entry) => entry.time_us,
-            None => time_index::modified_us(file)?,
+        let mut entry = match entries.first() {
+            Some(entry) => *entry,
+            None => LogTimeEntry {
+                time_us: time_index::modified_us(file)?,
+                offset: 0,
+            },
         };
         if mem::take(&mut self.has_gap) {
             self.pending.push_back(LogSpan {
                 start: (0, 0),
-                time_us,
+                entry,
                 bytes: Bytes::from_static(GAP_MARKER),
             });
         }
@@ -148,23 +151,23 @@ impl SegmentReader {
         for next in entries.iter().skip(1) {
             let length = usize::try_from(next.offset.saturating_sub(self.offset));
             let bytes = rest.split_to(length.unwrap_or(usize::MAX).min(rest.len()));
-            self.push_span(time_us, bytes);
-            time_us = next.time_us;
+            self.push_span(entry, bytes);
+            entry = *next;
         }
         // If there are more entries than were read, the rest of the chunk is read again later.
         if entries.len() < SPANS_MAX || self.pending.len() == spans_before {
-            self.push_span(time_us, rest);
+            self.push_span(entry, rest);
         }
         Ok(true)
     }
 
-    fn push_span(&mut self, time_us: i64, bytes: Bytes) {
+    fn push_span(&mut self, entry: LogTimeEntry, bytes: Bytes) {
         if !bytes.is_empty() {
             let start = (self.number, self.offset);
             self.offset += bytes.len() as u64;
             self.pending.push_back(LogSpan {
                 start,
-                time_us,
+                entry,
                 bytes,
             });
         }

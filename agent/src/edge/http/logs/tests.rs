@@ -423,3 +423,35 @@ async fn a_pod_has_the_kubelets_timestamps_and_they_count_towards_the_limit() {
     let log = LogStream::open(dir.path(), dir.path(), MAIN_PROCESS, wanted).unwrap();
     assert_eq!(text(log).await, "2027-01-15T08:00:00.000070000Z one\n2027");
 }
+
+#[tokio::test]
+async fn each_line_has_its_own_time_wherever_the_reader_starts() {
+    const START_US: i64 = 1_800_000_000 * SECOND_US + 99_999;
+    let dir = tempfile::tempdir().unwrap();
+    let rotation = LogRotation {
+        file_bytes: 1 << 20,
+        files: 2,
+    };
+    let segments = LogSegments::new(dir.path(), dir.path(), "stdout");
+    let mut output = LogWriter::open(segments, rotation).unwrap();
+    output.append(format!("{:2999}\nb\nc\n", "a").as_bytes(), START_US);
+    let instances = LogInstances::new(dir.path(), MAIN_PROCESS);
+    instances.record_start([(1, 0); 2]).unwrap();
+    let fractions = async |tail_lines, since_us| {
+        let wanted = LogReadOptions {
+            instance: instances.read().unwrap().pop(),
+            timestamps: true,
+            tail_lines,
+            since_us,
+            ..LogReadOptions::default()
+        };
+        let log = LogStream::open(dir.path(), dir.path(), MAIN_PROCESS, wanted).unwrap();
+        let lines = text(log).await;
+        Vec::from_iter(lines.lines().map(|line| line[20..29].to_owned()))
+    };
+    let all = ["099999000", "100002000", "100002002", "100002003"];
+    assert_eq!(fractions(Some(1), None).await, all[2..3]);
+    assert_eq!(fractions(None, Some(START_US + 3)).await, all[..3]);
+    output.append(b"d\n", START_US + 1);
+    assert_eq!(fractions(None, None).await, all);
+}
