@@ -34,7 +34,7 @@ use axum::routing::get;
 use bytes::Bytes;
 use client::channel::{ChannelFrame, ExecResult, PROTOCOLS, UNVERSIONED_PROTOCOL};
 use client::edge::socket::{self, WebSocketReader, WebSocketWriter};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use hyper::upgrade::OnUpgrade;
 use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
@@ -43,6 +43,7 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::debug;
 
+use self::exec::ExecProcess;
 use self::query::StreamRequest;
 use super::http::container;
 
@@ -50,13 +51,35 @@ use super::http::container;
 /// process.
 const STREAMS_MAX: usize = 1_024;
 
+/// Kubernetes' limit of a message. Scripts send a whole file as one.
+const LARGE_MESSAGE_BYTES_MAX: usize = 32 << 20;
+
+/// The streams that accept such messages. A message is held in memory, so further concurrent streams
+/// of this process get the usual limit.
+static LARGE_MESSAGE_SLOTS: Semaphore = Semaphore::const_new(32);
+
+/// Stands for a client that offers no subprotocol. It gets the unversioned one, as from a kubelet.
+const NO_PROTOCOL: &str = "";
+
+const UNVERSIONED_BASE64_PROTOCOL: &str = "base64.channel.k8s.io";
+
+/// The subprotocols with channels, in order of preference.
+const CHANNEL_PROTOCOLS: [&str; 6] = [
+    PROTOCOLS[0],
+    PROTOCOLS[1],
+    "v4.base64.channel.k8s.io",
+    UNVERSIONED_PROTOCOL,
+    UNVERSIONED_BASE64_PROTOCOL,
+    NO_PROTOCOL,
+];
+
 /// Idle timeout of a stream, as in the kubelet.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 3_600);
 
 /// Interval between WebSocket pings, which keep proxies from closing the connection.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Timeout for the client's first WebSocket pong. The session's work does not start until that pong
+/// Timeout for the first WebSocket pong. The session's work does not start until that pong
 /// arrives.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -143,7 +166,7 @@ fn open_stream(
     let known: &[&'static str] = if is_tunnel {
         &[tunnel::PROTOCOL]
     } else {
-        &[PROTOCOLS[0], PROTOCOLS[1], UNVERSIONED_PROTOCOL]
+        &CHANNEL_PROTOCOLS
     };
     let mut session = state.session(&id, stream_request)?;
     let permit = state
@@ -177,7 +200,13 @@ fn accept_websocket(
     tokio::spawn(async move {
         match upgrade.await {
             Ok(upgraded) => {
-                let (ws_writer, ws_reader) = socket::serve(upgraded).await;
+                let slot = LARGE_MESSAGE_SLOTS.try_acquire();
+                let bytes_max = if slot.is_ok() {
+                    LARGE_MESSAGE_BYTES_MAX
+                } else {
+                    socket::MESSAGE_BYTES_MAX
+                };
+                let (ws_writer, ws_reader) = socket::serve(upgraded, protocol, bytes_max).await;
                 serve(protocol, ws_writer, ws_reader).await;
             }
             Err(error) => debug!(%error, "WebSocket upgrade of a streaming request failed"),
@@ -191,10 +220,12 @@ fn accept_websocket(
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
     headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
-    headers.insert(
-        header::SEC_WEBSOCKET_PROTOCOL,
-        HeaderValue::from_static(protocol),
-    );
+    if protocol != NO_PROTOCOL {
+        headers.insert(
+            header::SEC_WEBSOCKET_PROTOCOL,
+            HeaderValue::from_static(protocol),
+        );
+    }
     Ok(response)
 }
 
@@ -205,6 +236,7 @@ fn offered_protocols(headers: &HeaderMap) -> Vec<&str> {
     lines
         .flat_map(|line| line.split(','))
         .map(str::trim)
+        .filter(|name| !name.is_empty())
         .collect()
 }
 
@@ -217,12 +249,15 @@ fn handshake(
     let key = headers.get(header::SEC_WEBSOCKET_KEY);
     let key =
         key.ok_or("exec, attach and port-forward require a WebSocket (Upgrade: websocket)")?;
-    let offered = offered_protocols(headers);
+    let mut offered = offered_protocols(headers);
+    if offered.is_empty() {
+        offered.push(NO_PROTOCOL);
+    }
     let protocol = known.iter().copied().find(|own| offered.contains(own));
     let protocol = protocol.ok_or_else(|| {
         format!(
             "none of the protocols {offered:?} is supported; use {}",
-            known.join(" or ")
+            known.first().copied().unwrap_or_default()
         )
     })?;
     Ok((key.clone(), protocol))
@@ -272,7 +307,7 @@ impl StreamingState {
 }
 
 impl StreamingSession {
-    /// Serves the session until it finishes or the client disconnects.
+    /// Serves the session until it finishes, or the client has disconnected and its command has exited.
     async fn serve(
         self,
         ws_writer: WebSocketWriter,
@@ -283,11 +318,19 @@ impl StreamingSession {
         if !conn.is_connected(&mut ws_reader).await {
             return;
         }
+        let mut process: Option<ExecProcess> = None;
         let result = {
             let work = async {
                 match &self.request {
                     StreamRequest::Exec(command, streams) => {
-                        exec::run(&self, command, streams, &conn, &mut ws_reader).await
+                        match exec::start(&self, command, streams) {
+                            Ok(started) => {
+                                process.insert(started).serve(&conn, &mut ws_reader).await
+                            }
+                            Err(error) => Some(ExecResult::Failed(format!(
+                                "cannot run the command: {error}"
+                            ))),
+                        }
                     }
                     StreamRequest::Attach(streams) => {
                         attach::run(&self, streams, &conn, &mut ws_reader).await
@@ -309,17 +352,24 @@ impl StreamingSession {
                 () = conn.keep_alive() => None,
             }
         };
+        // Only a disconnect leaves the command running. Dropping it kills it.
+        let detached = process.filter(|_| result.is_none());
         let frame = result.and_then(|result| match self.protocol {
             // The SPDY tunnel has no channel for an exit status.
             tunnel::PROTOCOL => None,
-            UNVERSIONED_PROTOCOL => result.to_unversioned_frame(),
+            UNVERSIONED_PROTOCOL | UNVERSIONED_BASE64_PROTOCOL | NO_PROTOCOL => {
+                result.to_unversioned_frame()
+            }
             _ => Some(result.to_frame()),
         });
         if let Some(frame) = frame {
             // The client may have disconnected or stopped reading.
             let _sent = timeout(CLOSE_TIMEOUT, conn.send_frame(&frame)).await;
         }
-        socket::close_gracefully(conn.ws_writer.into_inner(), ws_reader, CLOSE_TIMEOUT).await;
+        tokio::join!(
+            socket::close_gracefully(conn.ws_writer.into_inner(), ws_reader, CLOSE_TIMEOUT),
+            OptionFuture::from(detached.map(ExecProcess::finish_detached)),
+        );
         drop(permit);
     }
 
@@ -354,8 +404,8 @@ impl StreamingClient {
     }
 
     /// If a server gets no response on one connection to this agent, it retries the request on
-    /// another. Only one of those connections reaches the client, so waiting for the client's pong
-    /// ensures that the work is done only once.
+    /// another. Only one of those connections reaches the client, so waiting for a pong ensures
+    /// that the work is done only once. The server sends one, or else the client responds to the ping.
     async fn is_connected(&self, ws_reader: &mut WebSocketReader) -> bool {
         let hello = async {
             self.ws_writer.lock().await.ping().await?;
@@ -466,7 +516,7 @@ mod tests {
         let protocol = |name| ("sec-websocket-protocol", name);
         for (path, headers, code, words) in [
             (EXEC, &[][..], 400, "require a WebSocket"),
-            (EXEC, &[key], 400, "none of the protocols"),
+            (EXEC, &[key], 400, "HTTP/2 is not supported"),
             (EXEC, &[key, protocol("v1.x")], 400, "use v5.channel.k8s.io"),
             (
                 EXEC,

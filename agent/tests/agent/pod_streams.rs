@@ -17,12 +17,14 @@ pub(crate) fn the_unversioned_protocol_reports_only_failures() {
     let main = process("main", "exec sleep 1000", json!({}));
     host.start_pod("Never", json!({"containers": [main]}));
     host.until_state("p", "Running");
-    let exec = |command: &str| {
-        let request = format!("exec?stdout=1&command={command}");
-        host.stream("p", (&request, UNVERSIONED_PROTOCOL), &[])
-    };
-    assert_eq!(exec("echo&command=hello"), ["", "hello\n", "", ""]);
-    assert_eq!(exec("false")[3], "command terminated with exit code 1");
+    for protocol in [UNVERSIONED_PROTOCOL, ""] {
+        let exec = |command: &str| {
+            let request = format!("exec?stdout=1&command={command}");
+            host.stream("p", (&request, protocol), &[])
+        };
+        assert_eq!(exec("echo&command=hello"), ["", "hello\n", "", ""]);
+        assert_eq!(exec("false")[3], "command terminated with exit code 1");
+    }
 }
 
 pub(crate) fn stdin_once_ends_with_the_input_of_the_first_client() {

@@ -74,6 +74,9 @@ async fn a_client_is_connected_to_the_tasks_agent() {
     ] {
         assert!(head.contains(part), "{part}\n{head}");
     }
+    let mut pong = [0; 6];
+    line.stream.read_exact(&mut pong).await.unwrap();
+    assert_eq!(pong[..2], [0x8A, 0x80], "the agent may start");
     assert_relayed(&mut client, &mut line.stream).await;
     assert_relayed(&mut line.stream, &mut client).await;
     drop(client);

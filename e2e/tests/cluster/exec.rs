@@ -194,25 +194,22 @@ async fn check_terminal(client: &kube::Client) -> TestResult<()> {
     Ok(())
 }
 
-/// Checks that a command is killed when its client disconnects.
+/// Checks that a command gets all input of a client that never reads, and outlives that client.
 async fn check_client_disconnect(cluster: &TestCluster, client: &kube::Client) -> TestResult<()> {
-    let path = path("echo+$$+%3E+pid;exec+sleep+1000", "");
-    let (mouth, ear) = socket::dial(client, &path).await?;
-    let listens = tokio::spawn(async move {
-        let mut ear = ear;
-        while ear.recv_frame().await.is_some() {}
-    });
-    let pid = wait::until("the command", TIMEOUT, async || {
-        let pid = exec(cluster, "cat pid").await?;
-        error::ensure(!pid.trim().is_empty(), || "no number yet".to_owned())?;
-        Ok(pid)
-    })
-    .await?;
-    listens.abort();
-    drop(mouth);
-    let process = Path::new("/proc").join(pid.trim());
-    wait::until("the command's end", TIMEOUT, async || {
-        error::ensure(!process.exists(), || format!("{} is there", pid.trim()))
+    const BYTES: usize = 2 << 20;
+    let script = "echo+started+%3E+upload;n=$(wc+-c);echo+unread;echo+$n+%3E+upload";
+    let (mut writer, reader) = socket::dial(client, &path(script, "&stdin=true")).await?;
+    wait_for_upload(cluster, "started").await?;
+    let upload = ChannelFrame::Data(STDIN, vec![0; BYTES].into());
+    assert_eq!(writer.send_frame(&upload).await, Some(()));
+    socket::close_gracefully(writer, reader, TIMEOUT).await;
+    wait_for_upload(cluster, &BYTES.to_string()).await
+}
+
+async fn wait_for_upload(cluster: &TestCluster, expected: &str) -> TestResult<()> {
+    wait::until("the command's file", TIMEOUT, async || {
+        let text = exec(cluster, "cat upload").await?;
+        error::ensure(text.trim() == expected, || text)
     })
     .await
 }

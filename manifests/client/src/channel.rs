@@ -3,8 +3,10 @@
 //!
 //! `v4.channel.k8s.io` cannot close a single channel. `v5` can, with a two-byte message that starts
 //! with 255. The unversioned `channel.k8s.io` also lacks the final `Status`: it sends only the
-//! message of a failure.
+//! message of a failure. In the base64 variants a message is text, and starts with a digit.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
 use manifests::codec;
 use serde_json::{Value, json};
@@ -49,6 +51,25 @@ impl ChannelFrame {
             CLOSE => rest.first().copied().map(Self::End),
             channel => Some(Self::Data(channel, rest)),
         }
+    }
+
+    /// Parses a message of a base64 subprotocol. Returns `None` if it is malformed.
+    pub(crate) fn parse_base64(message: &[u8]) -> Option<Self> {
+        let (digit, text) = message.split_first()?;
+        // Go's decoder skips the line breaks that MIME encoders insert.
+        let mut text = text.to_vec();
+        text.retain(|byte| !matches!(byte, b'\r' | b'\n'));
+        let data = STANDARD.decode(text).ok()?;
+        Some(Self::Data(digit.checked_sub(b'0')?, data.into()))
+    }
+
+    /// Serializes the message for a base64 subprotocol. These cannot close a channel.
+    pub(crate) fn encode_base64(&self) -> Option<String> {
+        let Self::Data(channel, data) = self else {
+            return None;
+        };
+        let digit = char::from(channel.checked_add(b'0')?);
+        Some(format!("{digit}{}", STANDARD.encode(data)))
     }
 
     /// Serializes the message.
@@ -141,6 +162,14 @@ impl ExecResult {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_base64_message_starts_with_the_digit_of_its_channel() {
+        let frame = ChannelFrame::Data(STDOUT, "hello".into());
+        assert_eq!(frame.encode_base64().unwrap(), "1aGVsbG8=");
+        assert_eq!(ChannelFrame::parse_base64(b"1aGVs\nbG8="), Some(frame));
+        assert_eq!(ChannelFrame::parse_base64(b"1?"), None);
+    }
 
     #[test]
     fn frames_round_trip() {

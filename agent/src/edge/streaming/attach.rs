@@ -33,7 +33,7 @@ pub(super) async fn run(
     conn: &StreamingClient,
     ws_reader: &mut WebSocketReader,
 ) -> Option<ExecResult> {
-    let (input, outputs, terminal) = match open(session, streams).await {
+    let (mut input, outputs, terminal) = match open(session, streams).await {
         Ok(opened) => opened,
         Err(error) => return Some(ExecResult::Failed(format!("cannot attach: {error}"))),
     };
@@ -46,7 +46,7 @@ pub(super) async fn run(
     let mut containers = spec.container_spec.iter().flat_map(|run| &run.containers);
     let container = containers.find(|one| Some(&one.spec.name) == name.as_ref());
     let is_once = container.is_some_and(|one| one.spec.stdin_once == Some(true));
-    let input = (input, is_pod && streams.stdin && !is_once);
+    let input = (&mut input, is_pod && streams.stdin && !is_once);
     tokio::select! {
         _all = join_all(outputs) => {}
         ended = forward_input(ws_reader, conn, input, terminal.as_ref()) => ended?,

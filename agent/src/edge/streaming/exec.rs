@@ -1,7 +1,7 @@
 //! Exec: runs a command in a run's container, connected to the client's streams.
 //!
 //! The supervisor executable joins the container's namespaces and cgroups and then execs the
-//! command (`process/enter.rs`). The command is killed when the client disconnects.
+//! command (`process/enter.rs`). As under a kubelet, a disconnect only ends the command's input.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -11,13 +11,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::channel::{self, ChannelFrame, ExecResult, RESIZE, STDERR, STDIN, STDOUT};
 use client::edge::socket::WebSocketReader;
+use futures::future::join_all;
+use runtime::edge::kernel::procs;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::process::{Child, Command};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::query::StdioOptions;
 use super::terminal::Terminal;
-use super::{StreamingClient, StreamingSession};
+use super::{IDLE_TIMEOUT, StreamingClient, StreamingSession};
 
 /// Read buffer size, in bytes.
 pub(super) const CHUNK_BYTES: usize = 16 << 10;
@@ -25,6 +28,13 @@ pub(super) const CHUNK_BYTES: usize = 16 << 10;
 /// After the command exits, reading stops once no output has arrived for this long. Waiting for EOF
 /// is not enough, because background processes may hold the pipes open forever.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Output that is discarded after a disconnect. The stream is then closed, so that a command such as
+/// `yes` does not keep the agent busy.
+const DISCARDED_BYTES_MAX: u64 = 64 << 20;
+
+/// How often the agent checks that the container of a command without a client still runs.
+const CONTAINER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A command killed by a signal gets this value plus the signal number as its exit code, as in
 /// shells.
@@ -36,55 +46,88 @@ pub(super) const END_OF_INPUT: &[u8] = b"\x04";
 pub(super) type StdinWriter = Box<dyn AsyncWrite + Send + Unpin>;
 pub(super) type OutputReader = Box<dyn AsyncRead + Send + Unpin>;
 
-/// A running exec command and the agent's ends of its standard streams.
+/// A running exec command and the agent's ends of its standard streams. Dropping it kills the
+/// `--enter` helper, and with it the command.
 pub(super) struct ExecProcess {
     pub(super) child: Child,
     pub(super) input: Option<StdinWriter>,
     pub(super) outputs: Vec<(u8, OutputReader)>,
     pub(super) terminal: Option<Terminal>,
+    /// The PID and start time of the container's process.
+    container: Option<(i32, u64)>,
 }
 
-/// Runs the command. Returns its exit status, or `None` if the client disconnected.
-pub(super) async fn run(
-    session: &StreamingSession,
-    command: &[String],
-    streams: &StdioOptions,
-    conn: &StreamingClient,
-    ws_reader: &mut WebSocketReader,
-) -> Option<ExecResult> {
-    let started = match start(session, command, streams) {
-        Ok(started) => started,
-        Err(error) => {
-            return Some(ExecResult::Failed(format!(
-                "cannot run the command: {error}"
-            )));
+impl ExecProcess {
+    /// Connects the command to the client. Returns its exit status, or `None` if the client
+    /// disconnected.
+    pub(super) async fn serve(
+        &mut self,
+        conn: &StreamingClient,
+        ws_reader: &mut WebSocketReader,
+    ) -> Option<ExecResult> {
+        let is_over = CancellationToken::new();
+        let mut copies = Vec::new();
+        for (channel, output) in &mut self.outputs {
+            copies.push(copy_output(*channel, output, conn, &is_over));
         }
-    };
-    let ExecProcess {
-        mut child,
-        input,
-        outputs,
-        terminal,
-    } = started;
-    let is_over = CancellationToken::new();
-    let outputs = outputs
-        .into_iter()
-        .map(|(channel, output)| copy_output(channel, output, conn, &is_over));
-    let wait = async {
-        let status = child.wait().await;
-        is_over.cancel();
-        status
-    };
-    let work = async { tokio::join!(wait, futures::future::join_all(outputs)).0 };
-    let status = tokio::select! {
-        status = work => status,
-        // Dropping `child` kills the `--enter` helper, and that also kills the command.
-        _gone = forward_input(ws_reader, conn, (input, false), terminal.as_ref()) => return None,
-    };
-    Some(match status {
-        Ok(status) => ExecResult::Exit(exit_code(status)),
-        Err(error) => ExecResult::Failed(format!("cannot wait for the command: {error}")),
-    })
+        let child = &mut self.child;
+        let wait = async {
+            let status = child.wait().await;
+            is_over.cancel();
+            status
+        };
+        let work = async { tokio::join!(wait, join_all(copies)).0 };
+        let input = (&mut self.input, false);
+        let status = tokio::select! {
+            status = work => status,
+            _gone = forward_input(ws_reader, conn, input, self.terminal.as_ref()) => return None,
+        };
+        Some(match status {
+            Ok(status) => ExecResult::Exit(exit_code(status)),
+            Err(error) => ExecResult::Failed(format!("cannot wait for the command: {error}")),
+        })
+    }
+
+    /// Ends the input of a command whose client has disconnected, and lets it finish. Before version
+    /// 5 of the protocol, a client has no other way to end an upload.
+    pub(super) async fn finish_detached(mut self) {
+        let discards = join_all(self.outputs.into_iter().map(|(_, output)| discard(output)));
+        let is_terminal = self.terminal.take().is_some();
+        let work = async {
+            tokio::join!(end_input(self.input, is_terminal), discards);
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            _status = self.child.wait() => {}
+            () = work => {}
+            // Without a cgroup or a PID namespace, nothing else ends the command with its container.
+            () = wait_for_exit(self.container) => {}
+            () = sleep(IDLE_TIMEOUT) => {}
+        }
+    }
+}
+
+async fn discard(output: OutputReader) {
+    // A PTY reports EOF as an error.
+    let _ended = tokio::io::copy(
+        &mut output.take(DISCARDED_BYTES_MAX),
+        &mut tokio::io::sink(),
+    )
+    .await;
+}
+
+async fn wait_for_exit(process: Option<(i32, u64)>) {
+    while process.is_some_and(|(pid, ticks)| procs::is_alive(pid, ticks).unwrap_or(true)) {
+        sleep(CONTAINER_POLL_INTERVAL).await;
+    }
+}
+
+async fn end_input(input: Option<StdinWriter>, is_terminal: bool) {
+    if is_terminal && let Some(mut input) = input {
+        // Ctrl-D is the only way to signal EOF on a terminal. The write fails harmlessly if the
+        // command has exited.
+        let _ended = input.write_all(END_OF_INPUT).await;
+    }
 }
 
 pub(super) fn exit_code(status: std::process::ExitStatus) -> i32 {
@@ -100,8 +143,8 @@ pub(super) fn start(
 ) -> io::Result<ExecProcess> {
     let container = session.process_name(streams.container.as_deref())?;
     let mut enter = enter_command(session, &container, command)?;
+    let process = session.process(&container)?;
     if streams.tty {
-        let process = session.process(&container)?;
         let (terminal, theirs) = Terminal::open(process.map(|(pid, _)| pid))?;
         let copy = |end: &OwnedFd| end.try_clone().map(Stdio::from);
         enter.stdin(copy(&theirs)?).stdout(copy(&theirs)?);
@@ -112,6 +155,7 @@ pub(super) fn start(
             input: streams.stdin.then(|| Box::new(input) as StdinWriter),
             outputs: vec![(STDOUT, Box::new(output) as OutputReader)],
             terminal: Some(terminal),
+            container: process,
         });
     }
     let end = |is_wanted: bool| match is_wanted {
@@ -135,6 +179,7 @@ pub(super) fn start(
         outputs: stdout.into_iter().chain(stderr).collect(),
         child,
         terminal: None,
+        container: process,
     })
 }
 
@@ -164,7 +209,7 @@ fn enter_command(
 /// Sends an output stream to the client until EOF or until the client disconnects.
 async fn copy_output(
     channel: u8,
-    mut output: OutputReader,
+    output: &mut OutputReader,
     conn: &StreamingClient,
     is_over: &CancellationToken,
 ) -> Option<()> {
@@ -185,7 +230,7 @@ async fn copy_output(
 /// Waits until the command has exited, then sleeps for `DRAIN_TIMEOUT`.
 pub(super) async fn drain_deadline(is_over: &CancellationToken) {
     is_over.cancelled().await;
-    tokio::time::sleep(DRAIN_TIMEOUT).await;
+    sleep(DRAIN_TIMEOUT).await;
 }
 
 /// Forwards the client's stdin and terminal resize events. Returns `None` once the client disconnects.
@@ -193,7 +238,7 @@ pub(super) async fn drain_deadline(is_over: &CancellationToken) {
 pub(super) async fn forward_input(
     ws_reader: &mut WebSocketReader,
     conn: &StreamingClient,
-    (mut input, ends_with_input): (Option<StdinWriter>, bool),
+    (input, ends_with_input): (&mut Option<StdinWriter>, bool),
     terminal: Option<&Terminal>,
 ) -> Option<()> {
     loop {
@@ -201,25 +246,18 @@ pub(super) async fn forward_input(
         conn.touch();
         match frame {
             ChannelFrame::Data(STDIN, data) => {
-                let Some(to) = &mut input else { continue };
+                let Some(to) = input.as_mut() else { continue };
                 let written = async {
                     to.write_all(&data).await?;
                     to.flush().await
                 };
                 if written.await.is_err() {
                     // The command closed its stdin but may still be running.
-                    input = None;
+                    *input = None;
                 }
             }
             ChannelFrame::End(STDIN) if ends_with_input => return Some(()),
-            ChannelFrame::End(STDIN) => {
-                if let (Some(to), Some(_)) = (&mut input, terminal) {
-                    // Ctrl-D is the only way to signal EOF on a terminal. The write fails
-                    // harmlessly if the command has exited.
-                    let _ended = to.write_all(END_OF_INPUT).await;
-                }
-                input = None;
-            }
+            ChannelFrame::End(STDIN) => end_input(input.take(), terminal.is_some()).await,
             ChannelFrame::Data(RESIZE, data) => {
                 if let (Some(terminal), Some(size)) = (terminal, channel::parse_resize(&data)) {
                     // The resize fails harmlessly if the command has exited.

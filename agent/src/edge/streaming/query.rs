@@ -60,7 +60,9 @@ impl StreamRequest {
 impl StdioOptions {
     fn parse(pairs: &[(String, String)]) -> Result<Self, String> {
         let find = |name: &str| pairs.iter().find(|(key, _)| key == name);
-        let flag = |name: &str| match find(name).map(|(_, value)| value.as_str()) {
+        // Python's clients send `True` and `False`.
+        let lowercase = |name: &str| find(name).map(|(_, value)| value.to_ascii_lowercase());
+        let flag = |name: &str| match lowercase(name).as_deref() {
             None | Some("false" | "0") => Ok(false),
             Some("" | "true" | "1") => Ok(true),
             Some(word) => Err(format!("{name}: {word:?} is neither true nor false")),
@@ -115,7 +117,8 @@ mod tests {
             ("command", "-c"),
             ("command", "a b"),
             ("container", "web"),
-            ("stdin", "true"),
+            ("stdin", "True"),
+            ("stderr", "False"),
             ("stdout", "true"),
             ("tty", "true"),
         ];

@@ -18,7 +18,7 @@ use objects::status::{GroupResource, StatusCause, StatusError};
 use objects::task_subresources::SESSION_SUBRESOURCES;
 use registry::task_fields::{TaskFields, is_pod_task};
 use serde_json::{Value, json};
-use tokio::io::copy_bidirectional;
+use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
 
 use super::resources::RequestInfo;
 use super::{agent_proxy, pod_container};
@@ -27,6 +27,13 @@ use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::upgrade::{ProtocolUpgrade, header_tokens};
 use crate::edge::transport::websocket::{BEARER_PREFIX, PROTOCOL, check_origin};
 use crate::engine::unstored::UnstoredRequest;
+
+/// An empty WebSocket pong, masked as a client's frames are. The agent starts its work at the first
+/// frame, and a client that does not read would send none.
+const PONG: [u8; 6] = [0x8A, 0x80, 0, 0, 0, 0];
+
+/// The size of a TLS record.
+const INPUT_BUFFER_BYTES: usize = 16 << 10;
 
 /// Returns the RBAC verb required for this path, or `None` if it is not exec, attach or
 /// port-forward. A GET opens a WebSocket and can do as much as the POST of older clients, so both
@@ -171,9 +178,27 @@ fn session_options(subresource: &str, params: &Params) -> Value {
 
 /// Copies bytes in both directions with backpressure, so a slow reader costs no memory.
 async fn splice(client: Upgraded, agent: Upgraded) {
-    let (mut client, mut agent) = (TokioIo::new(client), TokioIo::new(agent));
-    // If either side disconnects, both are closed.
-    let _ended = copy_bidirectional(&mut client, &mut agent).await;
+    let (mut from_client, mut to_client) = io::split(TokioIo::new(client));
+    let (mut from_agent, mut to_agent) = io::split(TokioIo::new(agent));
+    let input = async {
+        let mut buffer = Vec::with_capacity(INPUT_BUFFER_BYTES);
+        buffer.extend(PONG);
+        while !buffer.is_empty() {
+            to_agent.write_all(&buffer).await?;
+            to_agent.flush().await?;
+            buffer.clear();
+            // Many clients close without TLS's notification. `io::copy` would then drop the end of
+            // their upload.
+            let _ends_input = from_client.read_buf(&mut buffer).await;
+        }
+        to_agent.shutdown().await
+    };
+    let output = async {
+        io::copy(&mut from_agent, &mut to_client).await?;
+        to_client.shutdown().await
+    };
+    // If either side fails, both are closed.
+    let _ended = tokio::try_join!(input, output);
 }
 
 /// `/v1/tasks/UID/ATTEMPT/exec?...`, with the client's query as it is.

@@ -22,8 +22,9 @@ use super::exchange;
 use crate::channel::{ChannelFrame, PROTOCOLS};
 use crate::error::{ApiRequestError, FailureStatus};
 
-/// Maximum message size. Clients send one read buffer per message, which is tens of kilobytes.
-const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// The usual limit of a message. Most clients send tens of kilobytes, and Ansible sends 1 MiB after
+/// the channel's number.
+pub const MESSAGE_BYTES_MAX: usize = (1 << 20) + 1;
 
 /// Read and write buffer size. The default of 128 KiB would dominate the memory of an idle stream.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -32,7 +33,10 @@ type UpgradedWebSocket = WebSocketStream<TokioIo<Upgraded>>;
 
 /// The write half of a WebSocket.
 #[derive(Debug)]
-pub struct WebSocketWriter(SplitSink<UpgradedWebSocket, Message>);
+pub struct WebSocketWriter {
+    socket: SplitSink<UpgradedWebSocket, Message>,
+    is_base64: bool,
+}
 
 /// The read half of a WebSocket.
 #[derive(Debug)]
@@ -40,6 +44,7 @@ pub struct WebSocketReader {
     socket: SplitStream<UpgradedWebSocket>,
     /// A message that `wait_for_activity` has read ahead.
     peeked: Option<Message>,
+    is_base64: bool,
 }
 
 /// Opens a WebSocket to the API server.
@@ -93,42 +98,66 @@ pub async fn dial_with_protocols(
 
 /// Returns the client end of a WebSocket after the handshake.
 pub async fn connect(upgraded: Upgraded) -> (WebSocketWriter, WebSocketReader) {
-    split_socket(upgraded, Role::Client).await
+    split_socket(upgraded, Role::Client, false, MESSAGE_BYTES_MAX).await
 }
 
-/// Returns the server end of a WebSocket after the handshake.
-pub async fn serve(upgraded: Upgraded) -> (WebSocketWriter, WebSocketReader) {
-    split_socket(upgraded, Role::Server).await
+/// Returns the server end of a WebSocket after a handshake that has chosen this subprotocol. A larger
+/// message than `message_bytes_max` ends the connection.
+pub async fn serve(
+    upgraded: Upgraded,
+    protocol: &str,
+    message_bytes_max: usize,
+) -> (WebSocketWriter, WebSocketReader) {
+    let is_base64 = protocol.ends_with("base64.channel.k8s.io");
+    split_socket(upgraded, Role::Server, is_base64, message_bytes_max).await
 }
 
-async fn split_socket(upgraded: Upgraded, role: Role) -> (WebSocketWriter, WebSocketReader) {
+async fn split_socket(
+    upgraded: Upgraded,
+    role: Role,
+    is_base64: bool,
+    message_bytes_max: usize,
+) -> (WebSocketWriter, WebSocketReader) {
     let config = WebSocketConfig::default()
         .read_buffer_size(BUFFER_BYTES)
         .write_buffer_size(BUFFER_BYTES)
-        .max_message_size(Some(MESSAGE_BYTES_MAX))
-        .max_frame_size(Some(MESSAGE_BYTES_MAX));
+        .max_message_size(Some(message_bytes_max))
+        .max_frame_size(Some(message_bytes_max));
     let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), role, Some(config)).await;
-    let (writer, socket) = socket.split();
-    let peeked = None;
-    (WebSocketWriter(writer), WebSocketReader { socket, peeked })
+    let (sink, stream) = socket.split();
+    let writer = WebSocketWriter {
+        socket: sink,
+        is_base64,
+    };
+    let reader = WebSocketReader {
+        socket: stream,
+        peeked: None,
+        is_base64,
+    };
+    (writer, reader)
 }
 
 impl WebSocketWriter {
     /// Sends a frame, waiting while the peer is not reading. Returns `None` if the connection is
     /// closed.
     pub async fn send_frame(&mut self, frame: &ChannelFrame) -> Option<()> {
-        self.send(frame.encode()).await
+        let message = if self.is_base64 {
+            Message::Text(frame.encode_base64()?.into())
+        } else {
+            Message::Binary(frame.encode())
+        };
+        self.socket.send(message).await.ok()
     }
 
     /// Sends a raw message, for protocols without channels. Returns `None` if the connection is
     /// closed.
     pub async fn send(&mut self, bytes: Bytes) -> Option<()> {
-        self.0.send(Message::Binary(bytes)).await.ok()
+        self.socket.send(Message::Binary(bytes)).await.ok()
     }
 
     /// Sends a ping so that proxies keep the connection open. Returns `None` if it is closed.
     pub async fn ping(&mut self) -> Option<()> {
-        self.0.send(Message::Ping(Bytes::new())).await.ok()
+        self.socket.send(Message::Ping(Bytes::new())).await.ok()
     }
 }
 
@@ -136,7 +165,12 @@ impl WebSocketReader {
     /// Returns the next frame, or `None` if the connection is closed.
     pub async fn recv_frame(&mut self) -> Option<ChannelFrame> {
         loop {
-            if let Some(frame) = self.recv_bytes().await.map(ChannelFrame::parse)? {
+            let message = self.recv_bytes().await?;
+            if self.is_base64 && !message.is_empty() {
+                // Skipping a malformed message would leave a gap in the input.
+                return ChannelFrame::parse_base64(&message);
+            }
+            if let Some(frame) = ChannelFrame::parse(message) {
                 return Some(frame);
             }
         }
@@ -184,8 +218,12 @@ pub async fn close_gracefully(
             code: CloseCode::Normal,
             reason: "".into(),
         };
-        writer.0.send(Message::Close(Some(normal))).await.ok()?;
-        let mut socket = reader.socket.reunite(writer.0).ok()?;
+        writer
+            .socket
+            .send(Message::Close(Some(normal)))
+            .await
+            .ok()?;
+        let mut socket = reader.socket.reunite(writer.socket).ok()?;
         let connection = socket.get_mut();
         connection.shutdown().await.ok()?;
         tokio::io::copy(connection, &mut tokio::io::sink())
