@@ -1,5 +1,7 @@
 //! `Span`: a human-readable duration such as `30s`, `1h30m`, `1.5h`, `500ms` or `1w2d`.
 
+mod go;
+
 use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
@@ -8,6 +10,8 @@ use std::time::Duration;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub use self::go::parse_go_duration;
 
 /// A non-negative duration in whole milliseconds, written as `1h30m` or as a number of seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

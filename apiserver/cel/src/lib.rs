@@ -41,7 +41,6 @@ mod signatures;
 mod types;
 mod value;
 
-pub use convert::parse_duration;
 pub use eval::{Error, VariableResolver};
 pub use functions::regexes::validate_schema_pattern;
 pub use kinds::authz::{CelAuthorizer, CelAuthzDecision, CelResourceAttributes};

@@ -146,7 +146,9 @@ impl Params {
             "sendInitialEvents" => self.send_initial_events = Some(is_true(value)),
             "allowWatchBookmarks" => self.allow_bookmarks = is_true(value),
             "timeoutSeconds" => self.timeout_seconds = Some(non_negative(key, value)?),
-            "timeout" if !value.is_empty() && cel::parse_duration(value).is_none() => {
+            "timeout"
+                if !value.is_empty() && manifests::duration::parse_go_duration(value).is_none() =>
+            {
                 let text = format!(
                     "invalid timeout specified in the request URL: {value:?} is not a duration such as 30s"
                 );
