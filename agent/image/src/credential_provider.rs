@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use jiff::SignedDuration;
+use manifests::duration::parse_go_duration;
 use manifests::{codec, decode};
 use serde::Deserialize;
 
@@ -18,7 +20,7 @@ pub struct CredentialProvider {
     #[serde(rename = "name")]
     pub program: PathBuf,
     match_images: Vec<String>,
-    pub(crate) default_cache_duration: SignedDuration,
+    pub(crate) default_cache_duration: CacheDuration,
     pub(crate) api_version: String,
     pub(crate) args: Option<Vec<String>>,
     pub(crate) env: Option<Vec<ProviderVariable>>,
@@ -39,8 +41,26 @@ struct CredentialProviderConfig {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct CredentialProviderResponse {
     pub(crate) cache_key_type: CredentialScope,
-    pub(crate) cache_duration: Option<SignedDuration>,
+    pub(crate) cache_duration: Option<CacheDuration>,
     pub(crate) auth: Option<BTreeMap<String, DockerAuthEntry>>,
+}
+
+/// A duration as Go writes it. A negative one means no caching, like zero.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct CacheDuration(pub(crate) Duration);
+
+impl TryFrom<String> for CacheDuration {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        // Stoa 0.3.0 also accepted forms that Go does not, such as `PT1H`.
+        let duration = parse_go_duration(&text).map(SignedDuration::from_nanos);
+        let duration = duration.or_else(|| text.parse().ok()).ok_or_else(|| {
+            format!("{text:?} is not a duration; write for example \"12h\", \"1m30s\" or \"0\"")
+        })?;
+        Ok(Self(duration.try_into().unwrap_or_default()))
+    }
 }
 
 /// The images for which a response is reused.
@@ -59,7 +79,7 @@ impl CredentialProvider {
     pub fn parse_config(text: &[u8], bin_dir: &Path) -> Result<Vec<Self>, String> {
         let value = decode::parse_value(text).map_err(|error| error.to_string())?;
         let mut config: CredentialProviderConfig =
-            codec::from_value(&value).map_err(|error| error.to_string())?;
+            codec::from_value_with_path(&value).map_err(|error| error.to_string())?;
         for Self { program, .. } in &mut config.providers {
             if program.file_name() != Some(program.as_os_str()) {
                 return Err(format!(
@@ -85,5 +105,31 @@ impl CredentialScope {
             Self::Registry => requested.host == other.host,
             Self::Global => true,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_those_of_go_and_an_error_names_its_field() {
+        let parse = |duration: &str| {
+            let text = format!(
+                "providers: [{{name: a, apiVersion: v, matchImages: [], defaultCacheDuration: '{duration}'}}]"
+            );
+            CredentialProvider::parse_config(text.as_bytes(), Path::new("/bin"))
+        };
+        for (text, seconds) in [("0", 0), (".5m", 30), ("1s1.5m", 91), ("PT1M", 60)] {
+            assert_eq!(
+                parse(text).unwrap()[0].default_cache_duration.0.as_secs(),
+                seconds
+            );
+        }
+        let error = parse("5").unwrap_err();
+        assert!(
+            error.starts_with("providers[0].defaultCacheDuration: "),
+            "{error}"
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! The flags for image registries, which `agent` and `up` share.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::{fs, io};
 
 use ::agent::{CredentialProvider, RegistryMirror, RegistryOptions};
 
@@ -34,11 +35,11 @@ pub(crate) struct RegistryFlags {
         value_name = "DIR"
     )]
     registry_certs: PathBuf,
-    /// A kubelet's CredentialProviderConfig, whose programs return credentials for registries
+    /// A kubelet's CredentialProviderConfig, whose programs return credentials for registries, or a directory of them
     #[arg(
         long,
         env = "STOA_IMAGE_CREDENTIAL_PROVIDER_CONFIG",
-        value_name = "FILE",
+        value_name = "FILE|DIR",
         requires = "image_credential_provider_bin_dir"
     )]
     image_credential_provider_config: Option<PathBuf>,
@@ -75,26 +76,27 @@ impl RegistryFlags {
     }
 
     fn credential_providers(&self) -> CliResult<Vec<CredentialProvider>> {
-        let (Some(file), Some(dir)) = (
+        let (Some(path), Some(dir)) = (
             &self.image_credential_provider_config,
             &self.image_credential_provider_bin_dir,
         ) else {
             return Ok(Vec::new());
         };
-        let unusable = || {
+        let unusable = |file: &Path| {
             CliError::usage(format!(
                 "cannot use --image-credential-provider-config {}",
                 file.display()
             ))
         };
-        let text = std::fs::read(file).map_err(|error| unusable().with_cause(error))?;
-        let all = CredentialProvider::parse_config(&text, &std::path::absolute(dir)?)
-            .map_err(|error| unusable().with_cause(error))?;
+        let mut all = Vec::new();
+        for file in config_files(path).map_err(|error| unusable(path).with_cause(error))? {
+            let text = fs::read(&file).map_err(|error| unusable(&file).with_cause(error))?;
+            let providers = CredentialProvider::parse_config(&text, &std::path::absolute(dir)?);
+            all.extend(providers.map_err(|error| unusable(&file).with_cause(error))?);
+        }
         match all.iter().find(|it| !it.program.is_file()) {
-            Some(missing) => {
-                Err(unusable()
-                    .with_cause(format!("there is no program {}", missing.program.display())))
-            }
+            Some(missing) => Err(unusable(path)
+                .with_cause(format!("there is no program {}", missing.program.display()))),
             None => Ok(all),
         }
     }
@@ -129,5 +131,44 @@ impl RegistryFlags {
             args.push(format!("{flag}={}", path.to_str().ok_or_else(not_text)?));
         }
         Ok(args)
+    }
+}
+
+/// Returns the file itself, or the configurations in a directory in a kubelet's order.
+fn config_files(path: &Path) -> io::Result<Vec<PathBuf>> {
+    if !path.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let mut files = Vec::new();
+    for entry in fs::read_dir(path)? {
+        let file = entry?.path();
+        let extension = file.extension().and_then(|it| it.to_str());
+        if matches!(extension, Some("json" | "yaml" | "yml")) && !file.is_dir() {
+            files.push(file);
+        }
+    }
+    if files.is_empty() {
+        return Err(io::Error::other(
+            "the directory has no .json, .yaml or .yml file",
+        ));
+    }
+    files.sort();
+    Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_stands_for_its_configurations_in_the_order_of_their_names() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(config_files(dir.path()).is_err());
+        let files = ["a.yml", "b.json", "c.yaml", "c.yaml.old"].map(|name| dir.path().join(name));
+        for file in &files {
+            fs::write(file, "").unwrap();
+        }
+        assert_eq!(config_files(dir.path()).unwrap(), files[..3]);
+        assert_eq!(config_files(&files[3]).unwrap(), files[3..]);
     }
 }

@@ -101,7 +101,7 @@ impl CachingProvider {
             requested: image.clone(),
             scope: response.cache_key_type,
             received_at: Instant::now(),
-            lifetime: lifetime.try_into().unwrap_or_default(),
+            lifetime: lifetime.0,
             logins,
         });
         Ok(credentials)
