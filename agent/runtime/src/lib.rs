@@ -48,4 +48,4 @@ pub use requests::RunRequests;
 pub(crate) use spec::NamespaceUser;
 pub use spec::{FetchSpec, HostAccount, LogRotation, RunSpec, parent_volumes};
 pub use start_blocker::StartBlocker;
-pub use stop::{DEFAULT_GRACE_MS, Kill, StopReason};
+pub use stop::{DEFAULT_GRACE_MS, Kill, ShutdownSchedule, StopReason};

@@ -296,6 +296,15 @@ impl RunSpec {
         self.container_spec.as_ref()?.pod.as_deref()
     }
 
+    /// Whether the run stops in the second phase of a shutdown. That takes nothing from other runs,
+    /// so it holds in every namespace: storage systems have their own.
+    #[must_use]
+    pub fn stops_last(&self) -> bool {
+        const SYSTEM_PRIORITY_MIN: i32 = 2_000_000_000;
+        let requests = self.requests.as_ref();
+        self.pod().is_some() && requests.is_some_and(|it| it.priority >= SYSTEM_PRIORITY_MIN)
+    }
+
     /// Returns the name of the run's cgroups. Tools look for that of a Pod by `podUID`, as under a kubelet.
     #[must_use]
     pub fn cgroup_name(&self, id: &RunId) -> String {

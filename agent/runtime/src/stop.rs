@@ -6,6 +6,41 @@ use serde::{Deserialize, Serialize};
 /// The default grace period, as in Mesos.
 pub const DEFAULT_GRACE_MS: u64 = 3_000;
 
+/// The most that the second phase adds to a shutdown: the default grace period of a Pod.
+const SECOND_PHASE_MAX_MS: u64 = 30_000;
+
+/// The two phases of a shutdown, on the monotonic clock. As under a kubelet, Pods with a system
+/// priority stop last, because the other runs need their storage and network until they have exited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShutdownSchedule {
+    grace_max_ms: u64,
+    /// The second phase starts at this time even if a run of the first is stuck.
+    pub second_phase_by_ms: u64,
+    /// No grace period lasts beyond this time.
+    pub end_ms: u64,
+}
+
+impl ShutdownSchedule {
+    /// Plans a shutdown that starts now, and in which no run gets more than `grace_max_ms`.
+    #[must_use]
+    pub fn new(grace_max_ms: u64, now_ms: u64) -> Self {
+        let second_phase_by_ms = now_ms.saturating_add(grace_max_ms);
+        // A short maximum means that the host has little time.
+        let added_ms = SECOND_PHASE_MAX_MS.min(grace_max_ms / 4);
+        Self {
+            grace_max_ms,
+            second_phase_by_ms,
+            end_ms: second_phase_by_ms.saturating_add(added_ms),
+        }
+    }
+
+    /// Returns the longest grace period of a run that is stopped now.
+    #[must_use]
+    pub fn grace_max_ms(self, now_ms: u64) -> u64 {
+        self.grace_max_ms.min(self.end_ms.saturating_sub(now_ms))
+    }
+}
+
 /// Why a run is stopped. If several reasons apply, the earliest variant is reported. A user's
 /// request comes first because it is final, while the other reasons allow the task to run again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -27,8 +27,9 @@ pub const GRACE_MAX_DEFAULT: Duration = Duration::from_secs(300);
 /// A peer that has not sent its request or its confirmation by then is hung.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the agent may need beyond the grace period, for its notices, reports and unmounts.
-const AGENT_MARGIN: Duration = Duration::from_secs(60);
+/// What the agent may need beyond the grace period, for the Pods that stop last, and for its
+/// notices, reports and unmounts.
+const AGENT_MARGIN: Duration = Duration::from_secs(90);
 
 /// Delay after a failed request, whose cause may be EMFILE.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::path::PathBuf;
 
-use runtime::{ExitCause, Kill, RunDiskState, RunId, RunSpec, StopReason};
+use runtime::{ExitCause, Kill, RunDiskState, RunId, RunSpec, ShutdownSchedule, StopReason};
 
 use self::groups::DefaultExecutors;
 pub(crate) use self::launch_queue::LAUNCHES_MAX;
@@ -137,6 +137,8 @@ pub struct TaskManager {
     next_batch_ms: u64,
     /// Whether the agent is shutting down, so that nothing new is started.
     is_shutting_down: bool,
+    /// Set during the first phase of a shutdown.
+    shutdown: Option<ShutdownSchedule>,
 }
 
 impl TaskManager {
@@ -157,6 +159,7 @@ impl TaskManager {
             is_list_restored: false,
             next_batch_ms: 0,
             is_shutting_down: false,
+            shutdown: None,
         }
     }
 
@@ -215,6 +218,7 @@ impl TaskManager {
             Event::DiskPressure => self.reclaim_disk_space(now_ms, &mut effects),
         }
         self.reconcile_groups(now_ms, &mut effects);
+        self.advance_shutdown(now_ms, &mut effects);
         self.fill_launch_slots(now_ms, &mut effects);
         effects
     }
@@ -222,7 +226,9 @@ impl TaskManager {
     /// Returns the time of the next [`Event::Tick`], in milliseconds.
     #[must_use]
     pub fn wake_ms(&self) -> Option<u64> {
-        self.timers.first().map(|(at_ms, _)| *at_ms)
+        let timer_ms = self.timers.first().map(|(at_ms, _)| *at_ms);
+        let phase_ms = self.shutdown.map(|schedule| schedule.second_phase_by_ms);
+        timer_ms.into_iter().chain(phase_ms).min()
     }
 
     /// Returns the state of a run.

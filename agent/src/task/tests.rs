@@ -1275,6 +1275,25 @@ fn kill_all_stops_every_run() {
     assert_eq!(fixture.handle(event), "", "nothing is started any more");
 }
 
+#[test]
+fn a_stuck_run_delays_a_system_pod_only_for_the_longest_grace_period() {
+    let mut fixture = ManagerFixture::running();
+    let system = json!({"metadata": {"uid": "v"}, "spec": {
+        "command": [], "containers": [{"name": "c", "command": ["true"]}],
+        "pod": {"uid": "p", "restartPolicy": "Always"}, "priority": 2_000_000_000,
+    }});
+    let observed = observed_task(1, 30, "Staging", &system);
+    let id = observed.id.clone();
+    fixture.handle(Event::Observed(Box::new(observed)));
+    fixture.handle(Event::Run(id, RunEvent::Started(STARTED)));
+    assert_eq!(fixture.handle(Event::KillAll(8_000)), "terminate 0 by 4000");
+    fixture.now_ms = 8_999;
+    assert_eq!(fixture.handle(Event::Tick), "destroy 0");
+    assert_eq!(fixture.manager.wake_ms(), Some(9_000));
+    fixture.now_ms = 9_000;
+    assert_eq!(fixture.handle(Event::Tick), "terminate 1 by 14000");
+}
+
 /// A task whose command changed after its run was bound.
 fn changed(more: &serde_json::Value) -> Event {
     let mut change =

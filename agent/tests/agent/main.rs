@@ -117,6 +117,7 @@ fn trials() -> Vec<Trial> {
         shutdown {
             a_shutdown_is_announced_and_its_work_returns_with_the_next_agent
             a_shutdown_needs_no_server
+            a_system_pod_stops_last_with_or_without_the_agent
             a_shutdown_limits_the_grace_period_with_or_without_the_agent
             an_exit_with_0_after_sigterm_to_all_processes_is_no_success
         }

@@ -63,6 +63,30 @@ pub(crate) fn a_shutdown_needs_no_server() {
     assert_eq!(host.file("log"), "+main hook -main");
 }
 
+pub(crate) fn a_system_pod_stops_last_with_or_without_the_agent() {
+    for has_agent in [true, false] {
+        let mut host = TestHost::started();
+        let storage = process("storage", &logged("storage"), json!({}));
+        host.start_pod(
+            "Always",
+            json!({"priority": 2_000_001_000, "containers": [storage]}),
+        );
+        host.until_file("log", "+storage");
+        // The application takes a while to flush.
+        let script = logged("app").replace("trap '", "trap 'sleep 0.3; ");
+        let script = format!("cd {}; {script}", host.sandbox("p", 0).display());
+        let app = json!({"command": ["sh", "-c", script], "killPolicy": {"gracePeriod": "1m"}});
+        host.cluster.put("app", &json!({"spec": app}));
+        host.until_file("log", "+storage +app");
+        host.until_state("app", "Running");
+        if !has_agent {
+            host.kill();
+        }
+        stop_tasks(host.data.path(), GRACE_MAX_DEFAULT).unwrap();
+        assert_eq!(host.file("log"), "+storage +app -app -storage");
+    }
+}
+
 pub(crate) fn a_shutdown_limits_the_grace_period_with_or_without_the_agent() {
     for has_agent in [true, false] {
         let mut host = TestHost::started();

@@ -1,6 +1,7 @@
 //! The agent's main loop: feeds events to the task manager, executes its effects, and sends status
 //! reports in batches.
 
+use runtime::ShutdownSchedule;
 use runtime::edge::kernel::clock;
 use tokio::sync::mpsc;
 
@@ -45,7 +46,8 @@ pub(super) async fn run_main_loop(
                 runner.shut_down();
                 let Some(plan) = plan else { return false };
                 runner.delays_shutdown = plan.awaits_endpoints;
-                stop_by_ms = Some(plan.grace_max_ms.saturating_add(clock::now_ms() + STOP_TIMEOUT_MS));
+                let schedule = ShutdownSchedule::new(plan.grace_max_ms, clock::now_ms());
+                stop_by_ms = Some(schedule.end_ms.saturating_add(STOP_TIMEOUT_MS));
                 burst.push(Event::KillAll(plan.grace_max_ms));
             }
             () = clock::sleep_until(poll_ms) => {}

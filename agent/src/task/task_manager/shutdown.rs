@@ -1,6 +1,6 @@
 //! Stops all runs, because the agent or its host shuts down.
 
-use runtime::{RunId, StopReason};
+use runtime::{RunId, ShutdownSchedule, StopReason};
 
 use super::{Effect, TaskManager, pods};
 use crate::task::run::{RunEvent, RunState};
@@ -15,9 +15,34 @@ impl TaskManager {
         };
         self.runs
             .retain(|_, entry| entry.run != queued || entry.spec.pod().is_none());
+        self.shutdown = Some(ShutdownSchedule::new(grace_max_ms, now_ms));
+        let is_first = |entry: &RunEntry| !entry.spec.stops_last() || pods::is_preparing_pod(entry);
+        self.stop_runs(is_first, grace_max_ms, now_ms, effects);
+    }
+
+    /// Starts the second phase of a shutdown once the first is over.
+    pub(super) fn advance_shutdown(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+        let Some(schedule) = self.shutdown else {
+            return;
+        };
+        let is_last = |entry: &RunEntry| entry.spec.stops_last();
+        let is_first_over = self.runs.values().all(|it| is_last(it) || !is_live(it));
+        if is_first_over || schedule.second_phase_by_ms <= now_ms {
+            self.shutdown = None;
+            self.stop_runs(is_last, schedule.grace_max_ms(now_ms), now_ms, effects);
+        }
+    }
+
+    fn stop_runs(
+        &mut self,
+        is_due: fn(&RunEntry) -> bool,
+        grace_max_ms: u64,
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) {
         let all: Vec<RunId> = self.runs.keys().cloned().collect();
         for id in all {
-            let event = match self.runs.get(&id) {
+            let event = match self.runs.get(&id).filter(|entry| is_due(entry)) {
                 Some(entry) if pods::is_preparing_pod(entry) => RunEvent::Interrupted,
                 Some(entry) if entry.run != RunState::Held && !is_accepted_pod(entry) => {
                     RunEvent::Kill {
@@ -34,9 +59,7 @@ impl TaskManager {
     /// Whether any command is running or about to run.
     #[must_use]
     pub(crate) fn has_live_runs(&self) -> bool {
-        self.runs
-            .values()
-            .any(|entry| !entry.run.is_over() && entry.run != RunState::Held)
+        self.runs.values().any(is_live)
     }
 
     /// Whether any run is live, or the servers have yet to store a status.
@@ -49,6 +72,10 @@ impl TaskManager {
         };
         self.in_flight || self.has_live_runs() || self.runs.values().any(is_unreported)
     }
+}
+
+fn is_live(entry: &RunEntry) -> bool {
+    !entry.run.is_over() && entry.run != RunState::Held
 }
 
 /// Whether the run is a Pod whose checkpoint is being written.

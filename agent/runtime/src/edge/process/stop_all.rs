@@ -10,7 +10,7 @@ use tracing::warn;
 use super::{downtime, follow, kill};
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::{clock, procs};
-use crate::{DEFAULT_GRACE_MS, DowntimeCause, Kill, StopReason};
+use crate::{DEFAULT_GRACE_MS, DowntimeCause, Kill, ShutdownSchedule, StopReason};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -37,11 +37,16 @@ pub fn stop_runs(data_dir: &Path, grace_max_ms: u64) -> io::Result<()> {
         // The recorded PIDs now belong to other processes.
         return Ok(());
     }
-    let live = live_runs(data_dir)?.into_iter();
-    let mut runs: Vec<_> = live
-        .map(|dir| StoppingRun::begin(dir, grace_max_ms))
-        .collect();
-    while !runs.is_empty() {
+    let schedule = ShutdownSchedule::new(grace_max_ms, clock::now_ms());
+    let stops_last = |dir: &RunDir| follow::spec_or_default(dir).is_ok_and(|it| it.stops_last());
+    let (mut last, first): (Vec<_>, Vec<_>) =
+        live_runs(data_dir)?.into_iter().partition(stops_last);
+    let begin = |dir| StoppingRun::begin(dir, schedule.grace_max_ms(clock::now_ms()));
+    let mut runs: Vec<_> = first.into_iter().map(begin).collect();
+    while !runs.is_empty() || !last.is_empty() {
+        if runs.is_empty() || schedule.second_phase_by_ms <= clock::now_ms() {
+            runs.extend(last.drain(..).filter(is_live).map(begin));
+        }
         for run in &mut runs {
             if let Err(error) = run.signal() {
                 warn!(run = %run.dir.path().display(), %error, "cannot stop the run");
