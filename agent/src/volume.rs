@@ -8,6 +8,7 @@
 
 pub(crate) mod csi;
 mod env;
+pub(crate) mod extents;
 mod files;
 mod mounts;
 pub mod persistent;

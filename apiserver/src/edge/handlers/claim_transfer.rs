@@ -49,6 +49,7 @@ pub(super) async fn handle(
         ));
     }
     check_params(&info, direction)?;
+    let (route, feature) = agent_route(&info)?;
     let namespace = info.path.namespace.as_deref().unwrap_or_default();
     let name = info.path.name.as_deref().unwrap_or_default();
     let claim = read(context, ("", CLAIMS), namespace, name).await?;
@@ -79,7 +80,7 @@ pub(super) async fn handle(
         return Err(refusal(name, &problem));
     }
     let path = format!(
-        "/v1/volumes/transfer?direction={direction}&uid={}&namespace={namespace}&overwrite={}&allowInconsistent={}",
+        "{route}direction={direction}&uid={}&namespace={namespace}&overwrite={}&allowInconsistent={}",
         volume.metadata.uid.as_deref().unwrap_or_default(),
         info.params.flag("overwrite"),
         info.params.flag("allowInconsistent"),
@@ -87,11 +88,27 @@ pub(super) async fn handle(
     let failure = |code, text: &str| match code {
         400 => StatusError::bad_request(text),
         404 => StatusError::bad_request(format!(
-            "agent \"{agent}\" runs a release that cannot {direction} claims; upgrade it"
+            "agent \"{agent}\" runs a release that cannot {direction} claims{feature}; upgrade it"
         )),
         _ => StatusError::unavailable(format!("agent \"{agent}\" failed ({code}): {text}")),
     };
     exec::proxy_session(context, info, (agent, &path), request, failure).await
+}
+
+/// Returns the start of the agent's URL, and what an agent without that route cannot do.
+fn agent_route(info: &RequestInfo) -> Result<(String, &'static str), StatusError> {
+    match info.params.other("maxPauseMs").map(str::parse::<u64>) {
+        None => Ok(("/v1/volumes/transfer?".to_owned(), "")),
+        // Older agents ignore the parameter, and have no limit.
+        Some(Ok(0)) => Ok(("/v1/volumes/transfer?maxPauseMs=0&".to_owned(), "")),
+        Some(Ok(ms)) => Ok((
+            format!("/v1/volumes/bounded-transfer?maxPauseMs={ms}&"),
+            " with --max-pause",
+        )),
+        Some(Err(error)) => Err(StatusError::bad_request(format!(
+            "maxPauseMs must be a whole number of milliseconds: {error}"
+        ))),
+    }
 }
 
 fn check_params(info: &RequestInfo, direction: &str) -> Result<(), StatusError> {
@@ -101,7 +118,7 @@ fn check_params(info: &RequestInfo, direction: &str) -> Result<(), StatusError> 
         .find(|key| {
             !matches!(
                 (direction, *key),
-                ("export", "allowInconsistent") | ("import", "agent" | "overwrite")
+                ("export", "allowInconsistent" | "maxPauseMs") | ("import", "agent" | "overwrite")
             )
         });
     unknown.map_or(Ok(()), |key| {

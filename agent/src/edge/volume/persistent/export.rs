@@ -4,16 +4,22 @@
 use std::fs::File;
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use image::edge::volume_archive::pack;
 
 use super::directory::PersistentDir;
+use super::snapshot::SnapshotPause;
 use super::transfer::{OpenVolumeRoot, TransferStreams, VolumeTransfer};
 use super::{PersistentVolumes, snapshot};
 use crate::volume::persistent::{PersistentBacking, PersistentDiskState};
 
 /// The size of most messages to the client.
 const CHUNK_BYTES: usize = 128 << 10;
+
+/// The longest freeze, unless the client sets one. It is below the time after which Patroni or a
+/// default liveness probe gives up a database, and enough to copy gigabytes without a trace.
+const DEFAULT_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Fails once the volume may have changed, so that an inconsistent archive never gets its end.
 struct ConsistentOutput<'a> {
@@ -57,12 +63,19 @@ impl PersistentVolumes {
             (streams.check_connected)()?;
             snapshot::check_space(&transfer.path, bytes, self.min_free)
         };
+        let pause = match (&user, transfer.request.max_pause_ms) {
+            (None, _) => SnapshotPause::Unnoticed,
+            (Some(_), None) => SnapshotPause::AtMost(DEFAULT_PAUSE_MAX),
+            (Some(_), Some(0)) => SnapshotPause::AtMost(Duration::MAX),
+            (Some(_), Some(ms)) => SnapshotPause::AtMost(Duration::from_millis(ms)),
+        };
+        let mut other_choices = "";
         let obstacle = match record.backing {
             PersistentBacking::Directory { .. } => {
                 "the volume is a plain directory, which has no snapshots".to_owned()
             }
             PersistentBacking::Image { .. } => {
-                match snapshot::take(&transfer.path, &dir, &may_copy) {
+                match snapshot::take(&transfer.path, &dir, pause, &may_copy) {
                     Ok((copy, frozen)) => {
                         let note = format!(
                             "took a snapshot; writes were frozen for {} ms",
@@ -71,6 +84,11 @@ impl PersistentVolumes {
                         return Ok((copy, note, false));
                     }
                     Err(error) if error.kind() == ErrorKind::StorageFull => error.to_string(),
+                    Err(error) if error.kind() == ErrorKind::TimedOut => {
+                        other_choices =
+                            "try again when it writes less, raise --max-pause (0 is no limit), ";
+                        error.to_string()
+                    }
                     Err(error) => return Err(error),
                 }
             }
@@ -88,7 +106,7 @@ impl PersistentVolumes {
                 true,
             )),
             Some(task) => Err(io::Error::other(format!(
-                "the task {task:?} uses it, and {obstacle}; stop the task, or pass --allow-inconsistent"
+                "the task {task:?} uses it, and {obstacle}; {other_choices}stop the task, or pass --allow-inconsistent"
             ))),
         }
     }

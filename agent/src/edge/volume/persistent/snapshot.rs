@@ -1,23 +1,29 @@
-//! A snapshot of a volume's image: a copy that is made while its file system is frozen.
+//! A snapshot of a volume's image: a copy that equals it at a moment when its file system is frozen.
 //!
-//! The copy has no name and no mount point, and a child process thaws the file system when its pipe
-//! from the agent closes. If that process is killed too, the directory `snapshot` makes the next
-//! agent thaw it.
+//! A first freeze finds the used blocks. They are copied while tasks write, and so are the blocks that
+//! change meanwhile. A second freeze copies the last changes. If the changes cannot be traced, one
+//! freeze copies all used blocks.
+//!
+//! The copy has no name and no mount point. If the agent and its children are killed, the directory
+//! `snapshot` makes the next agent thaw the file system and end the trace.
+
+mod freeze;
+mod image_copy;
+mod write_trace;
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
-use std::ops::Range;
-use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::CommandExt;
+use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output};
+use std::time::Duration;
 
 use runtime::disk_space::{DiskThreshold, format_bytes};
 use runtime::edge::files::data_dir::remove_tree;
-use runtime::edge::files::data_extents;
-use rustix::fs::{major, syncfs};
+use tracing::warn;
 
+use self::freeze::VolumeFreezer;
+use self::image_copy::ImageCopy;
+use self::write_trace::{TraceInstance, WriteTrace};
 use super::allocation;
 use super::directory::PersistentDir;
 use super::transfer::OpenVolumeRoot;
@@ -27,52 +33,102 @@ use crate::edge::volume::volume_dirs::{create_dir, unmount_below};
 /// In the volume's directory while a snapshot is being taken.
 const WORK_DIR: &str = "snapshot";
 
-/// The major number of loop devices.
-const LOOP_MAJOR: u32 = 7;
+/// How long a snapshot may freeze writes.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum SnapshotPause {
+    /// No task uses the volume. It is frozen anyway, because a process may still have it open.
+    Unnoticed,
+    /// The limit of each freeze.
+    AtMost(Duration),
+}
 
-/// Bounds the memory of an image's map at 16 MB.
-const EXTENTS_MAX: usize = 1 << 20;
-
-/// The free space and the client are checked again after this many bytes.
-const STEP_BYTES: u64 = 64 << 20;
-
-/// Keeps the working directory's file system frozen until standard input closes.
-const FREEZE_SCRIPT: &str =
-    "trap '' HUP INT PIPE TERM; fsfreeze -f . || exit; echo; read -r _; exec fsfreeze -u .";
-
-/// Returns a snapshot of the locked volume at `path`, and how long it was frozen. `may_copy` gets
-/// the bytes that are left, and its error ends the copy.
+/// Returns a snapshot of the locked volume at `path`, and its longest freeze. `may_copy` gets the
+/// bytes that are left, and its error ends the copy.
+///
+/// # Errors
+/// `TimedOut` if `pause` is too short.
 pub(super) fn take(
     path: &Path,
     dir: &PersistentDir,
+    pause: SnapshotPause,
     may_copy: &dyn Fn(u64) -> io::Result<()>,
 ) -> io::Result<(OpenVolumeRoot, Duration)> {
     clean_up(path)?;
-    // An unused image is frozen too, because a process may still have its file system open.
     dir.image().mount()?;
-    let taken = File::open(path.join("root"))
-        .and_then(|root| copy_and_mount(path, &OpenVolumeRoot(root), may_copy));
+    let taken = copy_and_mount(path, pause, may_copy);
     clean_up(path)?;
     dir.unmount_if_unused().and(taken)
 }
 
 fn copy_and_mount(
     path: &Path,
-    root: &OpenVolumeRoot,
+    pause: SnapshotPause,
     may_copy: &dyn Fn(u64) -> io::Result<()>,
 ) -> io::Result<(OpenVolumeRoot, Duration)> {
     let work = path.join(WORK_DIR);
     create_dir(&work, 0o700)?;
-    let copy = allocation::create(&work.join("image"), 1)?;
-    fs::remove_file(work.join("image"))?;
-    let image = File::open(path.join("image"))?;
-    let size = image.metadata()?.len();
-    copy.set_len(size)?;
-    // What is written back now does not prolong the freeze.
-    syncfs(&root.0)?;
-    may_copy(total(&data_extents(&image, size, EXTENTS_MAX)?))?;
-    let frozen = while_frozen(path, root, || copy_data(&image, &copy, size, may_copy))?;
-    Ok((mount(copy, &work)?, frozen))
+    let new_copy = || ImageCopy::create(path, may_copy);
+    let (copy, freezer) = match pause {
+        SnapshotPause::Unnoticed => {
+            let freezer = VolumeFreezer::open(path, Duration::MAX)?;
+            (copy_frozen(new_copy()?, &freezer)?, freezer)
+        }
+        SnapshotPause::AtMost(limit) => {
+            let freezer = VolumeFreezer::open(path, limit)?;
+            (copy_in_use(path, new_copy, &freezer)?, freezer)
+        }
+    };
+    Ok((mount(copy, &work)?, freezer.longest_pause.get()))
+}
+
+fn copy_in_use<'a>(
+    path: &Path,
+    new_copy: impl Fn() -> io::Result<ImageCopy<'a>>,
+    freezer: &VolumeFreezer,
+) -> io::Result<File> {
+    let cause = match TraceInstance::of(path).and_then(|it| it.start(freezer.device)) {
+        Ok(trace) => match trace.while_reading(|| copy_traced(new_copy()?, freezer, &trace))? {
+            Some(copy) => return Ok(copy),
+            None => "the kernel's trace of its writes was incomplete".to_owned(),
+        },
+        Err(error) => format!("the agent cannot use tracefs: {error}"),
+    };
+    warn!(volume = %path.display(), "copying all used blocks during the freeze, because {cause}");
+    copy_frozen(new_copy()?, freezer)
+        .map_err(|error| io::Error::new(error.kind(), format!("{error} ({cause})")))
+}
+
+/// Returns `None` if the trace has missed a write.
+fn copy_traced(
+    copy: ImageCopy<'_>,
+    freezer: &VolumeFreezer,
+    trace: &WriteTrace,
+) -> io::Result<Option<File>> {
+    let _only_caches_the_bitmaps = copy.list_free_blocks();
+    freezer.prepare(|| Ok(()))?;
+    freezer.while_frozen(|_| {
+        trace.reset();
+        copy.list_free_blocks()
+    })?;
+    // A block that is free now matters only once it is written, and the trace has that.
+    copy.copy_ahead(copy.used_extents()?)?;
+    freezer.prepare(|| copy.copy_ahead(trace.take()))?;
+    let is_complete = freezer.while_frozen(|check_time| {
+        if !trace.is_complete() {
+            return Ok(false);
+        }
+        copy.copy(trace.take(), check_time).map(|()| true)
+    })?;
+    Ok(is_complete.then_some(copy.file))
+}
+
+fn copy_frozen(copy: ImageCopy<'_>, freezer: &VolumeFreezer) -> io::Result<File> {
+    freezer.prepare(|| Ok(()))?;
+    freezer.while_frozen(|check_time| {
+        copy.list_free_blocks()?;
+        copy.copy(copy.used_extents()?, check_time)
+    })?;
+    Ok(copy.file)
 }
 
 /// Undoes what [`take`] has left of its work on the locked volume at `path`.
@@ -81,83 +137,12 @@ pub(super) fn clean_up(path: &Path) -> io::Result<()> {
     if !fs::exists(&work)? {
         return Ok(());
     }
-    if let Ok(root) = File::open(path.join("root")).map(OpenVolumeRoot)
-        && let Ok(mut shell) = shell_in(path, &root)
-    {
-        let _fails_unless_frozen = shell.arg("fsfreeze -u .").output()?;
+    if let Ok(freezer) = VolumeFreezer::open(path, Duration::MAX) {
+        freezer.ensure_thawed()?;
     }
+    let _fails_unless_traced = TraceInstance::of(path).and_then(|it| it.remove());
     unmount_below(&work)?;
     remove_tree(&work)
-}
-
-/// Returns a shell in the image's file system, and never one in the host's.
-fn shell_in(path: &Path, root: &OpenVolumeRoot) -> io::Result<Command> {
-    let device = root.0.metadata()?.dev();
-    if major(device) != LOOP_MAJOR || device == fs::metadata(path)?.dev() {
-        return Err(io::Error::other("its image is not mounted"));
-    }
-    let mut shell = Command::new("sh");
-    shell
-        .env_clear()
-        .env("PATH", PATH)
-        .current_dir(root.join("."))
-        .process_group(0)
-        .arg("-c");
-    Ok(shell)
-}
-
-fn while_frozen(
-    path: &Path,
-    root: &OpenVolumeRoot,
-    work: impl FnOnce() -> io::Result<()>,
-) -> io::Result<Duration> {
-    let started = Instant::now();
-    let mut shell = shell_in(path, root)?;
-    shell
-        .arg(FREEZE_SCRIPT)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    let mut child = shell.spawn()?;
-    let frozen = child
-        .stdout
-        .as_mut()
-        .ok_or(ErrorKind::BrokenPipe)?
-        .read_exact(&mut [0]);
-    let done = frozen.and_then(|()| work());
-    // This also fails if somebody else has thawed the file system during the copy.
-    check_exit("freeze its file system", &child.wait_with_output()?)?;
-    done.map(|()| started.elapsed())
-}
-
-/// Copies the written parts of the image. On XFS and Btrfs, the kernel shares their blocks instead.
-fn copy_data(
-    mut image: &File,
-    mut copy: &File,
-    size: u64,
-    may_copy: &dyn Fn(u64) -> io::Result<()>,
-) -> io::Result<()> {
-    // The map comes first, because readahead makes unwritten blocks look like data.
-    let extents = data_extents(image, size, EXTENTS_MAX)?;
-    let mut left = total(&extents);
-    for mut rest in extents {
-        image.seek(SeekFrom::Start(rest.start))?;
-        copy.seek(SeekFrom::Start(rest.start))?;
-        while !rest.is_empty() {
-            may_copy(left)?;
-            let step = STEP_BYTES.min(rest.end - rest.start);
-            if io::copy(&mut image.take(step), &mut copy)? < step {
-                return Err(ErrorKind::UnexpectedEof.into());
-            }
-            rest.start += step;
-            left -= step;
-        }
-    }
-    Ok(())
-}
-
-fn total(extents: &[Range<u64>]) -> u64 {
-    extents.iter().map(|it| it.end - it.start).sum()
 }
 
 /// Fails with `StorageFull` if a copy of this size would cause disk pressure.

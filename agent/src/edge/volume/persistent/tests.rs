@@ -1,6 +1,8 @@
 //! Tests persistent volumes on disk. With root and loop devices they are images, and otherwise
 //! plain directories.
 
+mod snapshots;
+
 use std::process::Command;
 
 use manifests::kinds::{VolumePhase, VolumeStatus};

@@ -45,6 +45,8 @@ pub(crate) struct TransferRequest {
     pub(crate) namespace: String,
     pub(crate) overwrite: bool,
     pub(crate) allow_inconsistent: bool,
+    /// The longest time for which an export may freeze writes. 0 is no limit.
+    pub(crate) max_pause_ms: Option<u64>,
 }
 
 /// The streams of a transfer's client.
