@@ -3,6 +3,8 @@
 //!
 //! A provisioned PersistentVolume describes the Volume of the same name in [`VOLUME_NAMESPACE`].
 
+pub mod import;
+
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{

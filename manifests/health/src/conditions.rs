@@ -65,6 +65,7 @@ const VOLUME_AND_CLAIM: KindConditions = &[
     ("FileSystemFailed", ProblemIfTrue(Failing)),
     // It is a permanent property of the host's file system.
     ("SpaceNotReserved", Informs),
+    (manifests::storage::import::IMPORTED, Informs),
     ("Resizing", StuckIfTrue),
     // It waits for a Pod that mounts the claim.
     (manifests::csi::RESIZE_PENDING, Informs),

@@ -33,6 +33,8 @@ pub enum Ability {
     ImageVolumes,
     /// Provides claims as block devices. An older agent would have the plugin format them.
     BlockVolumes,
+    /// Starts no task on a claim that awaits an import. An older agent would start it without its data.
+    AwaitImport,
     /// Applies AppArmor profiles.
     AppArmor,
     /// Stops a run at the time limit of its pool. An older agent would let it run on.
@@ -40,7 +42,7 @@ pub enum Ability {
 }
 
 impl Ability {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::Images,
         Self::Mounts,
         Self::Users,
@@ -52,6 +54,7 @@ impl Ability {
         Self::Nfs,
         Self::ImageVolumes,
         Self::BlockVolumes,
+        Self::AwaitImport,
         Self::AppArmor,
         Self::PoolRunTime,
     ];
@@ -71,6 +74,7 @@ impl Ability {
             Self::Nfs => "Nfs",
             Self::ImageVolumes => "ImageVolumes",
             Self::BlockVolumes => "BlockVolumes",
+            Self::AwaitImport => "AwaitImport",
             Self::AppArmor => "AppArmor",
             Self::PoolRunTime => "PoolRunTime",
         }
@@ -92,6 +96,7 @@ impl fmt::Display for Ability {
             Self::Nfs => "mount NFS exports",
             Self::ImageVolumes => "mount images as volumes",
             Self::BlockVolumes => "provide block volumes",
+            Self::AwaitImport => "make a task wait for the import of its claim",
             Self::AppArmor => "apply AppArmor profiles",
             Self::PoolRunTime => "enforce the time limits of a pool",
         })

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::condition::Condition;
 use crate::resources::Milli;
+use crate::storage::AWAITS_IMPORT_ANNOTATION;
 
 /// Keeps a Volume until its agent has deleted the data. The server adds it to every new Volume.
 pub const VOLUME_FINALIZER: &str = "stoa.dev/volume";
@@ -75,7 +76,7 @@ pub struct VolumeSpec {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeStatus {
-    /// Pending, Ready or Lost. The agent sets it.
+    /// Pending, Ready or Lost. The agent sets it, or the control plane once the Agent is deleted.
     #[serde(default)]
     pub phase: VolumePhase,
     /// The size that is charged. The control plane sets it to `spec.size` once that fits on the agent
@@ -97,7 +98,7 @@ pub struct VolumeStatus {
     /// What the CSI plugin has created. The agent sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub csi: Option<super::CsiVolumeStatus>,
-    /// `Ready`, for `kubectl wait`. The agent sets it.
+    /// `Ready`, for `kubectl wait`. The agent sets it, or the control plane while the agent cannot.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -111,7 +112,7 @@ pub enum VolumePhase {
     Pending,
     /// Tasks can mount it.
     Ready,
-    /// The agent no longer has the data. It is never replaced by an empty directory.
+    /// The agent no longer has the data, or was deleted. It is never replaced by an empty directory.
     Lost,
 }
 
@@ -120,6 +121,20 @@ impl VolumeObject {
     #[must_use]
     pub fn requested_size(&self) -> Milli {
         self.spec.size.parse().unwrap_or_default()
+    }
+
+    /// Whether it was created for a claim that still awaits an import.
+    #[must_use]
+    pub fn awaits_import(&self) -> bool {
+        let annotations = self.metadata.annotations.as_ref();
+        annotations.is_some_and(|all| all.contains_key(AWAITS_IMPORT_ANNOTATION))
+    }
+
+    /// Returns the condition of this type.
+    #[must_use]
+    pub fn condition(&self, kind: &str) -> Option<&Condition> {
+        let conditions = &self.status.as_ref()?.conditions;
+        conditions.iter().find(|one| one.kind == kind)
     }
 
     /// Returns `status.allocated`.
