@@ -6,12 +6,16 @@ use kube::ResourceExt;
 use manifests::condition::{self, Condition};
 use manifests::kinds::{VolumeObject, VolumePhase, VolumeSpec, VolumeStatus};
 use manifests::resources::Milli;
-use manifests::restore::KnownVolume;
+use manifests::restore::{ClaimRecord, KnownVolume};
+use manifests::storage::import::{IMPORTED, awaiting_advice};
 use serde::{Deserialize, Serialize};
 
 /// The conditions that a Volume has only while they are true. A controller copies them to its claim.
 const FAILED: &str = "FileSystemFailed";
 const NOT_RESERVED: &str = "SpaceNotReserved";
+
+/// The reason of the condition `Ready` before an awaited import.
+const AWAITS_IMPORT: &str = "AwaitsImport";
 
 /// The `volume.json` in a volume's directory.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -79,13 +83,15 @@ pub enum PersistentDiskState {
     Present(PersistentRecord),
 }
 
-/// What is wrong with a volume that exists.
+/// The conditions of a volume that exists.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PersistentHealth {
     /// Why tasks cannot use it.
     pub(crate) failure: Option<String>,
     /// Why it does not own its space.
     pub(crate) unreserved: Option<String>,
+    /// Whether an awaited import has completed.
+    pub(crate) is_imported: bool,
 }
 
 /// The next step for a Volume. Sizes are in bytes.
@@ -172,8 +178,11 @@ pub fn observed_status(
     let unreserved = health
         .unreserved
         .map(|reason| format!("writes can fail if the host's disk fills up: {reason}"));
-    set_fault_condition(&mut status, FAILED, health.failure, &now);
-    set_fault_condition(&mut status, NOT_RESERVED, unreserved.clone(), &now);
+    set_or_remove_condition(&mut status, FAILED, health.failure, &now);
+    set_or_remove_condition(&mut status, NOT_RESERVED, unreserved.clone(), &now);
+    let imported = (volume.awaits_import() && health.is_imported)
+        .then(|| "the import that its claim awaited is complete".to_owned());
+    set_or_remove_condition(&mut status, IMPORTED, imported, &now);
     match disk {
         PersistentDiskState::Present(record) => {
             status.phase = VolumePhase::Ready;
@@ -204,12 +213,18 @@ pub fn observed_status(
             ));
         }
     }
-    set_ready_condition(&mut status, now);
+    let obstacle = volume.awaits_import().then_some(AWAITS_IMPORT);
+    set_ready_condition(&mut status, obstacle, now);
     status
 }
 
 /// Sets a condition, or removes it if there is no message.
-fn set_fault_condition(status: &mut VolumeStatus, kind: &str, message: Option<String>, now: &Time) {
+fn set_or_remove_condition(
+    status: &mut VolumeStatus,
+    kind: &str,
+    message: Option<String>,
+    now: &Time,
+) {
     if message.is_none() {
         return status.conditions.retain(|one| one.kind != kind);
     }
@@ -223,14 +238,17 @@ fn set_fault_condition(status: &mut VolumeStatus, kind: &str, message: Option<St
     condition::set(&mut status.conditions, fault);
 }
 
-/// Makes the condition `Ready` match the phase and the state of the file system.
-pub(crate) fn set_ready_condition(status: &mut VolumeStatus, now: Time) {
-    let failed = failure_message(status).map(|_| FAILED.to_owned());
-    let is_ready = status.phase == VolumePhase::Ready && failed.is_none();
+/// Makes the condition `Ready` match the phase and the state of the file system. `obstacle` is another
+/// reason why tasks cannot mount an existing volume.
+pub(crate) fn set_ready_condition(status: &mut VolumeStatus, obstacle: Option<&str>, now: Time) {
+    let exists = status.phase == VolumePhase::Ready;
+    let failed = failure_message(status).map(|_| FAILED);
+    let obstacle = failed.or(obstacle.filter(|_| exists));
+    let is_ready = exists && obstacle.is_none();
     let ready = Condition {
         kind: "Ready".to_owned(),
         status: if is_ready { "True" } else { "False" }.to_owned(),
-        reason: failed.or_else(|| Some(format!("{:?}", status.phase))),
+        reason: Some(obstacle.map_or_else(|| format!("{:?}", status.phase), str::to_owned)),
         message: status.message.clone().filter(|_| !is_ready),
         last_transition_time: Some(now),
     };
@@ -259,6 +277,9 @@ pub fn wait_reason(volume: &VolumeObject, others: &[String]) -> Option<String> {
         Some(format!("is {:?}{detail}", status.phase))
     } else if let Some(failure) = failure_message(&status) {
         Some(format!("has failed: {failure}"))
+    } else if volume.awaits_import() {
+        let advice = ClaimRecord::of(volume).map(|it| awaiting_advice(&it.namespace, &it.name));
+        Some(advice.unwrap_or_else(|| "awaits an import".to_owned()))
     } else if is_undecided {
         Some("is being resized".to_owned())
     } else {

@@ -74,6 +74,7 @@ impl HostFeatures {
             (self.has_namespace_users(), Ability::NamespaceUser),
             (true, Ability::Pods),
             (true, Ability::PersistentVolumes),
+            (true, Ability::AwaitImport),
             (true, Ability::PoolRunTime),
             (self.has_loop_mounts(), Ability::Nfs),
             (images, Ability::ImageVolumes),

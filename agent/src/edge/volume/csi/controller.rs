@@ -295,7 +295,7 @@ async fn write_status(
     volume: &VolumeObject,
     mut status: VolumeStatus,
 ) -> kube::Result<()> {
-    set_ready_condition(&mut status, Time(Timestamp::now()));
+    set_ready_condition(&mut status, None, Time(Timestamp::now()));
     if volume.status.as_ref() != Some(&status) {
         let mut patch = json!({"metadata": {"uid": volume.uid()}, "status": status});
         patch["status"]["message"] = json!(status.message);

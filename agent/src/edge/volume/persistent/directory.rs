@@ -3,7 +3,8 @@
 //! - `volume.json`: its record;
 //! - `image`: its file system, unless it is a plain directory;
 //! - `root/data`: what tasks see. The image is mounted at `root`;
-//! - `runs/RUN`: one file for each run that uses it.
+//! - `runs/RUN`: one file for each run that uses it;
+//! - `imported`: an empty file, once the volume has got the import that it awaited.
 //!
 //! It is built as `UID.new` and removed as `UID.old`. A rename commits each of these, so after a
 //! crash a volume is either complete or absent, and the other two names never hold wanted data.
@@ -35,6 +36,7 @@ use crate::volume::persistent::{
 const NEW: &str = "new";
 const OLD: &str = "old";
 const RECORD: &str = "volume.json";
+const IMPORTED: &str = "imported";
 const USERS: &str = "runs";
 
 /// A step of creation or deletion. It takes the volume's path and, for creation, its record.
@@ -233,6 +235,21 @@ fn user_file(path: &Path, id: &RunId) -> PathBuf {
 /// Returns true if the run uses the volume at `path`. Needs no lock.
 pub(super) fn has_user(path: &Path, id: &RunId) -> bool {
     user_file(path, id).exists()
+}
+
+/// Whether the volume at `path` has got the import that it awaited. Needs no lock.
+pub(super) fn is_imported(path: &Path) -> bool {
+    path.join(IMPORTED).exists()
+}
+
+/// Records a complete import, if the volume at `path` awaits one. Idempotent.
+pub(super) fn mark_imported(path: &Path) -> io::Result<()> {
+    let object = read_record(path).and_then(|record| record.object);
+    if object.is_some_and(|it| it.awaits_import()) {
+        File::create(path.join(IMPORTED))?;
+        sync_dir(path)?;
+    }
+    Ok(())
 }
 
 /// Returns the record of the volume at `path`. Needs no lock.

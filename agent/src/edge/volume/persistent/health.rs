@@ -10,7 +10,7 @@ use manifests::kinds::VolumeObject;
 use runtime::{RunId, StopReason};
 use tracing::{info, warn};
 
-use super::directory::PersistentDir;
+use super::directory::{self, PersistentDir};
 use super::{PersistentVolumes, describe};
 use crate::task::{Event, RunFailure};
 use crate::volume::persistent::{
@@ -32,6 +32,7 @@ impl PersistentVolumes {
         let PersistentDiskState::Present(record) = dir.state()? else {
             return Ok(health);
         };
+        health.is_imported = directory::is_imported(&self.path(volume)?);
         if let PersistentBacking::Directory { reason } = record.backing {
             health.unreserved = Some(format!("it is a plain directory, because {reason}"));
             return Ok(health);

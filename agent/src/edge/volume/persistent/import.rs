@@ -15,7 +15,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with, syncfs};
 use rustix::process::{getegid, geteuid};
 use tracing::warn;
 
-use super::directory::{PersistentDir, sync_parent};
+use super::directory::{PersistentDir, mark_imported, sync_parent};
 use super::transfer::{OpenVolumeRoot, TransferStreams, VolumeTransfer};
 use super::{PersistentVolumes, filesystem, snapshot};
 use crate::edge::volume::volume_dirs::{create_dir, unmount_below};
@@ -42,6 +42,7 @@ impl PersistentVolumes {
             Some((root, record)) => self.fill(&root, &record, transfer, streams),
             None => self.replace(volume, transfer, streams),
         };
+        let imported = imported.and_then(|()| mark_imported(path));
         if let Err(error) = PersistentDir::lock(path).and_then(|dir| clean_up(path, dir.as_ref())) {
             warn!(%error, "cannot clean up after an import; will retry");
         }
@@ -83,7 +84,7 @@ impl PersistentVolumes {
         }
         clean_up(&transfer.path, Some(&dir))?;
         let content = match open(&dir) {
-            Ok((root, record)) if fs::read_dir(root.join("data"))?.next().is_none() => {
+            Ok((root, record)) if !has_files(&root)? => {
                 return Ok(Some((root, record)));
             }
             Ok(_) => "it already has files".to_owned(),
@@ -150,9 +151,9 @@ impl PersistentVolumes {
             }
             // `tar` writes such an archive when it cannot read its input. That of an empty
             // directory has one entry.
-            Ok(0) if transfer.request.overwrite => {
+            Ok(0) => {
                 return Err(io::Error::other(
-                    "the archive has no entries, so nothing was replaced; check the command that wrote it",
+                    "the archive has no entries, so nothing was imported; check the command that wrote it",
                 ));
             }
             Ok(_) => {}
@@ -207,6 +208,10 @@ const fn with_margin(bytes: u64) -> u64 {
     bytes.saturating_add(bytes / 256 + (128 << 10))
 }
 
+fn has_files(root: &OpenVolumeRoot) -> io::Result<bool> {
+    Ok(fs::read_dir(root.join("data"))?.next().is_some())
+}
+
 fn open(dir: &PersistentDir) -> io::Result<(OpenVolumeRoot, PersistentRecord)> {
     let PersistentDiskState::Present(record) = dir.state()? else {
         return Err(io::Error::other("its directory is incomplete"));
@@ -223,6 +228,10 @@ fn clean_up(path: &Path, dir: Option<&PersistentDir>) -> io::Result<()> {
     if let Some(Ok((root, _))) = dir.map(open) {
         remove_tree(&root.join(INCOMING))?;
         root.0.sync_all()?;
+        // The agent may have been killed just after the rename that completes an import.
+        if has_files(&root).unwrap_or(false) {
+            mark_imported(path)?;
+        }
     }
     // An exchange must be durable before the former files are deleted.
     sync_parent(path)?;

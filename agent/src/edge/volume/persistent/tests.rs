@@ -6,6 +6,7 @@ mod snapshots;
 use std::process::Command;
 
 use manifests::kinds::{VolumePhase, VolumeStatus};
+use manifests::storage::AWAITS_IMPORT_ANNOTATION;
 use serde_json::json;
 
 use super::directory::{CREATION, DELETION, initial_record};
@@ -358,4 +359,26 @@ fn other_files_reduce_the_offered_disk_space_and_volumes_do_not() {
         fixture.fill_disk();
         assert_eq!(offered_mib(), 11);
     });
+}
+
+#[test]
+fn an_awaited_import_counts_once_its_files_are_in_place() {
+    let mut fixture = VolumeFixture::new();
+    let annotation = (AWAITS_IMPORT_ANNOTATION.to_owned(), "true".to_owned());
+    fixture.object.metadata.annotations = Some([annotation].into());
+    assert!(!fixture.conditions().contains(&"Ready".to_owned()));
+    // The agent is killed before the import's rename, and then after it.
+    for (name, is_complete) in [("incoming", false), ("data/rows", true)] {
+        let path = fixture.path();
+        let dir = PersistentDir::lock(&path).unwrap().unwrap();
+        dir.mount(&directory::read_record(&path).unwrap()).unwrap();
+        fs::create_dir(path.join("root").join(name)).unwrap();
+        fs::create_dir(path.with_extension("import")).unwrap();
+        drop(dir);
+        let conditions = fixture.conditions();
+        assert_eq!(conditions.contains(&"Imported".to_owned()), is_complete);
+        assert!(fixture.take("t").unwrap_err().contains("awaits an import"));
+    }
+    fixture.object.metadata.annotations = None;
+    assert!(fixture.take("t").unwrap().join("rows").exists());
 }

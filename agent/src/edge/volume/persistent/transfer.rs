@@ -14,7 +14,7 @@ use manifests::kinds::{VolumeObject, VolumePhase};
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use super::directory::PersistentDir;
+use super::directory::{PersistentDir, is_imported};
 use super::{PersistentVolumes, VolumeCache};
 use crate::volume::persistent::{PersistentRecord, wait_reason};
 
@@ -155,6 +155,12 @@ impl PersistentVolumes {
         let volume = self.usable_volume(&request.uid)?;
         let transfer = self.transfers.start(request, self.path(&volume)?)?;
         if transfer.request.direction == TransferDirection::Export {
+            // An empty archive could replace the backup that the claim waits for.
+            if volume.awaits_import() && !is_imported(&transfer.path) {
+                return Err(io::Error::other(
+                    "it awaits an import, so it has no data yet",
+                ));
+            }
             return self.export(&transfer, streams);
         }
         let imported = self.import(&volume, &transfer, streams);
