@@ -1,5 +1,7 @@
 //! A claim of the default class, from its first task to the deletion of its data.
 
+mod lost_host;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -20,7 +22,7 @@ const TASKS: &str = "/apis/stoa.dev/v1/namespaces/default/tasks";
 fn a_task_follows_the_volume_of_its_claim() {
     host::run_test(async || {
         let plan = ClusterConfig::new(1, 2).resources("cpus=4;mem=4Gi;disk=1Gi");
-        let cluster = TestCluster::start(plan).await?;
+        let mut cluster = TestCluster::start(plan).await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "db", 1.0).await?;
 
@@ -49,6 +51,7 @@ fn a_task_follows_the_volume_of_its_claim() {
         only_the_server_names_volumes(&client, &agent).await?;
         Box::pin(move_claim(&cluster, &client, &agent)).await?;
         a_pod_of_any_user_can_write(&client).await?;
+        Box::pin(lost_host::check(&mut cluster, &client)).await?;
         cluster.finish();
         Ok(())
     });

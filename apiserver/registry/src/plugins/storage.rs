@@ -1,10 +1,11 @@
-//! The admission of claims and Volumes: the default class, limits and expansion.
+//! The admission of claims and Volumes: the default class, awaited imports, limits and expansion.
 
 use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
 use manifests::resources::Milli;
-use manifests::storage;
+use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION};
 use objects::status::StatusError;
 use objects::{keys, object};
 
@@ -42,6 +43,28 @@ fn newest_default(staged: &StagedTxn) -> Option<String> {
     let defaults = classes.filter(|item| class::is_default(&object::decode(item)));
     let newest = defaults.max_by_key(|item| item.create_revision)?;
     Some(keys::parse(&newest.key)?.name.to_owned())
+}
+
+/// Keeps a bound claim from starting to await an import, because tasks may be using its data. That is no
+/// error, so the manifests of a restore can be applied twice.
+///
+/// # Errors
+/// 400 if the claim does not decode.
+pub(crate) fn drop_late_import(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    if !storage::awaits_import(request.object.typed()?) {
+        return Ok(());
+    }
+    let old: Option<PersistentVolumeClaim> = request.old.map(decode).transpose()?;
+    if old.is_none_or(|old| storage::awaits_import(&old) || storage::volume_name(&old).is_none()) {
+        return Ok(());
+    }
+    request.warnings.push(format!(
+        "annotation {AWAITS_IMPORT_ANNOTATION} was not added, because the claim already has a volume; \
+         `stoa claim import --overwrite` replaces its files"
+    ));
+    request.object.edit(|claim: &mut PersistentVolumeClaim| {
+        claim.annotations_mut().remove(AWAITS_IMPORT_ANNOTATION);
+    })
 }
 
 /// Checks a new or changed request of a claim against its class and the LimitRanges.

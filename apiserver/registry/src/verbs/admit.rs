@@ -55,6 +55,7 @@ const CHAIN: &[AdmissionStep] = &[
         .reads(DYNAMIC)
         .when(is_subject_to_policies),
     step(&[INGRESSES], Object, service::resolve_ingress_class).reads(&[INGRESS_CLASSES]),
+    step(&[CLAIMS], Object, storage::drop_late_import),
     step(&[TASKS, GROUPS], Object, security::confine),
     step(&[GROUPS], All, author::record),
     step(ANY, Object, update::settle_generation),

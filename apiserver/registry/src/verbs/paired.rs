@@ -15,7 +15,11 @@ pub(super) mod claim;
 
 pub(super) mod restored_claim;
 
+mod retained_volume;
+
 pub(crate) mod claim_binding;
+
+pub mod claim_import;
 
 pub mod attachment;
 
@@ -161,6 +165,11 @@ pub(super) fn put(staged: &mut StagedTxn, key: &Bytes, object: &impl Serialize) 
     if staged.read(key).is_none_or(|stored| *stored != object) {
         staged.put(key, object);
     }
+}
+
+fn remove_annotation(metadata: &mut ObjectMeta, key: &str) {
+    let annotations = &mut metadata.annotations;
+    annotations.take_if(|all| all.remove(key).is_some() && all.is_empty());
 }
 
 fn remove(staged: &mut StagedTxn, key: &Bytes, removed: &mut RemovedObjects) {

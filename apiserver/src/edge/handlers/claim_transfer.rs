@@ -7,17 +7,24 @@ use axum::response::Response;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use manifests::codec;
-use manifests::kinds::{GROUP, VolumeObject};
+use manifests::kinds::{Agent, AgentPhase, GROUP, VolumeObject};
 use manifests::storage::{self, LOCAL_DRIVER, VOLUME_NAMESPACE};
 use objects::status::{GroupResource, StatusError};
+use registry::staged_txn::StagedTxn;
+use registry::verbs::paired::claim_import;
+use registry::write::WriteContext;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::resources::RequestInfo;
 use super::{agent_proxy, exec};
+use crate::ambient;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::transport::upgrade::ProtocolUpgrade;
+use crate::edge::transport::websocket::{PROTOCOL, check_origin};
 use crate::engine::unstored::UnstoredRequest;
+use crate::engine::write::WriteRequest;
 
 const CLAIMS: &str = "persistentvolumeclaims";
 
@@ -52,9 +59,6 @@ pub(super) async fn handle(
     let (route, feature) = agent_route(&info)?;
     let namespace = info.path.namespace.as_deref().unwrap_or_default();
     let name = info.path.name.as_deref().unwrap_or_default();
-    let claim = read(context, ("", CLAIMS), namespace, name).await?;
-    let claim =
-        claim.ok_or_else(|| StatusError::not_found(&GroupResource::new("", CLAIMS), name))?;
     Box::pin(context.engine.admit_connect(UnstoredRequest {
         user: &info.user,
         plural: "pods",
@@ -67,18 +71,18 @@ pub(super) async fn handle(
         }),
     }))
     .await?;
+    let wanted_agent = info.params.other("agent");
+    // A request that cannot carry an archive, as from a link in a browser, changes nothing.
+    if direction == "import" && ProtocolUpgrade::from_request(PROTOCOL, &request).is_some() {
+        check_origin(request.headers())?;
+        Box::pin(prepare_import(context, (namespace, name), wanted_agent)).await?;
+    }
+    let claim = read(context, ("", CLAIMS), namespace, name).await?;
+    let claim =
+        claim.ok_or_else(|| StatusError::not_found(&GroupResource::new("", CLAIMS), name))?;
     let volume = Box::pin(find_volume(context, &claim, name)).await?;
     let agent = &volume.spec.agent;
-    if info
-        .params
-        .other("agent")
-        .is_some_and(|wanted| wanted != agent)
-    {
-        let problem = format!(
-            "already has its volume on agent \"{agent}\"; to move it, import into a new claim"
-        );
-        return Err(refusal(name, &problem));
-    }
+    Box::pin(check_agent(context, name, agent, wanted_agent)).await?;
     let path = format!(
         "{route}direction={direction}&uid={}&namespace={namespace}&overwrite={}&allowInconsistent={}",
         volume.metadata.uid.as_deref().unwrap_or_default(),
@@ -92,7 +96,62 @@ pub(super) async fn handle(
         )),
         _ => StatusError::unavailable(format!("agent \"{agent}\" failed ({code}): {text}")),
     };
-    exec::proxy_session(context, info, (agent, &path), request, failure).await
+    let session = exec::proxy_session(context, info, (agent, &path), request, failure).await;
+    // The agent of a host that has just died is not marked Unreachable yet.
+    session.map_err(|error| match error.code() {
+        503 => agent_unavailable(agent, error.message()),
+        _ => error,
+    })
+}
+
+async fn prepare_import(
+    context: &ApiContext,
+    claim: (&str, &str),
+    agent: Option<&str>,
+) -> Result<(), StatusError> {
+    // A lagging follower would still have an Agent that was just deleted.
+    context.store().barrier().await?;
+    let plan = |staged: &mut StagedTxn, write: &mut WriteContext<'_>| {
+        claim_import::prepare(staged, write, claim, agent).map(|()| Vec::new())
+    };
+    let request = WriteRequest::internal(ambient::now(), ambient::seed());
+    context.engine.write(&request, &plan).await.map(drop)
+}
+
+/// Checks that the agent of a claim's volume can transfer it, and is the one that the client wants.
+async fn check_agent(
+    context: &ApiContext,
+    claim: &str,
+    agent: &str,
+    wanted: Option<&str>,
+) -> Result<(), StatusError> {
+    let found: Option<Agent> = read(context, (GROUP, "agents"), "", agent).await?;
+    let place = format!("has its volume on agent \"{agent}\"");
+    let problem = match found.map(|it| it.status.unwrap_or_default().phase) {
+        None => format!(
+            "{place}, which was deleted; an import gives it a new volume if its StorageClass is local"
+        ),
+        Some(AgentPhase::Unreachable) => {
+            let problem = format!("claim \"{claim}\" {place}, which is unreachable");
+            return Err(agent_unavailable(agent, &problem));
+        }
+        Some(_) if wanted.is_some_and(|wanted| wanted != agent) => format!(
+            "already {place}; to move it, import into a new claim; {}",
+            lost_host_advice(agent)
+        ),
+        Some(_) => return Ok(()),
+    };
+    Err(refusal(claim, &problem))
+}
+
+fn agent_unavailable(agent: &str, problem: &str) -> StatusError {
+    StatusError::unavailable(format!("{problem}; {}", lost_host_advice(agent)))
+}
+
+fn lost_host_advice(agent: &str) -> String {
+    format!(
+        "if that host is permanently gone, run `stoa delete agent {agent}`, and then import a backup"
+    )
 }
 
 /// Returns the start of the agent's URL, and what an agent without that route cannot do.

@@ -1,10 +1,12 @@
 //! Claims and PersistentVolumes change in the transactions that bind tasks and delete claims.
 
+use manifests::storage::{AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
 use objects::status::StatusError;
 use objects::user::{CONTROLLERS, User};
 use serde_json::{Value, json};
 
-use super::rig::{EngineFixture, task};
+use super::rig::{EngineFixture, named, task};
+use super::storage::{claim_spec, sample};
 
 const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
@@ -159,4 +161,94 @@ async fn a_persistent_volume_owns_only_data_that_goes_with_it() {
     }
     remove(&fixture, VOLUMES, &name).await;
     assert_eq!(owner(), "Namespace");
+}
+
+async fn add_agent(fixture: &EngineFixture, name: &str, abilities: &[&str]) {
+    fixture
+        .create("agents", named(name, json!({})))
+        .await
+        .unwrap();
+    let status = json!({"status": {"abilities": abilities}});
+    fixture
+        .merge("agents", name, "status", status)
+        .await
+        .unwrap();
+}
+
+fn awaits_import(object: &Value) -> bool {
+    object["metadata"]["annotations"][AWAITS_IMPORT_ANNOTATION] == "true"
+}
+
+/// Creates a claim as the restore of a backup does.
+async fn restore(fixture: &EngineFixture, name: &str, class: &str, original: &Value) -> Value {
+    let mut claim = named(name, claim_spec("1Gi"));
+    claim["spec"]["storageClassName"] = class.into();
+    claim["metadata"]["annotations"] =
+        json!({AWAITS_IMPORT_ANNOTATION: "true", RESTORED_FROM_ANNOTATION: original});
+    fixture.create(CLAIMS, claim).await.unwrap()
+}
+
+#[tokio::test]
+async fn only_a_new_volume_on_a_capable_agent_awaits_an_import() {
+    let fixture = claim_and_tasks("Delete").await;
+    add_agent(&fixture, "a1", &["AwaitImport"]).await;
+    add_agent(&fixture, "old", &["PersistentVolumes"]).await;
+    let annotate = async |value: Option<&str>| {
+        let patch = json!({"metadata": {"annotations": {AWAITS_IMPORT_ANNOTATION: value}}});
+        fixture.merge(CLAIMS, "c", "", patch).await
+    };
+    assert_eq!(annotate(Some("no")).await.unwrap_err().code(), 422);
+    annotate(Some("true")).await.unwrap();
+    let refusal = bind(&fixture, "t1", "old").await.unwrap_err();
+    assert!(refusal.message().contains("needs an upgrade"), "{refusal}");
+    let name = provision(&fixture).await;
+    let key = objects::keys::object("stoa.dev", "volumes", Some("kube-system"), &name);
+    for (value, expected) in [(Some("true"), true), (None, false), (Some("true"), false)] {
+        let claim = annotate(value).await.unwrap();
+        let volume = objects::object::decode(&fixture.engine.store().view().get(&key).unwrap());
+        assert_eq!([&claim, &volume].map(awaits_import), [expected; 2]);
+    }
+}
+
+#[tokio::test]
+async fn a_restored_claim_gets_the_retained_volume_of_its_original() {
+    let fixture = claim_and_tasks("Retain").await;
+    add_agent(&fixture, "a1", &[]).await;
+    let name = provision(&fixture).await;
+    let uid = fixture.get(CLAIMS, "c").await.unwrap()["metadata"]["uid"].take();
+    remove(&fixture, CLAIMS, "c").await;
+    for (claim, original, is_bound) in [
+        ("other", &uid, false),
+        ("c", &json!("unknown"), false),
+        ("c", &uid, true),
+        ("c", &uid, true),
+    ] {
+        let created = restore(&fixture, claim, "own", original).await;
+        assert_eq!(created["spec"]["volumeName"] == name, is_bound, "{created}");
+        assert_eq!(awaits_import(&created), !is_bound);
+        remove(&fixture, CLAIMS, claim).await;
+    }
+    fixture.delete("agents", "a1", json!({})).await.unwrap();
+    assert!(awaits_import(&restore(&fixture, "c", "own", &uid).await));
+}
+
+#[tokio::test]
+async fn a_claim_of_other_storage_is_mounted_only_with_its_data() {
+    let fixture = claim_and_tasks("Retain").await;
+    remove(&fixture, CLAIMS, "c").await;
+    let uid = json!("original");
+    let claim = restore(&fixture, "c", "", &uid).await;
+    let to_claim = json!({"namespace": "default", "name": "c", "uid": claim["metadata"]["uid"]});
+    let volume = sample(VOLUMES, &json!({"spec": {"claimRef": to_claim}}));
+    fixture.create(VOLUMES, volume).await.unwrap();
+    let to_volume = json!({"spec": {"volumeName": "x"}});
+    fixture.merge(CLAIMS, "c", "", to_volume).await.unwrap();
+    let refusal = bind(&fixture, "t1", "a1").await.unwrap_err();
+    assert!(refusal.message().contains("awaits its data"), "{refusal}");
+
+    let filled = json!({"metadata": {"annotations": {AWAITS_IMPORT_ANNOTATION: null}}});
+    fixture.merge(CLAIMS, "c", "", filled).await.unwrap();
+    remove(&fixture, CLAIMS, "c").await;
+    restore(&fixture, "c", "", &uid).await;
+    assert_eq!(provision(&fixture).await, "x");
 }

@@ -8,8 +8,9 @@ use k8s_openapi::api::core::v1::{
     VolumeResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::ResourceExt;
 use manifests::names;
-use manifests::storage::{self, STORAGE};
+use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION, STORAGE};
 use manifests::validate::placement;
 use serde_json::{Value, json};
 
@@ -52,6 +53,13 @@ impl KindStrategy for PersistentVolumeClaim {
             return;
         };
         validate_spec(causes, spec);
+        causes.one_of(
+            format!("metadata.annotations[{AWAITS_IMPORT_ANNOTATION}]"),
+            self.annotations()
+                .get(AWAITS_IMPORT_ANNOTATION)
+                .map(String::as_str),
+            &["true"],
+        );
         for (field, sizes) in [
             ("capacity", &status.capacity),
             ("allocatedResources", &status.allocated_resources),

@@ -54,11 +54,12 @@ const GUARD_STEPS: [&str; 8] = [
 ];
 
 /// The other such steps, which restrict no user, or have a counterpart for Tasks.
-const OTHER_STEPS: [&str; 8] = [
+const OTHER_STEPS: [&str; 9] = [
     "dependencies::warn_of_annotations",
     "run_time::check_pod",
     "agent::check_owner",
     "storage::default_class",
+    "storage::drop_late_import",
     "update::settle_generation",
     "validate",
     "dangling::warn",

@@ -323,3 +323,31 @@ fn a_tenants_volumes_return_with_its_pool_and_without_its_namespace() {
         json!(["kube-system", "n"])
     );
 }
+
+#[test]
+fn a_host_that_returns_after_an_import_does_not_get_its_claim_back() {
+    let class = json!({
+        "kind": "StorageClass", "metadata": {"name": "own"}, "provisioner": "local.stoa.dev",
+        "volumeBindingMode": "WaitForFirstConsumer",
+    });
+    let mut local = claim();
+    local["spec"]["storageClassName"] = "own".into();
+    let mut cluster = restored(&[class, local]);
+    report(&mut cluster, &volume("a", "n", 8));
+    let deleted = cluster.plan(|staged, _| {
+        staged.remove(&key_of::<Agent>(None, "x"));
+        Ok(Vec::new())
+    });
+    deleted.unwrap();
+    let prepared = cluster.plan(|staged, context| {
+        paired::claim_import::prepare(staged, context, ("n", "x"), None).map(|()| Vec::new())
+    });
+    prepared.unwrap();
+    cluster.create(&object("Agent", json!({}))).unwrap();
+    report(&mut cluster, &volume("a", "n", 8));
+    assert_eq!(field(&cluster, CLAIM, "/spec/volumeName"), json!([null]));
+    assert_eq!(
+        field(&cluster, "Volume", "/metadata/name"),
+        json!(["superseded-a"])
+    );
+}

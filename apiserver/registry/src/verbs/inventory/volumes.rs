@@ -12,6 +12,7 @@ use manifests::storage::{self, STORAGE, VOLUME_NAMESPACE};
 
 use super::{InventoryPlan, key_of, own_key};
 use crate::verbs::paired::claim::has_data;
+use crate::verbs::paired::claim_import::superseded_name;
 
 impl InventoryPlan<'_, '_> {
     /// Returns `None` if the volume is left without an object.
@@ -24,6 +25,14 @@ impl InventoryPlan<'_, '_> {
         // A tenant can write any annotation on a Volume of their own.
         if reported.namespace()? != VOLUME_NAMESPACE {
             reported.annotations_mut().remove(CLAIM_ANNOTATION);
+        }
+        // Its claim has been imported elsewhere, and must not get this older copy back.
+        let superseded = superseded_name(&reported.uid()?);
+        if self
+            .read::<VolumeObject>(Some(VOLUME_NAMESPACE), &superseded)
+            .is_some()
+        {
+            return Some(());
         }
         let renamed = with_unique_name(&reported)?;
         let stored = [&reported, &renamed].map(|it| self.stored_volume(it));

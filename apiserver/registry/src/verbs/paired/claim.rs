@@ -12,6 +12,7 @@ use manifests::codec;
 use manifests::csi::PROVISIONER_ANNOTATIONS;
 use manifests::kinds::{GROUP, VolumeObject, VolumePhase};
 use manifests::restore::{self, CLAIM_ANNOTATION, ClaimRecord};
+use manifests::storage::import::AGENT_DELETED;
 use manifests::storage::{
     self, BIND_COMPLETED_ANNOTATION, LOCAL_DRIVER, PERSISTENT_VOLUME_FINALIZER,
     PROVISIONED_BY_ANNOTATION, VOLUME_NAMESPACE,
@@ -20,7 +21,7 @@ use objects::status::{GroupResource, StatusError};
 use objects::{keys, object};
 use serde::de::DeserializeOwned;
 
-use super::{RemovedObjects, put, read, remove};
+use super::{RemovedObjects, claim_import, put, read, remove, retained_volume};
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 
@@ -98,11 +99,17 @@ fn claim_of_deleted_data(staged: &mut StagedTxn, name: &str) -> Option<String> {
 
 pub(crate) fn has_data(volume: &VolumeObject) -> bool {
     let phase = volume.status.as_ref().map(|status| status.phase);
-    volume.metadata.deletion_timestamp.is_none() && phase != Some(VolumePhase::Lost)
+    // A Volume that was Pending when its Agent was deleted keeps that phase.
+    let reason = volume
+        .condition("Ready")
+        .and_then(|it| it.reason.as_deref());
+    volume.metadata.deletion_timestamp.is_none()
+        && phase != Some(VolumePhase::Lost)
+        && reason != Some(AGENT_DELETED)
 }
 
 /// Returns an object as it was before the plan.
-fn stored<T: DeserializeOwned>(staged: &StagedTxn, key: &Bytes) -> Option<T> {
+pub(super) fn stored<T: DeserializeOwned>(staged: &StagedTxn, key: &Bytes) -> Option<T> {
     codec::from_value::<T>(&object::decode(
         &staged.vault().open(staged.view().get(key)?),
     ))
@@ -157,8 +164,14 @@ fn sync_volume(
 ) -> Option<()> {
     let key = persistent_volume_key(name);
     let mut volume: PersistentVolume = read(staged, &key)?;
-    let claim = claim_key_of(&volume).and_then(|key| read(staged, &key));
+    let claim = claim_key_of(&volume).and_then(|key| {
+        claim_import::sync(staged, &key);
+        read(staged, &key)
+    });
     let (phase, message) = phase(&volume, claim.as_ref());
+    if let Some(claim) = claim.filter(|_| phase == "Bound") {
+        retained_volume::record_original(&mut volume, &claim);
+    }
     let status = volume.status.get_or_insert_default();
     if status.phase.as_deref() != Some(phase) {
         status.phase = Some(phase.to_owned());

@@ -16,16 +16,17 @@ use manifests::kinds::{
     BoundClaim, ClaimReference, Task, VOLUME_FINALIZER, VolumeObject, VolumeSpec, VolumeStatus,
 };
 use manifests::selector::matches_node;
+use manifests::storage::import::{AWAITS_DATA_PROBLEM, local_terms};
 use manifests::storage::{
-    self, LOCAL_DRIVER, NO_PROVISIONER, PERSISTENT_VOLUME_FINALIZER, PROVISIONED_BY_ANNOTATION,
-    READ_WRITE_ONCE_POD, STORAGE, VOLUME_NAMESPACE,
+    self, AWAITS_IMPORT_ANNOTATION, LOCAL_DRIVER, NO_PROVISIONER, PERSISTENT_VOLUME_FINALIZER,
+    PROVISIONED_BY_ANNOTATION, READ_WRITE_ONCE_POD, STORAGE, VOLUME_NAMESPACE,
 };
 use objects::keys;
 use objects::status::{GroupResource, StatusError};
 use serde_json::{Value, json};
 
 use super::claim::{CLAIMS, PERSISTENT_VOLUMES, claim_key, persistent_volume_key, volume_key};
-use super::{new_metadata, put, read, restored_claim};
+use super::{claim_import, new_metadata, put, read, restored_claim, retained_volume};
 use crate::plugins::pool_access;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
@@ -76,7 +77,7 @@ pub(crate) fn bind_claims(
     Ok(())
 }
 
-/// Binds the written claims whose data a restore has found, and provisions the local volumes of those for which
+/// Binds the written claims whose data still exists, and provisions the local volumes of those for which
 /// a node is selected. kube-scheduler binds a Pod only after that.
 pub(super) fn bind_written(staged: &mut StagedTxn, context: &mut WriteContext<'_>) {
     let is_claim =
@@ -89,6 +90,7 @@ pub(super) fn bind_written(staged: &mut StagedTxn, context: &mut WriteContext<'_
             .cloned(),
     ) {
         restored_claim::bind(staged, &key);
+        retained_volume::bind(staged, &key);
         provision_if_selected(staged, context, &key);
     }
 }
@@ -140,6 +142,13 @@ impl ClaimingTask<'_> {
         let key = claim_key(self.namespace, &reference.claim_name);
         let mut claim: PersistentVolumeClaim = read(staged, &key).ok_or("does not exist")?;
         storage::check_usable(&claim, reference, self.pod_uid)?;
+        // Only the agent of a local volume makes a bound task wait for the data.
+        if storage::awaits_import(&claim) {
+            if !claim_import::is_local(staged, &claim) {
+                return Err(AWAITS_DATA_PROBLEM.to_owned());
+            }
+            claim_import::check_agent(staged, self.agent)?;
+        }
         if self.select_for_plugin(staged, &mut claim)? {
             put(staged, &key, &claim);
             return Ok(BoundClaim {
@@ -197,7 +206,7 @@ impl ClaimingTask<'_> {
         let class = read(staged, &class_key(claim)).filter(storage::waits_for_consumer);
         let class: StorageClass = class.ok_or("is not bound")?;
         let volume = match class.provisioner.as_str() {
-            LOCAL_DRIVER if self.is_selected(storage::allowed_terms(&class).as_deref()) => {
+            LOCAL_DRIVER if self.is_selected(local_terms(claim, &class).as_deref()) => {
                 self.provision(staged, context, claim, &class)?
             }
             NO_PROVISIONER => self.choose(staged, claim)?,
@@ -254,6 +263,11 @@ impl ClaimingTask<'_> {
         let mut data = VolumeObject::new(&name, spec);
         data.metadata = new_metadata(context, Some(VOLUME_NAMESPACE), &name);
         data.metadata.finalizers = Some(vec![VOLUME_FINALIZER.to_owned()]);
+        if storage::awaits_import(claim) {
+            claim_import::check_agent(staged, self.agent)?;
+            let annotation = (AWAITS_IMPORT_ANNOTATION.to_owned(), "true".to_owned());
+            data.metadata.annotations = Some([annotation].into());
+        }
         data.status = Some(status);
         put(staged, &volume_key(&name), &data);
 
@@ -339,7 +353,7 @@ pub(crate) fn local_persistent_volume(
     }
 }
 
-fn class_key(claim: &PersistentVolumeClaim) -> Bytes {
+pub(super) fn class_key(claim: &PersistentVolumeClaim) -> Bytes {
     let name = storage::class_name(claim);
     keys::object("storage.k8s.io", "storageclasses", None, name)
 }
