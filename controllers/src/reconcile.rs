@@ -44,6 +44,8 @@ pub(crate) mod restored;
 
 mod stranded;
 
+mod stranded_volumes;
+
 mod taints;
 
 mod tasks;
@@ -86,6 +88,7 @@ pub(crate) fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
         Box::new(reservations::ReservationReconciler::default()),
         Box::new(resize::ResizeReconciler::default()),
         Box::new(volumes::VolumeReconciler::default()),
+        Box::new(stranded_volumes::StrandedVolumeReconciler::default()),
         Box::new(claims::ClaimReconciler::default()),
         Box::new(csi::CsiReconciler::default()),
         Box::new(defrag::DefragReconciler::default()),

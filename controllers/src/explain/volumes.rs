@@ -3,6 +3,7 @@
 use manifests::explain::{Cause, Explanation};
 use manifests::feasibility::tolerates_cordon;
 use manifests::kinds::AgentPhase;
+use manifests::storage::VOLUME_NAMESPACE;
 
 use super::summary::single_cause;
 use crate::model::{ClaimLocation, ObjectKey, TaskShape};
@@ -73,10 +74,7 @@ fn volume_problem(
     };
     let name = volume.object.spec.agent.as_str();
     let (state, event) = match cache.agents.get(name) {
-        None => (
-            "no longer in the cluster".to_owned(),
-            "join again, or the claim or Volume to be deleted",
-        ),
+        None => ("no longer in the cluster".to_owned(), "join again"),
         Some(agent) if agent.phase != AgentPhase::Ready => {
             (format!("{:?}", agent.phase), "become ready")
         }
@@ -86,8 +84,17 @@ fn volume_problem(
         }
         Some(_) => return None,
     };
+    let is_unreachable =
+        (cache.agents.get(name)).is_some_and(|it| it.phase == AgentPhase::Unreachable);
+    let remedy = match is_unreachable && &*key.namespace == VOLUME_NAMESPACE {
+        true => format!(
+            "if the host is permanently gone, run `stoa delete agent {name}`, and restore a backup \
+             with `stoa claim import`"
+        ),
+        false => "the data cannot move to another agent".to_owned(),
+    };
     Some((
         format!("is on agent {name}, which is {state}"),
-        format!("agent {name} to {event}; the data cannot move to another agent"),
+        format!("agent {name} to {event}; {remedy}"),
     ))
 }

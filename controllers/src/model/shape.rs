@@ -83,6 +83,8 @@ pub struct ClaimRule {
     pub name: ObjectName,
     /// Where it can be mounted.
     pub location: ClaimLocation,
+    /// Whether the agent must make the task wait for an import.
+    pub awaits_import: bool,
 }
 
 /// Where a claim can be mounted.

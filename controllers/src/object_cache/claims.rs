@@ -11,13 +11,11 @@ use kube::ResourceExt;
 use manifests::csi::{self, PROVISIONING_ANNOTATION, SELECTED_NODE_ANNOTATION};
 use manifests::kinds::ClaimReference;
 use manifests::resources::{DISK, Milli, Resources};
+use manifests::storage::import::{AWAITS_DATA_PROBLEM, local_terms, lost_advice};
 use manifests::storage::{self, LOCAL_DRIVER, NO_PROVISIONER, VOLUME_NAMESPACE};
 
 use super::{CacheChange, ObjectCache};
 use crate::model::{CachedTask, ClaimLocation, ClaimRule, ObjectKey, TaskShape, VolumeCandidate};
-
-const LOST: &str =
-    "has lost its data; restore it, or delete the claim to start with an empty volume";
 
 impl ObjectCache {
     /// Returns the PersistentVolume with this name.
@@ -65,11 +63,14 @@ impl ObjectCache {
             return Err("is not bound yet".to_owned());
         }
         if is_lost(claim) {
-            return Err(LOST.to_owned());
+            return Err(lost_advice(claim));
         }
         if let Some(name) = storage::local_volume_name(volume) {
             let key = ObjectKey::new(VOLUME_NAMESPACE, name);
             return Ok(ClaimLocation::Volume(key));
+        }
+        if storage::awaits_import(claim) {
+            return Err(AWAITS_DATA_PROBLEM.to_owned());
         }
         Ok(ClaimLocation::OneOf(vec![candidate(volume)]))
     }
@@ -86,9 +87,10 @@ impl ObjectCache {
                 storage::local_size(claim)?;
                 vec![VolumeCandidate {
                     name: storage::provisioned_name(claim),
-                    terms: storage::allowed_terms(class),
+                    terms: local_terms(claim, class),
                 }]
             }
+            _ if storage::awaits_import(claim) => return Err(AWAITS_DATA_PROBLEM.to_owned()),
             NO_PROVISIONER if storage::waits_for_consumer(class) => {
                 let matching = self.matching_volumes(claim).into_iter();
                 matching.map(candidate).collect()
@@ -201,9 +203,8 @@ impl ObjectCache {
         let (mut rules, mut new_disk) = (Vec::<ClaimRule>::new(), Milli::default());
         for reference in &task.claims {
             if rules.iter().all(|rule| *rule.name != reference.claim_name) {
-                let (location, size) = self.resolve(task, reference, newer);
-                let name = reference.claim_name.as_str().into();
-                rules.push(ClaimRule { name, location });
+                let (rule, size) = self.resolve(task, reference, newer);
+                rules.push(rule);
                 new_disk = new_disk.checked_add(size).unwrap_or(Milli::MAX);
             }
         }
@@ -228,7 +229,7 @@ impl ObjectCache {
         task: &CachedTask,
         reference: &ClaimReference,
         newer: &[PersistentVolumeClaim],
-    ) -> (ClaimLocation, Milli) {
+    ) -> (ClaimRule, Milli) {
         let claim = self.claims.get(&task.key.sibling(&reference.claim_name));
         let claim = claim.map(|claim| &claim.object).or_else(|| {
             let wanted = (Some(&*task.key.namespace), Some(&*reference.claim_name));
@@ -245,8 +246,12 @@ impl ObjectCache {
             self.locate_claim(claim)
         });
         let size = claim.and_then(|claim| self.new_volume_size(task, claim));
-        let location = location.unwrap_or_else(ClaimLocation::Blocked);
-        (location, size.unwrap_or_default())
+        let rule = ClaimRule {
+            name: reference.claim_name.as_str().into(),
+            location: location.unwrap_or_else(ClaimLocation::Blocked),
+            awaits_import: claim.is_some_and(storage::awaits_import),
+        };
+        (rule, size.unwrap_or_default())
     }
 
     /// A task's binding and the objects that it writes arrive on separate watches. The task pays for
@@ -258,10 +263,14 @@ impl ObjectCache {
             Some(bound) => task.is_active() && bound == name,
             None => true,
         };
-        let is_charged = self.volumes.get(&ObjectKey::new(VOLUME_NAMESPACE, &name));
+        // The cache may still have the Volume that an import has taken from the claim.
+        let data = self.volumes.get(&ObjectKey::new(VOLUME_NAMESPACE, &name));
+        let is_charged = data.is_some_and(|data| {
+            task.is_active() || self.agents.get(data.object.spec.agent.as_str()).is_some()
+        });
         let is_local = self.storage_classes.get(&class)?.object.provisioner == LOCAL_DRIVER;
         let size = storage::local_size(claim).ok();
-        size.filter(|_| is_new && is_local && is_charged.is_none())
+        size.filter(|_| is_new && is_local && !is_charged)
     }
 }
 

@@ -323,6 +323,16 @@ pub(super) fn health_column() -> Column {
     }
 }
 
+/// Returns the column with a Volume's phase, or else the reason why tasks cannot mount it.
+pub(super) fn volume_phase_column() -> Column {
+    let paths = [
+        ".status.conditions[?(@.status==\"False\")].reason",
+        ".status.phase",
+    ];
+    let source = ColumnSource::First(paths.map(parse_path).into());
+    column("Phase", "string", source)
+}
+
 /// Returns the columns that follow an Offer's Age. A CRD cannot declare the format `deadline`: a
 /// date that is shown as the time left.
 pub(super) fn offer_columns() -> Vec<Column> {

@@ -151,12 +151,17 @@ fn columns(spec: &CrdSpec, declared: &[CrdColumn]) -> Vec<Column> {
     if declared.is_empty() {
         return vec![super::builtin::age_column()];
     }
-    let appended = match (spec.group.as_str(), spec.names.kind.as_str()) {
+    let kind = (spec.group.as_str(), spec.names.kind.as_str());
+    let appended = match kind {
         (GROUP, "Task") => vec![super::builtin::health_column()],
         (GROUP, "Offer") => super::builtin::offer_columns(),
         _ => Vec::new(),
     };
-    declared.iter().map(column).chain(appended).collect()
+    let declared = declared.iter().map(|one| match (kind, &*one.name) {
+        ((GROUP, "Volume"), "Phase") => super::builtin::volume_phase_column(),
+        _ => column(one),
+    });
+    declared.chain(appended).collect()
 }
 
 fn column(declared: &CrdColumn) -> Column {

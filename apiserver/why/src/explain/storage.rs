@@ -7,10 +7,15 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Event, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
 use manifests::kinds::{Task, VolumeObject, VolumePhase};
 use manifests::lifecycle::TaskState;
+use manifests::storage::import::{
+    IMPORT_AGENT_ANNOTATION, SUPERSEDED_UID, awaiting_advice, lost_advice,
+};
 use manifests::storage::{
-    self, CLAIM_FINALIZER, LOCAL_DRIVER, NO_PROVISIONER, PROVISIONED_BY_ANNOTATION, STORAGE,
+    self, CLAIM_FINALIZER, LOCAL_CLASS, LOCAL_DRIVER, NO_PROVISIONER, PROVISIONED_BY_ANNOTATION,
+    STORAGE,
 };
 
 use super::pod::{latest_warnings, one_line};
@@ -47,6 +52,33 @@ pub(crate) fn claim_conditions(claim: &PersistentVolumeClaim) -> impl Iterator<I
             format!("{line}: {}", one_line(text))
         })
     })
+}
+
+/// Says how a claim without its data gets it.
+pub(crate) fn missing_data(claim: &PersistentVolumeClaim) -> Vec<String> {
+    let phase = claim.status.as_ref().and_then(|it| it.phase.as_deref());
+    let mut lines = Vec::new();
+    if phase == Some("Lost") {
+        lines.push(format!("it {}", lost_advice(claim)));
+    } else if storage::awaits_import(claim) {
+        let namespace = claim.namespace().unwrap_or_default();
+        lines.push(format!(
+            "it {}",
+            awaiting_advice(&namespace, &claim.name_any())
+        ));
+    }
+    // The user may not be allowed to read the class.
+    if !lines.is_empty() && storage::class_name(claim) != LOCAL_CLASS {
+        lines.push(
+            "if its volume is not local, restore it with the tools of its storage".to_owned(),
+        );
+    }
+    if let Some(agent) = claim.annotations().get(IMPORT_AGENT_ANNOTATION) {
+        lines.push(format!(
+            "only agent {agent} may get its volume, until an import has another --agent, or none"
+        ));
+    }
+    lines
 }
 
 pub(crate) fn foreign_finalizers(claim: &PersistentVolumeClaim) -> impl Iterator<Item = String> {
@@ -178,9 +210,13 @@ pub(crate) fn persistent_volume(volume: &PersistentVolume) -> Vec<String> {
         let (name, namespace) = (to.name.as_deref(), to.namespace.as_deref());
         (name.unwrap_or_default(), namespace.unwrap_or_default())
     });
+    let uid = storage::claim_ref(volume).and_then(|to| to.uid.as_deref());
     let detail = match (phase, claim) {
         (_, None) => "no claim has taken it".to_owned(),
         ("Bound", Some((name, space))) => format!("it serves pvc/{name} in namespace {space}"),
+        ("Released", Some((name, space))) if uid == Some(SUPERSEDED_UID) => {
+            format!("it is the old copy of the claim {space}/{name}, which an import has moved")
+        }
         ("Released", Some((name, space))) => format!("its claim {space}/{name} was deleted"),
         (_, Some((name, space))) => format!("it is reserved for the claim {space}/{name}"),
     };
@@ -219,13 +255,20 @@ pub(crate) fn is_settled(volume: &VolumeObject) -> bool {
 pub(crate) fn volume(volume: &VolumeObject) -> Vec<String> {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let (spec, status) = (&volume.spec, volume.status.clone().unwrap_or_default());
-    let (phase, agent) = (status.phase, &spec.agent);
+    let agent = &spec.agent;
+    let is_unusable = volume
+        .condition("Ready")
+        .is_some_and(|it| it.status == "False");
+    let phase = match status.phase == VolumePhase::Ready && is_unusable {
+        true => "not ready".to_owned(),
+        false => format!("{:?}", status.phase),
+    };
     let size = status.size.as_ref().unwrap_or(&spec.size);
     let place = match &spec.csi {
         Some(csi) => format!("from the CSI plugin {} of agent {agent}", csi.driver),
         None => format!("on agent {agent}, charged to pool {}", spec.pool),
     };
-    let mut lines = vec![format!("volume/{name} is {phase:?}: {size} {place}")];
+    let mut lines = vec![format!("volume/{name} is {phase}: {size} {place}")];
     let is_allocated = status.allocated.is_some();
     lines.extend(
         status
@@ -238,6 +281,9 @@ pub(crate) fn volume(volume: &VolumeObject) -> Vec<String> {
         ));
     }
     lines.extend(status.message);
+    if volume.awaits_import() {
+        lines.push("its claim awaits an import".to_owned());
+    }
     lines.extend(
         status
             .not_enforced

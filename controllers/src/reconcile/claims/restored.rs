@@ -30,12 +30,20 @@ pub(super) fn record_claim(cache: &ObjectCache, name: &str) -> Option<Vec<Transa
 /// Returns the warning for an unbound claim that may have had data.
 pub(super) fn empty_volume_event(cache: &ObjectCache, claim: &CachedClaim) -> Option<EventRecord> {
     let object = &claim.object;
-    if storage::volume_name(object).is_some() || storage::has_data_source(object) {
+    if storage::volume_name(object).is_some()
+        || storage::has_data_source(object)
+        || storage::awaits_import(object)
+    {
         return None;
     }
     let is_copy = object.labels().contains_key(VELERO_LABEL)
         || object.annotations().contains_key(BIND_COMPLETED_ANNOTATION);
-    let message = if is_copy {
+    let message = if let Some(volume) = retained_volume(cache, claim) {
+        format!(
+            "the claim gets an empty volume, but the PersistentVolume {volume} retains the data of an \
+             earlier claim of this name; see `stoa why pv/{volume}`"
+        )
+    } else if is_copy {
         "the claim was restored without its data, so its volume starts empty; fill it with your backup \
          tool, or with `stoa claim import`"
             .to_owned()
@@ -54,5 +62,19 @@ pub(super) fn empty_volume_event(cache: &ObjectCache, claim: &CachedClaim) -> Op
     Some(EventRecord {
         warning: true,
         ..event(claim, "EmptyVolume", message)
+    })
+}
+
+/// Returns the name of a volume that an earlier claim of this name has left. Its phase may not have
+/// reached the cache yet.
+fn retained_volume<'a>(cache: &'a ObjectCache, claim: &CachedClaim) -> Option<&'a str> {
+    let own = &claim.object.metadata;
+    cache.persistent_volumes.iter().find_map(|volume| {
+        let spec = volume.object.spec.as_ref()?;
+        let to = spec.claim_ref.as_ref()?;
+        let is_left = (&to.namespace, &to.name) == (&own.namespace, &own.name)
+            && !storage::is_reserved_for(&volume.object, &claim.object)
+            && spec.persistent_volume_reclaim_policy.as_deref() == Some("Retain");
+        is_left.then_some(&*volume.key.name)
     })
 }

@@ -50,3 +50,16 @@ fn a_deleted_claim_stays_while_a_task_runs() {
     let writes = fixture.writes();
     assert_eq!(writes[0]["metadata"]["finalizers"], json!(["other"]));
 }
+
+#[test]
+fn a_claim_beside_a_retained_volume_of_its_name_gets_a_warning() {
+    let mut fixture = ReconcilerFixture::new(ClaimReconciler::default());
+    let earlier = json!({"namespace": "default", "name": "a", "uid": "earlier"});
+    let spec = json!({"claimRef": earlier, "persistentVolumeReclaimPolicy": "Retain"});
+    fixture.observe("persistentvolumes", "kept", json!({ "spec": spec }));
+    for (name, is_warned) in [("a", true), ("b", false)] {
+        fixture.observe(CLAIMS, name, claim("1Gi"));
+        let mut events = fixture.reconcile().records.into_iter();
+        assert_eq!(events.any(|it| it.message.contains("pv/kept")), is_warned);
+    }
+}

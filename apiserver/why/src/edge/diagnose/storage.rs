@@ -112,6 +112,7 @@ impl Diagnosis<'_> {
                 text::reported_problem(events).unwrap_or_else(|| vec![error_text(&error)])
             }
         };
+        lines.extend(text::missing_data(claim));
         lines.extend(text::claim_conditions(claim));
         if let Some(name) = data
             && let Ok(Some(volume)) = self.system_volume(&name).await
