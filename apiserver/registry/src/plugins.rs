@@ -32,6 +32,8 @@ pub(crate) mod parent;
 
 pub(crate) mod pod;
 
+pub(crate) mod pods_only;
+
 pub(crate) mod policy_status;
 
 pub(crate) mod pool;

@@ -9,17 +9,7 @@ use serde_json::Value;
 use crate::admission::matching::AdmissionMatcher;
 use crate::admission::quota::scopes::{PRIORITY_CLASS, QuotaScopes};
 use crate::admission::quota::{CLAIMS, QuotaFields, VOLUMES};
-use crate::plugins::AdmissionAttributes;
-
-/// The plural of a core resource, that of Stoa's resource with the same effect, and what the latter is.
-const COUNTERPARTS: [(&str, &str, &str); 2] = [
-    (
-        "pods",
-        "tasks",
-        "Tasks, TaskGroups and Mesos tasks also run containers",
-    ),
-    (CLAIMS, VOLUMES, "Volumes also provide storage"),
-];
+use crate::plugins::{AdmissionAttributes, pods_only};
 
 /// Warns if the rules of a policy, a binding or a webhook configuration leave out Stoa's kinds.
 pub(crate) fn warn_of_rules(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
@@ -35,16 +25,31 @@ pub(crate) fn warn_of_rules(request: &mut AdmissionAttributes<'_>) -> Result<(),
         let mut all = matchers.iter();
         all.any(|matcher| matcher.covers(operation, resource, subresource))
     };
-    for (core, own, reason) in COUNTERPARTS {
+    let advice = |core, own| {
         let is_left_out = |operation: &str| {
             covers(operation, ("", core), "") && !covers(operation, (GROUP, own), "")
         };
-        if ["CREATE", "UPDATE"].into_iter().any(is_left_out) {
-            request.warnings.push(format!(
-                "the rules match {core}, but {reason}; cover them here or in another object, with \
-                 apiGroups: [{GROUP}], resources: [{own}]"
-            ));
-        }
+        ["CREATE", "UPDATE"].into_iter().any(is_left_out).then(|| {
+            format!("cover them here or in another object, with apiGroups: [{GROUP}], resources: [{own}]")
+        })
+    };
+    if let Some(advice) = advice(CLAIMS, VOLUMES) {
+        request.warnings.push(format!(
+            "the rules match {CLAIMS}, but Volumes also provide storage; {advice}"
+        ));
+    }
+    let label = pods_only::LABEL;
+    let has_no_tasks = |holder: &Value| {
+        holder.is_null() || holder["namespaceSelector"]["matchLabels"][label] == "true"
+    };
+    if rule_holders(object).all(has_no_tasks) {
+        return Ok(());
+    }
+    if let Some(advice) = advice("pods", "tasks") {
+        request.warnings.push(format!(
+            "the rules match pods, but Tasks, TaskGroups and Mesos tasks also run containers; forbid \
+             them with the namespace label {label}=true, or {advice}"
+        ));
     }
     let is_covered = |session: &str| covers("CONNECT", ("", "pods"), session);
     if let Some(session) = ["exec", "attach", "portforward"]

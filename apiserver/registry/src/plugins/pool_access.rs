@@ -40,7 +40,11 @@ struct NamedNamespaces {
 /// Checks the annotation that confines a Namespace to some pools.
 pub(crate) fn check_namespace(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let (object, old) = (&request.object, request.old);
-    check_confinement(request.context, object, old).map_err(|text| request.forbidden(&text))?;
+    if old.is_some_and(|old| annotation(old) != annotation(object)) {
+        let setting = format!("the annotation {POOLS_ANNOTATION}");
+        check_cluster_wide_write(request.context, object, &setting)
+            .map_err(|text| request.forbidden(&text))?;
+    }
     let causes = annotation_causes(object, old);
     request.write.resource.reject_invalid(object, causes)
 }
@@ -113,12 +117,12 @@ fn namespaces_causes(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     causes.collect()
 }
 
-/// A RoleBinding can grant writes to its own Namespace object, so changing the annotation requires
-/// a cluster-wide permission.
-fn check_confinement(
+/// A RoleBinding can grant writes to its own Namespace object, so changing a setting that confines
+/// the namespace requires a cluster-wide permission.
+pub(super) fn check_cluster_wide_write(
     context: &WriteContext<'_>,
     object: &Value,
-    old: Option<&Value>,
+    setting: &str,
 ) -> Result<(), String> {
     let may = |verb: &str| {
         let attrs = RequestAttributes {
@@ -130,12 +134,11 @@ fn check_confinement(
         };
         is_allowed(context, &attrs)
     };
-    if old.is_none_or(|old| annotation(old) == annotation(object)) || may("patch") || may("update")
-    {
+    if may("patch") || may("update") {
         return Ok(());
     }
     Err(format!(
-        "user {:?} may not change the annotation {POOLS_ANNOTATION}: that needs the verb patch on \
+        "user {:?} may not change {setting}: that needs the verb patch on \
          namespaces from a ClusterRoleBinding; contact an administrator",
         context.user.name
     ))

@@ -256,7 +256,7 @@ fn violations(
 
 /// Returns the pointer, path and content of each spec whose process is new or has changed in more
 /// than its resources. A spec that cannot be decoded is rejected by `decodable.rs`.
-fn changed_specs(
+pub(super) fn changed_specs(
     resource: &ResourceDescriptor,
     object: &Value,
     old: Option<&Value>,

@@ -37,8 +37,8 @@ use crate::draft::DraftObject;
 use crate::kinds::{ResourceId, id_of};
 use crate::plugins::{
     AdmissionAttributes, agent, author, byte_amounts, coverage, dangling, decodable, dependencies,
-    escalation, framework, limit_range, login, naming, pod, policy_status, pool, pool_access,
-    resource_quota, run_time, security, service, spec_change, storage, workload,
+    escalation, framework, limit_range, login, naming, pod, pods_only, policy_status, pool,
+    pool_access, resource_quota, run_time, security, service, spec_change, storage, workload,
 };
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -102,11 +102,13 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[POOLS], Object, pool_access::check_pool_namespaces),
     step(&[NAMESPACES], All, pool_access::check_namespace),
     step(&[NAMESPACES], All, security::check_namespace),
+    step(&[NAMESPACES], All, pods_only::check_namespace).reads_in_any_order(&[TASKS]),
     step(POOL_USERS, All, pool_access::check_use).reads(&[POOLS]),
     step(&[RESERVATIONS], All, pool_access::check_reservation_sources)
         .reads(&[RESERVATIONS, POOLS]),
     step(&[FRAMEWORKS], Object, framework::check_tolerations),
     step(&[TASKS], Object, pod::protect_task),
+    step(&[TASKS, GROUPS], Object, pods_only::check),
     step(&[TASKS, GROUPS], Object, run_time::check_task).reads(&[FRAMEWORKS, POOLS]),
     step(&[PODS], Create, run_time::check_pod).reads(&[POOLS]),
     step(WORK, Object, dependencies::check).reads_in_any_order(WORK),
@@ -324,5 +326,7 @@ mod guard_table;
 mod guard_tests;
 #[cfg(test)]
 mod input_tests;
+#[cfg(test)]
+mod pods_only_tests;
 #[cfg(test)]
 mod tests;

@@ -133,6 +133,18 @@ async fn mistakes_are_reported() {
     assert_eq!(bound["spec"]["agent"], "a1");
 }
 
+#[tokio::test]
+async fn an_accept_creates_no_task_in_a_namespace_for_pods() {
+    let fixture = EngineFixture::start().await;
+    let closed = json!({"metadata": {"labels": {"stoa.dev/pods-only": "true"}}});
+    fixture
+        .patch("namespaces", "default", "merge-patch", &closed)
+        .await
+        .unwrap();
+    let refused = accept(&fixture, launch(json!({})), "").await.unwrap_err();
+    assert!(refused.message().contains("runs only Pods"), "{refused}");
+}
+
 async fn create_member(fixture: &EngineFixture, name: &str) {
     let mut member = task(name);
     member["spec"]["group"] = "g".into();

@@ -46,6 +46,7 @@ pub(crate) fn object_write(action: WriteAction, subresource: &str, body: &Value)
 pub(crate) struct AdmissionFixture {
     pub(crate) user: User,
     pub(crate) now: Timestamp,
+    pub(crate) authorizer: Authorizer,
     store: MemoryStore,
 }
 
@@ -58,6 +59,7 @@ impl AdmissionFixture {
         let mut fixture = Self {
             user,
             now: Timestamp::UNIX_EPOCH,
+            authorizer: Authorizer::open(),
             store,
         };
         let class =
@@ -78,6 +80,18 @@ impl AdmissionFixture {
         });
         self.patch("", &json!({"kind": "Namespace", "metadata": metadata}))
             .unwrap();
+    }
+
+    pub(crate) fn set_pods_only(
+        &mut self,
+        subresource: &str,
+        value: Option<&str>,
+    ) -> Result<Vec<String>, String> {
+        let metadata = json!({"name": NAMESPACE, "labels": {"stoa.dev/pods-only": value}});
+        self.patch(
+            subresource,
+            &json!({"kind": "Namespace", "metadata": metadata}),
+        )
     }
 
     pub(crate) fn create(&mut self, object: &Value) -> Result<Vec<String>, String> {
@@ -150,7 +164,8 @@ impl AdmissionFixture {
         let snapshot = Derived::<AdmissionSnapshot>::default().at(&view);
         let (calls, now) = (WebhookCalls::default(), self.now);
         let seed = view.revision().into();
-        let mut context = WriteContext::new(&self.user, Authorizer::open(), &REGISTRY, now, seed);
+        let mut context =
+            WriteContext::new(&self.user, self.authorizer.clone(), &REGISTRY, now, seed);
         context.admission.snapshot = Some(&snapshot);
         context.admission.webhook_calls = Some(&calls);
         let mut staged = StagedTxn::new(view);

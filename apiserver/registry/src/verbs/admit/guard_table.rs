@@ -242,6 +242,21 @@ fn each_feature_meets_each_guard() {
 }
 
 #[test]
+fn a_namespace_for_pods_rejects_every_other_feature_that_runs() {
+    for (name, feature, _) in table(&json!([])) {
+        let mut open = AdmissionFixture::new();
+        let mut closed = open.clone();
+        open.create_with_members(&feature).unwrap();
+        closed.set_pods_only("", Some("true")).unwrap();
+        let created = closed.create_with_members(&feature);
+        match open.list("Task").len() > open.list("Pod").len() {
+            true => assert!(created.unwrap_err().contains("runs only Pods"), "{name}"),
+            false => assert_eq!(created, Ok(()), "{name}"),
+        }
+    }
+}
+
+#[test]
 fn each_namespaced_kind_has_a_row() {
     let rows = table(&json!([]));
     let kinds = KINDS.iter().map(|info| info.kind);

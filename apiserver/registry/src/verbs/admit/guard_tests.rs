@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::fixture::{AdmissionFixture, object};
 use crate::plugins::agent::projects_token;
 
-fn task(name: &str, more: &Value) -> Value {
+pub(super) fn task(name: &str, more: &Value) -> Value {
     let mut task = object("Task", json!({"framework": "f", "command": ["id"]}));
     task["metadata"]["name"] = name.into();
     json_patch::merge(&mut task["spec"], more);
@@ -15,7 +15,7 @@ fn task(name: &str, more: &Value) -> Value {
 }
 
 #[track_caller]
-fn assert_rejected(result: Result<Vec<String>, String>, words: &str) {
+pub(super) fn assert_rejected(result: Result<Vec<String>, String>, words: &str) {
     let text = result.unwrap_err();
     assert!(text.contains(words), "{text}");
 }
@@ -153,7 +153,15 @@ fn rules_that_cannot_cover_tasks_get_a_warning() {
     };
     let scope = json!({"scopeName": "PriorityClass", "operator": "Exists"});
     let quota = json!({"hard": {"pods": "1"}, "scopeSelector": {"matchExpressions": [scope]}});
+    let mut pods_only = binding("", "pods", "CREATE");
+    pods_only["spec"]["matchResources"]["namespaceSelector"] =
+        json!({"matchLabels": {"stoa.dev/pods-only": "true"}});
     for (created, words) in [
+        (pods_only, None),
+        (
+            binding("", "pods", "CREATE"),
+            Some("stoa.dev/pods-only=true"),
+        ),
         (binding("", "pods", "UPDATE"), Some("resources: [tasks]")),
         (
             binding("", "pods/exec", "CONNECT"),
