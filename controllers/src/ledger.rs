@@ -348,6 +348,23 @@ impl Ledger {
         }
     }
 
+    /// Starts or stops keeping tasks that have an anti-affinity with this pending task off the agent.
+    pub(crate) fn set_nominated(
+        &mut self,
+        agent: &ObjectName,
+        task: &CachedTask,
+        is_nominated: bool,
+    ) {
+        if self.affinity.set_nominated(agent, task, is_nominated) {
+            self.mark_changed(agent);
+        }
+    }
+
+    /// Whether the task still counts for the affinity rules on the agent that it names.
+    pub(crate) fn counts_for_affinity(&self, task: &CachedTask) -> bool {
+        self.affinity.contains(task)
+    }
+
     /// Calls `read` with the shape's topology counts. Returns `None` if no other task affects the
     /// shape.
     pub(crate) fn with_topology_counts<R>(

@@ -98,7 +98,7 @@ impl<'a> PlacementRequest<'a> {
         !self.is_placeholder && self.shapes.iter().all(ignores)
     }
 
-    fn external_framework(&self) -> Option<&'a CachedFramework> {
+    pub(crate) fn external_framework(&self) -> Option<&'a CachedFramework> {
         self.framework
             .filter(|own| own.scheduler == Scheduler::External)
     }

@@ -29,8 +29,9 @@ const DOMAINS_MAX: usize = 500_000;
 /// Maximum number of shapes with cached counts.
 const CACHED_SHAPES_MAX: usize = 1_024;
 
-/// Namespace, labels, and the shape id if the task has anti-affinity (otherwise 0).
-type ProfileKey = (ObjectName, Arc<TaskLabels>, u64);
+/// Namespace, labels, the shape id if the task has anti-affinity (otherwise 0), and whether it is
+/// only nominated.
+type ProfileKey = (ObjectName, Arc<TaskLabels>, u64, bool);
 
 /// Which tasks are on which agents. All accounts share the index, because the placement check only
 /// receives an agent's account.
@@ -83,26 +84,54 @@ impl AffinityIndex {
 
     /// Records a task on an agent. Returns whether that affects any cached counts.
     pub(super) fn add(&self, agent: &ObjectName, task: &CachedTask) -> bool {
+        self.insert(agent, task, task.meta.uid.clone(), false)
+    }
+
+    /// Records or removes the nomination of a task. Returns whether that affects any cached counts.
+    pub(super) fn set_nominated(
+        &self,
+        agent: &ObjectName,
+        task: &CachedTask,
+        is_nominated: bool,
+    ) -> bool {
+        // The task may be bound before its nomination ends, so the two have separate entries.
+        let id = format!("nominated/{}", task.meta.uid);
+        match is_nominated {
+            true => self.insert(agent, task, id, true),
+            false => self.remove(agent, &id),
+        }
+    }
+
+    fn insert(
+        &self,
+        agent: &ObjectName,
+        task: &CachedTask,
+        id: String,
+        is_nominated: bool,
+    ) -> bool {
         let affinity = task.shape.rules.as_ref().and_then(|w| w.affinity.as_ref());
         let avoids = affinity.is_some_and(|affinity| affinity.pod_anti_affinity.is_some());
 
         let mut state = self.state();
         let state = &mut *state;
-        let known = state.tasks.get(&task.meta.uid);
+        let known = state.tasks.get(&id);
         let mut affects_counts = false;
         match known.map(|(_, at)| at.clone()) {
             Some(at) if at == *agent => return false,
-            Some(at) => affects_counts = state.remove(&at, &task.meta.uid),
+            Some(at) => affects_counts = state.remove(&at, &id),
             None => {}
         }
         let namespace = task.key.namespace.clone();
         let shape = if avoids { task.shape.id } else { 0 };
-        let profile_key = (namespace, Arc::clone(&task.labels), shape);
+        let profile_key = (namespace, Arc::clone(&task.labels), shape, is_nominated);
         let entry = state
             .profiles
             .entry(profile_key.clone())
             .or_insert_with(|| ProfileEntry {
-                profile: Arc::new(AffinityProfile::of(task)),
+                profile: Arc::new(AffinityProfile {
+                    is_nominated,
+                    ..AffinityProfile::of(task)
+                }),
                 by_agent: BTreeMap::new(),
                 affected_shapes: Vec::new(),
                 generation: 0,
@@ -110,7 +139,7 @@ impl AffinityIndex {
         *entry.by_agent.entry(agent.clone()).or_default() += 1;
         affects_counts |= state.queue_change(&profile_key, agent, 1);
         let member = (profile_key, agent.clone());
-        state.tasks.insert(task.meta.uid.clone(), member);
+        state.tasks.insert(id, member);
         affects_counts
     }
 
@@ -128,11 +157,45 @@ impl AffinityIndex {
         read: impl FnOnce(&TopologyCounts) -> R,
     ) -> Option<R> {
         TopologyCounts::relevant_rules(shape)?;
-        self.state().counts(cache, shape).map(read)
+        self.state().counts(cache, shape).map(|counts| read(counts))
+    }
+
+    /// Whether the task is recorded on the agent that it names.
+    pub(super) fn contains(&self, task: &CachedTask) -> bool {
+        self.state().profile_of(task).is_some()
+    }
+
+    /// Whether the shape's rules would allow the agent without these tasks of that agent.
+    pub(super) fn admits_without(
+        &self,
+        cache: &ObjectCache,
+        shape: &TaskShape,
+        agent: &CachedAgent,
+        tasks: &[&Arc<CachedTask>],
+    ) -> bool {
+        let mut state = self.state();
+        let profiles = Vec::from_iter(tasks.iter().filter_map(|task| state.profile_of(task)));
+        state.counts(cache, shape).is_none_or(|counts| {
+            // A copy of the counts would have an entry for every domain.
+            for profile in &profiles {
+                counts.adjust(shape, profile, agent, -1);
+            }
+            let is_admitted = counts.admits(agent).is_ok();
+            for profile in &profiles {
+                counts.adjust(shape, profile, agent, 1);
+            }
+            is_admitted
+        })
     }
 }
 
 impl AffinityIndexState {
+    fn profile_of(&self, task: &CachedTask) -> Option<Arc<AffinityProfile>> {
+        let (key, agent) = self.tasks.get(&task.meta.uid)?;
+        let entry = self.profiles.get(key)?;
+        (task.agent.as_ref() == Some(agent)).then(|| Arc::clone(&entry.profile))
+    }
+
     fn remove(&mut self, agent: &ObjectName, uid: &str) -> bool {
         if self.tasks.get(uid).is_none_or(|(_, at)| at != agent) {
             return false;
@@ -181,7 +244,7 @@ impl AffinityIndexState {
         !entry.affected_shapes.is_empty()
     }
 
-    fn counts(&mut self, cache: &ObjectCache, shape: &TaskShape) -> Option<&TopologyCounts> {
+    fn counts(&mut self, cache: &ObjectCache, shape: &TaskShape) -> Option<&mut TopologyCounts> {
         self.lookups += 1;
         let topology_version = cache.topology_version();
         let known = self.counts_by_shape.get(&shape.id);
@@ -208,7 +271,7 @@ impl AffinityIndexState {
                 cached.counts.adjust(shape, &profile, agent, by);
             }
         }
-        Some(&cached.counts)
+        Some(&mut cached.counts)
     }
 
     /// Builds the counts for a shape from scratch.

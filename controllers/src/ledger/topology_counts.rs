@@ -25,6 +25,8 @@ pub(super) struct AffinityProfile {
     pub(super) labels: Arc<TaskLabels>,
     /// The task's required anti-affinity terms: topology key and selector.
     pub(super) anti_affinity_terms: Vec<(String, TaskSelector)>,
+    /// A nominated task may never run, so it counts only for required anti-affinity.
+    pub(super) is_nominated: bool,
 }
 
 impl AffinityProfile {
@@ -38,6 +40,7 @@ impl AffinityProfile {
             anti_affinity_terms: anti_affinity_terms(affinity, &task.key.namespace, &task.labels),
             namespace: task.key.namespace.clone(),
             labels: Arc::clone(&task.labels),
+            is_nominated: false,
         }
     }
 }
@@ -262,6 +265,7 @@ impl TopologyCounts {
             if counts
                 .selector
                 .matches(all, &profile.namespace, &profile.labels)
+                && (!profile.is_nominated || matches!(counts.rule, TopologyRule::AntiAffinity))
                 && policies.is_none_or(|policies| policies.includes(shape, agent))
                 && let Some(domain_name) = domain(agent, &counts.key)
             {

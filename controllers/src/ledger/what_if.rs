@@ -1,10 +1,15 @@
 //! What-if accounting. Each method works on a copy of the account, so that hypothetical capacity
 //! never reaches the ledger.
 
+use std::sync::Arc;
+
 use manifests::resources::{Ranges, Resources};
 
 use super::{AgentAccount, ChargeOwner, Ledger, ResourceSource, split_by_source};
-use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold, ReservedParts};
+use crate::model::{
+    CachedAgent, CachedTask, ObjectKey, ObjectName, ReservationHold, ReservedParts, TaskShape,
+};
+use crate::object_cache::ObjectCache;
 
 /// Tasks that count for inter-task affinity and topology spread until this is dropped.
 pub(crate) struct AffinityTrial<'a> {
@@ -34,6 +39,19 @@ impl Ledger {
             ledger: self,
             added: Vec::new(),
         }
+    }
+
+    /// Whether affinity and spread would allow the shapes on the agent without these tasks of that agent.
+    pub(crate) fn admits_without(
+        &self,
+        cache: &ObjectCache,
+        shapes: &[&TaskShape],
+        agent: &CachedAgent,
+        tasks: &[&Arc<CachedTask>],
+    ) -> bool {
+        shapes
+            .iter()
+            .all(|shape| self.affinity.admits_without(cache, shape, agent, tasks))
     }
 
     /// Returns the account that a new agent with this capacity would have.

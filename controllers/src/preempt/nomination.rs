@@ -45,6 +45,8 @@ pub(super) struct Nomination {
     victims: Vec<Arc<CachedTask>>,
     /// Tasks that were terminating already, and whose capacity the unit may need too.
     awaited: Vec<Arc<CachedTask>>,
+    /// The tasks that must leave because of an anti-affinity.
+    conflicts: Vec<Arc<CachedTask>>,
     /// The offers that are rescinded for the unit.
     offers: Vec<ObjectKey>,
     until_ms: u64,
@@ -82,6 +84,7 @@ impl Nomination {
                 .flat_map(|(tasks, _)| tasks)
                 .collect(),
             awaited: plan.awaited,
+            conflicts: plan.conflicts,
             offers: plan.offers,
             until_ms: if is_free {
                 now_ms
@@ -152,6 +155,7 @@ impl Nomination {
             ledger.set_hold(agent, hold, Some(held));
         }
         shares.nominate(&self.target.pool, &self.target.unit.total(), true);
+        self.set_anti_affinity(ledger, true);
     }
 
     /// Removes the holds.
@@ -160,6 +164,19 @@ impl Nomination {
             ledger.set_hold(agent, hold, None);
         }
         shares.nominate(&self.target.pool, &self.target.unit.total(), false);
+        self.set_anti_affinity(ledger, false);
+    }
+
+    /// The agent may have capacity to spare, so a hold would not keep a victim's replacement off it.
+    fn set_anti_affinity(&self, ledger: &mut Ledger, applies: bool) {
+        if self.conflicts.is_empty() {
+            return;
+        }
+        for task in &self.target.unit.tasks {
+            if let Some(agent) = self.target.agents.get(&task.key) {
+                ledger.set_nominated(agent, task, applies);
+            }
+        }
     }
 
     /// Records that the eviction of this task was rejected.
@@ -215,7 +232,11 @@ impl Nomination {
         };
         let within_limits =
             || shares.is_nominated_within_limits(&self.target.pool, &self.target.unit.total());
-        if victims_gone && self.needed.iter().all(free) && within_limits() {
+        let has_conflict = self
+            .conflicts
+            .iter()
+            .any(|task| ledger.counts_for_affinity(task));
+        if victims_gone && !has_conflict && self.needed.iter().all(free) && within_limits() {
             NominationState::Ready
         } else if now_ms >= self.until_ms {
             NominationState::Failed

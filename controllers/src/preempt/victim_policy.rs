@@ -267,7 +267,8 @@ impl<'a> VictimPolicy<'a> {
         });
         let borrowed: Vec<&str> = borrowed.collect();
         let is_borrowing = !is_protected && (shortage.is_zero() || !borrowed.is_empty());
-        let is_outranked = self.outranks(group.cost.rank) && self.is_comparable(group);
+        let is_outranked =
+            self.outranks(group.cost.rank) && self.is_comparable(group.pool, &group.tasks);
         if is_borrowing && is_outranked && self.has_run_enough(group) {
             return Some(EvictionCause::Preempted);
         }
@@ -314,11 +315,20 @@ impl<'a> VictimPolicy<'a> {
             && self.rank < group.cost.rank
     }
 
-    /// Whether the group's priority counts against the unit's.
-    fn is_comparable(&self, group: &VictimGroup<'_>) -> bool {
-        let in_namespace =
-            |own: &ObjectName| group.tasks.iter().all(|task| task.key.namespace == *own);
-        is_within(group.pool, &self.pool.name) && self.confined_to.as_ref().is_none_or(in_namespace)
+    /// Whether the priority of these tasks of `pool` counts against the unit's.
+    fn is_comparable(&self, pool: &str, tasks: &[&Arc<CachedTask>]) -> bool {
+        let in_namespace = |own: &ObjectName| tasks.iter().all(|task| task.key.namespace == *own);
+        is_within(pool, &self.pool.name) && self.confined_to.as_ref().is_none_or(in_namespace)
+    }
+
+    /// Whether the unit goes before the task if an anti-affinity keeps them apart. Guarantees and fair
+    /// shares are about amounts, so they do not count.
+    pub(super) fn wins_anti_affinity(&self, task: &Arc<CachedTask>) -> bool {
+        let rank = VictimRank::from_task(task);
+        let pool = self.cache.charged_pool(task);
+        self.is_critical
+            || !rank.non_revocable
+            || self.outranks(rank) && pool.is_some_and(|pool| self.is_comparable(pool, &[task]))
     }
 
     /// Whether the group's pool would keep at least the share that the unit's pool would reach.

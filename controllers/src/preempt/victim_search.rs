@@ -2,6 +2,7 @@
 //! pool's quota. For a gang, every task must fit or nothing is evicted.
 
 mod agents;
+mod anti_affinity;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,8 @@ pub(super) struct PreemptionPlan {
     pub(super) victims: Vec<(Vec<Arc<CachedTask>>, EvictionCause)>,
     /// Tasks that are terminating already, and that the plan counts on.
     pub(super) awaited: Vec<Arc<CachedTask>>,
+    /// The victims and awaited tasks on the agents that an anti-affinity keeps the unit off.
+    pub(super) conflicts: Vec<Arc<CachedTask>>,
     /// The offers to rescind.
     pub(super) offers: Vec<ObjectKey>,
     /// Whether the unit fits within a guarantee, or is critical.
@@ -101,6 +104,7 @@ struct PlanDraft<'a> {
     accounts: BTreeMap<ObjectName, AgentAccount>,
     agents: BTreeMap<ObjectKey, ObjectName>,
     needed: BTreeMap<ObjectName, Resources>,
+    conflicts: Vec<Arc<CachedTask>>,
 }
 
 impl<'a> PlanDraft<'a> {
@@ -202,6 +206,7 @@ impl<'a> VictimSearch<'a> {
             pool: self.policy.pool.name.clone(),
             agents: draft.agents,
             needed: draft.needed,
+            conflicts: draft.conflicts,
             victims: victims
                 .map(|(group, cause)| (group.tasks.into_iter().cloned().collect(), cause))
                 .collect(),

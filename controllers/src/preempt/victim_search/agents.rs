@@ -8,7 +8,7 @@ use super::{PlanDraft, Victim, VictimSearch};
 use crate::ledger::{AgentAccount, ChargeOwner};
 use crate::model::{CachedAgent, CachedTask, ObjectName, sum_scalars};
 use crate::placement::{
-    ColocatedRequest, GangTopology, PackingResult, PackingSlot, PlacementRequest, check_fit,
+    ColocatedRequest, GangTopology, PackingResult, PackingSlot, PlacementRequest,
     check_suitability, choose, pack_anywhere,
 };
 use crate::preempt::candidate::{EvictionCost, VictimGroup};
@@ -93,27 +93,22 @@ impl<'a> VictimSearch<'a> {
             .map(|agent| (agent, Vec::new()));
         let (agent, victims) = free.or_else(|| self.cheapest_victims(draft, member, &request))?;
         draft.evict(victims);
-        let source = check_fit(
-            self.cache,
-            agent,
-            &self.account(draft, &agent.name)?,
-            &request,
-            self.now_ms,
-        )
-        .ok()?;
+        let freed = self.account(draft, &agent.name)?;
+        let fit = self.fit(draft, (agent, &freed), &[], &request)?;
+        draft.conflicts.extend(fit.conflicts.into_iter().cloned());
         let mut account = draft
             .accounts
             .get(&agent.name)
             .or_else(|| self.ledger.get(&agent.name))?
             .clone();
         for task in &member.tasks {
-            account = account.with_task(task, &source);
+            account = account.with_task(task, &fit.source);
             draft.agents.insert(task.key.clone(), agent.name.clone());
         }
         draft.accounts.insert(agent.name.clone(), account);
         let capacity = draft.needed.entry(agent.name.clone()).or_default();
         // Resources from the pool's reservation are already held.
-        if source.is_none() {
+        if fit.source.is_none() {
             *capacity = capacity.saturating_add(&member.with_static_ports());
         }
         Some(())
@@ -165,7 +160,7 @@ impl<'a> VictimSearch<'a> {
         agents.find(|agent| {
             !self.is_excluded(draft, agent, member)
                 && self.account(draft, &agent.name).is_some_and(|account| {
-                    check_fit(self.cache, agent, &account, request, self.now_ms).is_ok()
+                    self.fit(draft, (*agent, &account), &[], request).is_some()
                 })
         })
     }
@@ -197,7 +192,8 @@ impl<'a> VictimSearch<'a> {
                     .flat_map(|group| &group.tasks)
                     .map(|task| &***task);
                 let account = account.without_tasks(tasks.filter(|task| is_on(task, &agent.name)));
-                check_fit(self.cache, agent, &account, request, self.now_ms).is_ok()
+                self.fit(draft, (&**agent, &account), set, request)
+                    .is_some()
             };
             let victims = self.select(draft, &groups, &shortage, &suffices);
             candidates.extend(victims.map(|victims| (&**agent, victims)));
@@ -248,9 +244,11 @@ impl<'a> VictimSearch<'a> {
                 .flat_map(|group| &group.tasks)
                 .map(|task| &***task);
             let account = account.without_tasks(tasks.filter(|task| is_on(task, name)));
+            let victims = Vec::from_iter(&groups);
             PackingSlot::new(agent, self.usable(&account), members, |member| {
                 let request = member.placement(self.cache, self.policy.pool, &self.bypass);
-                check_fit(self.cache, agent, &account, &request, self.now_ms).is_ok()
+                self.fit(draft, (&**agent, &account), &victims, &request)
+                    .is_some()
             })
         });
         slots.take(count).collect()

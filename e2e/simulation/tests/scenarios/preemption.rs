@@ -322,3 +322,61 @@ fn a_small_task_is_spared_when_the_next_victim_frees_enough() {
         "middle",
     );
 }
+
+#[test]
+fn an_anti_affinity_evicts_its_task_and_keeps_the_replacement_away() {
+    for (low, urgent) in [
+        ("label=app:a", "apart=app:a"),
+        ("apart=app:a", "label=app:a"),
+    ] {
+        let mut stage = victims(
+            &format!(
+                "pool p preempts
+                 framework f pool=p
+                 agent n1 cpus=8
+                 task other framework=f cpus=1
+                 task low framework=f cpus=1 priority=1 restart=Always {low}"
+            ),
+            &format!("{URGENT} {urgent}"),
+            "low",
+        );
+        stage.play(&format!("task new framework=f cpus=1 {low}\npass 1000"));
+        assert_eq!(stage.state("urgent"), "Pending -");
+        stage.stop_requested_tasks();
+        let states = ["urgent", "low", "new", "other"].map(|name| stage.state(name));
+        assert_eq!(
+            states,
+            ["Staging n1", "Pending -", "Pending -", "Running n1"]
+        );
+        stage.play("run urgent\nfinish urgent\npass 1000");
+        assert_eq!(stage.state("new"), "Staging n1");
+    }
+}
+
+#[test]
+fn an_anti_affinity_evicts_only_lower_priorities_of_one_agent() {
+    const START: &str = "
+        pool p preempts guarantees=cpus:2 lend
+        pool q
+        framework f pool=p
+        framework g pool=q
+        agent n1 cpus=8 rack=r1 slot=a
+        agent n2 cpus=8 rack=r1 slot=b
+        task a label=app:a cpus=1 constraint=slot:a";
+    for (rest, expected) in [
+        ("framework=f", "a"),
+        ("framework=f priority=9", ""),
+        ("framework=g", ""),
+        ("framework=f\nbudget all min=1 select=app:a", ""),
+        (
+            "framework=f\ntask b framework=f label=app:a cpus=1 constraint=slot:b",
+            "",
+        ),
+    ] {
+        victims(
+            &format!("{START} {rest}"),
+            &format!("{URGENT} apart=app:a@rack"),
+            expected,
+        );
+    }
+}
