@@ -18,7 +18,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::Value;
 
 pub use check::{validate, validate_at};
-pub use defaults::apply_defaults;
+pub use defaults::{apply_defaults, prune_null_values};
 pub use error::{FieldError, FieldErrorReason};
 pub use known::{prune, strip, unknown_fields};
 pub use path::{LazyFieldPath, PATH_NAME_CHARS_MAX};

@@ -105,6 +105,7 @@ fn check_schema(
         problems.extend(unknown.iter().map(|path| format!("unknown field {path:?}")));
     }
     if is_new {
+        schema::prune_null_values(schema, &mut object);
         schema::apply_defaults(schema, &mut object);
         let errors = schema::validate(schema, &object).into_iter();
         problems.extend(errors.map(|error| format!("{}: {}", error.path, error.message)));

@@ -52,7 +52,7 @@ fn default_additional_properties(schema: &Value, rest: &Value, fields: &mut Map<
     }
 }
 
-/// Defaults a null list item or map value. It cannot be removed like a null field.
+/// Defaults a null list item or map value.
 fn default_null(schema: &Value, value: &mut Value) {
     if is_unset_null(schema, value)
         && let Some(default) = schema.get("default")
@@ -60,6 +60,27 @@ fn default_null(schema: &Value, value: &mut Value) {
         *value = default.clone();
     }
     apply_defaults(schema, value);
+}
+
+/// Removes the null map values of a custom resource that are neither nullable nor have a default.
+pub fn prune_null_values(schema: &Value, object: &mut Value) {
+    match object {
+        Value::Object(fields) => fields.retain(|name, value| {
+            let own = schema["properties"].get(name);
+            let own = own.unwrap_or(&schema["additionalProperties"]);
+            if !own.is_object() {
+                return true;
+            }
+            prune_null_values(own, value);
+            !is_unset_null(own, value) || own.get("default").is_some()
+        }),
+        Value::Array(items) => {
+            for item in items {
+                prune_null_values(&schema["items"], item);
+            }
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
 }
 
 #[cfg(test)]
@@ -94,6 +115,23 @@ mod tests {
             assert_eq!(object, expected, "{given}");
             apply_defaults(&schema, &mut object);
             assert_eq!(object, expected, "twice is once");
+        }
+    }
+
+    #[test]
+    fn a_null_map_value_is_pruned_unless_its_schema_gives_it_a_meaning() {
+        for (values, expected) in [
+            (json!({"type": "string"}), json!({"b": "x"})),
+            (json!({"nullable": true}), json!({"a": null, "b": "x"})),
+            (json!({"default": "z"}), json!({"a": "z", "b": "x"})),
+            (json!(true), json!({"a": null, "b": "x"})),
+        ] {
+            let schema =
+                json!({"properties": {"list": {"items": {"additionalProperties": values}}}});
+            let mut object = json!({"list": [{"a": null, "b": "x"}, null]});
+            prune_null_values(&schema, &mut object);
+            apply_defaults(&schema, &mut object);
+            assert_eq!(object, json!({"list": [expected, null]}), "{schema}");
         }
     }
 }

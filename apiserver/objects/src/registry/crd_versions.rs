@@ -75,6 +75,7 @@ impl CrdVersions {
         if let Some(schema) = self.schema(object) {
             without_metadata(object, |object| {
                 schema::strip(schema, object);
+                schema::prune_null_values(schema, object);
                 schema::apply_defaults(schema, object);
             });
         }

@@ -141,6 +141,10 @@ fn prune_and_default(resource: &ResourceDescriptor, object: &mut Value) -> Vec<S
     if !unknown.is_empty() {
         schema::strip(schema, object);
     }
+    // In Stoa's own kinds a null value is an error: `limits: {cpus: null}` must not remove a limit.
+    if resource.origin == ResourceOrigin::Definition && !is_stoa_kind(resource) {
+        schema::prune_null_values(schema, object);
+    }
     schema::apply_defaults(schema, object);
     restore_header(object, head);
     unknown
