@@ -403,7 +403,7 @@ async fn handle_non_resource(
             health::health(context, user, &kind, check.as_deref(), query).await
         }
         PathTarget::Snapshot => snapshot::snapshot(context, &head.method, query).await?,
-        PathTarget::Metrics => metrics::metrics(context).await,
+        PathTarget::Metrics => metrics::metrics(context, headers).await,
         PathTarget::OpenId => token_request::discovery(context),
         PathTarget::OpenIdKeys => token_request::key_set(context),
         PathTarget::CoreVersions => discovery_docs::groups(context, (true, &[]), headers)?,

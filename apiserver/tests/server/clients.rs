@@ -258,7 +258,21 @@ async fn assert_metrics(client: &kube::Client) {
     ] {
         assert_eq!(value(none), 0.0, "{none}");
     }
-    assert!(metrics.ends_with("# EOF\n"));
+    let accept = [(
+        "accept",
+        "application/openmetrics-text;version=1.0.0,*/*;q=0.1",
+    )];
+    let (_, open) = raw(client, "GET", "/metrics", &accept, "").await;
+    let open = open.as_str().unwrap();
+    assert!(open.ends_with("# EOF\n"));
+    for (page, line) in [
+        (metrics, "# TYPE stoa_build_info gauge\n"),
+        (metrics, "# TYPE process_cpu_seconds_total counter\n"),
+        (metrics, "# HELP process_cpu_seconds_total "),
+        (open, "# TYPE stoa_build info\n"),
+    ] {
+        assert!(page.contains(line), "{line}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

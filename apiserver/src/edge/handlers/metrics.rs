@@ -2,11 +2,13 @@
 
 mod cluster;
 mod requests;
+mod text_format;
 
 use std::path::{Path, PathBuf};
 
 use axum::response::Response;
 use client::clock::Validity;
+use http::{HeaderMap, header};
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
@@ -17,14 +19,15 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use super::process_stats::{self, ProcessStats};
+use super::resources::header_text;
 use super::server_load;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
 pub(crate) use cluster::ClusterGauges;
 pub(crate) use requests::{RequestLabels, RequestMetrics};
 
-/// Prometheus' first choice, which is also readable as the older text format.
-const MEDIA: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// Prometheus' first choice. A client that does not request it gets the text format.
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The certificates whose expiry is exported: files in the data directory's `pki` directory. A
 /// renewal replaces the file.
@@ -40,7 +43,7 @@ pub(crate) struct ApiMetrics {
 }
 
 /// `GET /metrics`.
-pub(crate) async fn metrics(context: &ApiContext) -> Response {
+pub(crate) async fn metrics(context: &ApiContext, headers: &HeaderMap) -> Response {
     let counts = &context.metrics;
     counts.cluster.ready().await;
     let mut registry = Registry::default();
@@ -54,9 +57,17 @@ pub(crate) async fn metrics(context: &ApiContext) -> Response {
     if let Some(process) = process_stats::read() {
         register_process(&process, &mut registry);
     }
+    let accept = header_text(headers, header::ACCEPT).unwrap_or_default();
     let mut shown = String::new();
     match text::encode(&mut shown, &registry) {
-        Ok(()) => response::bytes(200, MEDIA, shown),
+        Ok(()) if accept.contains("application/openmetrics-text") => {
+            response::bytes(200, OPEN_METRICS, shown)
+        }
+        Ok(()) => response::bytes(
+            200,
+            text_format::MEDIA_TYPE,
+            text_format::from_open_metrics(&shown),
+        ),
         Err(error) => response::text(500, error.to_string()),
     }
 }
