@@ -213,7 +213,11 @@ async fn read_stopped(dir: PathBuf, pki_dir: Option<PathBuf>) -> CliResult<Snaps
 
 /// Writes the file and fsyncs it.
 async fn write(mut chunks: SnapshotChunks, part: &Path) -> CliResult {
-    let mut out = File::create(part).await.map_err(unwritable(part))?;
+    // A file that an interrupted save has left would keep its mode.
+    fs::remove_file(part).ok();
+    let mut options = File::options();
+    options.write(true).create_new(true).mode(0o600);
+    let mut out = options.open(part).await.map_err(unwritable(part))?;
     let broken = |error: io::Error| {
         CliError::new("the connection was lost while downloading the snapshot").with_cause(error)
     };

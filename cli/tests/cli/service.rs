@@ -207,7 +207,10 @@ fn maintenance_keeps_the_owner_and_a_denied_file_is_not_damage() {
     let running = server.start();
     server.succeed("snapshot save backup");
     running.stop();
-    fs::set_permissions(server.path("backup"), Permissions::from_mode(0o600)).unwrap();
+    assert_eq!(
+        server.path("backup").metadata().unwrap().mode() & 0o777,
+        0o600
+    );
     fs::remove_dir_all(server.path("d/store")).unwrap();
     let owner = ordinary_user();
     for path in tree(&server.path("d")) {
