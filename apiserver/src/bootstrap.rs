@@ -117,6 +117,7 @@ async fn apply(
 ) -> Result<(), StatusError> {
     let bundle = Transaction::new(Vec::new(), Vec::new()).borrowing(operations);
     let call = TransactionCall {
+        is_in_process: true,
         user: User::controllers(),
         body: RawBody {
             bytes: serde_json::to_vec(&bundle)

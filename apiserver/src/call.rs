@@ -102,6 +102,8 @@ pub(crate) struct ResourceCall {
 /// `POST /apis/stoa.dev/v1/transactions`.
 #[derive(Clone, Debug)]
 pub(crate) struct TransactionCall {
+    /// Whether this server has made the request, such as for a Mesos call.
+    pub is_in_process: bool,
     /// The user.
     pub user: User,
     /// The body, `manifests::bundle::Transaction`.

@@ -316,7 +316,7 @@ impl ApiEngine {
         call: TransactionCall,
         audit: impl FnOnce(&Transaction, &ResourceRegistry),
     ) -> Result<EngineReply, StatusError> {
-        let (bundle, named) = decode_transaction(&call.user, &call.body)?;
+        let (bundle, named) = decode_transaction(&call.user, &call.body, call.is_in_process)?;
         let registry = self.registry();
         audit(&bundle, &registry);
         let validation = call.params.field_validation;

@@ -115,7 +115,7 @@ impl MemoryApiServer {
         reviewer: MemoryReviewer<'_>,
     ) -> Result<(Bytes, Vec<KeyChange>), StatusError> {
         let media = BodyMediaType::Json;
-        let (bundle, seed) = decode_transaction(user, &RawBody { bytes, media })?;
+        let (bundle, seed) = decode_transaction(user, &RawBody { bytes, media }, false)?;
         let (committed, changes) =
             self.transact_as(user, bundle, now, seed.unwrap_or_default(), reviewer)?;
         Ok((committed.encode_transaction_result().0, changes))

@@ -7,8 +7,12 @@ use serde_json::Value;
 /// YAML, has about half as many.
 pub const VALUES_MAX: usize = 300_000;
 
-/// Maximum values in a transaction or a Mesos call: enough for 10,000 small tasks.
+/// Maximum values in a transaction, and in most Mesos calls: enough for 10,000 small tasks.
 pub const BATCH_VALUES_MAX: usize = 2 * VALUES_MAX;
+
+/// Maximum values in a call of a Mesos scheduler, which does not split its calls. Release 0.3.0 took
+/// 524,288 and counted a map as one. In a list of task ids, two of three values are maps.
+pub const SCHEDULER_CALL_VALUES_MAX: usize = 2_000_000;
 
 /// What a map counts, without its entries. It allocates space for eleven of them.
 pub const MAP_VALUES: usize = 5;

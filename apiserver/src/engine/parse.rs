@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use manifests::bundle::Transaction;
-use manifests::value_budget::{BATCH_VALUES_MAX, VALUES_MAX};
+use manifests::value_budget::{BATCH_VALUES_MAX, SCHEDULER_CALL_VALUES_MAX, VALUES_MAX};
 use objects::body::{self, ParsedBody, RawBody};
 use objects::params::{FieldValidation, Params};
 use objects::status::StatusError;
@@ -19,10 +19,14 @@ use crate::call::{RequestVerb, ResourceCall};
 pub(crate) fn decode_transaction(
     user: &User,
     body: &RawBody,
+    is_in_process: bool,
 ) -> Result<(Transaction, Option<u128>), StatusError> {
     // The controllers' batches consist of objects that have been admitted, and must not get stuck.
     let values_max = if user.is_system() {
         usize::MAX
+    } else if is_in_process {
+        // The tasks of a Mesos ACCEPT are launched in one transaction.
+        SCHEDULER_CALL_VALUES_MAX
     } else {
         BATCH_VALUES_MAX
     };

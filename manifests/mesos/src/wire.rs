@@ -16,7 +16,7 @@ mod write;
 
 use std::sync::LazyLock;
 
-use manifests::value_budget::{BATCH_VALUES_MAX, MAP_VALUES};
+use manifests::value_budget::{BATCH_VALUES_MAX, MAP_VALUES, SCHEDULER_CALL_VALUES_MAX};
 use proto_codec::error::ProtoDecodeError;
 use proto_codec::read::{self, ProtoDecodeRules};
 use proto_codec::table::{self, ProtoSchemaTable};
@@ -142,13 +142,14 @@ impl MesosMessageType {
     /// Returns the maximum number of values in one message of this type. Calls come from untrusted
     /// clients, so they have a limit. Responses and events have none, because they grow with the
     /// cluster.
-    const fn values_max(self) -> usize {
+    #[must_use]
+    pub fn values_max(self, body_bytes: usize) -> usize {
         match self {
-            Self::SchedulerCall
-            | Self::ExecutorCall
-            | Self::MasterCall
-            | Self::AgentCall
-            | Self::ProcessIo => BATCH_VALUES_MAX,
+            // Real calls have more bytes than values, so the length shows which ones need much memory.
+            Self::SchedulerCall => body_bytes.clamp(BATCH_VALUES_MAX, SCHEDULER_CALL_VALUES_MAX),
+            Self::ExecutorCall | Self::MasterCall | Self::AgentCall | Self::ProcessIo => {
+                BATCH_VALUES_MAX
+            }
             Self::SchedulerEvent
             | Self::ExecutorEvent
             | Self::MasterResponse
@@ -186,9 +187,10 @@ pub fn decode(
     body: &[u8],
 ) -> Result<Value, MalformedMesosMessage> {
     let layout = table().layout_by_name(message.name());
+    let values_max = message.values_max(body.len());
     let read = match format {
-        MesosWireFormat::Json => json::read(layout, body, message.values_max()),
-        MesosWireFormat::Protobuf => read::read(table(), layout, body, rules(message.values_max())),
+        MesosWireFormat::Json => json::read(layout, body, values_max),
+        MesosWireFormat::Protobuf => read::read(table(), layout, body, rules(values_max)),
     }?;
     if !read.is_complete {
         required::check(layout, &read.object)?;
@@ -226,5 +228,7 @@ const fn rules(values_max: usize) -> ProtoDecodeRules {
     }
 }
 
+#[cfg(test)]
+mod large_call_tests;
 #[cfg(test)]
 mod tests;

@@ -6,10 +6,12 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use client::Api;
 use http::{HeaderValue, Method, StatusCode};
 use manifests::kinds::{Connection, Framework};
+use manifests::value_budget::{BATCH_VALUES_MAX, SCHEDULER_CALL_VALUES_MAX};
 use mesos::message::SchedulerCall;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use mesos_listener::{MesosRequest, MesosResponse, text};
 use serde_json::Value;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
 
 use super::agent_watch::AgentWatch;
@@ -37,6 +39,8 @@ pub(crate) struct SchedulerApiState {
     pub stop: CancellationToken,
     agents: OnceLock<AgentWatch>,
     streams: Mutex<HashMap<(String, String), Arc<FrameworkStream>>>,
+    /// The values that all large calls in progress may have. One slow call must not stop the others.
+    large_call_values: Semaphore,
 }
 
 impl SchedulerApiState {
@@ -49,7 +53,17 @@ impl SchedulerApiState {
             stop,
             agents: OnceLock::new(),
             streams: Mutex::default(),
+            large_call_values: Semaphore::new(2 * SCHEDULER_CALL_VALUES_MAX),
         }
+    }
+
+    /// Waits until a call of this length may be decoded. Only large calls wait, and get a permit.
+    async fn reserve_values(&self, body_bytes: usize) -> Option<SemaphorePermit<'_>> {
+        let values = MesosMessageType::SchedulerCall.values_max(body_bytes);
+        let permits = u32::try_from(values)
+            .ok()
+            .filter(|_| values > BATCH_VALUES_MAX)?;
+        self.large_call_values.acquire_many(permits).await.ok()
     }
 
     /// Returns the watch of agents, which the first call starts.
@@ -113,6 +127,7 @@ pub(super) async fn handle(
         Ok(caller) => caller,
         Err(refused) => return refused,
     };
+    let _permit = state.reserve_values(request.body.len()).await;
     let (mut call, format) = match decode_call(request, MesosMessageType::SchedulerCall) {
         Ok((call, format)) => (SchedulerCall::from(call), format),
         Err(refused) => return refused,

@@ -30,6 +30,7 @@ use crate::edge::audit::AuditRecord;
 use crate::edge::auth::cert_rotation;
 use crate::edge::auth::join_tokens;
 use crate::edge::context::ApiContext;
+use crate::edge::transport::in_process_client::InProcessRequest;
 use crate::edge::transport::negotiate::{self, ResponseKind};
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::response::{self, ResponseFormat};
@@ -258,11 +259,13 @@ async fn transaction(
     let agent = header_text(request.headers(), header::USER_AGENT);
     params.client_name = field_manager::program_name(agent.unwrap_or_default());
     let limit = context.limits.transaction_bytes;
+    let is_in_process = request.extensions().get::<InProcessRequest>().is_some();
     let record = request.extensions().get::<AuditRecord>().cloned();
     let bytes = context.body_reader.read(request.into_body(), limit).await?;
     let annotations = record.as_ref().map(AuditRecord::annotations);
     let body = RawBody { bytes, media };
     let call = TransactionCall {
+        is_in_process,
         user: info.user.clone(),
         body,
         params,

@@ -15,6 +15,10 @@ use tower::Service;
 
 use crate::edge::pipeline::{ApiHandler, RequestOrigin};
 
+/// The extension that marks a request of an [`InProcessClient`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct InProcessRequest;
+
 /// A transport that calls the API handler as one user.
 #[derive(Clone, Debug)]
 pub(crate) struct InProcessClient {
@@ -39,7 +43,8 @@ impl Service<Request<kube::client::Body>> for InProcessClient {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<kube::client::Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<kube::client::Body>) -> Self::Future {
+        request.extensions_mut().insert(InProcessRequest);
         let api = self.api.clone();
         let response = api.handle(Arc::clone(&self.origin), request.map(Body::new));
         Box::pin(response.map(Ok))

@@ -425,6 +425,7 @@ impl EngineFixture {
         bundle["apiVersion"] = json!("stoa.dev/v1");
         bundle["kind"] = json!("Transaction");
         let call = TransactionCall {
+            is_in_process: false,
             user,
             body: json_body(&bundle),
             params: Params::default(),

@@ -1,12 +1,14 @@
 //! Bodies, objects and transactions stay within the budget of values, and lists of errors are capped.
 
-use manifests::value_budget::{MAP_VALUES, PROBLEMS_MAX, VALUES_MAX};
+use manifests::value_budget::{BATCH_VALUES_MAX, MAP_VALUES, PROBLEMS_MAX, VALUES_MAX};
 use objects::body::{self, BodyMediaType, RawBody};
+use objects::user::User;
 use objects::{keys, object};
 use serde_json::{Map, Value, json};
 use store::{Txn, TxnOp};
 
-use super::rig::{EngineFixture, config_map};
+use super::rig::{EngineFixture, config_map, json_body};
+use crate::engine::decode_transaction;
 
 #[test]
 fn a_body_with_too_many_values_is_refused() {
@@ -20,6 +22,23 @@ fn a_body_with_too_many_values_is_refused() {
         .unwrap_err();
         assert_eq!(failure.code(), 413, "{failure}");
     }
+}
+
+#[test]
+fn only_the_transaction_of_a_mesos_call_has_its_budget() {
+    let operation = json!({
+        "verb": "create", "apiVersion": "stoa.dev/v1", "resource": "offers", "name": "o",
+        "subresource": "accept", "body": {"tasks": vec![json!({}); BATCH_VALUES_MAX / MAP_VALUES]},
+    });
+    let body = json_body(
+        &json!({"apiVersion": "stoa.dev/v1", "kind": "Transaction", "operations": [operation]}),
+    );
+    let user = User::new("spark", "users");
+    decode_transaction(&user, &body, true).unwrap();
+    assert_eq!(
+        decode_transaction(&user, &body, false).unwrap_err().code(),
+        413
+    );
 }
 
 #[tokio::test]
