@@ -338,8 +338,6 @@ mod tests {
             ..labels("")
         };
         for (line, flags, expected) in [
-            ("tk,ag a b", none, "Names"),
-            ("task/a agent/b", none, "Pairs"),
             ("tasks", all, "Collections"),
             ("tasks", labels("a"), "Collections"),
             ("task a", read, "Names"),
@@ -362,6 +360,29 @@ mod tests {
         ] {
             let found = check(line, flags);
             assert!(found.contains(expected), "{line:?}: {found}");
+        }
+    }
+
+    #[test]
+    fn kubectl_style_targets_are_parsed() {
+        let flags = SelectionArgs {
+            kind_means_all: true,
+            ..SelectionArgs::default()
+        };
+        let name = |text| TargetName::new(text).unwrap();
+        for (line, expected) in [
+            ("tasks", SelectionForm::Collections("tasks")),
+            (
+                "tk a b",
+                SelectionForm::Names("tk", vec![name("a"), name("b")]),
+            ),
+            ("tk,ag x", SelectionForm::Names("tk,ag", vec![name("x")])),
+            (
+                "task/a agent/b",
+                SelectionForm::Pairs(vec![("task", name("a")), ("agent", name("b"))]),
+            ),
+        ] {
+            assert_eq!(check(line, flags), format!("{expected:?}"));
         }
     }
 }

@@ -79,11 +79,11 @@ mod tests {
     }
 
     #[test]
-    fn unused_locks_are_dropped() {
+    fn locks_are_exclusive_and_unused_ones_are_dropped() {
         let locks = KeyedLocks::default();
-        let held = locks.get(0);
+        let _held = locks.get(0).try_lock_owned().unwrap();
         (1..100).for_each(|key| drop(locks.get(key)));
-        assert!(Arc::ptr_eq(&held, &locks.get(0)));
+        assert!(locks.get(0).try_lock().is_err());
         assert!(locks.0.lock().unwrap().locks.len() <= 3);
     }
 }

@@ -110,6 +110,16 @@ impl ApiEngine {
         request: &WriteRequest<'_>,
         plan: &WritePlanner<'_>,
     ) -> Result<CommittedResults, StatusError> {
+        self.write_within(request, plan, CONFLICT_TIMEOUT).await
+    }
+
+    /// Like [`Self::write`], with this much time after the first conflict.
+    pub(super) async fn write_within(
+        &self,
+        request: &WriteRequest<'_>,
+        plan: &WritePlanner<'_>,
+        conflict_timeout: Duration,
+    ) -> Result<CommittedResults, StatusError> {
         let mut job = WriteJob::new(request, plan);
         if request.dry_run {
             // A dry run has no guards that would fail on a stale view.
@@ -151,7 +161,7 @@ impl ApiEngine {
                 turns
                     .wait_for(Box::pin(self.prepare_replan(&job, reason)))
                     .await?;
-            } else if first_conflict.get_or_insert_with(Instant::now).elapsed() > CONFLICT_TIMEOUT {
+            } else if first_conflict.get_or_insert_with(Instant::now).elapsed() > conflict_timeout {
                 return Err(reason.exhausted_error());
             }
         }

@@ -54,7 +54,7 @@ async fn endless_list(flows: &FlowControl, user: &str) -> Body {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn long_polls_of_one_user_occupy_neither_the_worker_nor_all_threads() {
+async fn a_flood_delays_neither_the_worker_nor_the_cluster_and_users_take_turns() {
     let flows = flows();
     // Dropping the sender ends the computations.
     let (_release, released) = mpsc::channel::<()>();
@@ -69,6 +69,9 @@ async fn long_polls_of_one_user_occupy_neither_the_worker_nor_all_threads() {
     wait_until(|| flows.capacities[0].threads.load().1 >= 8).await;
     let other = request(&flows, "calm").run(current::reserve_decoding(MIB).boxed());
     timeout(TIMEOUT, other).await.unwrap().unwrap();
+    let own = flows.admit(&User::controllers(), LIST, None).unwrap();
+    let own = own.run(current::reserve_decoding(MIB).boxed());
+    timeout(TIMEOUT, own).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -53,7 +53,7 @@ async fn elements(client: &kube::Client, query: &str, accept: &str) -> Vec<Value
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_format_page_and_selector_yields_the_stored_objects() {
+async fn chunks_concatenate_to_the_whole_list() {
     const JSON: &str = "application/json";
     let server = TestApiServer::start().await;
     let admin = server.admin().await;

@@ -1,6 +1,7 @@
 //! Writes that lose races against others are planned again.
 
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use objects::status::StatusError;
@@ -12,6 +13,9 @@ use store::{ReplicatedStore, Txn, TxnOp};
 
 use super::rig::{EngineFixture, config_map, now};
 use crate::engine::write::WriteRequest;
+
+/// A number of races that lasts until the write gives up.
+const ENDLESS: u32 = u32::MAX;
 
 fn key(name: &str) -> Bytes {
     keys::object("", "configmaps", Some("default"), name)
@@ -55,12 +59,17 @@ async fn copy(
         );
         Ok(Vec::new())
     };
-    let outcome = fixture.engine.write(request, &plan).await;
+    let timeout = if races == ENDLESS {
+        Duration::ZERO
+    } else {
+        Duration::MAX
+    };
+    let outcome = fixture.engine.write_within(request, &plan, timeout).await;
     (plans.into_inner(), outcome.map(|_committed| ()))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_that_lost_a_race_is_planned_again() {
+async fn a_write_that_lost_a_race_is_planned_again_but_not_for_ever() {
     let fixture = EngineFixture::start().await;
     write_directly(fixture.engine.store(), "a", "0").await;
     for races in [0, 1, 20] {
@@ -72,6 +81,11 @@ async fn a_write_that_lost_a_race_is_planned_again() {
         let (a, b) = (a.await.unwrap(), b.await.unwrap());
         assert_eq!(a["data"], b["data"], "after {races} races");
     }
+    let before = fixture.get("configmaps", "b").await.unwrap();
+    let request = WriteRequest::internal(now(), fixture.seed());
+    let (_, outcome) = copy(&fixture, &request, ENDLESS).await;
+    assert_eq!(outcome.unwrap_err().code(), 504);
+    assert_eq!(fixture.get("configmaps", "b").await.unwrap(), before);
 }
 
 #[tokio::test(flavor = "multi_thread")]

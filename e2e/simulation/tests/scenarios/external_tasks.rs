@@ -280,7 +280,7 @@ fn play(sim: &mut ControllerSimulation, script: &str) {
     sim.run_until_idle().unwrap();
 }
 
-fn played(script: &str) -> ControllerSimulation {
+pub(crate) fn played(script: &str) -> ControllerSimulation {
     let mut sim = ControllerSimulation::new(ScenarioBackend::Verbs);
     play(&mut sim, script);
     sim

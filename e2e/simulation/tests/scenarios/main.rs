@@ -1,6 +1,7 @@
 //! Scenarios for the allocator with expected outputs, and tests with random event orders.
 #![expect(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
+mod accept_checks;
 mod accounting;
 mod advance_reservations;
 mod agent_groups;
