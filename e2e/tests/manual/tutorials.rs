@@ -72,8 +72,17 @@ const NOT_RUN: [&str; 5] = [
     "systemctl ",
 ];
 
-/// What the test has in place of a build, a package and a registry.
-const REPLACEMENTS: [(&str, &str); 9] = [
+/// What the test has in place of a build, a package, a registry and other hosts.
+const REPLACEMENTS: [(&str, &str); 12] = [
+    ("scp root@10.0.0.1:", "cp "),
+    (
+        "ssh root@10.0.0.1 systemctl stop stoa-server",
+        "export S1=$(pgrep -P $(cat hosts/pid) -f 'name s1 ') && kill -STOP $S1",
+    ),
+    (
+        "ssh root@10.0.0.1 systemctl start stoa-server",
+        "kill -CONT $S1",
+    ),
     ("cargo run -p stoa-framework --example ", "examples/"),
     ("cargo run -p stoa-client --example ", "examples/"),
     ("cargo run -- ", "stoa "),
