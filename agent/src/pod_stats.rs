@@ -62,7 +62,7 @@ const NETWORK_COLUMNS: [(&str, usize); 8] = [
     ("container_network_transmit_packets_dropped_total", 11),
 ];
 
-const HELP: &str = "The kubelet's metric of this name.";
+pub(crate) const HELP: &str = "The kubelet's metric of this name.";
 
 impl CgroupStats {
     fn add_to_cadvisor(

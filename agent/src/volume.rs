@@ -14,6 +14,7 @@ mod mounts;
 pub mod persistent;
 mod sources;
 mod tokens;
+pub(crate) mod usage;
 
 use std::collections::BTreeMap;
 

@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
     NodeSelectorRequirement, NodeSelectorTerm, ObjectReference, PersistentVolume,
-    PersistentVolumeClaim, PersistentVolumeSpec,
+    PersistentVolumeClaim, PersistentVolumeClaimCondition, PersistentVolumeSpec,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use crate::kinds::ClaimReference;
 use crate::resources::Milli;
@@ -62,6 +63,9 @@ pub const BLOCK: &str = "Block";
 
 /// The key of the size in requests and capacities.
 pub const STORAGE: &str = "storage";
+
+/// The condition of a mounted claim or Volume that has nearly used up its space or its inodes.
+pub const FILLING_UP: &str = "FillingUp";
 
 /// The smallest Volume.
 pub const VOLUME_SIZE_MIN: Milli = Milli::from_units(1 << 20).expect("1Mi is a valid amount");
@@ -304,6 +308,28 @@ pub fn local_size(claim: &PersistentVolumeClaim) -> Result<Milli, &'static str> 
         Err("has a selector, so no volume is provisioned for it")
     } else {
         Ok(requested_size(claim).max(VOLUME_SIZE_MIN))
+    }
+}
+
+/// Makes a claim's condition true, or removes it if there is no message.
+pub fn set_claim_condition(
+    conditions: &mut Vec<PersistentVolumeClaimCondition>,
+    kind: &str,
+    message: Option<String>,
+    now: &Time,
+) {
+    if message.is_none() {
+        conditions.retain(|one| one.type_ != kind);
+    } else if let Some(present) = conditions.iter_mut().find(|one| one.type_ == kind) {
+        present.message = message;
+    } else {
+        conditions.push(PersistentVolumeClaimCondition {
+            type_: kind.to_owned(),
+            status: "True".to_owned(),
+            message,
+            last_transition_time: Some(now.clone()),
+            ..PersistentVolumeClaimCondition::default()
+        });
     }
 }
 

@@ -53,6 +53,7 @@ calls! { "csi.v1":
     Node.NodeUnstageVolume(NodeUnstageVolumeRequest) -> ();
     Node.NodePublishVolume(NodePublishVolumeRequest) -> ();
     Node.NodeUnpublishVolume(NodeUnpublishVolumeRequest) -> ();
+    Node.NodeGetVolumeStats(NodeGetVolumeStatsRequest) -> NodeGetVolumeStatsResponse;
     Node.NodeExpandVolume(NodeExpandVolumeRequest) -> ();
 }
 

@@ -13,8 +13,9 @@ pub struct FilesystemStats {
     /// The space that is still available.
     pub free_bytes: u64,
     /// The total number of inodes, or 0 if there is no limit.
-    pub(crate) inodes: u64,
-    pub(crate) free_inodes: u64,
+    pub inodes: u64,
+    /// The inodes that are still available.
+    pub free_inodes: u64,
 }
 
 /// The disk space and inodes to keep free. The effective threshold is a tenth of the file system,

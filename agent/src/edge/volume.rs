@@ -8,6 +8,7 @@
 //! `persistent.rs` has the volumes that outlive their runs, and `csi.rs` those of CSI plugins.
 
 mod atomic_writer;
+mod claim_usage;
 mod config_client;
 mod container_env;
 mod csi;
@@ -43,6 +44,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+pub(crate) use self::claim_usage::ClaimUsages;
 pub(crate) use self::config_client::LazyClient;
 use self::config_client::{ConfigClient, TaskConfigSnapshot};
 use self::csi::CsiVolumes;
@@ -92,6 +94,7 @@ pub(crate) struct VolumeManager {
     provisioner: Arc<VolumeProvisioner>,
     pub(crate) persistent: Arc<PersistentVolumes>,
     pub(crate) csi: Arc<CsiVolumes>,
+    pub(crate) claim_usages: Arc<ClaimUsages>,
     config_client: ConfigClient,
     /// The host's resources.
     capacity: Resources,
@@ -124,6 +127,7 @@ impl VolumeManager {
                 None,
             )),
             csi: Arc::new(CsiVolumes::new(Arc::clone(&data_dir), client.clone())),
+            claim_usages: Arc::default(),
             config_client: ConfigClient::new(client),
             capacity: host::measure(data_dir.root()).capacity(),
             allocatable: Resources::default(),
@@ -199,6 +203,7 @@ impl VolumeManager {
         .await;
         let (mut volumes, measured) = created.map_err(|error| error.to_string())??;
         volumes.extend(kept.into_iter().chain(published));
+        self.monitor_claims(id, spec, &pod);
         let tracked = TrackedVolumes {
             task_ref: me,
             pod,
@@ -281,6 +286,7 @@ impl VolumeManager {
     pub(crate) fn release(&self, id: &RunId) -> io::Result<()> {
         self.tracked().remove(id);
         self.provisioner.pod_dirs.remove(id);
+        self.claim_usages.forget(id);
         self.csi.release(id);
         let released = self.persistent.release(id);
         self.provisioner.dirs.remove(id).and(released)
@@ -316,6 +322,8 @@ impl VolumeManager {
     /// Recovers the existing volumes, then runs forever: refreshes files, checks sizes and removes
     /// leftovers.
     pub(crate) async fn run_maintenance(self: Arc<Self>) {
+        let all = Arc::clone(&self);
+        spawn_blocking(move || all.monitor_recovered_claims());
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut metadata_ticks = interval(METADATA_INTERVAL);

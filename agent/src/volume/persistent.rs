@@ -7,6 +7,7 @@ use manifests::condition::{self, Condition};
 use manifests::kinds::{VolumeObject, VolumePhase, VolumeSpec, VolumeStatus};
 use manifests::resources::Milli;
 use manifests::restore::{ClaimRecord, KnownVolume};
+use manifests::storage::FILLING_UP;
 use manifests::storage::import::{IMPORTED, awaiting_advice};
 use serde::{Deserialize, Serialize};
 
@@ -90,6 +91,8 @@ pub struct PersistentHealth {
     pub(crate) failure: Option<String>,
     /// Why it does not own its space.
     pub(crate) unreserved: Option<String>,
+    /// What it has nearly used up.
+    pub(crate) filling_up: Option<&'static str>,
     /// Whether an awaited import has completed.
     pub(crate) is_imported: bool,
 }
@@ -183,6 +186,8 @@ pub fn observed_status(
     let imported = (volume.awaits_import() && health.is_imported)
         .then(|| "the import that its claim awaited is complete".to_owned());
     set_or_remove_condition(&mut status, IMPORTED, imported, &now);
+    let filling_up = health.filling_up.map(str::to_owned);
+    set_or_remove_condition(&mut status, FILLING_UP, filling_up, &now);
     match disk {
         PersistentDiskState::Present(record) => {
             status.phase = VolumePhase::Ready;

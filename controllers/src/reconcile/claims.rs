@@ -40,9 +40,12 @@ impl Reconciler for ClaimReconciler {
         if let CacheChange::PersistentVolume(delta) = change {
             self.assumed.remove(&delta.latest().key);
         } else if let CacheChange::Task(delta) = change {
-            let is_deleted = |key: &_| cache.claims.get(key).is_some_and(|it| it.meta.deleting);
+            let depends_on_users = |key: &_| {
+                let claim = cache.claims.get(key);
+                claim.is_some_and(|it| it.meta.deleting || conditions::is_filling_up(it))
+            };
             let used = delta.versions().flat_map(|task| task.claim_keys());
-            claims.extend(used.filter(is_deleted));
+            claims.extend(used.filter(depends_on_users));
         }
         claims.into_iter().for_each(|key| self.queue.mark(key));
     }

@@ -104,7 +104,13 @@ fn a_pod_restarts_on_the_repaired_file_system_of_its_claim() {
         wait_for_lines(&rows, 2).await?;
         wait_for(&client, &claim, |it| !has_condition(it, "FileSystemFailed")).await?;
         std::fs::write(rows.with_file_name("filler"), vec![1; 64 << 20]).expect_err("it is full");
+        wait_for(&client, &claim, |it| has_condition(it, "FillingUp")).await?;
+        let scrape = http::Request::get("/api/v1/nodes/a1/proxy/metrics").body(Vec::new())?;
+        let metrics = client.request_text(scrape).await?;
+        let series = r#"stats_used_bytes{namespace="default",persistentvolumeclaim="rows"}"#;
+        assert!(metrics.contains(series), "{metrics}");
         cluster.stoa(&["delete", "pod/db"]).await?.ok()?;
+        wait_for(&client, &claim, |it| !has_condition(it, "FillingUp")).await?;
         stoa(&cluster, "claim export rows full.tar").await?.ok()?;
         stoa(&cluster, "claim import rows full.tar --overwrite")
             .await?

@@ -63,6 +63,7 @@ const VOLUME_AND_CLAIM: KindConditions = &[
     // It repeats the phase and `FileSystemFailed`. The phase `Lost` is a problem of any kind.
     ("Ready", Informs),
     ("FileSystemFailed", ProblemIfTrue(Failing)),
+    (manifests::storage::FILLING_UP, ProblemIfTrue(Degraded)),
     // It is a permanent property of the host's file system.
     ("SpaceNotReserved", Informs),
     (manifests::storage::import::IMPORTED, Informs),

@@ -40,6 +40,19 @@ pub enum CsiRequest {
         /// The new size.
         bytes: i64,
     },
+    /// The agent has measured a claim of one of its tasks, which need not be of a CSI driver.
+    ClaimUsage {
+        /// The task's namespace.
+        namespace: String,
+        /// The task's name.
+        task: String,
+        /// The task's uid.
+        uid: String,
+        /// The claim's name.
+        claim: String,
+        /// The message of the condition `FillingUp`, or `None` to remove that.
+        filling_up: Option<String>,
+    },
     /// Return the controller call that a VolumeAttachment needs from this agent.
     ReadAttachment(String),
     /// Record the outcome of that call.

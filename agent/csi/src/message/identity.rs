@@ -19,6 +19,7 @@ pub const CONTROLLER_MULTI_WRITER: i32 = 13;
 
 /// Values of [`CsiCapability::service`] for the node service.
 pub const STAGE_UNSTAGE_VOLUME: i32 = 1;
+pub const GET_VOLUME_STATS: i32 = 2;
 pub const NODE_EXPAND_VOLUME: i32 = 3;
 pub const NODE_MULTI_WRITER: i32 = 5;
 pub const VOLUME_MOUNT_GROUP: i32 = 6;

@@ -71,3 +71,35 @@ pub struct NodeExpandVolumeRequest {
     #[prost(btree_map = "string, string", tag = "6")]
     pub secrets: StringMap,
 }
+
+#[derive(Clone, PartialEq, Message)]
+pub struct NodeGetVolumeStatsRequest {
+    #[prost(string, tag = "1")]
+    pub volume_id: String,
+    #[prost(string, tag = "2")]
+    pub volume_path: String,
+    #[prost(string, tag = "3")]
+    pub staging_target_path: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct NodeGetVolumeStatsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub usage: Vec<CsiVolumeUsage>,
+}
+
+/// Values of [`CsiVolumeUsage::unit`].
+pub const UNIT_BYTES: i32 = 1;
+pub const UNIT_INODES: i32 = 2;
+
+#[derive(Clone, PartialEq, Message)]
+pub struct CsiVolumeUsage {
+    #[prost(int64, tag = "1")]
+    pub available: i64,
+    #[prost(int64, tag = "2")]
+    pub total: i64,
+    #[prost(int64, tag = "3")]
+    pub used: i64,
+    #[prost(int32, tag = "4")]
+    pub unit: i32,
+}

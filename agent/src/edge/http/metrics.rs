@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::edge::service_network::ServiceNetwork;
 use crate::edge::sync::inventory::RunListQuery;
+use crate::edge::volume::ClaimUsages;
 use crate::metrics_page::MetricsPage;
 
 /// Content type of the text format that all Prometheus versions support.
@@ -38,6 +39,7 @@ pub(crate) struct AgentMetricsState {
     /// Channel for requesting the list of runs from the main loop.
     pub(crate) run_queries: mpsc::Sender<RunListQuery>,
     pub(crate) services: Arc<ServiceNetwork>,
+    pub(crate) claim_usages: Arc<ClaimUsages>,
 }
 
 /// Returns the router for `/metrics`.
@@ -77,7 +79,8 @@ async fn metrics(State(state): State<AgentMetricsState>) -> impl IntoResponse {
     }
     add_share_rejections(&mut page, &state.services);
     add_ingress_requests(&mut page, &state.services);
-    ([(header::CONTENT_TYPE, MEDIA_TYPE)], page.into_text())
+    let text = page.into_text() + &state.claim_usages.metrics();
+    ([(header::CONTENT_TYPE, MEDIA_TYPE)], text)
 }
 
 fn add_share_rejections(page: &mut MetricsPage, services: &ServiceNetwork) {
@@ -185,6 +188,7 @@ mod tests {
             servers: SharedServerList::new("a1", &["https://s1:7443".to_owned()]),
             run_queries,
             services: Arc::default(),
+            claim_usages: Arc::default(),
         });
         let known = |is_over, started_us| KnownRun {
             is_over,

@@ -113,6 +113,7 @@ impl Service {
             servers: servers.clone(),
             run_queries,
             services: preparer.services.clone(),
+            claim_usages: preparer.volumes.claim_usages.clone(),
         };
         http::router(self.data_dir.clone())
             .merge(metrics::router(metrics_state))

@@ -12,6 +12,7 @@ mod node;
 mod plugins;
 mod publish;
 mod release;
+mod stats;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -156,7 +157,7 @@ impl CsiVolumes {
     }
 
     /// Sends a request to the servers. A response to wait is an error with its reason.
-    async fn request(&self, request: &CsiRequest) -> Result<CsiResponse, String> {
+    pub(super) async fn request(&self, request: &CsiRequest) -> Result<CsiResponse, String> {
         let agent = self.agent.get().ok_or("this agent has not joined yet")?;
         let path = format!("/apis/stoa.dev/v1/agents/{agent}/csi");
         let response: CsiResponse = Box::pin(post(&self.client, &path, request)).await?;

@@ -15,6 +15,7 @@ mod health;
 mod import;
 mod reconcile;
 mod snapshot;
+mod stats;
 pub(super) mod transfer;
 
 use std::collections::BTreeMap;

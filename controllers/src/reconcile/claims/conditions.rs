@@ -1,12 +1,12 @@
 //! The conditions of a bound claim. Each is present only while it is true.
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaimCondition;
 use manifests::bundle::TransactionOperation;
 use manifests::kinds::VolumeStatus;
+use manifests::storage::{self, FILLING_UP};
 use serde_json::json;
 
 use super::CachedClaim;
-use crate::object_cache::object_ref;
+use crate::object_cache::{ObjectCache, object_ref};
 use crate::txn;
 
 /// The condition of a claim whose volume is smaller than it requests.
@@ -17,6 +17,7 @@ const COPIED: [&str; 2] = ["FileSystemFailed", "SpaceNotReserved"];
 
 /// Returns the write that updates the conditions. `resizing` is the message of `Resizing`.
 pub(super) fn update(
+    cache: &ObjectCache,
     claim: &CachedClaim,
     volume: Option<&VolumeStatus>,
     resizing: Option<String>,
@@ -35,19 +36,11 @@ pub(super) fn update(
         .unwrap_or_default();
     let mut after = before.to_vec();
     for (kind, message) in copied.into_iter().chain([(RESIZING, resizing)]) {
-        if message.is_none() {
-            after.retain(|one| one.type_ != kind);
-        } else if let Some(present) = after.iter_mut().find(|one| one.type_ == kind) {
-            present.message = message;
-        } else {
-            after.push(PersistentVolumeClaimCondition {
-                type_: kind.to_owned(),
-                status: "True".to_owned(),
-                message,
-                last_transition_time: Some(txn::condition_time(now_ms)),
-                ..PersistentVolumeClaimCondition::default()
-            });
-        }
+        storage::set_claim_condition(&mut after, kind, message, &txn::condition_time(now_ms));
+    }
+    // Only a task's agent measures the claim, so nobody else would end the condition.
+    if is_filling_up(claim) && !cache.users_of(&claim.key).any(|task| task.is_active()) {
+        after.retain(|one| one.type_ != FILLING_UP);
     }
     if after == before {
         return None;
@@ -55,4 +48,10 @@ pub(super) fn update(
     let status = json!({ "conditions": Some(after).filter(|all| !all.is_empty()) });
     let body = json!({"metadata": txn::preconditions(&claim.meta), "status": status});
     Some(txn::patch_object_status(&object_ref(claim), body))
+}
+
+pub(super) fn is_filling_up(claim: &CachedClaim) -> bool {
+    let status = claim.object.status.iter();
+    let mut conditions = status.flat_map(|it| it.conditions.iter().flatten());
+    conditions.any(|one| one.type_ == FILLING_UP)
 }

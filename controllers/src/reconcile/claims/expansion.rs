@@ -50,7 +50,7 @@ pub(super) fn operations(
         Some(_) => problem.unwrap_or_else(|| "the volume is being enlarged".to_owned()),
         None => format!("waiting for an administrator to enlarge the PersistentVolume {name}"),
     });
-    conditions::update(claim, status, message, now_ms)
+    conditions::update(cache, claim, status, message, now_ms)
         .into_iter()
         .collect()
 }

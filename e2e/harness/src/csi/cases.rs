@@ -124,7 +124,15 @@ pub(super) async fn single_pod(user: &ClaimUser) -> TestResult<()> {
     user.read("second", "a1", "single", "first").await?;
     user.wait_for(TASKS, "second", "/status/message", "first uses it")
         .await?;
+    let filling_up = "/status/conditions/0/message";
+    user.wait_for(CLAIMS, "single", filling_up, "inodes")
+        .await?;
     other_agent_is_refused(user, "first", &volume).await?;
+    let claim = user
+        .wait_for(CLAIMS, "single", filling_up, "")
+        .await?
+        .to_string();
+    error::ensure(claim.contains("inodes"), || claim.clone())?;
     user.delete(TASKS, "first").await?;
     user.wait_for(TASKS, "second", "/status/state", "Finished")
         .await?;
@@ -139,6 +147,7 @@ async fn other_agent_is_refused(user: &ClaimUser, task: &str, volume: &str) -> T
     let attachments = format!("{STORAGE_API}/volumeattachments");
     let selected = format!("{attachments}?fieldSelector={ACTING_AGENT_FIELD}%3Da1");
     let expanded = json!({"expanded": {"persistentVolume": volume, "bytes": 1}});
+    let usage = json!({"claimUsage": {"namespace": "default", "task": task, "uid": uid, "claim": "single", "fillingUp": "false"}});
     let nothing = r#"{"instruction":"done","secrets":{}}"#;
     for (method, path, body, expected) in [
         ("POST", &other, &mount, "Forbidden"),
@@ -150,6 +159,7 @@ async fn other_agent_is_refused(user: &ClaimUser, task: &str, volume: &str) -> T
         ),
         ("POST", &own, &json!({"readVolume": volume}), nothing),
         ("POST", &own, &expanded, nothing),
+        ("POST", &own, &usage, nothing),
         (
             "POST",
             &own,
@@ -240,9 +250,10 @@ async fn resize_externally(user: &ClaimUser, plugin: &TestPlugin) -> TestResult<
     let claim = user
         .wait_for(CLAIMS, "many", "/status/capacity/storage", "2Mi")
         .await?;
-    error::ensure(claim["status"]["conditions"].is_null(), || {
-        claim.to_string()
-    })
+    error::ensure(
+        !claim["status"].to_string().contains("ResizePending"),
+        || claim.to_string(),
+    )
 }
 
 /// An inline volume waits for a CSIDriver that allows it, and lasts as long as its run.

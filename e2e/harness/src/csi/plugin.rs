@@ -131,8 +131,19 @@ impl PluginInstance {
                 reply::<ControllerGetCapabilitiesRequest>(request, capabilities(&all)).await
             }
             NodeGetCapabilitiesRequest::PATH => {
-                let all = [STAGE_UNSTAGE_VOLUME, NODE_EXPAND_VOLUME];
+                let all = [STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS, NODE_EXPAND_VOLUME];
                 reply::<NodeGetCapabilitiesRequest>(request, capabilities(&all)).await
+            }
+            NodeGetVolumeStatsRequest::PATH => {
+                // Every volume has used up its inodes.
+                let usage = vec![CsiVolumeUsage {
+                    available: 0,
+                    total: 100,
+                    used: 100,
+                    unit: UNIT_INODES,
+                }];
+                let stats = NodeGetVolumeStatsResponse { usage };
+                reply::<NodeGetVolumeStatsRequest>(request, stats).await
             }
             NodeGetInfoRequest::PATH => {
                 let segments = [(format!("{DRIVER}/zone"), "z1".to_owned())].into();

@@ -41,7 +41,7 @@ const MOUNT_BACKOFF_MAX_MS: u64 = 2_000;
 /// A run reports only a longer wait, because every first mount waits briefly for its attachment.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 
-/// The directory of a volume, with its record. Only the holder of the volume's lock has one.
+/// The directory of a volume, with its record. Only the holder of the volume's lock changes it.
 pub(super) struct CsiVolumeDir {
     pub(super) path: PathBuf,
     pub(super) record: CsiRecord,

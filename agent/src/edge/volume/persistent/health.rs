@@ -7,11 +7,12 @@ use std::io;
 
 use kube::ResourceExt;
 use manifests::kinds::VolumeObject;
+use manifests::storage::{FILLING_UP, VOLUME_NAMESPACE};
 use runtime::{RunId, StopReason};
 use tracing::{info, warn};
 
 use super::directory::{self, PersistentDir};
-use super::{PersistentVolumes, describe};
+use super::{PersistentVolumes, describe, stats};
 use crate::task::{Event, RunFailure};
 use crate::volume::persistent::{
     PersistentBacking, PersistentDiskState, PersistentHealth, reported_failure,
@@ -33,9 +34,16 @@ impl PersistentVolumes {
             return Ok(health);
         };
         health.is_imported = directory::is_imported(&self.path(volume)?);
-        if let PersistentBacking::Directory { reason } = record.backing {
+        if let PersistentBacking::Directory { reason } = &record.backing {
             health.unreserved = Some(format!("it is a plain directory, because {reason}"));
             return Ok(health);
+        }
+        // The Volume of a claim would list the claim's problem a second time.
+        if volume.metadata.namespace.as_deref() != Some(VOLUME_NAMESPACE)
+            && let Ok(stats) = stats::measure(&dir.data(), &record)
+        {
+            let mut conditions = volume.status.iter().flat_map(|status| &status.conditions);
+            health.filling_up = stats.filling_up(conditions.any(|one| one.kind == FILLING_UP));
         }
         let image = dir.image();
         let reserved = image.reserve(self.min_free);

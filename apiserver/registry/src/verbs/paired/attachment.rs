@@ -3,6 +3,7 @@
 
 mod expansion;
 mod mount;
+mod usage;
 
 use std::collections::BTreeMap;
 
@@ -60,6 +61,19 @@ pub fn plan(
             bytes,
         } => {
             expansion::complete(staged, agent, persistent_volume, *bytes);
+            None
+        }
+        CsiRequest::ClaimUsage {
+            namespace,
+            task,
+            uid,
+            claim,
+            filling_up,
+        } => {
+            if let Some(task) = mount::active_task(staged, agent, (namespace, task, uid)) {
+                let now = Time(context.now);
+                usage::record(staged, &task, claim, filling_up.as_deref(), &now);
+            }
             None
         }
         CsiRequest::ReadAttachment(name) => {

@@ -35,18 +35,11 @@ pub(super) fn plan(
     staged: &mut StagedTxn,
     context: &mut WriteContext<'_>,
     agent: &str,
-    (namespace, name, uid): (&str, &str, &str),
+    task: (&str, &str, &str),
     volume: &str,
 ) -> Result<CsiVolumeAccess, String> {
-    let task = staged.peek::<Task>(&keys::object(GROUP, "tasks", Some(namespace), name));
-    let task = task.filter(|task| {
-        task.metadata.uid.as_deref() == Some(uid)
-            && task.spec.agent.as_deref() == Some(agent)
-            && task
-                .status
-                .as_ref()
-                .is_some_and(|run| run.state.is_active())
-    });
+    let (namespace, ..) = task;
+    let task = active_task(staged, agent, task);
     let task = task.ok_or("the task does not run on this agent")?;
     let volume = task.spec.volumes.iter().find(|one| one.name == volume);
     let volume = volume.ok_or("the task has no such volume")?;
@@ -76,6 +69,18 @@ pub(super) fn plan(
     access.requires_republish = driver.requires_republish == Some(true);
     access.token_requests = driver.token_requests.unwrap_or_default();
     Ok(access)
+}
+
+/// Returns the task with this namespace, name and uid, if it runs on the agent.
+pub(super) fn active_task(
+    staged: &StagedTxn,
+    agent: &str,
+    (namespace, name, uid): (&str, &str, &str),
+) -> Option<Task> {
+    let task = staged.peek::<Task>(&keys::object(GROUP, "tasks", Some(namespace), name))?;
+    let is_own =
+        task.metadata.uid.as_deref() == Some(uid) && task.spec.agent.as_deref() == Some(agent);
+    (is_own && task.status.as_ref()?.state.is_active()).then_some(task)
 }
 
 /// Returns the settings of a driver that supports this lifecycle mode.
