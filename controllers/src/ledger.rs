@@ -7,6 +7,7 @@ mod account;
 mod affinity_index;
 mod affinity_violation;
 mod booking;
+mod csi_volumes;
 mod journal;
 mod load_index;
 mod reserved;
@@ -333,16 +334,24 @@ impl Ledger {
         ranks.map(|(_, agent)| agent)
     }
 
-    /// Records that a task is bound to this agent, or is about to be. Inter-task affinity and
-    /// topology spread use this record. Idempotent.
+    /// Records that a task is bound to this agent, or is about to be. Inter-task affinity,
+    /// topology spread and the count of CSI volumes use this record. Idempotent.
     pub(crate) fn add_task(&mut self, agent: &ObjectName, task: &CachedTask) {
+        if task.shape.csi_claims().next().is_some() {
+            // Another task with the same claim now fits, even at the maximum.
+            self.update_account(agent, true, |account| account.csi_users.add(task));
+        }
         if self.affinity.add(agent, task) {
             self.mark_changed(agent);
         }
     }
 
-    /// Removes the task with this uid from the affinity index.
+    /// Undoes [`Self::add_task`] for the task with this uid.
     pub(crate) fn remove_task(&mut self, agent: &ObjectName, uid: &str) {
+        let account = self.accounts.get(agent);
+        if account.is_some_and(|it| it.csi_users.contains(uid)) {
+            self.update_account(agent, true, |account| account.csi_users.remove(uid));
+        }
         if self.affinity.remove(agent, uid) {
             self.mark_changed(agent);
         }

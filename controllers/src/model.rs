@@ -45,7 +45,7 @@ pub use pool_tree::self_and_ancestors;
 pub(crate) use raw_object::RawObject;
 pub(crate) use reservation::{CachedReservation, ReservationHold, ReservedParts};
 pub(crate) use shape::{
-    ClaimLocation, ClaimRule, PlacementRules, ShapeInterner, TaskShape, VolumeCandidate,
+    ClaimLocation, ClaimRule, CsiClaim, PlacementRules, ShapeInterner, TaskShape, VolumeCandidate,
 };
 pub use task::{CachedPodSettings, CachedTask};
 pub(crate) use task::{CachedRunTerms, MesosAckState, RequeueCause};

@@ -22,6 +22,7 @@ mod pool_access;
 mod pool_terms;
 
 mod claims;
+mod csi_claims;
 
 mod service_backends;
 

@@ -219,6 +219,7 @@ pub(crate) fn check_capacity(
     if bridged > agent.pod_addresses.saturating_sub(account.used_addresses()) as usize {
         return Err(PlacementObstacle::NoAddress(agent.pod_addresses));
     }
+    claims::check_volume_limits(&request.shapes, agent, account)?;
     Ok(source)
 }
 

@@ -194,7 +194,9 @@ pub fn topology_terms(topologies: &[BTreeMap<String, String>]) -> Option<Vec<Nod
     is_limited.then(|| terms.collect())
 }
 
-fn requirement(key: String, value: String) -> NodeSelectorRequirement {
+/// Returns the requirement that a label has this value.
+#[must_use]
+pub fn requirement(key: String, value: String) -> NodeSelectorRequirement {
     NodeSelectorRequirement {
         key,
         operator: "In".to_owned(),

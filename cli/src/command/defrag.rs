@@ -66,7 +66,9 @@ async fn list(cluster: &ClusterConnection, resource_type: &ResourceType) -> CliR
     let plural = resource_type.plural.as_str();
     // Ignore offers: offered resources may be returned, and only the leader knows which offers are
     // valid.
-    if ["leases", "namespaces", "offers"].contains(&plural) {
+    let is_irrelevant =
+        ["csidrivers", "csistoragecapacities", "leases", "namespaces"].contains(&plural);
+    if is_irrelevant || plural == "offers" {
         return Ok(Vec::new());
     }
     let root = if resource_type.api_version.contains('/') {

@@ -90,7 +90,7 @@ impl Allocator {
                 }
             }
         } else if let (Some((target, _)), Some(old), Some(new)) = (&after, &delta.old, &delta.new)
-            && old.labels != new.labels
+            && (old.labels != new.labels || old.shape.csi_claims().ne(new.shape.csi_claims()))
         {
             self.ledger.remove_task(&target.agent, &old.meta.uid);
             self.ledger.add_task(&target.agent, new);

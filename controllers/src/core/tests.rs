@@ -32,11 +32,13 @@ impl CoreFixture {
             let status = json!({
                 "phase": "Ready", "allocatable": {"cpus": "4", "disk": "10Gi"},
                 "abilities": ["PersistentVolumes"],
+                "csiPlugins": [{"driver": "d", "nodeId": name, "maxVolumes": 2}],
             });
             fixture.observe("agents", name, json!({"spec": {}, "status": status}));
         }
         for (name, provisioner) in [
             ("/local", "local.stoa.dev"),
+            ("/cloud", "d"),
             ("/disks", "kubernetes.io/no-provisioner"),
         ] {
             let class =
@@ -204,6 +206,51 @@ impl CoreFixture {
             &format!("n/{name}"),
             json!({"spec": spec, "status": status}),
         );
+    }
+}
+
+#[test]
+fn csi_volumes_stay_within_each_agents_maximum() {
+    let mut fixture = CoreFixture::new();
+    fixture.task("running", &["a", "b"], Some("a1"));
+    for name in ["a", "b", "c", "d", "e"] {
+        fixture.claim(name, "cloud", None);
+    }
+    for (task, claim) in [("c", "c"), ("d", "d"), ("e", "e"), ("sharing", "a")] {
+        fixture.task(task, &[claim], None);
+    }
+    let agents = ["c", "d", "e", "sharing"].map(|task| fixture.placement(task).unwrap_or_default());
+    assert_eq!(agents, ["a2", "a2", "", "a1"]);
+    let ended = json!({"spec": {"framework": "f", "agent": "a1"}, "status": {"state": "Finished"}});
+    fixture.observe("tasks", "n/running", ended);
+    assert_eq!(fixture.placement("e").as_deref(), Some("a1"));
+}
+
+#[test]
+fn a_new_volume_goes_where_its_driver_has_capacity() {
+    let mut fixture = CoreFixture::new();
+    fixture.observe(
+        "csidrivers",
+        "/d",
+        json!({"spec": {"storageCapacity": true}}),
+    );
+    fixture.claim("c", "cloud", None);
+    fixture.task("t", &["c"], None);
+    for (agent, class, size_max, placed) in [
+        ("a1", "other", None, None),
+        ("a1", "cloud", Some("5Gi"), None),
+        ("a2", "cloud", None, Some("a2")),
+    ] {
+        let capacity = json!({
+            "storageClassName": class, "capacity": "6Gi", "maximumVolumeSize": size_max,
+            "nodeTopology": {"matchLabels": {"kubernetes.io/hostname": agent}},
+        });
+        fixture.observe(
+            "csistoragecapacities",
+            &format!("n/{agent}-{class}"),
+            capacity,
+        );
+        assert_eq!(fixture.placement("t").as_deref(), placed, "{agent} {class}");
     }
 }
 

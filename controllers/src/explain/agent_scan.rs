@@ -104,6 +104,7 @@ impl ClosestAgent {
         let remedy = match obstacle {
             Obstacle::PortTaken(_)
             | Obstacle::NoAddress(_)
+            | Obstacle::CsiVolumeLimit(..)
             | Obstacle::MaxRunning(_)
             | Obstacle::Reserved(..)
             | Obstacle::Held(_)

@@ -46,7 +46,9 @@ pub(crate) fn describe_obstacle(
         | PlacementObstacle::Borrowed(_)
         | PlacementObstacle::NodePort(_)
         | PlacementObstacle::InterTaskAffinity(_) => (Cause::Constraint, text_of()),
-        PlacementObstacle::NoAddress(_) => (Cause::Insufficient, text_of()),
+        PlacementObstacle::NoAddress(_) | PlacementObstacle::CsiVolumeLimit(..) => {
+            (Cause::Insufficient, text_of())
+        }
         PlacementObstacle::PortTaken(ports) => (
             Cause::Insufficient,
             format!("already has port {ports} in use"),

@@ -13,6 +13,7 @@ use manifests::resources::{Ranges, Resources};
 pub(crate) use self::volumes::VolumeCharge;
 use self::volumes::VolumeCharges;
 use super::affinity_index::AffinityIndex;
+use super::csi_volumes::CsiVolumeUsers;
 use super::load_index::AgentLoad;
 use super::{ResourceSource, SoftHold, TopologyCounts, is_within};
 use crate::model::{ObjectKey, ObjectName, ReservationHold, ReservedParts, TaskShape};
@@ -80,6 +81,7 @@ pub struct AgentAccount {
     pub(super) bookings: Vec<super::Booking>,
     /// The number of Pod addresses that tasks have. Offers have none, and they count in no share.
     pub(super) addresses: u32,
+    pub(crate) csi_users: CsiVolumeUsers,
     /// Free unreserved resources.
     free: Resources,
     /// How loaded the agent is.
@@ -115,6 +117,7 @@ impl AgentAccount {
             soft_holds: Vec::new(),
             bookings: Vec::new(),
             addresses: 0,
+            csi_users: CsiVolumeUsers::default(),
             free: Resources::default(),
             load: AgentLoad::ZERO,
             journal_stamp: 0,
@@ -138,6 +141,7 @@ impl AgentAccount {
         let idle = self.unreserved.is_zero()
             && self.charged_by_reservation.is_empty()
             && self.ports.is_empty()
+            && self.csi_users.is_empty()
             && self.addresses == 0;
         !self.open
             && self.total.is_zero()

@@ -77,6 +77,7 @@ impl AgentAccount {
                 account.release(&owner, source, part)
             });
             account.addresses = account.addresses.saturating_sub(task.has_address().into());
+            account.csi_users.remove(&task.meta.uid);
         }
         account.recompute_free();
         account
@@ -94,6 +95,7 @@ impl AgentAccount {
                 account.charge(&owner, source, part)
             });
             account.addresses += u32::from(task.has_address());
+            account.csi_users.add(task);
         }
         account.recompute_free();
         account
@@ -122,6 +124,7 @@ impl AgentAccount {
         let amount = account.resolve_request(source, &task.shape, &Ranges::default());
         account.charge(&ChargeOwner::Task(task.meta.uid.clone()), source, &amount);
         account.addresses += u32::from(task.has_address());
+        account.csi_users.add(task);
         account.recompute_free();
         account
     }

@@ -85,6 +85,17 @@ pub struct ClaimRule {
     pub location: ClaimLocation,
     /// Whether the agent must make the task wait for an import.
     pub awaits_import: bool,
+    /// Set if its volume counts against a CSI plugin's maximum.
+    pub csi: Option<CsiClaim>,
+}
+
+/// A claim whose volume is, or will be, of a CSI driver.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CsiClaim {
+    /// The driver's name.
+    pub driver: ObjectName,
+    /// The claim's namespace and name.
+    pub key: super::ObjectKey,
 }
 
 /// Where a claim can be mounted.
@@ -184,6 +195,10 @@ impl TaskShape {
     /// Returns what the task's claims require.
     pub(crate) fn claims(&self) -> impl Iterator<Item = &ClaimRule> {
         self.rules.iter().flat_map(|rules| &rules.claims)
+    }
+
+    pub(crate) fn csi_claims(&self) -> impl Iterator<Item = &CsiClaim> {
+        self.claims().filter_map(|claim| claim.csi.as_ref())
     }
 
     /// Returns a claim that no agent can mount yet, and why.

@@ -15,7 +15,9 @@ use manifests::storage::import::{AWAITS_DATA_PROBLEM, local_terms, lost_advice};
 use manifests::storage::{self, LOCAL_DRIVER, NO_PROVISIONER, VOLUME_NAMESPACE};
 
 use super::{CacheChange, ObjectCache};
-use crate::model::{CachedTask, ClaimLocation, ClaimRule, ObjectKey, TaskShape, VolumeCandidate};
+use crate::model::{
+    CachedTask, ClaimLocation, ClaimRule, CsiClaim, ObjectKey, TaskShape, VolumeCandidate,
+};
 
 impl ObjectCache {
     /// Returns the PersistentVolume with this name.
@@ -129,7 +131,7 @@ impl ObjectCache {
             };
             Err(format!("waits for the {kind} {driver} to provision it"))
         } else {
-            let terms = csi::with_driver(storage::allowed_terms(class), driver);
+            let terms = self.provisioning_terms(claim, class)?;
             Ok(VolumeCandidate { name, terms })
         }
     }
@@ -246,9 +248,14 @@ impl ObjectCache {
             self.locate_claim(claim)
         });
         let size = claim.and_then(|claim| self.new_volume_size(task, claim));
+        let driver = claim.and_then(|claim| self.csi_driver_of(claim));
         let rule = ClaimRule {
             name: reference.claim_name.as_str().into(),
             location: location.unwrap_or_else(ClaimLocation::Blocked),
+            csi: driver.map(|driver| CsiClaim {
+                driver: driver.into(),
+                key: task.key.sibling(&reference.claim_name),
+            }),
             awaits_import: claim.is_some_and(storage::awaits_import),
         };
         (rule, size.unwrap_or_default())
@@ -279,7 +286,10 @@ impl CacheChange {
     #[must_use]
     pub(crate) fn concerns_unbound_claims(&self) -> bool {
         let Self::PersistentVolume(delta) = self else {
-            return matches!(self, Self::StorageClass(_));
+            return matches!(
+                self,
+                Self::StorageClass(_) | Self::CsiDriver(_) | Self::StorageCapacity(_)
+            );
         };
         let mut versions = delta.versions();
         versions.any(|it| storage::claim_ref(&it.object).is_none_or(|to| to.uid.is_none()))

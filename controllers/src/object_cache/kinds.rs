@@ -11,7 +11,9 @@ use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttachment};
+use k8s_openapi::api::storage::v1::{
+    CSIDriver, CSIStorageCapacity, StorageClass, VolumeAttachment,
+};
 use kube::Resource;
 use manifests::kinds::recovery::{RecoveryState, RecoveryStatus};
 use serde_json::{Error, Value};
@@ -44,6 +46,8 @@ macro_rules! table {
             claims: Claim = RawObject<PersistentVolumeClaim>,
             persistent_volumes: PersistentVolume = RawObject<PersistentVolume>,
             storage_classes: StorageClass = RawObject<StorageClass>,
+            csi_drivers: CsiDriver = RawObject<CSIDriver>,
+            storage_capacities: StorageCapacity = RawObject<CSIStorageCapacity>,
             attachments: Attachment = RawObject<VolumeAttachment>,
             offers: Offer = CachedOffer,
             agents: Agent = CachedAgent,

@@ -1,13 +1,13 @@
 //! Whether an agent can mount the claims of a request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::feasibility::Infeasibility;
 use manifests::kinds::Ability;
 
 use super::PlacementObstacle;
 use crate::ledger::AgentAccount;
-use crate::model::{CachedAgent, ClaimLocation, ClaimRule, VolumeCandidate};
+use crate::model::{CachedAgent, ClaimLocation, ClaimRule, CsiClaim, TaskShape, VolumeCandidate};
 use crate::select::matches_agent;
 
 /// Gives each claim the first PersistentVolume that the agent reaches and no earlier claim has taken,
@@ -26,6 +26,7 @@ pub(super) fn check<'a>(
         name,
         location,
         awaits_import,
+        ..
     } in claims
     {
         let is_possible = match location {
@@ -44,6 +45,34 @@ pub(super) fn check<'a>(
         }
         if *awaits_import && !agent.abilities.contains(Ability::AwaitImport) {
             return Err(Infeasibility::MissingAbility(Ability::AwaitImport).into());
+        }
+    }
+    Ok(())
+}
+
+/// Checks that each CSI plugin can attach the volumes that the agent's tasks do not use yet.
+pub(super) fn check_volume_limits(
+    shapes: &[&TaskShape],
+    agent: &CachedAgent,
+    account: &AgentAccount,
+) -> Result<(), PlacementObstacle> {
+    for plugin in &agent.csi_plugins {
+        let is_own = |claim: &&CsiClaim| *claim.driver == *plugin.driver;
+        let wanted = shapes.iter().flat_map(|shape| shape.csi_claims());
+        let mut wanted = wanted.filter(is_own).peekable();
+        let (Some(limit), Some(_)) = (plugin.max_volumes, wanted.peek()) else {
+            continue;
+        };
+        let used = account.csi_users.claims().filter(is_own);
+        let mut volumes: BTreeSet<_> = used.map(|claim| &claim.key).collect();
+        // An agent that is above its maximum still takes a task that adds no volume.
+        let allowed = volumes.len().max(limit.try_into().unwrap_or(0));
+        volumes.extend(wanted.map(|claim| &claim.key));
+        if volumes.len() > allowed {
+            return Err(PlacementObstacle::CsiVolumeLimit(
+                plugin.driver.clone(),
+                limit,
+            ));
         }
     }
     Ok(())

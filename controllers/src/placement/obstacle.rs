@@ -52,6 +52,8 @@ pub enum PlacementObstacle {
     Insufficient,
     /// Too few of the agent's Pod addresses, of which it has this many, are free.
     NoAddress(u32),
+    /// The agent's plugin of this CSI driver can attach only this many volumes.
+    CsiVolumeLimit(String, i32),
     /// An inter-task affinity or topology spread rule is violated.
     InterTaskAffinity(AffinityViolation),
     /// The pool, or an ancestor, runs this many tasks, which is its `maxRunning`.
@@ -90,6 +92,7 @@ impl PlacementObstacle {
             Self::TooLarge | Self::Insufficient | Self::PortTaken(_) | Self::NodePort(_) => {
                 (RefusalCause::InsufficientResources, "spec.resources")
             }
+            Self::CsiVolumeLimit(..) => (RefusalCause::InsufficientResources, "spec.volumes"),
             Self::NoAddress(_) => (RefusalCause::InsufficientResources, "spec.network"),
             Self::TakesGuarantees | Self::Reserved(..) | Self::Held(_) | Self::Booked(..) => {
                 (RefusalCause::CapacityHeld, "spec.resources")
@@ -135,6 +138,9 @@ impl PlacementObstacle {
             Self::NoAddress(count) => {
                 Some(format!("has too few of its {count} Pod addresses free"))
             }
+            Self::CsiVolumeLimit(driver, limit) => Some(format!(
+                "would exceed its maximum of {limit} volumes of the CSI driver {driver}"
+            )),
             Self::MaxRunning(cap) => Some(format!("its pool has reached a maxRunning of {cap}")),
             Self::BidTooLow(pool) => {
                 Some(format!("its bid is below the reserve price of pool {pool}"))

@@ -20,6 +20,9 @@ pub struct CsiPlugin {
     /// The keys that are left out of `topology`, because only an administrator may set these labels.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored_topology_keys: Vec<String>,
+    /// How many volumes it can attach to this host. Unset means no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_volumes: Option<i32>,
     /// If true, it has the controller service here.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub controller: bool,

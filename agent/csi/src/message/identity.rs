@@ -80,6 +80,9 @@ pub struct NodeGetInfoRequest {}
 pub struct NodeGetInfoResponse {
     #[prost(string, tag = "1")]
     pub node_id: String,
+    /// 0 means no limit.
+    #[prost(int64, tag = "2")]
+    pub max_volumes_per_node: i64,
     #[prost(message, optional, tag = "3")]
     pub accessible_topology: Option<CsiTopology>,
 }

@@ -131,7 +131,7 @@ const INVALID: &str = r#"
     storageclasses ; {"allowedTopologies":[{"matchLabelExpressions":[{"key":"zone","values":["a","a"]}]}]} ; values[1]: Duplicate
     volumeattributesclasses ; {"parameters":null} ; at least one key/value pair
     csidrivers ; {"spec":{"fsGroupPolicy":"All"}} ; spec.fsGroupPolicy: Unsupported
-    csidrivers ; {"spec":{"storageCapacity":true}} ; spec.storageCapacity: Forbidden
+    csidrivers ; {"spec":{"serviceAccountTokenInSecrets":true}} ; spec.serviceAccountTokenInSecrets: Forbidden
     csidrivers ; {"spec":{"tokenRequests":[{"audience":"a"},{"audience":"a"}]}} ; spec.tokenRequests[1].audience: Duplicate
     csinodes ; {"spec":{"drivers":[{"name":"d"}]}} ; spec.drivers[0].nodeID: Required
     csistoragecapacities ; {"capacity":"-1"} ; greater than or equal to 0

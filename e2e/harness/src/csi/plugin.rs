@@ -149,6 +149,7 @@ impl PluginInstance {
                 let segments = [(format!("{DRIVER}/zone"), "z1".to_owned())].into();
                 let info = NodeGetInfoResponse {
                     node_id: node_id(&self.agent),
+                    max_volumes_per_node: 0,
                     accessible_topology: Some(CsiTopology { segments }),
                 };
                 reply::<NodeGetInfoRequest>(request, info).await

@@ -4,7 +4,7 @@
 //! | line | effect |
 //! |---|---|
 //! | `pool NAME weight= policy= ageing=1m reserve=2 placement=Pack limits=cpus:4 guarantees=cpus:2` | writes a pool; `reserve` is its reserve price |
-//! | `agent NAME cpus= mem= cordoned full phase= cluster= block= rack=r1` | writes an agent; `full` is disk pressure; `cluster` is the cluster it reported its runs to, `1` being the current one; other fields are attributes |
+//! | `agent NAME cpus= mem= cordoned full phase= cluster= block= csi-volumes= rack=r1` | writes an agent; `full` is disk pressure; `cluster` is the cluster it reported its runs to, `1` being the current one; other fields are attributes |
 //! | `agent NAME drain deadline=1h away=1010..1060 taint=gpu:NoExecute reserve=POOL:cpus:2 can=Images` | an agent with a drain, a maintenance window (Unix seconds; scenarios start at 1000), a taint, a static reservation, or only these abilities |
 //! | `agent NAME idle=2`, `pool NAME revocable` | an agent that reports requested and idle CPUs, and a pool whose tasks may use them |
 //! | `agentgroup NAME cpus= mem= min= max= idle=10s timeout=1m priority= borrowed taint= startup=TAINT pools=a,b consolidate=1m rack=r1` | writes an AgentGroup |
@@ -249,6 +249,9 @@ fn agent(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, Sc
     let (resources, cordoned) = (from.resources()?, from.flag("cordoned"));
     let phase = from.text("phase").unwrap_or("Ready");
     let (cluster, block) = (from.text("cluster"), from.text("block"));
+    let csi_volumes = from
+        .text("csi-volumes")
+        .and_then(|it| it.parse::<i32>().ok());
     let abilities = from.text("can").map(names);
     let full = from
         .flag("full")
@@ -272,6 +275,10 @@ fn agent(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, Sc
     agent["status"] = json!({ "phase": phase, "allocatable": resources, "cluster": cluster });
     if let Some(cpus) = idle {
         agent["status"]["revocable"]["cpus"] = cpus.into();
+    }
+    if let Some(limit) = csi_volumes {
+        let plugin = json!({ "driver": "example.com", "nodeId": name, "maxVolumes": limit });
+        agent["status"]["csiPlugins"] = json!([plugin]);
     }
     agent["status"]["podCidr"] = json!(block);
     agent["status"]["abilities"] = json!(abilities);

@@ -215,6 +215,10 @@ matrix! {
     Insufficient as insufficient:
         row("task x framework=other cpus=3", "finish x", "needs 2 cpus")
             .refused(InsufficientResources);
+    CsiVolumeLimit as csi_volume_limit:
+        row("n1 csi-volumes=0", "n1 csi-volumes=1", "its maximum of 0 volumes")
+            .with_claim(r#""csi": {"driver": "example.com", "volumeHandle": "v"}"#)
+            .refused(InsufficientResources);
     NoAddress as no_address:
         row(
             r#"put podnetworks default {"cidr": "10.192.0.0/16", "blockPrefix": 30}

@@ -102,6 +102,9 @@ pub(super) async fn describe(socket: &Path) -> Result<PluginDescription, String>
             driver,
             node_id: Some(info.node_id).filter(|id| !id.is_empty()),
             topology,
+            max_volumes: i32::try_from(info.max_volumes_per_node)
+                .ok()
+                .filter(|count| *count > 0),
             controller: controller.is_some(),
             // Only the instance that has the controller service knows whether it attaches.
             attach_required: calls.contains(&message::PUBLISH_UNPUBLISH_VOLUME)

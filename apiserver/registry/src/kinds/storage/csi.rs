@@ -76,19 +76,11 @@ impl KindStrategy for CSIDriver {
 }
 
 fn validate_features(causes: &mut FieldCauses, spec: &CSIDriverSpec) {
-    for (field, flag) in [
-        (
-            "serviceAccountTokenInSecrets",
-            spec.service_account_token_in_secrets,
-        ),
-        ("storageCapacity", spec.storage_capacity),
-    ] {
-        causes.unsupported(
-            format!("spec.{field}"),
-            flag == Some(true),
-            "set it to false",
-        );
-    }
+    causes.unsupported(
+        "spec.serviceAccountTokenInSecrets",
+        spec.service_account_token_in_secrets == Some(true),
+        "set it to false",
+    );
     let mut audiences = BTreeSet::new();
     for (path, request) in indexed("spec.tokenRequests", spec.token_requests.as_ref()) {
         if !audiences.insert(&request.audience) {

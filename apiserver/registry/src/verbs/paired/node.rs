@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Namespace, Node};
-use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver};
+use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, VolumeNodeResources};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::Resource;
 use manifests::codec;
@@ -144,7 +144,9 @@ fn sync_csi_node(
             name: plugin.driver.clone(),
             node_id: plugin.node_id.clone()?,
             topology_keys: Some(plugin.topology.keys().cloned().collect()),
-            allocatable: None,
+            allocatable: plugin
+                .max_volumes
+                .map(|count| VolumeNodeResources { count: Some(count) }),
         })
     }));
     // An attacher needs the id of a node whose plugin is restarting.

@@ -153,13 +153,20 @@ impl AllocatorSnapshot {
     }
 
     /// Returns the kinds that a snapshot holds. Offers and Leases belong to external schedulers,
-    /// which are not simulated, and Services do not affect shares. No agents are added or removed.
+    /// which are not simulated, and Services do not affect shares. No agents are added or removed,
+    /// and no volumes provisioned.
     pub fn resource_types() -> impl Iterator<Item = &'static ResourceType> {
         let all = RESOURCE_TYPES.iter().map(|one| &**one);
         all.filter(|one| {
             !matches!(
                 one.kind.as_str(),
-                "Offer" | "Lease" | "Service" | "AgentGroup" | "DaemonSet"
+                "Offer"
+                    | "Lease"
+                    | "Service"
+                    | "AgentGroup"
+                    | "DaemonSet"
+                    | "CSIDriver"
+                    | "CSIStorageCapacity"
             )
         })
     }
