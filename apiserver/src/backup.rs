@@ -1,7 +1,7 @@
 //! Snapshot files without a running server: verifies them, exports a namespace, and creates the data
 //! directories of a new cluster. `edge/snapshots.rs` takes the snapshots of a running one.
 
-mod export;
+pub mod export;
 pub(crate) mod key;
 pub(crate) mod retention;
 
@@ -11,11 +11,12 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use objects::keys;
 use registry::vault::Vault;
+pub use registry::vault::seal::DataKey;
 use store::backup::{ArchiveCorruption, RestoreError, RestoreOptions};
 pub use store::backup::{BackupSummary, RecoverError, SurvivingMember};
 
 use crate::pki::PkiError;
-pub use export::NamespaceExport;
+use export::NamespaceExport;
 pub use key::KeyDirs;
 use key::{BackupKey, ClusterKeys};
 
@@ -170,7 +171,7 @@ pub fn restore(file: &Path, to: &RestoreTarget) -> Result<BackupSummary, Snapsho
     Ok(store::backup::restore(file, &options)?)
 }
 
-/// Returns the manifests of a namespace: those of these `kinds`, or all if there are none. Blocks.
+/// Returns the objects of a namespace: those of these `kinds`, or all if there are none. Blocks.
 ///
 /// # Errors
 /// As for [`verify`]; or the namespace or a kind is unknown.

@@ -129,6 +129,8 @@ pub(crate) enum CliCommand {
     Snapshot(snapshot::Args),
     /// After a restore, list what is newer than the snapshot, and keep or discard it
     Recovery(recovery::Args),
+    /// Back up a namespace with its claims and images, or restore it
+    Backup(Box<crate::command::backup::Args>),
     /// Export or import the files of a local claim, to back it up or move it
     Claim(Box<crate::command::claim::Args>),
     /// Manage encryption at rest

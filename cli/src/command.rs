@@ -40,6 +40,8 @@ pub(crate) mod attach;
 
 pub(crate) mod cp;
 
+pub(crate) mod backup;
+
 pub(crate) mod claim;
 
 pub(crate) mod forward;

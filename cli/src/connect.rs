@@ -51,7 +51,7 @@ pub(crate) struct ConnectionFlags {
 }
 
 /// Parses a duration. As in kubectl, a number without a unit means seconds.
-fn parse_timeout(text: &str) -> Result<Span, SpanError> {
+pub(crate) fn parse_timeout(text: &str) -> Result<Span, SpanError> {
     let seconds = text.parse::<u32>().map(|it| Span::from_secs(it.into()));
     seconds.or_else(|_unit| text.parse())
 }

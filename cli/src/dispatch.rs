@@ -151,6 +151,7 @@ fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
         | CliCommand::Secrets(_)
         | CliCommand::Provision(_)
         | CliCommand::Doctor(_)
+        | CliCommand::Backup(_)
         | CliCommand::Claim(_)
         | CliCommand::Image(_)
         | CliCommand::Token(_)
@@ -229,6 +230,7 @@ async fn run_command(cli: Cli) -> CliResult {
         CliCommand::Agent(args) => Box::pin(agent::run(*args)).await,
         CliCommand::Provision(args) => Box::pin(provision::run(*args, &outer)).await,
         CliCommand::Doctor(args) => Box::pin(doctor::run(args, &outer)).await,
+        CliCommand::Backup(args) => Box::pin(crate::command::backup::run(*args, &outer)).await,
         CliCommand::Claim(args) => Box::pin(crate::command::claim::run(*args, &outer)).await,
         CliCommand::Image(args) => Box::pin(crate::command::image::run(*args, &outer)).await,
         CliCommand::Token(args) => Box::pin(token::run(args, &outer)).await,

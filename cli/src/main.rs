@@ -27,6 +27,8 @@ mod exit;
 
 mod ambient;
 
+mod atomic_file;
+
 mod config;
 
 mod runtime;

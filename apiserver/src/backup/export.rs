@@ -7,17 +7,23 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::{GROUP, Task};
+use manifests::kinds::{GROUP, Task, VolumeObject};
+use manifests::storage::VOLUME_NAMESPACE;
 use manifests::{codec, lifecycle};
 use objects::registry::builtin::{self, CRD_GROUP, CRD_PLURAL};
 use objects::{keys, metadata, object};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use store::KvItem;
 
 use super::SnapshotError;
 
 /// A group and a plural.
-type ExportedResource<'a> = (&'a str, &'a str);
+pub type ExportedResource<'a> = (&'a str, &'a str);
+
+/// On an exported claim: the agent that had its volume. `stoa claim import` prefers that agent if no
+/// workload places the claim.
+pub const PREVIOUS_AGENT_ANNOTATION: &str = "stoa.dev/previous-agent";
 
 /// What workloads need comes before them. kubectl writes in the order of the file.
 const FIRST: [ExportedResource<'_>; 12] = [
@@ -39,9 +45,77 @@ const FIRST: [ExportedResource<'_>; 12] = [
 #[derive(Debug, Default)]
 pub struct NamespaceExport {
     /// The objects, in the order in which to apply them.
-    pub manifests: Vec<Value>,
+    pub objects: Vec<ExportedObject>,
     /// What the user should know, with the objects that it concerns.
     pub warnings: BTreeMap<&'static str, Vec<String>>,
+}
+
+/// An object as its cluster had it. A backup stores it in this form.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ExportedObject {
+    /// Empty for the core group.
+    pub group: String,
+    /// Such as `secrets`.
+    pub plural: String,
+    /// With its uid, owners, field managers and status.
+    pub object: Value,
+}
+
+impl ExportedObject {
+    /// Returns the group and the plural.
+    #[must_use]
+    pub fn resource(&self) -> ExportedResource<'_> {
+        (&self.group, &self.plural)
+    }
+
+    /// Returns `PLURAL/NAME`.
+    #[must_use]
+    pub fn label(&self) -> String {
+        format!("{}/{}", self.plural, metadata::text(&self.object, "name"))
+    }
+
+    /// Returns the object without what its cluster has added.
+    #[must_use]
+    pub fn manifest(&self) -> Value {
+        manifest::from_stored(self.resource(), self.object.clone())
+    }
+
+    /// Whether it must exist before any workload does.
+    #[must_use]
+    pub fn precedes_workloads(&self) -> bool {
+        FIRST.contains(&self.resource())
+    }
+
+    /// Returns a claim's `volumeName`, if its user has chosen that.
+    #[must_use]
+    pub fn chosen_volume(&self) -> Option<&str> {
+        let name = self.object["spec"]["volumeName"].as_str();
+        name.filter(|_| manifest::is_set_by_client(&self.object, "/f:volumeName"))
+    }
+}
+
+impl NamespaceExport {
+    /// Adds an object at its place in the order, unless it is to be left out.
+    pub fn add(&mut self, resource: ExportedResource<'_>, name: &str, object: Value) {
+        let (group, plural) = resource;
+        let verdict = classify(resource, &object);
+        if let Some(warning) = verdict.warning() {
+            let names = self.warnings.entry(warning).or_default();
+            names.push(format!("{plural}/{name}"));
+        }
+        if matches!(verdict, ExportVerdict::Include | ExportVerdict::RunsAgain) {
+            let own = rank(resource);
+            let index = self
+                .objects
+                .partition_point(|other| rank(other.resource()) <= own);
+            let exported = ExportedObject {
+                group: group.to_owned(),
+                plural: plural.to_owned(),
+                object,
+            };
+            self.objects.insert(index, exported);
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,8 +128,7 @@ enum ExportVerdict {
     Finished,
     Deleting,
     Encrypted,
-    /// Data that an operator owns.
-    Generated,
+
     BareVolume,
 }
 
@@ -63,15 +136,14 @@ impl ExportVerdict {
     const fn warning(self) -> Option<&'static str> {
         Some(match self {
             Self::Include | Self::Derived => return None,
-            Self::RunsAgain => "these were unfinished in the snapshot, and will run from the start",
+            Self::RunsAgain => {
+                "these were unfinished, and will run from the start when they are restored"
+            }
             Self::Finished => "left out because they have finished, and would run again",
             Self::Deleting => {
-                "left out because they were being deleted (an older snapshot may have them)"
+                "left out because they were being deleted (an older backup may have them)"
             }
             Self::Encrypted => "left out because they are encrypted (pass --key-file or --pki-dir)",
-            Self::Generated => {
-                "left out because their controller creates them, perhaps with new content"
-            }
             Self::BareVolume => "left out because they would be empty",
         })
     }
@@ -82,6 +154,7 @@ pub(super) fn needs(key: &[u8], namespace: &str) -> bool {
     keys::parse(key).is_some_and(|key| match (key.group, key.plural) {
         ("", "namespaces") => key.name == namespace,
         (CRD_GROUP, CRD_PLURAL) => true,
+        (GROUP, "volumes") if key.namespace == Some(VOLUME_NAMESPACE) => true,
         _ => key.namespace == Some(namespace),
     })
 }
@@ -104,21 +177,30 @@ pub(super) fn namespace(
     for kind in kinds {
         wanted.extend(resolve(kind, definitions.iter().map(|(_, crd)| crd))?);
     }
+    let volumes = objects
+        .iter()
+        .filter(|(key, _)| (key.group, key.plural) == (GROUP, "volumes"));
+    let agents: BTreeMap<&str, String> = volumes
+        .filter_map(|(key, volume)| {
+            Some((
+                key.name,
+                codec::from_value::<VolumeObject>(volume).ok()?.spec.agent,
+            ))
+        })
+        .collect();
+    objects.retain(|(key, _)| key.namespace.is_none_or(|own| own == name));
     objects.retain(|(key, _)| kinds.is_empty() || wanted.contains(&(key.group, key.plural)));
-    objects.sort_by_key(|(key, _)| rank((key.group, key.plural)));
     let mut export = NamespaceExport::default();
-    for (key, object) in objects {
+    for (key, mut object) in objects {
         let resource = (key.group, key.plural);
-        let verdict = classify(resource, &object);
-        if let Some(warning) = verdict.warning() {
-            let names = export.warnings.entry(warning).or_default();
-            names.push(format!("{}/{}", key.plural, key.name));
+        if resource == ("", "persistentvolumeclaims")
+            && let Some(agent) = object["spec"]["volumeName"]
+                .as_str()
+                .and_then(|volume| agents.get(volume))
+        {
+            object["metadata"]["annotations"][PREVIOUS_AGENT_ANNOTATION] = agent.as_str().into();
         }
-        if matches!(verdict, ExportVerdict::Include | ExportVerdict::RunsAgain) {
-            export
-                .manifests
-                .push(manifest::from_stored(resource, object));
-        }
+        export.add(resource, key.name, object);
     }
     Ok(export)
 }
@@ -167,7 +249,8 @@ fn classify(resource: ExportedResource<'_>, object: &Value) -> ExportVerdict {
         _ if is_derived(resource, object) => return ExportVerdict::Derived,
         // Its data must be back before its owner starts. A Pod's own claim is ephemeral.
         (("", "persistentvolumeclaims"), Some(owner)) if owner["kind"] != "Pod" => {}
-        (("", "secrets" | "configmaps"), Some(_)) => return ExportVerdict::Generated,
+        // An operator would generate other passwords and keys than those that the data needs.
+        (("", "secrets" | "configmaps"), Some(_)) => {}
         (_, Some(_)) => return ExportVerdict::Derived,
         ((GROUP, "volumes"), None) => return ExportVerdict::BareVolume,
         (_, None) => {}
@@ -180,8 +263,10 @@ fn classify(resource: ExportedResource<'_>, object: &Value) -> ExportVerdict {
     }
 }
 
-/// Recognises the derived objects that may have no owner.
-fn is_derived(resource: ExportedResource<'_>, object: &Value) -> bool {
+/// Recognises the objects that the cluster creates, and that may have no owner. For `null`, it says
+/// whether all objects of the resource are such.
+#[must_use]
+pub fn is_derived(resource: ExportedResource<'_>, object: &Value) -> bool {
     let name = metadata::text(object, "name");
     let labels = &object["metadata"]["labels"];
     let has = |field: &str| !object["spec"][field].is_null();

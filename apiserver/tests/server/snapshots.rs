@@ -113,7 +113,10 @@ async fn a_scheduled_copy_and_the_key_restore_secrets_and_agents() {
     let key_file = lost.path().join("data/pki/backup.key");
     let export = |keys| backup::export(&file, "default", &["secret".to_owned()], keys).unwrap();
     let keys = SnapshotKeySource::KeyFile(key_file.clone());
-    assert_eq!(export(Some(&keys)).manifests[0]["data"], secret["data"]);
+    assert_eq!(
+        export(Some(&keys)).objects[0].manifest()["data"],
+        secret["data"]
+    );
     assert!(export(None).warnings.into_values().eq([["secrets/s"]]));
     let other = remote.path().join("other.key");
     std::fs::write(&other, format!("1 {}=", "A".repeat(43))).unwrap();

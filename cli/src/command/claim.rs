@@ -1,8 +1,9 @@
 //! `stoa claim`: exports and imports the files of a local claim as a tar archive.
 
-mod export;
-mod import;
-mod placement;
+pub(super) mod consumers;
+pub(super) mod export;
+pub(super) mod import;
+pub(super) mod placement;
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -14,12 +15,13 @@ use clap::Subcommand;
 use client::ApiRequestError;
 use client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDOUT};
 use client::edge::socket::WebSocketReader;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::top::format_size;
-use crate::cluster::{ClusterConnection, path_segment, without_hint};
+use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment, without_hint};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::name::TargetName;
@@ -57,7 +59,7 @@ struct ClaimArchiveFlags {
 }
 
 /// An export or an import, with its progress.
-struct ClaimTransfer {
+pub(super) struct ClaimTransfer {
     cluster: ClusterConnection,
     name: TargetName,
     /// `export` or `import`.
@@ -88,17 +90,42 @@ impl ClaimArchiveFlags {
         verb: &'static str,
         outer: &ConnectionFlags,
     ) -> CliResult<ClaimTransfer> {
-        Ok(ClaimTransfer {
-            cluster: self.connect.or(outer).cluster().await?,
-            name: self.name,
+        let cluster = self.connect.or(outer).cluster().await?;
+        Ok(ClaimTransfer::new(
+            cluster,
+            self.name,
             verb,
-            bytes: Cell::new(0),
-            interrupted: shutdown_token(false)?,
-        })
+            shutdown_token(false)?,
+        ))
     }
 }
 
 impl ClaimTransfer {
+    pub(super) const fn new(
+        cluster: ClusterConnection,
+        name: TargetName,
+        verb: &'static str,
+        interrupted: CancellationToken,
+    ) -> Self {
+        Self {
+            cluster,
+            name,
+            verb,
+            bytes: Cell::new(0),
+            interrupted,
+        }
+    }
+
+    /// Returns the claim as it is now.
+    pub(super) async fn claim(&self) -> CliResult<PersistentVolumeClaim> {
+        decode(
+            &self
+                .cluster
+                .fetch(CliRequest::get(self.claim_path()))
+                .await?,
+        )
+    }
+
     fn collection(&self, plural: &str) -> String {
         format!(
             "/api/v1/namespaces/{}/{plural}",
@@ -114,7 +141,7 @@ impl ClaimTransfer {
         )
     }
 
-    fn failure(&self, reason: &str) -> CliError {
+    pub(super) fn failure(&self, reason: &str) -> CliError {
         CliError::new(format!(
             "cannot {} claim {}: {reason}",
             self.verb, self.name

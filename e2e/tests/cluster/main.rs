@@ -29,6 +29,7 @@ mod load_balancer;
 mod logs;
 mod lost_agent;
 mod lost_majority;
+mod namespace_backup;
 mod overview;
 mod pods;
 mod quickstart;

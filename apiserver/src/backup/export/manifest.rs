@@ -2,7 +2,9 @@
 
 use manifests::csi::PROVISIONER_ANNOTATIONS;
 use manifests::kinds::GROUP;
-use manifests::storage::{BIND_COMPLETED_ANNOTATION, STATEFUL_SET_ANNOTATION};
+use manifests::storage::{
+    BIND_COMPLETED_ANNOTATION, RESTORED_FROM_ANNOTATION, STATEFUL_SET_ANNOTATION,
+};
 use objects::metadata;
 use serde_json::Value;
 
@@ -32,6 +34,9 @@ pub(super) fn from_stored(resource: ExportedResource<'_>, mut stored: Value) -> 
         ("", "namespaces") => remove(object, "", &["spec"]),
         ("", "services") => remove_allocations(object),
         ("", "persistentvolumeclaims") => {
+            if let Some(uid) = object["metadata"].get("uid").cloned() {
+                object["metadata"]["annotations"][RESTORED_FROM_ANNOTATION] = uid;
+            }
             remove(
                 object,
                 "/spec",
@@ -88,7 +93,7 @@ fn remove_allocations(service: &mut Value) {
 }
 
 /// Returns true if this field of the spec has a field manager. What the server allocates has none.
-fn is_set_by_client(object: &Value, field: &str) -> bool {
+pub(super) fn is_set_by_client(object: &Value, field: &str) -> bool {
     elements(&object["metadata"]["managedFields"]).any(|entry| {
         entry["subresource"].is_null() && entry["fieldsV1"]["f:spec"].pointer(field).is_some()
     })

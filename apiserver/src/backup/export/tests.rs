@@ -29,7 +29,7 @@ fn derived_and_finished_objects_are_left_out() {
         stoa.dev/frameworks | metadata: {name: pods.a}, spec: {pool: a} | Derived
         /persistentvolumeclaims | metadata: {ownerReferences: [{controller: true, kind: StatefulSet}]} | Include
         /persistentvolumeclaims | metadata: {ownerReferences: [{controller: true, kind: Pod}]} | Derived
-        /secrets | metadata: {ownerReferences: [{controller: true}]} | Generated
+        /secrets | metadata: {ownerReferences: [{controller: true}]} | Include
         /serviceaccounts | metadata: {name: default} | Derived
         /serviceaccounts | metadata: {name: default}, imagePullSecrets: [{name: a}] | Include
         /endpoints | metadata: {name: external} | Include

@@ -4,11 +4,12 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use client::edge::socket;
-use tokio::fs::{self, File};
+use manifests::duration::Span;
 use tokio::io::AsyncWrite;
 
 use super::{ClaimArchiveFlags, ClaimTransfer};
-use crate::connect::ConnectionFlags;
+use crate::atomic_file::AtomicFile;
+use crate::connect::{ConnectionFlags, parse_timeout};
 use crate::exit::{CliError, CliResult};
 
 #[derive(Debug, clap::Args)]
@@ -18,48 +19,49 @@ pub(super) struct Args {
     /// Replace FILE if it exists
     #[arg(long)]
     overwrite: bool,
+    #[command(flatten)]
+    consistency: ExportConsistencyFlags,
+}
+
+#[derive(Debug, clap::Args)]
+pub(in crate::command) struct ExportConsistencyFlags {
     /// If the agent cannot take a snapshot, read the files while tasks change them
     #[arg(long)]
     allow_inconsistent: bool,
+    /// Fail rather than pause a claim's writes for longer; 0 means no limit [default: 10s]
+    #[arg(long, value_parser = parse_timeout, value_name = "DURATION")]
+    max_pause: Option<Span>,
 }
 
 pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let file = args.archive.file().map(Path::to_owned);
     check_destination(file.as_deref(), args.overwrite)?;
     let transfer = args.archive.connect("export", outer).await?;
-    let path = format!(
-        "{}/export?allowInconsistent={}",
-        transfer.claim_path(),
-        args.allow_inconsistent
-    );
-    let Some(file) = file else {
-        return transfer
-            .with_progress(None, download(&transfer, &path, tokio::io::stdout()))
-            .await;
+    match file {
+        Some(file) => save(&transfer, &args.consistency, &file).await,
+        None => {
+            transfer
+                .with_progress(
+                    None,
+                    download(&transfer, &args.consistency, tokio::io::stdout()),
+                )
+                .await
+        }
+    }
+}
+
+/// Exports the claim to a file.
+pub(in crate::command) async fn save(
+    transfer: &ClaimTransfer,
+    flags: &ExportConsistencyFlags,
+    file: &Path,
+) -> CliResult {
+    let work = async {
+        let mut out = AtomicFile::create(file).await?;
+        download(transfer, flags, &mut out.file).await?;
+        out.commit().await
     };
-    let part = file.with_added_extension(format!("{}.part", std::process::id()));
-    let unwritable = |error: io::Error| {
-        CliError::new(format!("cannot write {}", file.display())).with_cause(error)
-    };
-    let mut out = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&part)
-        .await
-        .map_err(unwritable)?;
-    let save = async {
-        download(&transfer, &path, &mut out).await?;
-        out.sync_all().await.map_err(unwritable)?;
-        fs::rename(&part, &file).await.map_err(unwritable)?;
-        let dir = File::open(file.with_file_name("."))
-            .await
-            .map_err(unwritable)?;
-        dir.sync_all().await.map_err(unwritable)
-    };
-    let saved = transfer.with_progress(None, Box::pin(save)).await;
-    let _renamed = fs::remove_file(&part).await;
-    saved
+    transfer.with_progress(None, Box::pin(work)).await
 }
 
 fn check_destination(file: Option<&Path>, overwrite: bool) -> CliResult {
@@ -82,8 +84,20 @@ fn check_destination(file: Option<&Path>, overwrite: bool) -> CliResult {
     }
 }
 
-async fn download(transfer: &ClaimTransfer, path: &str, out: impl AsyncWrite + Unpin) -> CliResult {
-    let opened = socket::dial(transfer.cluster.client(), path).await;
+async fn download(
+    transfer: &ClaimTransfer,
+    flags: &ExportConsistencyFlags,
+    out: impl AsyncWrite + Unpin,
+) -> CliResult {
+    let mut path = format!(
+        "{}/export?allowInconsistent={}",
+        transfer.claim_path(),
+        flags.allow_inconsistent
+    );
+    if let Some(pause) = flags.max_pause {
+        path += &format!("&maxPauseMs={}", pause.ms());
+    }
+    let opened = socket::dial(transfer.cluster.client(), &path).await;
     let (_writer, reader) = opened.map_err(|error| transfer.refusal(error))?;
     transfer.receive(reader, out).await
 }

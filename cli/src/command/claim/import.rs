@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
 use client::channel::{ChannelFrame, STDIN};
-use client::edge::socket::{self, WebSocketWriter};
+use client::edge::socket::{self, WebSocketReader, WebSocketWriter};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::placement::{self, ClaimPlacementFlags};
@@ -18,6 +18,8 @@ use crate::exit::{CliError, CliResult};
 const CHUNK_BYTES: usize = 256 << 10;
 
 type ArchiveReader = Box<dyn AsyncRead + Unpin>;
+
+type ImportSession = (WebSocketWriter, WebSocketReader);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -45,27 +47,55 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             .as_deref()
             .map(|agent| ("agent", agent)),
     );
-    let path = with_query(&format!("{}/import", transfer.claim_path()), &query);
-    let dial = || {
-        transfer
-            .unless_interrupted(async { Ok(socket::dial(transfer.cluster.client(), &path).await) })
-    };
-    let mut opened = dial().await?;
-    if opened
-        .as_ref()
-        .is_err_and(|error| error.code() == Some(409))
-    {
+    let mut session = dial(&transfer, &query).await?;
+    if session.is_none() {
         Box::pin(placement::bind(&transfer, &args.placement)).await?;
-        opened = dial().await?;
+        session = dial(&transfer, &query).await?;
     }
-    let (writer, reader) = opened.map_err(|error| transfer.refusal(error))?;
-    let upload = async {
-        tokio::select! {
-            done = transfer.receive(reader, tokio::io::sink()) => done,
-            Err(error) = send(&transfer, writer, first, input) => Err(error),
+    let session = session.ok_or_else(|| transfer.failure("it is still Pending"))?;
+    upload(&transfer, session, first, input, total).await
+}
+
+/// Imports a file into a claim that has no files. Returns false if the claim needs a volume first.
+pub(in crate::command) async fn fill(transfer: &ClaimTransfer, file: &Path) -> CliResult<bool> {
+    let (mut input, total) = open(Some(file)).await?;
+    let first = read_chunk(&mut input).await?;
+    let Some(session) = dial(transfer, &[]).await? else {
+        return Ok(false);
+    };
+    upload(transfer, session, first, input, total).await?;
+    Ok(true)
+}
+
+/// Returns `None` if the claim is Pending. A claim whose agent was deleted becomes so.
+async fn dial(
+    transfer: &ClaimTransfer,
+    query: &[(&str, &str)],
+) -> CliResult<Option<ImportSession>> {
+    let path = with_query(&format!("{}/import", transfer.claim_path()), query);
+    let opened = async {
+        match socket::dial(transfer.cluster.client(), &path).await {
+            Err(error) if error.code() == Some(409) => Ok(None),
+            opened => opened.map(Some).map_err(|error| transfer.refusal(error)),
         }
     };
-    transfer.with_progress(total, Box::pin(upload)).await
+    transfer.unless_interrupted(opened).await
+}
+
+async fn upload(
+    transfer: &ClaimTransfer,
+    (writer, reader): ImportSession,
+    first: Bytes,
+    input: ArchiveReader,
+    total: Option<u64>,
+) -> CliResult {
+    let work = async {
+        tokio::select! {
+            done = transfer.receive(reader, tokio::io::sink()) => done,
+            Err(error) = send(transfer, writer, first, input) => Err(error),
+        }
+    };
+    transfer.with_progress(total, Box::pin(work)).await
 }
 
 /// Returns the archive, and its size if that is known.

@@ -5,12 +5,11 @@ use std::path::PathBuf;
 use apiserver::backup::{self, SnapshotKeySource};
 use manifests::decode::to_yaml;
 
+use crate::command::backup::warning_line;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::header::object_meta;
 use crate::output;
-
-/// How many objects one warning names.
-const NAMES_MAX: usize = 20;
 
 /// Flags of `snapshot export`.
 #[derive(Debug, clap::Args)]
@@ -39,18 +38,26 @@ pub(super) fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let keys = args.key_file.map(SnapshotKeySource::KeyFile);
     let keys = keys.or(args.pki_dir.map(SnapshotKeySource::PkiDir));
     let export = backup::export(&args.file, namespace, &args.kind, keys.as_ref());
-    let export = export.map_err(|error| {
+    let mut export = export.map_err(|error| {
         CliError::new(format!("cannot export from {}", args.file.display())).with_cause(error)
     })?;
-    for manifest in &export.manifests {
-        output::raw(format!("---\n{}", to_yaml(manifest)).as_bytes())?;
+    for exported in &export.objects {
+        output::raw(format!("---\n{}", to_yaml(&exported.manifest())).as_bytes())?;
+        let warning = if exported.resource() == ("", "persistentvolumeclaims") {
+            "these start empty, unless their volume was retained or you import their data first"
+        } else if object_meta(&exported.object).owner_references.is_some() {
+            "these lose their owner (`stoa backup restore` keeps owners)"
+        } else {
+            continue;
+        };
+        export
+            .warnings
+            .entry(warning)
+            .or_default()
+            .push(exported.label());
     }
-    for (warning, mut names) in export.warnings {
-        if names.len() > NAMES_MAX {
-            let more = names.drain(NAMES_MAX..).count();
-            names.push(format!("and {more} more"));
-        }
-        output::warn(&[format!("{warning}: {}", names.join(", "))]);
+    for (warning, names) in export.warnings {
+        output::warn(&[warning_line(warning, names)]);
     }
     Ok(())
 }

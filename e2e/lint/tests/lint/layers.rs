@@ -39,7 +39,13 @@ const TABLES: &[LayerTable] = &[
         &[
             &["ambient", "build_info", "exit", "heap", "quote"],
             &["effect", "final_state", "header", "name", "text_diff"],
-            &["data_owner", "local_dirs", "prompt", "systemd"],
+            &[
+                "atomic_file",
+                "data_owner",
+                "local_dirs",
+                "prompt",
+                "systemd",
+            ],
             &["config", "kubeconfig", "output", "runtime"],
             &["cluster", "source", "connect", "kinds"],
             &["follow", "resume", "progress", "target"],

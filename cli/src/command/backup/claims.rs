@@ -1,0 +1,166 @@
+//! Fills restored and lost claims, each as soon as its workload's Pod has placed it. A StatefulSet may
+//! create a Pod only when the one before it is ready, so there is no fixed order.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
+use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::cluster::{CliRequest, ClusterConnection, items, path_segment};
+use crate::command::claim::consumers::ClaimConsumers;
+use crate::command::claim::placement::{self, ClaimPlacementFlags};
+use crate::command::claim::{ClaimTransfer, import};
+use crate::exit::{CliError, CliResult, PartialFailure};
+use crate::name::TargetName;
+use crate::output;
+use crate::runtime::shutdown_token;
+use crate::wait::WaitTimeout;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A claim that lacks the data that it had.
+pub(super) struct ClaimToFill {
+    pub(super) name: TargetName,
+    pub(super) archive: Option<PathBuf>,
+    pub(super) was_in_use: bool,
+    pub(super) is_new: bool,
+}
+
+struct WaitingImport {
+    name: String,
+    transfer: ClaimTransfer,
+    archive: PathBuf,
+}
+
+/// Prints each claim's error, and goes on with the others.
+pub(super) async fn fill(
+    cluster: &ClusterConnection,
+    claims: Vec<ClaimToFill>,
+    timeout: WaitTimeout,
+    failures: &mut PartialFailure,
+) -> CliResult {
+    let interrupted = shutdown_token(false)?;
+    let consumers = Box::pin(ClaimConsumers::find(cluster)).await?;
+    let mut active = Vec::new();
+    let mut idle = Vec::new();
+    for claim in claims {
+        let name = claim.name.to_string();
+        let transfer =
+            ClaimTransfer::new(cluster.clone(), claim.name, "import", interrupted.clone());
+        if claim.is_new && !storage::awaits_import(&transfer.claim().await?) {
+            output::line(&format!(
+                "claim {name} has its retained volume again, so nothing is imported"
+            ))?;
+            continue;
+        }
+        let Some(archive) = claim.archive else {
+            failures.check::<()>(Err(without_archive(cluster, &name)));
+            continue;
+        };
+        // An operator may not have created its workload yet.
+        let is_active = consumers
+            .of(&name)
+            .map_or(claim.was_in_use, |it| it.is_active);
+        let queue = if is_active { &mut active } else { &mut idle };
+        queue.push(WaitingImport {
+            name,
+            transfer,
+            archive,
+        });
+    }
+    Box::pin(fill_active(
+        cluster,
+        active,
+        timeout,
+        &interrupted,
+        failures,
+    ))
+    .await?;
+    // These come last, so that their rules see the Pods that run.
+    for one in idle {
+        check_interruption(&interrupted)?;
+        failures.check(Box::pin(fill_idle(&one, timeout)).await);
+    }
+    Ok(())
+}
+
+async fn fill_active(
+    cluster: &ClusterConnection,
+    mut waiting: Vec<WaitingImport>,
+    timeout: WaitTimeout,
+    interrupted: &CancellationToken,
+    failures: &mut PartialFailure,
+) -> CliResult {
+    let mut deadline = timeout.deadline();
+    let mut next_log = Instant::now() + LOG_INTERVAL;
+    while !waiting.is_empty() && Instant::now() < deadline {
+        let placed = claims_with_volume(cluster).await?;
+        for one in Vec::from_iter(waiting.extract_if(.., |it| placed.contains(&it.name))) {
+            check_interruption(interrupted)?;
+            let filled = import::fill(&one.transfer, &one.archive).await;
+            if failures.check(filled) == Some(false) {
+                // Its agent was deleted. It is Pending now, and its Pod places it again.
+                waiting.push(one);
+            } else {
+                deadline = timeout.deadline();
+                next_log = Instant::now() + LOG_INTERVAL;
+            }
+        }
+        if let Some(first) = waiting.first().filter(|_| Instant::now() >= next_log) {
+            eprintln!(
+                "waiting for a Pod to place claim {}; claims left: {}",
+                first.name,
+                waiting.len()
+            );
+            next_log = Instant::now() + LOG_INTERVAL;
+        }
+        sleep(POLL_INTERVAL).await;
+        check_interruption(interrupted)?;
+    }
+    for one in waiting {
+        failures.check::<()>(Err(placement::unplaced(&one.transfer)));
+    }
+    Ok(())
+}
+
+async fn fill_idle(one: &WaitingImport, timeout: WaitTimeout) -> CliResult {
+    if import::fill(&one.transfer, &one.archive).await? {
+        return Ok(());
+    }
+    placement::bind(&one.transfer, &ClaimPlacementFlags::within(timeout)).await?;
+    match import::fill(&one.transfer, &one.archive).await? {
+        true => Ok(()),
+        false => Err(placement::unplaced(&one.transfer)),
+    }
+}
+
+async fn claims_with_volume(cluster: &ClusterConnection) -> CliResult<BTreeSet<String>> {
+    let path = format!(
+        "/api/v1/namespaces/{}/persistentvolumeclaims",
+        path_segment(&cluster.namespace)
+    );
+    let mut claims = items::<PersistentVolumeClaim>(cluster.fetch(CliRequest::get(path)).await?);
+    claims.retain(|claim| storage::volume_name(claim).is_some());
+    Ok(claims.iter().map(ResourceExt::name_any).collect())
+}
+
+fn check_interruption(interrupted: &CancellationToken) -> CliResult {
+    if interrupted.is_cancelled() {
+        return Err(CliError::new("interrupted").hint("repeat the command to complete the restore"));
+    }
+    Ok(())
+}
+
+fn without_archive(cluster: &ClusterConnection, name: &str) -> CliError {
+    let namespace = cluster.namespace_flag(&cluster.namespace);
+    CliError::new(format!("the backup does not have the files of claim {name}, so its Pods wait")).hint(format!(
+        "fill it with `stoa claim import {name} FILE{namespace}`\n\
+         or let them start without that data: `stoa annotate pvc {name} {AWAITS_IMPORT_ANNOTATION}-{namespace}`"
+    ))
+}

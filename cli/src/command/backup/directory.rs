@@ -1,0 +1,279 @@
+//! The files of a backup.
+//!
+//! ```text
+//! index             the line `stoa backup 1`, and then the encrypted JSON of a `BackupIndex`
+//! claims/NAME.tar   what `stoa claim export` writes
+//! images/ID.tar     what `stoa image load` reads
+//! ```
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use apiserver::backup::DataKey;
+use apiserver::backup::export::{ExportedObject, NamespaceExport};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt;
+use manifests::decode::to_utf8;
+use manifests::wire::ArchivedImage;
+use manifests::{codec, storage};
+use serde::{Deserialize, Serialize};
+
+use super::{CLAIMS, warning_line};
+use crate::atomic_file::{AtomicFile, PART_EXTENSION, unwritable};
+use crate::cluster::decode;
+use crate::exit::{CliError, CliResult};
+use crate::name::TargetName;
+
+const HEADER: &[u8] = b"stoa backup 1\n";
+const INDEX: &str = "index";
+const CLAIMS_DIR: &str = "claims";
+const IMAGES_DIR: &str = "images";
+
+/// The key is not stretched, so a password would not do.
+const KEY_BYTES_MIN: usize = 32;
+
+/// What a backup contains.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct BackupIndex {
+    pub(super) namespace: String,
+    /// No part of the backup is older. A snapshot has none.
+    pub(super) started_at: Option<Time>,
+    pub(super) is_complete: bool,
+    pub(super) objects: Vec<ExportedObject>,
+    /// The claims that had data, by name.
+    pub(super) claims: BTreeMap<String, SavedClaim>,
+    pub(super) images: Vec<ArchivedImage>,
+    /// The CRC-32 of each archive of images, by id. The archive of a claim has its own checksum.
+    pub(super) checksums: BTreeMap<String, u32>,
+    pub(super) warnings: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct SavedClaim {
+    pub(super) uid: String,
+    /// A workload ran on it, so a restore waits for that workload's Pod to place it.
+    pub(super) was_in_use: bool,
+    /// The size of its archive, if the backup has one.
+    pub(super) archive_bytes: Option<u64>,
+}
+
+pub(super) struct BackupDirectory {
+    path: PathBuf,
+    key: DataKey,
+}
+
+impl BackupIndex {
+    /// Returns an index without archives.
+    pub(super) fn new(namespace: &str, export: NamespaceExport) -> CliResult<Self> {
+        let mut claims = BTreeMap::new();
+        for exported in export.objects.iter().filter(|it| it.resource() == CLAIMS) {
+            let claim: PersistentVolumeClaim = decode(&exported.object)?;
+            if storage::volume_name(&claim).is_some() || storage::awaits_import(&claim) {
+                let uid = claim.uid().unwrap_or_default();
+                claims.insert(
+                    claim.name_any(),
+                    SavedClaim {
+                        uid,
+                        ..SavedClaim::default()
+                    },
+                );
+            }
+        }
+        let warnings = export.warnings.into_iter();
+        Ok(Self {
+            namespace: namespace.to_owned(),
+            objects: export.objects,
+            claims,
+            warnings: warnings
+                .map(|(text, names)| warning_line(text, names))
+                .collect(),
+            ..Self::default()
+        })
+    }
+}
+
+impl BackupDirectory {
+    pub(super) fn new(path: &Path, key_file: &Path) -> CliResult<Self> {
+        let hint = "`openssl rand -base64 32` prints a new key; a restore needs that of its backup";
+        let bytes = fs::read(key_file).map_err(|error| unreadable(key_file)(error).hint(hint))?;
+        // A key that has been through an editor or a password manager stays the same key.
+        let text = to_utf8(&bytes);
+        let secret = text.trim_ascii();
+        if secret.len() < KEY_BYTES_MIN {
+            let problem = format!(
+                "the key in {} has fewer than {KEY_BYTES_MIN} characters",
+                key_file.display()
+            );
+            return Err(CliError::new(problem).hint(hint));
+        }
+        Ok(Self {
+            path: path.to_owned(),
+            key: DataKey::new(0, secret),
+        })
+    }
+
+    pub(super) fn claim_file(&self, name: &str) -> CliResult<PathBuf> {
+        self.archive(CLAIMS_DIR, name)
+    }
+
+    pub(super) fn image_file(&self, image: &ArchivedImage) -> CliResult<PathBuf> {
+        self.archive(IMAGES_DIR, &image.archive)
+    }
+
+    fn archive(&self, dir: &str, name: &str) -> CliResult<PathBuf> {
+        Ok(self
+            .path
+            .join(dir)
+            .join(format!("{}.tar", TargetName::new(name)?)))
+    }
+
+    /// Returns `None` if there is no index.
+    pub(super) fn read_index(&self) -> CliResult<Option<BackupIndex>> {
+        let path = self.path.join(INDEX);
+        let bytes = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(unreadable(&path))?,
+        };
+        let invalid = |problem: &str| CliError::new(format!("{} {problem}", path.display()));
+        let sealed = bytes
+            .strip_prefix(HEADER)
+            .ok_or_else(|| invalid("is not the index of a backup, or is from a newer release"))?;
+        let json = self.key.open(HEADER, sealed).ok_or_else(|| {
+            invalid("was saved with another key, or is damaged")
+                .hint("pass the --key-file that `stoa backup create` had")
+        })?;
+        codec::from_slice(&json).map_err(|error| invalid("cannot be decoded").with_cause(error))
+    }
+
+    pub(super) async fn write_index(&self, index: &BackupIndex) -> CliResult {
+        let json = serde_json::to_vec(index).map_err(io::Error::from)?;
+        let mut file = AtomicFile::create(&self.path.join(INDEX)).await?;
+        file.write(HEADER).await?;
+        file.write(&self.key.seal(HEADER, &json)).await?;
+        file.commit().await
+    }
+
+    /// Creates the directory, and locks it while the returned file is open.
+    pub(super) fn lock(&self) -> CliResult<File> {
+        create_private(&self.path)?;
+        let lock = File::open(&self.path).map_err(unreadable(&self.path))?;
+        // Some network file systems have no locks on directories.
+        if let Err(TryLockError::WouldBlock) = lock.try_lock() {
+            return Err(CliError::new(format!(
+                "another command is writing to {}",
+                self.path.display()
+            )));
+        }
+        Ok(lock)
+    }
+
+    /// Returns the index of an interrupted backup of this namespace, or `None` for an empty directory.
+    /// Fails for any other content.
+    pub(super) fn unfinished(&self, namespace: &str) -> CliResult<Option<BackupIndex>> {
+        let problem = match self.read_index()? {
+            Some(index) if index.is_complete => "already has a complete backup",
+            Some(index) if index.namespace != namespace => "has a backup of another namespace",
+            None if !entries(&self.path)?.iter().all(|path| is_index_part(path)) => "is not empty",
+            found => return Ok(found),
+        };
+        Err(CliError::new(format!("{} {problem}", self.path.display()))
+            .hint("choose a new directory"))
+    }
+
+    /// Removes what an interrupted backup has left, except for the archives in `kept`.
+    pub(super) fn remove_outdated(&self, kept: &[PathBuf]) -> CliResult {
+        let mut outdated = entries(&self.path)?;
+        outdated.retain(|path| is_index_part(path));
+        for dir in [CLAIMS_DIR, IMAGES_DIR] {
+            outdated.extend(entries(&self.path.join(dir))?);
+        }
+        outdated.retain(|path| !kept.contains(path));
+        outdated
+            .iter()
+            .try_for_each(|path| fs::remove_file(path).map_err(unwritable(path)))
+    }
+
+    pub(super) fn create_archive_dirs(&self) -> CliResult {
+        create_private(&self.path.join(CLAIMS_DIR))?;
+        create_private(&self.path.join(IMAGES_DIR))
+    }
+}
+
+/// Fails unless an archive has the size that the index records.
+pub(super) fn check_size(file: &Path, bytes: u64) -> CliResult {
+    let hint = "copy the whole backup again, or use another one";
+    let found = fs::metadata(file)
+        .map_err(|error| unreadable(file)(error).hint(hint))?
+        .len();
+    if found != bytes {
+        let problem = format!(
+            "{} has {found} bytes, but was saved with {bytes}",
+            file.display()
+        );
+        return Err(CliError::new(problem).hint(hint));
+    }
+    Ok(())
+}
+
+pub(super) fn unreadable(path: &Path) -> impl Fn(io::Error) -> CliError {
+    move |error| CliError::new(format!("cannot read {}", path.display())).with_cause(error)
+}
+
+fn create_private(dir: &Path) -> CliResult {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
+        .map_err(unwritable(dir))
+}
+
+fn is_index_part(path: &Path) -> bool {
+    path.file_prefix().is_some_and(|name| name == INDEX)
+        && path.extension().is_some_and(|it| it == PART_EXTENSION)
+}
+
+/// A directory that does not exist has none.
+fn entries(dir: &Path) -> CliResult<Vec<PathBuf>> {
+    let listed = fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
+    match listed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        listed => listed.map_err(unreadable(dir)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: &str = "0123456789abcdef0123456789abcdef";
+
+    #[tokio::test]
+    async fn only_the_same_key_opens_the_index_however_its_file_was_saved() {
+        let root = tempfile::tempdir().unwrap();
+        let open = |key: &[u8]| {
+            fs::write(root.path().join("key"), key).unwrap();
+            BackupDirectory::new(root.path(), &root.path().join("key"))
+        };
+        let dir = open(KEY.as_bytes()).unwrap();
+        let refusal = |namespace| dir.unfinished(namespace).unwrap_err().text();
+        assert!(refusal("shop").contains("is not empty"));
+        let index = BackupIndex::new("shop", NamespaceExport::default()).unwrap();
+        dir.write_index(&index).await.unwrap();
+        assert!(refusal("other").contains("another namespace"));
+
+        let edited = format!("\u{feff}{KEY}\r\n");
+        let utf16 = Vec::from_iter(edited.encode_utf16().flat_map(u16::to_le_bytes));
+        for key in [edited.as_bytes(), &utf16] {
+            assert!(open(key).unwrap().unfinished("shop").unwrap().is_some());
+        }
+        let other = open(KEY.repeat(2).as_bytes()).unwrap().read_index();
+        assert!(other.unwrap_err().text().contains("another key"));
+        assert!(open(b"password").is_err());
+    }
+}

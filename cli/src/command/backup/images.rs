@@ -1,0 +1,205 @@
+//! Saves and restores the archives of loaded images that the servers keep. Agents get an image from
+//! there when a task first needs it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use ::agent::full_image_name;
+use flate2::Crc;
+use futures::TryStreamExt;
+use manifests::wire::{ArchivedImage, ArchivedImageList};
+use serde_json::{Value, json};
+
+use super::directory::{BackupDirectory, BackupIndex, unreadable};
+use crate::atomic_file::AtomicFile;
+use crate::cluster::{CliRequest, ClusterConnection, decode};
+use crate::command::top::format_size;
+use crate::exit::{CliError, CliResult};
+use crate::{ambient, output};
+
+/// Adds the full name in every field `image` of a spec.
+pub(super) fn collect_names(spec: &Value, names: &mut BTreeSet<String>) {
+    names.extend(
+        spec["image"]
+            .as_str()
+            .and_then(|name| full_image_name(name).ok()),
+    );
+    let fields = spec.as_object().into_iter().flat_map(|map| map.values());
+    for child in fields.chain(spec.as_array().into_iter().flatten()) {
+        collect_names(child, names);
+    }
+}
+
+/// Returns `None` without the permission. A loaded name holds for all namespaces, so tenants lack it.
+async fn list(cluster: &ClusterConnection) -> CliResult<Option<Vec<ArchivedImage>>> {
+    match cluster.send(CliRequest::get(ArchivedImage::PATH)).await {
+        Ok(response) => Ok(Some(decode::<ArchivedImageList>(&response.value)?.items)),
+        Err(error) if error.code() == Some(403) => Ok(None),
+        Err(error) => Err(cluster.to_cli_error(error)),
+    }
+}
+
+/// Adds the loaded images among `names` to the index.
+pub(super) async fn select(
+    cluster: &ClusterConnection,
+    names: &BTreeSet<String>,
+    index: &mut BackupIndex,
+) -> CliResult {
+    if names.is_empty() {
+        return Ok(());
+    }
+    match list(cluster).await? {
+        Some(all) => index.images.extend(all.into_iter().filter(|image| names.contains(&image.name))),
+        None => index.warnings.push(
+            "any images from `stoa image load` are left out, because the backup's user may not read imagearchives".to_owned(),
+        ),
+    }
+    Ok(())
+}
+
+pub(super) async fn save(
+    cluster: &ClusterConnection,
+    dir: &BackupDirectory,
+    index: &mut BackupIndex,
+) -> CliResult {
+    // One archive can have several names.
+    let archives = BTreeMap::from_iter(index.images.iter().map(|image| (&image.archive, image)));
+    for (id, image) in archives {
+        eprintln!(
+            "saving image {}: {}B",
+            image.name,
+            format_size(image.size_bytes)
+        );
+        let saved = Box::pin(download(cluster, image, &dir.image_file(image)?)).await;
+        index
+            .checksums
+            .insert(id.clone(), saved.map_err(|error| error.at(&image.name))?);
+    }
+    Ok(())
+}
+
+/// Returns the checksum.
+async fn download(
+    cluster: &ClusterConnection,
+    image: &ArchivedImage,
+    path: &Path,
+) -> CliResult<u32> {
+    let mut file = AtomicFile::create(path).await?;
+    let mut checksum = Crc::new();
+    for chunk in 0..image.chunks() {
+        let opened = cluster
+            .stream(&ArchivedImage::chunk_path(&image.archive, chunk))
+            .await;
+        let mut body = opened.map_err(|error| cluster.to_cli_error(error))?;
+        while let Some(bytes) = body.try_next().await? {
+            checksum.update(&bytes);
+            file.write(&bytes).await?;
+        }
+    }
+    file.commit().await?;
+    Ok(checksum.sum())
+}
+
+/// Returns the images of the backup that the cluster lacks.
+pub(super) async fn missing<'a>(
+    cluster: &ClusterConnection,
+    saved: &'a [ArchivedImage],
+) -> CliResult<Vec<&'a ArchivedImage>> {
+    let mut missing = Vec::new();
+    let present = list(cluster).await?;
+    for image in saved {
+        let name = &image.name;
+        let Some(present) = &present else {
+            output::warn(&[format!(
+                "image {name} is not restored: only an administrator may load images"
+            )]);
+            continue;
+        };
+        match present.iter().find(|other| other.name == *name) {
+            Some(other) if has_archive(cluster, other).await? => {
+                if other.loaded_at != image.loaded_at {
+                    output::warn(&[format!(
+                        "image {name} is kept, although it is from another load than the backup's"
+                    )]);
+                }
+            }
+            Some(_) | None => missing.push(image),
+        }
+    }
+    Ok(missing)
+}
+
+/// Servers that were restored from a snapshot know the names, but have no archives.
+async fn has_archive(cluster: &ClusterConnection, image: &ArchivedImage) -> CliResult<bool> {
+    let last = ArchivedImage::chunk_path(&image.archive, image.chunks().saturating_sub(1));
+    match cluster.stream(&last).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.code() == Some(409) => Ok(false),
+        Err(error) => Err(cluster.to_cli_error(error)),
+    }
+}
+
+pub(super) async fn load(
+    cluster: &ClusterConnection,
+    dir: &BackupDirectory,
+    index: &BackupIndex,
+    images: &[&ArchivedImage],
+) -> CliResult {
+    for (id, checksum) in &index.checksums {
+        let mut items = Vec::from_iter(
+            images
+                .iter()
+                .copied()
+                .filter(|it| it.archive == *id)
+                .cloned(),
+        );
+        let Some(first) = items.first() else { continue };
+        eprintln!(
+            "loading image {}: {}B",
+            first.name,
+            format_size(first.size_bytes)
+        );
+        let new_id = upload(cluster, &dir.image_file(first)?, first.chunks(), *checksum).await?;
+        for image in &mut items {
+            image.archive.clone_from(&new_id);
+        }
+        let names = json!(ArchivedImageList { items });
+        cluster
+            .fetch(CliRequest::post(ArchivedImage::PATH, &names))
+            .await?;
+    }
+    Ok(())
+}
+
+/// Returns the id of the new archive.
+async fn upload(
+    cluster: &ClusterConnection,
+    path: &Path,
+    chunks: u64,
+    expected: u32,
+) -> CliResult<String> {
+    let id = format!("{:032x}", ambient::random());
+    let file = File::open(path).map_err(unreadable(path))?;
+    let mut checksum = Crc::new();
+    for index in 0..chunks {
+        let mut chunk = Vec::new();
+        let read = (&file)
+            .take(ArchivedImage::CHUNK_BYTES as u64)
+            .read_to_end(&mut chunk);
+        read.map_err(unreadable(path))?;
+        checksum.update(&chunk);
+        cluster
+            .fetch(CliRequest::post_bytes(
+                ArchivedImage::chunk_path(&id, index),
+                chunk,
+            ))
+            .await?;
+    }
+    if checksum.sum() != expected {
+        return Err(CliError::new(format!("{} is damaged", path.display()))
+            .hint("copy it again, or run `stoa image load` with another archive of the image"));
+    }
+    Ok(id)
+}

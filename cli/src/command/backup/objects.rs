@@ -1,0 +1,260 @@
+//! Restores one object: creates it, and later gives it its owners and field managers.
+//!
+//! The owner comes later because an operator must find its Secrets when its own object appears. In
+//! between, the object has the field manager [`MANAGER`], by which a repeated restore recognises it.
+
+use ::objects::metadata::{self, LAST_APPLIED};
+use apiserver::backup::export::{self, ExportedObject};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, OwnerReference};
+use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION};
+use serde_json::{Value, json};
+
+use super::directory::SavedClaim;
+use crate::apply::MERGE_PATCH;
+use crate::cluster::{CliRequest, ClusterConnection, decode, with_query};
+use crate::exit::{CliError, CliResult};
+use crate::header::{ObjectHeader, ObjectIdentity, object_meta};
+use crate::kinds::{DiscoveredKind, Kinds};
+use crate::name::TargetName;
+use crate::output;
+
+const MANAGER: &str = "stoa-restore";
+
+/// A patch conflicts with each status that a controller writes while a workload starts.
+const ATTEMPTS_MAX: usize = 50;
+
+/// An object of a backup, and its place in the cluster.
+pub(super) struct RestoredObject<'a> {
+    cluster: &'a ClusterConnection,
+    kinds: &'a Kinds,
+    kind: &'a DiscoveredKind,
+    pub(super) saved: &'a ExportedObject,
+    pub(super) name: TargetName,
+    /// What the cluster had under its name, unless the cluster itself had created that.
+    pub(super) present: Option<Value>,
+}
+
+impl<'a> RestoredObject<'a> {
+    /// Fails if the object cannot be restored now.
+    pub(super) async fn inspect(
+        cluster: &'a ClusterConnection,
+        kinds: &'a Kinds,
+        saved: &'a ExportedObject,
+    ) -> CliResult<Self> {
+        let header = ObjectHeader::of(&saved.object);
+        let kind = kinds.for_object(&saved.object).ok_or_else(|| {
+            CliError::new(format!(
+                "the cluster has no kind {} in {}",
+                header.kind, header.api_version
+            ))
+            .hint(format!(
+                "install its CustomResourceDefinition, or pass --exclude {}",
+                saved.plural
+            ))
+        })?;
+        let is_own_namespace =
+            kind.id() == ("", "namespaces") && header.metadata.name == cluster.namespace;
+        if !kind.namespaced && !is_own_namespace {
+            return Err(CliError::new("it is not an object of the namespace"));
+        }
+        let name = TargetName::new(header.metadata.name)?;
+        let present = cluster
+            .find(&kind.object_path(&cluster.namespace, &name))
+            .await?;
+        if present.as_ref().is_some_and(metadata::is_deleting) {
+            return Err(
+                CliError::new("it is being deleted").hint("repeat the command when it is gone")
+            );
+        }
+        let present = present.filter(|object| !export::is_derived(kind.id(), object));
+        Ok(Self {
+            cluster,
+            kinds,
+            kind,
+            saved,
+            name,
+            present,
+        })
+    }
+
+    /// Whether the cluster has it with other content. Restored data may not work with another password.
+    pub(super) fn differs(&self) -> bool {
+        let Some(object) = self.present.clone() else {
+            return false;
+        };
+        let present = ExportedObject {
+            object,
+            ..self.saved.clone()
+        }
+        .manifest();
+        let saved = self.saved.manifest();
+        ["spec", "data", "binaryData"]
+            .iter()
+            .any(|field| present[field] != saved[field])
+    }
+
+    /// Whether this restore creates it, or an interrupted one has.
+    pub(super) fn is_new(&self) -> bool {
+        self.present.as_ref().is_none_or(is_unfinished)
+    }
+
+    /// Creates it if it is missing. `data` is given for a claim that had data.
+    pub(super) async fn ensure(&self, data: Option<&SavedClaim>) -> CliResult {
+        let Some(present) = &self.present else {
+            return self.create(data).await;
+        };
+        // Otherwise the first Pod of a claim that is still Pending would start before the import.
+        if data.is_some() && storage::volume_name(&decode(present)?).is_none() {
+            let patch = json!({"metadata": {"annotations": {AWAITS_IMPORT_ANNOTATION: "true"}}});
+            self.cluster
+                .write(CliRequest::patch(self.path(), MERGE_PATCH, &patch))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn create(&self, data: Option<&SavedClaim>) -> CliResult {
+        let cluster = self.cluster;
+        let manifest = manifest(self.saved, data);
+        let collection = self.kind.collection_path(Some(&cluster.namespace));
+        let path = with_query(&collection, &[("fieldManager", MANAGER)]);
+        let is_limit = matches!(self.kind.id(), ("", "limitranges" | "resourcequotas"));
+        match cluster.send(CliRequest::post(path, &manifest)).await {
+            Ok(response) => output::warn(&response.warnings),
+            // The administrator decides a tenant's limits.
+            Err(error) if error.code() == Some(403) && is_limit => {
+                output::warn(&[format!("{} is not restored: {error}", self.saved.label())]);
+                return Ok(());
+            }
+            Err(error) => match cluster.find(&self.path()).await? {
+                // Every new namespace gets a default service account, which lacks the saved settings.
+                Some(found) if export::is_derived(self.kind.id(), &found) => {
+                    cluster.write(self.patch(&manifest)).await?;
+                }
+                Some(_) | None => return Err(cluster.to_cli_error(error)),
+            },
+        }
+        output::line(&format!("{} created", self.saved.label()))
+    }
+
+    /// Returns the saved owners that exist, with their new uids, and the names of the others.
+    pub(super) async fn find_owners(&self) -> CliResult<(Vec<OwnerReference>, Vec<String>)> {
+        let mut found = Vec::new();
+        let mut missing = Vec::new();
+        for owner in object_meta(&self.saved.object)
+            .owner_references
+            .into_iter()
+            .flatten()
+        {
+            match self.current_uid(&owner).await? {
+                Some(uid) => found.push(OwnerReference { uid, ..owner }),
+                None => missing.push(format!("{} {}", owner.kind, owner.name)),
+            }
+        }
+        Ok((found, missing))
+    }
+
+    async fn current_uid(&self, owner: &OwnerReference) -> CliResult<Option<String>> {
+        let Some(kind) = self.kinds.for_object(&json!(owner)) else {
+            return Ok(None);
+        };
+        let path = kind.object_path(&self.cluster.namespace, &TargetName::new(&owner.name)?);
+        match self.cluster.send(CliRequest::get(path)).await {
+            // The garbage collector would delete the restored object with it.
+            Ok(response) if metadata::is_deleting(&response.value) => Ok(None),
+            Ok(response) => Ok(ObjectIdentity::of(&response.value).uid.map(str::to_owned)),
+            Err(error) if matches!(error.code(), Some(403 | 404)) => Ok(None),
+            Err(error) => Err(self.cluster.to_cli_error(error)),
+        }
+    }
+
+    /// Adds the owners, and then replaces [`MANAGER`] by the saved field managers.
+    pub(super) async fn finish(&self, owners: &[OwnerReference]) -> CliResult {
+        for _ in 0..ATTEMPTS_MAX {
+            let Some(present) = self.cluster.find(&self.path()).await?.filter(is_unfinished) else {
+                return Ok(());
+            };
+            let patch = json!({"metadata": next_change(&self.saved.object, &present, owners)});
+            match self.cluster.send(self.patch(&patch)).await {
+                Ok(response) if !is_unfinished(&response.value) => return Ok(()),
+                Err(error) if error.code() != Some(409) => {
+                    return Err(self.cluster.to_cli_error(error));
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Err(CliError::new(
+            "cannot restore its owners and field managers, because something keeps changing it",
+        ))
+    }
+
+    fn path(&self) -> String {
+        self.kind.object_path(&self.cluster.namespace, &self.name)
+    }
+
+    fn patch(&self, patch: &Value) -> CliRequest {
+        CliRequest::patch(
+            with_query(&self.path(), &[("fieldManager", MANAGER)]),
+            MERGE_PATCH,
+            patch,
+        )
+    }
+}
+
+fn manifest(saved: &ExportedObject, data: Option<&SavedClaim>) -> Value {
+    let mut manifest = saved.manifest();
+    // Without it, the next client-side apply would remove no field.
+    if let Some(applied) = saved.object["metadata"]["annotations"].get(LAST_APPLIED) {
+        manifest["metadata"]["annotations"][LAST_APPLIED] = applied.clone();
+    }
+    if let Some(data) = data {
+        manifest["metadata"]["annotations"][AWAITS_IMPORT_ANNOTATION] = "true".into();
+        // Its data is in that volume alone, and another one of its class may have other data.
+        if let Some(volume) = saved
+            .chosen_volume()
+            .filter(|_| data.archive_bytes.is_none())
+        {
+            manifest["spec"]["volumeName"] = volume.into();
+        }
+    }
+    manifest
+}
+
+fn is_own(entry: &ManagedFieldsEntry) -> bool {
+    entry.manager.as_deref() == Some(MANAGER)
+}
+
+fn is_unfinished(object: &Value) -> bool {
+    object_meta(object)
+        .managed_fields
+        .iter()
+        .flatten()
+        .any(is_own)
+}
+
+/// Returns the next patch of the metadata. One patch for both would make [`MANAGER`] own the owners.
+fn next_change(saved: &Value, present: &Value, owners: &[OwnerReference]) -> Value {
+    let present = object_meta(present);
+    let version = present.resource_version;
+    let mut references = present.owner_references.unwrap_or_default();
+    let has_controller = references.iter().any(|it| it.controller == Some(true));
+    let mut added = owners.to_vec();
+    // Its controller may have adopted it already.
+    added.retain(|owner| references.iter().all(|it| it.uid != owner.uid));
+    added.retain(|owner| !has_controller || owner.controller != Some(true));
+    if !added.is_empty() {
+        references.extend(added);
+        return json!({"resourceVersion": version, "ownerReferences": references});
+    }
+    let mut managers = present.managed_fields.unwrap_or_default();
+    for entry in object_meta(saved).managed_fields.into_iter().flatten() {
+        // The status is not restored.
+        if entry.subresource.as_deref() != Some("status") {
+            let identity = (&entry.manager, &entry.operation, &entry.subresource);
+            managers.retain(|it| (&it.manager, &it.operation, &it.subresource) != identity);
+            managers.push(entry);
+        }
+    }
+    managers.retain(|entry| !is_own(entry));
+    json!({"resourceVersion": version, "managedFields": managers})
+}
