@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+from collections.abc import Callable
 from pathlib import Path
 
 from local_cluster import IMAGE_SCRIPT, Json, container, wait
@@ -55,7 +56,8 @@ def postgres_dir() -> Path:
 
 
 def build_image() -> None:
-    programs = f"{postgres_dir()}/{{postgres,initdb}} {postgres_dir().parent}/lib/{{plpgsql,dict_snowball}}.so"
+    programs = f"{postgres_dir()}/{{postgres,initdb,pg_basebackup,pg_isready,psql}}"
+    programs += f" {postgres_dir().parent}/lib/{{plpgsql,dict_snowball,libpqwalreceiver}}.so"
     sh(f"""'{IMAGE_SCRIPT}' base root
         cp -L --parents {programs} $(ldd {programs} | grep -oP '\\s\\K/\\S+' | sort -u) root
         cp -r --parents /usr/share/postgresql /usr/share/zoneinfo root
@@ -183,10 +185,11 @@ def scenario() -> None:
     sh("for claim in data-db-0 data-newer-0; do stoa claim export $claim -n shop >$claim.export; done")
     sh("stoa delete namespace shop")
     wait(lambda: "shop" not in sh("stoa get namespaces"))
-    for line in code_blocks("runbook.md", "Deleted namespace")[0].splitlines():
-        sh(line)
-        if "data-db-0" in line:
-            sh(line.replace("data-db-0", "data-newer-0"))
+    restore_objects, import_claim = code_blocks("runbook.md", "Deleted namespace")[1].splitlines()
+    # It fails, and names the claims whose files a snapshot lacks.
+    attempt(restore_objects)
+    sh(import_claim)
+    sh(import_claim.replace("data-db-0", "data-newer-0"))
     older.check("after the namespace's return")
     newer.check("after the namespace's return")
 
@@ -206,7 +209,14 @@ def run_isolated() -> None:
         attempt("while kill $(cat agent.pid); do sleep 0.5; done; stoa agent reset --data-dir agent")
 
 
-def main(stoa: str) -> None:
+def main(trial: Callable[[], None], usage: str) -> None:
+    """Runs this program again in namespaces and a directory of its own, and there calls `trial`."""
+    if len(sys.argv) != 2:
+        sys.exit(usage)
+    if sys.argv[1] == "--isolated":
+        trial()
+        return
+    stoa = sys.argv[1]
     directory = Path(tempfile.mkdtemp(prefix="stoa-restore-"))
     directory.chmod(0o755)
     (directory / "stoa").symlink_to(Path(stoa).resolve())
@@ -214,15 +224,10 @@ def main(stoa: str) -> None:
     env |= {"PGUSER": "web", "PGDATABASE": "postgres"}
     # The shell is process 1, and reaps the stopped servers.
     unshare = ["unshare", "-nmpf", "--kill-child", "--mount-proc", "bash", "-c", '"$@"; exit', "-"]
-    if subprocess.call([*unshare, sys.executable, "-B", str(Path(__file__).resolve()), "--isolated"], cwd=directory, env=env):
+    if subprocess.call([*unshare, sys.executable, "-B", os.path.abspath(sys.argv[0]), "--isolated"], cwd=directory, env=env):
         sys.exit(f"failed; the logs are in {directory}")
     shutil.rmtree(directory)
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 2:
-        sys.exit(__doc__)
-    if sys.argv[1] == "--isolated":
-        run_isolated()
-    else:
-        main(sys.argv[1])
+    main(run_isolated, __doc__)
