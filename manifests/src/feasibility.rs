@@ -138,7 +138,7 @@ impl fmt::Display for Infeasibility {
                 }
             }
             Self::MissingAbility(Ability::Images) => f.write_str(
-                "cannot run images; start it as root, or with `stoa up` and user namespaces enabled (it says how), or run host processes (in a Pod, with runtimeClassName: process)",
+                "cannot run images, which needs Linux 5.12 or later, and root or `stoa up` with user namespaces; see `stoa doctor` on its host, or run host processes (in a Pod, with runtimeClassName: process)",
             ),
             Self::MissingAbility(ability @ (Ability::UserNamespaces | Ability::NamespaceUser)) => {
                 write!(f, "cannot {ability}, which needs root")

@@ -157,7 +157,7 @@ fn a_task_with_an_image_waits_for_an_agent_that_can_run_it() {
          show tasks",
         "boxed Pending -
          plain Staging n1
-         boxed: it can never start on the only agent: cannot run images; start it as root, or with `stoa up` and user namespaces enabled (it says how), or run host processes (in a Pod, with runtimeClassName: process)
+         boxed: it can never start on the only agent: cannot run images, which needs Linux 5.12 or later, and root or `stoa up` with user namespaces; see `stoa doctor` on its host, or run host processes (in a Pod, with runtimeClassName: process)
          boxed Staging n1
          plain Staging n1",
     );
