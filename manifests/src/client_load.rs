@@ -34,6 +34,8 @@ pub struct ServerLoad {
     pub throttles: BTreeMap<String, u32>,
     /// Whether the disk of its store is full, or nearly so.
     pub is_disk_low: bool,
+    /// What is wrong with its scheduled snapshots and their copies: messages by CamelCase reason.
+    pub snapshot_problems: BTreeMap<String, String>,
 }
 
 /// What one user has cost one server during the last `window_ms`.

@@ -109,7 +109,7 @@ async fn save_periodically(
                     error = client::error_chain(&error),
                     "cannot save a snapshot"
                 );
-                progress.record_failure();
+                progress.record_failure(client::error_chain(&error));
                 interval.min(RETRY_BACKOFF)
             }
         };

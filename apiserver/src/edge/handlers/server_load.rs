@@ -58,6 +58,7 @@ pub(super) fn local(context: &ApiContext) -> ServerLoad {
         throttles: context.throttles.at(&context.store().view()).0.clone(),
         is_disk_low: !status.has_space
             || disk.is_some_and(|disk| disk.free_bytes < LOW_DISK_BYTES.min(disk.bytes / 10)),
+        snapshot_problems: context.snapshots.problems(),
         ..ServerLoad::default()
     };
     let mut clients = context.flows.load();

@@ -67,7 +67,7 @@ pub(super) async fn run(
                         error = client::error_chain(&error),
                         "cannot copy a snapshot"
                     );
-                    progress.record_failure();
+                    progress.record_failure(client::error_chain(&error));
                 }
             }
         }

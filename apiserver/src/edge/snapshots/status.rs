@@ -1,6 +1,8 @@
-//! A server's snapshot settings, and the metrics of its scheduled snapshots.
+//! A server's snapshot settings, and the metrics and problems of its scheduled snapshots.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -27,14 +29,15 @@ pub(crate) struct SnapshotState {
 pub(super) struct SnapshotProgress {
     /// The time of the newest snapshot for which it has succeeded, or of the server's start.
     since_s: AtomicI64,
-    is_failing: AtomicBool,
+    /// The error of the last attempt, if that has failed.
+    failure: Mutex<Option<String>>,
 }
 
 impl Default for SnapshotProgress {
     fn default() -> Self {
         Self {
             since_s: ambient::now().as_second().into(),
-            is_failing: false.into(),
+            failure: Mutex::default(),
         }
     }
 }
@@ -44,12 +47,12 @@ impl SnapshotProgress {
         if let Some(file) = file {
             self.since_s
                 .store(file.taken.as_second(), Ordering::Relaxed);
-            self.is_failing.store(false, Ordering::Relaxed);
+            *self.failure() = None;
         }
     }
 
-    pub(super) fn record_failure(&self) {
-        self.is_failing.store(true, Ordering::Relaxed);
+    pub(super) fn record_failure(&self, error: String) {
+        *self.failure() = Some(error);
     }
 
     pub(super) fn age(&self) -> Duration {
@@ -58,7 +61,19 @@ impl SnapshotProgress {
     }
 
     fn failing(&self) -> u64 {
-        self.is_failing.load(Ordering::Relaxed).into()
+        self.failure().is_some().into()
+    }
+
+    fn failure(&self) -> MutexGuard<'_, Option<String>> {
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// An attempt that hangs has no error, so the age counts too, as in the alerts.
+    fn problem(&self, interval: Duration) -> Option<String> {
+        let age = self.age();
+        let overdue = (age / 2 > interval)
+            .then(|| format!("no attempt has succeeded for {} s", age.as_secs()));
+        self.failure().clone().or(overdue)
     }
 }
 
@@ -74,6 +89,29 @@ impl SnapshotState {
             schedule,
             ..Self::default()
         }
+    }
+
+    /// Returns what is wrong, as messages by reason.
+    pub(crate) fn problems(&self) -> BTreeMap<String, String> {
+        let mut problems = BTreeMap::new();
+        let Some(schedule) = &self.schedule else {
+            return problems;
+        };
+        if let Some(cause) = self.saved.problem(schedule.interval) {
+            let message = format!(
+                "it saves no snapshots in {}: {cause}",
+                schedule.dir.display()
+            );
+            problems.insert("SnapshotFailing".to_owned(), message);
+        }
+        if schedule.copy_command.is_some()
+            && let Some(cause) = self.copied.problem(schedule.interval)
+        {
+            let message =
+                format!("its --snapshot-copy-command copies no snapshots off the host: {cause}");
+            problems.insert("SnapshotNotCopied".to_owned(), message);
+        }
+        problems
     }
 
     pub(crate) fn register(&self, to: &mut Registry) {
