@@ -105,7 +105,16 @@ impl Selector {
             .labels
             .iter()
             .filter_map(label::LabelRequirement::exact_value);
-        fields.chain(labels).all(|value| may_contain(value, text))
+        // A field that must not be empty has its key in the text.
+        let present = self
+            .fields
+            .iter()
+            .filter(|r| !r.equal && r.value.is_empty());
+        let keys = present.filter_map(|r| r.path.strip_prefix("metadata."));
+        fields
+            .chain(labels)
+            .chain(keys)
+            .all(|value| may_contain(value, text))
     }
 }
 

@@ -108,8 +108,11 @@ fn parse_requirement(
         let message = format!("invalid selector: '{text}'; can't understand '{term}'");
         return Err(StatusError::bad_request(message));
     };
-    let selectable = matches!(path, "metadata.name" | "metadata.namespace")
-        || resource.selectable.iter().any(|own| own == path);
+    // Kubernetes lacks the third, with which the list of problems finds stuck deletions.
+    let selectable = matches!(
+        path,
+        "metadata.name" | "metadata.namespace" | "metadata.deletionTimestamp"
+    ) || resource.selectable.iter().any(|own| own == path);
     if !selectable {
         return Err(StatusError::bad_request(unknown_field_message(
             path, resource,
