@@ -262,7 +262,7 @@ pub fn check_match(
     } else if offered.claim_ref.is_some() && volume_name(claim) == volume.metadata.name.as_deref() {
         // They name each other, so their authors have decided.
         Ok(())
-    } else if offered.storage_class_name.as_deref().unwrap_or_default() != class_name(claim) {
+    } else if !has_class_of(volume, claim) {
         Err("has another storageClassName")
     } else if capacity(volume) < requested_size(claim) {
         Err("is too small")
@@ -275,6 +275,14 @@ pub fn check_match(
     } else {
         Ok(())
     }
+}
+
+/// Whether a volume and a claim name the same class, or both none. That class need not exist.
+#[must_use]
+pub fn has_class_of(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    let spec = volume.spec.as_ref();
+    let name = spec.and_then(|spec| spec.storage_class_name.as_deref());
+    name.unwrap_or_default() == class_name(claim)
 }
 
 /// Returns the volumes that can serve an unbound claim, best first: those that are reserved for it,

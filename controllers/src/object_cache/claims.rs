@@ -80,8 +80,14 @@ impl ObjectCache {
     fn locate_unbound(&self, claim: &PersistentVolumeClaim) -> Result<ClaimLocation, String> {
         let name = storage::class_name(claim);
         let class = self.storage_classes.get(&ObjectKey::new("", name));
+        let is_static = || {
+            let mut volumes = self.persistent_volumes.iter();
+            volumes.any(|volume| storage::has_class_of(&volume.object, claim))
+        };
         let class = class.map(|class| &class.object).ok_or_else(|| match name {
             "" => "has no StorageClass, and matches no PersistentVolume".to_owned(),
+            // The class of static volumes need not exist.
+            _ if is_static() => format!("matches no PersistentVolume of the class {name}"),
             _ => format!("names the StorageClass {name}, which does not exist"),
         })?;
         let candidates = match class.provisioner.as_str() {
