@@ -1,6 +1,11 @@
 //! `ObjectOutline`: the fields that an explanation reads from an object of any kind.
 
+use std::borrow::Cow;
+
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::codec::or_default;
+use manifests::condition::Condition;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -21,6 +26,7 @@ pub(crate) struct ObjectOutline {
 pub(crate) struct MetadataOutline {
     pub name: String,
     pub namespace: String,
+    creation_timestamp: Option<Time>,
     pub deletion_timestamp: Option<String>,
     pub finalizers: Vec<String>,
 }
@@ -31,6 +37,8 @@ pub(crate) struct SpecOutline {
     pub agent: Option<String>,
     pub finalizers: Vec<String>,
     pub claim_ref: MetadataOutline,
+    suspend: Option<bool>,
+    paused: Option<bool>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -49,13 +57,34 @@ impl ObjectOutline {
         manifests::codec::from_value(object).unwrap_or_default()
     }
 
-    /// Whether its API group is neither one of Kubernetes nor that of Stoa.
     pub(crate) fn is_custom(&self) -> bool {
-        let group = self
-            .api_version
-            .split_once('/')
-            .map_or("", |(group, _)| group);
-        group.contains('.') && !group.ends_with(".k8s.io") && group != manifests::kinds::GROUP
+        is_custom_version(&self.api_version)
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        [self.spec.suspend, self.spec.paused].contains(&Some(true))
+    }
+
+    pub(crate) fn created(&self) -> Option<Timestamp> {
+        self.metadata.creation_timestamp.as_ref().map(|at| at.0)
+    }
+
+    /// Returns its kind. That of a custom resource has its API version, as it may be `Volume` too.
+    pub(crate) fn qualified_kind(&self) -> Cow<'_, str> {
+        match self.is_custom() {
+            true => format!("{}.{}", self.kind, self.api_version).into(),
+            false => self.kind.as_str().into(),
+        }
+    }
+
+    /// Returns the conditions that have the usual form. One without a time is as old as the object.
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        let decode = |value: &Value| {
+            let mut one: Condition = manifests::codec::from_value(value).ok()?;
+            one.last_transition_time = one.last_transition_time.or(self.created().map(Time));
+            Some(one)
+        };
+        self.status.conditions.iter().filter_map(decode).collect()
     }
 
     /// Returns the API version and the kind.
@@ -76,4 +105,10 @@ mod tests {
         assert_eq!(outline.type_(), ("", "K"));
         assert_eq!(outline.status.phase.as_deref(), Some("Up"));
     }
+}
+
+/// Whether the API group is neither one of Kubernetes nor that of Stoa.
+pub(crate) fn is_custom_version(api_version: &str) -> bool {
+    let group = api_version.split_once('/').map_or("", |(group, _)| group);
+    group.contains('.') && !group.ends_with(".k8s.io") && group != manifests::kinds::GROUP
 }

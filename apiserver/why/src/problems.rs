@@ -1,12 +1,15 @@
 //! `ProblemList`: the objects that need attention, grouped by cause, worst first.
 
+pub(crate) mod kinds;
+mod objects;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use health::{Health, HealthLevel};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::batch::v1::CronJob;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::ResourceExt;
@@ -14,7 +17,7 @@ use manifests::kinds::Task;
 use serde::{Deserialize, Serialize};
 
 use crate::explain::workload::{self, PodObstacle};
-use crate::explain::{self, service};
+use crate::explain::{self, cronjob, service};
 use crate::response::Why;
 use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
@@ -43,7 +46,7 @@ pub struct Problem {
     pub level: HealthLevel,
     /// The reason of their health.
     pub reason: String,
-    /// Empty for agents.
+    /// Empty for what is in no namespace.
     pub namespace: String,
     /// The number of objects with this cause.
     pub count: usize,
@@ -59,7 +62,10 @@ pub(crate) enum ProblemExample {
     Workload(Box<WorkloadView>),
     Service(Box<Service>),
     Ingress(Box<Ingress>),
-    Autoscaler(Box<HorizontalPodAutoscaler>),
+    /// With the line that says which run is missing.
+    CronJob(Box<CronJob>, String),
+    /// The API path of an object of any kind.
+    Object(String),
     /// The explanation is already known.
     Lines(Vec<String>),
 }
@@ -92,6 +98,10 @@ pub(crate) struct ProblemGroups {
     /// By namespace and cause.
     groups: BTreeMap<(String, String), ProblemGroup>,
     pub(crate) progressing: usize,
+    /// Those that may wait by design, which their class decides.
+    pub(crate) pending_claims: Vec<PersistentVolumeClaim>,
+    /// What was not examined, and why.
+    pub(crate) unchecked: BTreeSet<String>,
 }
 
 impl ProblemGroups {
@@ -146,13 +156,45 @@ impl ProblemGroups {
             .any(|owner| self.wants(&format!("{}s", owner.kind.to_lowercase())))
     }
 
-    /// Returns true if a state has lasted longer than Pods take to start and to be measured.
-    pub(crate) fn has_lasted(&self, since: Timestamp) -> bool {
-        self.now.duration_since(since) > SignedDuration::from_mins(1)
-    }
-
     fn is_recent(&self, end: Option<Timestamp>) -> bool {
         end.is_none_or(|end| self.now.duration_since(end) < FAILURE_MEMORY)
+    }
+
+    /// Adds the CronJobs that have no failed Job to show their problem. Call it before adding Pods.
+    pub(crate) fn add_cron_jobs(&mut self, all: Vec<CronJob>) {
+        let last_success = |own: &CronJob| {
+            Some((
+                own.uid()?,
+                own.status.as_ref()?.last_successful_time.clone(),
+            ))
+        };
+        let successes: BTreeMap<_, _> = all.iter().filter_map(last_success).collect();
+        let mut shown = BTreeSet::new();
+        for (uid, job) in &self.workloads {
+            let Some((owner, failure)) = controller(&job.metadata).zip(job.failure()) else {
+                continue;
+            };
+            // The Job that has succeeded since may be deleted already.
+            if successes
+                .get(&owner.uid)
+                .is_some_and(|at| *at > failure.last_transition_time)
+            {
+                self.superseded.insert(uid.clone());
+            } else if !self.superseded.contains(uid) {
+                shown.insert(Some(owner.uid.clone()));
+            }
+        }
+        for own in all {
+            if self.wants("cronjobs")
+                && !shown.contains(&own.metadata.uid)
+                && let Some((reason, line)) = cronjob::problem(&own, self.now)
+            {
+                let subject = format!("cronjob/{}", own.name_any());
+                let key = (own.namespace().unwrap_or_default(), subject.clone());
+                let example = ProblemExample::CronJob(Box::new(own), line);
+                self.add(key, subject, Health::problem(reason), example);
+            }
+        }
     }
 
     pub(crate) fn add_pod(&mut self, pod: Pod) {

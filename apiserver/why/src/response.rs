@@ -42,6 +42,9 @@ pub struct Why {
     pub lines: Vec<String>,
     /// The other objects that the summary and the lines name.
     pub references: BTreeSet<WhyReference>,
+    /// The types of those of the object's conditions that report a problem.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) problem_conditions: Vec<String>,
 }
 
 /// An object that an explanation names.
@@ -141,6 +144,7 @@ impl Why {
             summary: lines.next().unwrap_or_default(),
             lines: lines.collect(),
             references,
+            problem_conditions: Vec::new(),
         }
     }
 }

@@ -212,8 +212,34 @@ async fn explain(
 #[cfg(test)]
 mod tests {
     use tokio_util::sync::CancellationToken;
+    use why::workload::fixtures;
 
     use super::*;
+
+    /// The client can move the time forward, which a test of the server's list cannot.
+    async fn check_stuck_objects(client: &kube::Client) {
+        let table = r"
+            POST | secrets | {metadata: {name: held, finalizers: [example.com/hold]}}
+            DELETE | secrets/held | {}
+            POST | persistentvolumeclaims | {metadata: {name: data}, spec: {storageClassName: absent, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}";
+        for [method, path, body] in fixtures::rows(table) {
+            let body = fixtures::read::<serde_json::Value>(body).to_string();
+            let request = http::Request::builder()
+                .method(method)
+                .uri(format!("/api/v1/namespaces/default/{path}"))
+                .header("content-type", "application/json");
+            client
+                .request_text(request.body(body.into_bytes()).unwrap())
+                .await
+                .unwrap();
+        }
+        let later = ambient::now() + jiff::SignedDuration::from_mins(2);
+        let list = Box::pin(why::list_problems(client, None, None, later))
+            .await
+            .unwrap();
+        let found = Vec::from_iter(list.items.iter().map(|one| &one.why.summary));
+        assert_eq!(found, ["Pending: pvc/data", "Terminating: secret/held"]);
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_server_without_the_subresource_is_explained_by_the_client() {
@@ -244,6 +270,7 @@ mod tests {
         assert_eq!(missing.code(), CliExitCode::NotFound);
         let list = fetch_problems(&cluster, None, None).await.unwrap();
         assert_eq!(render_problems(&list, None), ["No problems found."]);
+        Box::pin(check_stuck_objects(cluster.client())).await;
         shutdown.cancel();
         server.await.unwrap().unwrap();
     }

@@ -146,7 +146,7 @@ async fn check_bad_requests(client: &Client) -> TestResult<()> {
         ("GET", "/apis/stoa.dev/v1/problems?limit=1".to_owned(), 400),
         (
             "GET",
-            "/apis/stoa.dev/v1/problems?resource=secrets".to_owned(),
+            "/apis/stoa.dev/v1/problems?resource=events".to_owned(),
             400,
         ),
         ("GET", "/apis/stoa.dev/v1/queue?timeline=1".to_owned(), 400),

@@ -143,9 +143,30 @@ fn meaning(kind: &str, condition: &str) -> ConditionMeaning {
     }
 }
 
-/// Returns what one condition says about an object of this kind.
-#[must_use]
-pub fn of_condition(kind: &str, condition: &Condition, now: Timestamp) -> Health {
+/// Returns those conditions of an object of this kind that report a problem.
+pub fn problems<'a>(
+    kind: &'a str,
+    conditions: &'a [Condition],
+    now: Timestamp,
+) -> impl Iterator<Item = (&'a Condition, Health)> {
+    let judged = conditions
+        .iter()
+        .map(move |one| (one, of_condition(kind, one, now)));
+    judged.filter(|(_, health)| health.is_problem())
+}
+
+/// Like [`problems`], for an Agent. None of its conditions depends on the time.
+pub fn agent_problems(conditions: &[Condition]) -> impl Iterator<Item = &Condition> {
+    problems("Agent", conditions, Timestamp::MAX).map(|(one, _)| one)
+}
+
+/// Returns the types of an Agent's conditions that can report a problem.
+pub fn agent_problem_types() -> impl Iterator<Item = &'static str> {
+    let judged = AGENT.iter().filter(|(_, meaning)| *meaning != Informs);
+    judged.map(|(name, _)| *name)
+}
+
+fn of_condition(kind: &str, condition: &Condition, now: Timestamp) -> Health {
     let since = condition.last_transition_time.as_ref().map(|at| at.0);
     let reason = || match (&*condition.status, condition.reason.as_deref()) {
         ("True", _) => condition.kind.clone(),
@@ -153,6 +174,8 @@ pub fn of_condition(kind: &str, condition: &Condition, now: Timestamp) -> Health
         (_, Some(reason)) => reason.to_owned(),
     };
     match (meaning(kind, &condition.kind), &*condition.status) {
+        // The target of an autoscaler was scaled to zero.
+        _ if condition.reason.as_deref() == Some("ScalingDisabled") => HealthLevel::Stopped.into(),
         (ProblemIfTrue(level), "True") | (ProblemIfFalse(level), "False") => Health {
             reason: reason(),
             ..level.into()

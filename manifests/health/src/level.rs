@@ -45,10 +45,10 @@ impl Health {
     pub fn problem(reason: &str) -> Self {
         let level = match reason {
             "BackendUsesTls" | "CannotScale" | "CapacityMissing" | "ParentIncomplete"
-            | "ParentMissing" | "Unconfirmed" | "DiskPressure" | "NoAllowedClients" | "NoNodes"
-            | "NotReady" | "Pending" | "PodsFailed" | "PodsMissing" | "Restarted"
-            | "ClientOverload" | "DiskLow" | "TooManyPendingPods" | "Terminating"
-            | "Unschedulable" => HealthLevel::Degraded,
+            | "ParentMissing" | "Unconfirmed" | "RunMissed" | "StoreQuotaFull"
+            | "NoAllowedClients" | "NoNodes" | "NotReady" | "Pending" | "PodsFailed"
+            | "PodsMissing" | "Restarted" | "ClientOverload" | "DiskLow" | "TooManyPendingPods"
+            | "Terminating" | "Unschedulable" => HealthLevel::Degraded,
             _ => HealthLevel::Failing,
         };
         Self {
@@ -65,25 +65,23 @@ impl Health {
 
     /// Returns `Progressing` for a short time after `since`, and then the problem.
     pub(crate) fn after_grace(reason: &str, since: Option<Timestamp>, now: Timestamp) -> Self {
-        let until = since.and_then(|since| since.checked_add(GRACE).ok());
-        if until.is_some_and(|until| until <= now) {
-            return Self::problem(reason);
-        }
-        Self {
-            until,
-            ..HealthLevel::Progressing.into()
-        }
+        Self::problem(reason).delayed(GRACE, since, now)
     }
 
     /// Returns `Progressing` until [`STUCK_AFTER`] has passed, and then `Degraded`.
     #[must_use]
     pub fn stuck(reason: &str, since: Option<Timestamp>, now: Timestamp) -> Self {
-        let until = since.and_then(|since| since.checked_add(STUCK_AFTER).ok());
+        let problem = Self {
+            reason: reason.to_owned(),
+            ..HealthLevel::Degraded.into()
+        };
+        problem.delayed(STUCK_AFTER, since, now)
+    }
+
+    fn delayed(self, delay: SignedDuration, since: Option<Timestamp>, now: Timestamp) -> Self {
+        let until = since.and_then(|since| since.checked_add(delay).ok());
         if until.is_some_and(|until| until <= now) {
-            return Self {
-                reason: reason.to_owned(),
-                ..HealthLevel::Degraded.into()
-            };
+            return self;
         }
         Self {
             until,

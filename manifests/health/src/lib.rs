@@ -1,4 +1,4 @@
-//! The health of Tasks, Pods, workloads, agents and reservations. Tables, explanations, the list of
+//! The health of Tasks, Pods and workloads, and what conditions mean. Tables, explanations, the list of
 //! problems and the console all show this value.
 //!
 //! It does no I/O, and reads only the object itself and `now`. A workload's controller therefore
@@ -22,8 +22,6 @@ mod run;
 
 pub mod workload;
 
-mod agent;
-
 mod dependency;
 
 mod framework;
@@ -34,7 +32,6 @@ use jiff::Timestamp;
 use manifests::codec;
 use serde_json::Value;
 
-pub use agent::of_agent;
 pub use container::recent_restart;
 pub use dependency::UnmetDependency;
 pub use framework::of_framework;

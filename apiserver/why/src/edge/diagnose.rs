@@ -3,6 +3,7 @@
 //!
 //! The number of requests grows with the number of causes, not with the number of Pods.
 
+mod claim_binding;
 mod errors;
 mod network;
 mod owned;
@@ -157,7 +158,7 @@ impl<'a> Diagnosis<'a> {
         Ok(pods)
     }
 
-    async fn cronjob(self, own: &CronJob) -> Vec<String> {
+    pub(super) async fn cronjob(self, own: &CronJob) -> Vec<String> {
         let mut lines = cronjob::describe(own, self.now);
         let warnings = self.warnings(&own.metadata).await;
         lines.extend(pod::latest_warnings(warnings, |_| true));
@@ -170,7 +171,7 @@ impl<'a> Diagnosis<'a> {
         lines
     }
 
-    pub(super) async fn autoscaler(self, own: &HorizontalPodAutoscaler) -> Vec<String> {
+    async fn autoscaler(self, own: &HorizontalPodAutoscaler) -> Vec<String> {
         let to = &own.spec.scale_target_ref;
         let Some(kind) = decode::<PodOwnerKind>(&to.kind.as_str().into()) else {
             return autoscaler::describe(own, None);

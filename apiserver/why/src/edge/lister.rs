@@ -14,7 +14,7 @@ use crate::url::path_segment;
 pub(super) struct ScopedLister<'a> {
     pub(super) client: &'a Client,
     /// `/namespaces/NAME` for each namespace, or one empty text for all.
-    scopes: Vec<String>,
+    pub(super) scopes: Vec<String>,
     /// By plural.
     pub(super) forbidden: BTreeMap<String, ApiRequestError>,
     /// The plurals of the kinds that had more objects than were read.

@@ -104,7 +104,16 @@ pub async fn explain_object(
     };
     let references = [related.references, named].concat();
     let missing = missing.lock().unwrap_or_else(PoisonError::into_inner);
-    Ok(Why::new(lines, namespace, references, &missing))
+    let mut why = Why::new(lines, namespace, references, &missing);
+    why.problem_conditions = problem_conditions(outline, now);
+    Ok(why)
+}
+
+fn problem_conditions(object: &ObjectOutline, now: Timestamp) -> Vec<String> {
+    let kind = object.qualified_kind();
+    let all = object.conditions();
+    let problems = health::conditions::problems(&kind, &all, now);
+    problems.map(|(one, _)| one.kind.clone()).collect()
 }
 
 fn decode<K: DeserializeOwned>(object: &Value) -> ReadResult<K> {

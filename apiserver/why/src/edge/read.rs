@@ -18,6 +18,9 @@ use crate::url::{path_segment, with_query};
 /// Objects per request of a long list.
 const PAGE_SIZE: &str = "1000";
 
+/// The same for a kind whose objects may be large, such as CRDs.
+const SMALL_PAGE_SIZE: &str = "200";
+
 /// A few lines of a log have no size limit of their own.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
@@ -41,7 +44,16 @@ pub(super) fn stoa_object(namespace: Option<&str>, plural: &str, name: &str) -> 
 /// # Errors
 /// The request fails, or the response is not a `K`.
 pub async fn get<K: DeserializeOwned>(client: &Client, path: &str) -> ReadResult<K> {
-    let body = exchange::read_body(open(client, path).await?).await?;
+    get_as(client, path, "*/*").await
+}
+
+/// Like [`get`], with this `Accept` header.
+pub(super) async fn get_as<K: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    accept: &str,
+) -> ReadResult<K> {
+    let body = exchange::read_body(open(client, path, accept).await?).await?;
     codec::from_slice(&body).map_err(|error| undecodable(&error))
 }
 
@@ -80,15 +92,43 @@ pub(super) async fn for_some<K: DeserializeOwned>(
     left: &mut usize,
     mut visit: impl FnMut(K),
 ) -> ReadResult<bool> {
+    let visit_page = |page: &UndecodedList| {
+        page.decode().for_each(&mut visit);
+        page.items.len()
+    };
+    for_pages(client, path, PAGE_SIZE, left, visit_page).await
+}
+
+/// Like [`for_some`], but passes each item's JSON, and counts bytes.
+pub(super) async fn for_each_text(
+    client: &Client,
+    path: &str,
+    bytes_left: &mut usize,
+    mut visit: impl FnMut(&str),
+) -> ReadResult<bool> {
+    let visit_page = |page: &UndecodedList| {
+        page.items.iter().for_each(|item| visit(item.get()));
+        page.items.iter().map(|item| item.get().len()).sum()
+    };
+    for_pages(client, path, SMALL_PAGE_SIZE, bytes_left, visit_page).await
+}
+
+/// `visit` returns what its page takes from `left`.
+async fn for_pages(
+    client: &Client,
+    path: &str,
+    page_size: &str,
+    left: &mut usize,
+    mut visit: impl FnMut(&UndecodedList) -> usize,
+) -> ReadResult<bool> {
     let mut next = Some(String::new());
     while let Some(token) = next {
         if *left == 0 {
             return Ok(false);
         }
-        let query = [("limit", PAGE_SIZE), ("continue", &token)];
+        let query = [("limit", page_size), ("continue", &token)];
         let page: UndecodedList = get(client, &with_query(path, &query)).await?;
-        page.decode().for_each(&mut visit);
-        *left = left.saturating_sub(page.items.len());
+        *left = left.saturating_sub(visit(&page));
         next = page.metadata.continue_.filter(|token| !token.is_empty());
     }
     Ok(true)
@@ -111,7 +151,7 @@ impl UndecodedList {
 
 /// Returns the text that arrives before the response ends, breaks or exceeds [`TEXT_BYTES_MAX`].
 pub(super) async fn text(client: &Client, path: &str) -> ReadResult<String> {
-    let (mut body, mut bytes) = (open(client, path).await?.into_body(), Vec::new());
+    let (mut body, mut bytes) = (open(client, path, "*/*").await?.into_body(), Vec::new());
     while bytes.len() < TEXT_BYTES_MAX
         && let Some(Ok(frame)) = body.frame().await
     {
@@ -120,8 +160,10 @@ pub(super) async fn text(client: &Client, path: &str) -> ReadResult<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-async fn open(client: &Client, path: &str) -> ReadResult<Response<Body>> {
-    let request = Request::get(path).body(Body::empty());
+async fn open(client: &Client, path: &str, accept: &str) -> ReadResult<Response<Body>> {
+    let request = Request::get(path)
+        .header(http::header::ACCEPT, accept)
+        .body(Body::empty());
     exchange::open(client, request.map_err(kube::Error::HttpError)?).await
 }
 

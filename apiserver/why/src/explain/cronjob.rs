@@ -1,7 +1,9 @@
 //! Explains when a CronJob runs next, and what keeps it from running.
 
 use cron::Schedule;
+use health::Health;
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::CronJob;
 
 /// Explains a CronJob without its Jobs, starting with a one-line summary.
@@ -45,6 +47,49 @@ pub(crate) fn describe(job: &CronJob, now: Timestamp) -> Vec<String> {
     lines
 }
 
+/// Returns a reason and a line if a run has failed or is missing, and no later one has succeeded. It
+/// reads no Job, because a history limit or a TTL may have deleted that.
+pub(crate) fn problem(job: &CronJob, now: Timestamp) -> Option<(&'static str, String)> {
+    if job.spec.suspend == Some(true) || job.metadata.deletion_timestamp.is_some() {
+        return None;
+    }
+    let created = job.metadata.creation_timestamp.as_ref()?.0;
+    let (schedule, zone) = match parse(job, created) {
+        Ok(parsed) => parsed,
+        Err(error) => return Some(("InvalidSchedule", error.to_string())),
+    };
+    let status = job.status.clone().unwrap_or_default();
+    let started = status.last_schedule_time.map(|at| at.0);
+    let succeeded = status.last_successful_time.map(|at| at.0);
+    let next_after = |time: Option<Timestamp>| schedule.next_after(time.unwrap_or(created), &zone);
+    let missed = match status.active.map_or(0, |all| all.len()) {
+        0 if started > succeeded => {
+            let line = format!("the run of {} has not succeeded", started?);
+            return Some(("LastRunFailed", line));
+        }
+        0 => next_after(started.max(succeeded))
+            .filter(|due| Health::stuck("", Some(*due), now).is_problem()),
+        // More runs were due since the last success than are active.
+        active => {
+            let mut due = std::iter::successors(next_after(succeeded), |at| next_after(Some(*at)));
+            due.nth(active)
+                .filter(|at| Some(*at) <= started)
+                .and_then(|_| next_after(succeeded))
+        }
+    }?;
+    Some((
+        "RunMissed",
+        format!("a run was due at {missed}, and none has succeeded since"),
+    ))
+}
+
+fn parse(job: &CronJob, created: Timestamp) -> Result<(Schedule, TimeZone), cron::ScheduleError> {
+    let annotations = job.metadata.annotations.as_ref();
+    let schedule = Schedule::parse(&job.spec.schedule)?.with_annotations(annotations, created)?;
+    let zone = job.spec.time_zone.as_deref().unwrap_or("UTC");
+    Ok((schedule, cron::time_zone(zone)?))
+}
+
 /// Returns the latest run that is due and has not started, and the next run.
 fn runs(
     job: &CronJob,
@@ -52,9 +97,7 @@ fn runs(
 ) -> Result<(Option<Timestamp>, Option<Timestamp>), cron::ScheduleError> {
     let created = job.metadata.creation_timestamp.as_ref();
     let created = created.map_or(now, |time| time.0);
-    let schedule = Schedule::parse(&job.spec.schedule)?
-        .with_annotations(job.metadata.annotations.as_ref(), created)?;
-    let zone = cron::time_zone(job.spec.time_zone.as_deref().unwrap_or("UTC"))?;
+    let (schedule, zone) = parse(job, created)?;
     let status = job.status.as_ref();
     let last = status.and_then(|status| status.last_schedule_time.as_ref());
     let last = last.map_or(created, |time| time.0);
@@ -66,7 +109,30 @@ fn runs(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::fixtures::rows;
+    use crate::workload::fixtures::{read, rows};
+
+    #[test]
+    fn a_failed_run_is_a_problem_until_a_later_one_succeeds() {
+        // Suspended, the last start, the last success, the active Jobs, and the problem at 10:20.
+        let table = "
+            false | 10:00 | 10:05 | |
+            false | 10:00 | 09:05 | | LastRunFailed
+            true | 10:00 | 09:05 | |
+            false | 10:00 | 09:05 | {} |
+            false | 10:00 | 08:05 | {} | RunMissed
+            false | 10:00 | 08:05 | {}, {} |
+            false | 09:00 | 09:05 | | RunMissed";
+        for [suspend, started, succeeded, active, expected] in rows(table) {
+            let job = read(&format!(
+                "{{metadata: {{creationTimestamp: '2030-01-01T00:00:00Z'}}, \
+                 spec: {{schedule: '0 * * * *', suspend: {suspend}}}, \
+                 status: {{active: [{active}], lastScheduleTime: '2030-01-01T{started}:00Z', \
+                 lastSuccessfulTime: '2030-01-01T{succeeded}:00Z'}}}}"
+            ));
+            let found = problem(&job, "2030-01-01T10:20:00Z".parse().unwrap());
+            assert_eq!(found.unwrap_or_default().0, expected, "{job:?}");
+        }
+    }
 
     #[test]
     fn the_next_run_and_its_obstacles_are_shown() {

@@ -183,6 +183,23 @@ pub(crate) fn mismatches(
     Some(std::iter::once(first).chain(reasons).collect())
 }
 
+/// Says which nodes can reach a PersistentVolume, unless all can.
+pub(crate) fn node_affinity(volume: &PersistentVolume) -> Option<String> {
+    let terms = storage::node_terms(volume)?.iter().map(|term| {
+        let required = term.match_expressions.iter().chain(&term.match_fields);
+        let required = required.flatten().map(|one| match &one.values {
+            Some(values) => format!("{} {} [{}]", one.key, one.operator, values.join(", ")),
+            None => format!("{} {}", one.key, one.operator),
+        });
+        Vec::from_iter(required).join(" and ")
+    });
+    Some(format!(
+        "the nodeAffinity of pv/{} admits only nodes with {}",
+        volume.metadata.name.as_deref()?,
+        Vec::from_iter(terms).join(", or ")
+    ))
+}
+
 /// Returns the name of the Volume that may hold a PersistentVolume's data.
 pub(crate) fn data_name(volume: &PersistentVolume) -> Option<&str> {
     let provisioned = volume

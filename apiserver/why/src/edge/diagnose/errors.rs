@@ -31,6 +31,7 @@ impl Diagnosis<'_> {
             return Vec::new();
         };
         let errors: Vec<_> = errors.iter().map(|line| LogLine::new(line)).collect();
+        let spec = &Box::pin(self.with_host_paths(spec.clone())).await;
         let variables = self.variables(container).await;
         let mut lines = Vec::new();
         for line in &errors {

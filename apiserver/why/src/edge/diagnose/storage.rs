@@ -14,9 +14,9 @@ use crate::explain::{self, pod};
 use crate::url::{path_segment, with_query};
 use crate::workload::WorkloadView;
 
-const VOLUMES: &str = "/api/v1/persistentvolumes";
+pub(super) const VOLUMES: &str = "/api/v1/persistentvolumes";
 
-const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
+pub(super) const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 
 impl Diagnosis<'_> {
     pub(super) async fn claim(self, claim: &PersistentVolumeClaim) -> Vec<String> {
@@ -45,11 +45,19 @@ impl Diagnosis<'_> {
         if users.is_empty() && is_complete {
             lines.push("no task uses it".to_owned());
         }
+        if users
+            .iter()
+            .any(|it| explain::state(it) == TaskState::Pending)
+        {
+            lines.extend(Box::pin(self.node_affinities(claim)).await);
+        }
+        let name = claim.metadata.name.as_deref().unwrap_or_default();
+        let own_hint = format!("; see `stoa why pvc/{name}`");
         for &user in users.iter().take(CAUSES_MAX) {
             lines.extend(
                 explain::task(user)
                     .first()
-                    .map(|state| format!("used by: {state}")),
+                    .map(|state| format!("used by: {}", state.replace(&own_hint, ""))),
             );
         }
         let more = users.len().saturating_sub(CAUSES_MAX);
@@ -136,7 +144,12 @@ impl Diagnosis<'_> {
         };
         let mut lines = Vec::from_iter(text::provisioning_problem(claim, class.as_ref()));
         if text::needs_existing_volume(class.as_ref()) {
-            match text::mismatches(claim, &read::list(self.client, VOLUMES).await?) {
+            let volumes: Vec<PersistentVolume> = read::list(self.client, VOLUMES).await?;
+            // The class of static volumes need not exist.
+            if volumes.iter().any(|it| storage::has_class_of(it, claim)) {
+                lines.clear();
+            }
+            match text::mismatches(claim, &volumes) {
                 Some(reasons) => lines.extend(reasons),
                 None => lines.clear(),
             }
@@ -177,7 +190,11 @@ impl Diagnosis<'_> {
     }
 
     /// Returns a cluster-scoped object, or `None` if it does not exist.
-    async fn find<K: DeserializeOwned>(self, path: &str, name: &str) -> ReadResult<Option<K>> {
+    pub(super) async fn find<K: DeserializeOwned>(
+        self,
+        path: &str,
+        name: &str,
+    ) -> ReadResult<Option<K>> {
         self.find_at(&format!("{path}/{}", path_segment(name)))
             .await
     }

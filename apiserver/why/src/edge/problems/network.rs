@@ -145,6 +145,13 @@ async fn add_ingresses(
     services: &BTreeMap<(String, String), Vec<Service>>,
     events: &OutageEvents,
 ) {
+    if all.len() > SERVICES_MAX {
+        let note = format!(
+            "the Secrets of {} more Ingresses; choose a namespace",
+            all.len() - SERVICES_MAX
+        );
+        groups.unchecked.insert(note);
+    }
     let closers = service::host_closers(&all);
     for (index, own) in all.iter().enumerate() {
         let (namespace, mut reason) = (

@@ -1,21 +1,21 @@
-//! Names the users that overload a server, and the namespaces that fill its disk. Only an
-//! administrator may read either.
+//! Names the users that overload a server, the namespaces that fill its disk, and its failed snapshots.
+//! Only an administrator may read them.
 
 use health::Health;
 use kube::Client;
 use manifests::client_load::{ClientLoad, ServerLoadList};
 use manifests::stored_bytes::{NamespaceBytes, StoredBytesList};
 
-use super::add_explained;
+use super::{add_explained, server_report};
 use crate::edge::read;
+use crate::explain::pod::one_line;
 use crate::problems::{ProblemExample, ProblemGroups};
 
 const NAMESPACES_MAX: usize = 3;
 
 pub(super) async fn add_overload(client: &Client, groups: &mut ProblemGroups) {
-    let loads: ServerLoadList = read::get(client, ServerLoadList::PATH)
-        .await
-        .unwrap_or_default();
+    let loads: ServerLoadList =
+        server_report(groups, read::get(client, ServerLoadList::PATH).await);
     let mut sizes = StoredBytesList::default();
     if loads.items.iter().any(|server| server.is_disk_low) {
         sizes = read::get(client, StoredBytesList::PATH)
@@ -26,15 +26,28 @@ pub(super) async fn add_overload(client: &Client, groups: &mut ProblemGroups) {
 }
 
 fn add_loads(groups: &mut ProblemGroups, loads: &ServerLoadList, sizes: &StoredBytesList) {
+    for name in &loads.missing {
+        let note =
+            format!("the load, disk and snapshots of server {name}: it does not report them");
+        groups.unchecked.insert(note);
+    }
     for server in &loads.items {
+        for (reason, message) in &server.snapshot_problems {
+            add_explained(
+                groups,
+                format!("server {}", server.name),
+                reason,
+                vec![one_line(message)],
+            );
+        }
         for client in server.overloading() {
-            let subject = (None, format!("user {}", client.user));
+            let subject = format!("user {}", client.user);
             let mut lines = vec![describe_client(&server.name, client)];
             lines.push(match server.throttles.get(&client.user) {
                 Some(rate) => format!("it is throttled to {rate} per second; lower that, or stop it with `stoa auth revoke --user USER`"),
                 None => "see `stoa top clients`, and slow it with `stoa auth throttle USER`".to_owned(),
             });
-            add_explained(groups, subject, Health::problem("ClientOverload"), lines);
+            add_explained(groups, subject, "ClientOverload", lines);
         }
         if server.is_disk_low {
             let mut lines = vec![

@@ -4,6 +4,7 @@ use health::Health;
 use kube::Client;
 use serde::Deserialize;
 
+use super::server_report;
 use crate::edge::read;
 use crate::problems::{ProblemExample, ProblemGroups};
 
@@ -44,7 +45,7 @@ fn advice(reason: &str) -> &'static str {
 
 pub(super) async fn add_servers(client: &Client, groups: &mut ProblemGroups) {
     let path = read::stoa_collection(None, "members");
-    let list: ServerProblemList = read::get(client, &path).await.unwrap_or_default();
+    let list: ServerProblemList = server_report(groups, read::get(client, &path).await);
     for ServerProblems {
         name,
         role,

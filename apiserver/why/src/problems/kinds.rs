@@ -1,0 +1,151 @@
+//! `ScannedKind`: a kind whose objects can have problems, as discovery describes it.
+
+use std::collections::BTreeSet;
+
+use manifests::kinds::API_VERSION;
+use serde::Deserialize;
+
+use crate::outline::{MetadataOutline, is_custom_version};
+use crate::url::path_segment;
+
+/// Selects the objects that are being deleted.
+const TERMINATING_QUERY: &str = "?fieldSelector=metadata.deletionTimestamp!%3D";
+
+/// The `Accept` header for a [`ScannedGroupList`].
+pub(crate) const DISCOVERY_TYPE: &str =
+    "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+
+/// The response of aggregated discovery.
+#[derive(Debug, Deserialize)]
+pub(crate) struct ScannedGroupList {
+    items: Vec<ScannedGroup>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct ScannedGroup {
+    metadata: MetadataOutline,
+    /// The preferred one is first.
+    versions: Vec<ScannedVersion>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct ScannedVersion {
+    version: String,
+    resources: Vec<ScannedKind>,
+}
+
+/// One version of a kind.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ScannedKind {
+    #[serde(skip)]
+    pub(crate) api_version: String,
+    #[serde(rename = "resource")]
+    pub(crate) plural: String,
+    singular_resource: String,
+    scope: String,
+    verbs: Vec<String>,
+    subresources: Vec<ScannedSubresource>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ScannedSubresource {
+    subresource: String,
+}
+
+impl ScannedGroupList {
+    /// Returns each kind that can have a problem, in its preferred version.
+    pub(crate) fn into_kinds(self) -> Vec<ScannedKind> {
+        let mut kinds = Vec::new();
+        for group in self.items {
+            let mut seen = BTreeSet::new();
+            for ScannedVersion { version, resources } in group.versions {
+                for mut kind in resources {
+                    kind.api_version = match &*group.metadata.name {
+                        "" => version.clone(),
+                        name => format!("{name}/{version}"),
+                    };
+                    if kind.can_have_problems() && seen.insert(kind.plural.clone()) {
+                        kinds.push(kind);
+                    }
+                }
+            }
+        }
+        kinds
+    }
+}
+
+impl ScannedKind {
+    fn can_have_problems(&self) -> bool {
+        let has_verb = |verb: &str| self.verbs.iter().any(|it| it == verb);
+        // A Node repeats its Agent. Events and Offers expire.
+        let is_exempt = !self.is_custom() && matches!(&*self.plural, "nodes" | "events" | "offers");
+        has_verb("list") && has_verb("delete") && !is_exempt
+    }
+
+    pub(crate) fn is_custom(&self) -> bool {
+        is_custom_version(&self.api_version)
+    }
+
+    pub(crate) fn is_agent(&self) -> bool {
+        self.api_version == API_VERSION && self.plural == "agents"
+    }
+
+    pub(crate) fn is_namespaced(&self) -> bool {
+        self.scope == "Namespaced"
+    }
+
+    /// Returns true for Pods, Tasks and workloads, whose health depends on each other's.
+    pub(crate) fn is_work(&self) -> bool {
+        matches!(
+            (&*self.api_version, &*self.plural),
+            ("apps/v1" | "batch/v1", _)
+                | ("v1", "pods" | "replicationcontrollers")
+                | (API_VERSION, "tasks")
+        )
+    }
+
+    /// Returns the query of its list. Without a status to judge, only a deletion can be stuck.
+    pub(crate) fn query(&self) -> &'static str {
+        let has_status = self
+            .subresources
+            .iter()
+            .any(|it| it.subresource == "status");
+        match self.is_custom() || (has_status && !self.is_work()) {
+            true => "",
+            false => TERMINATING_QUERY,
+        }
+    }
+
+    /// Returns `KIND/NAME`, as explanations write it.
+    pub(crate) fn label(&self, name: &str) -> String {
+        let kind = match &*self.singular_resource {
+            "persistentvolumeclaim" => "pvc",
+            "persistentvolume" => "pv",
+            "" => &self.plural,
+            singular => singular,
+        };
+        format!("{kind}/{name}")
+    }
+
+    /// Returns the API path of an object. `namespace` is empty if it has none.
+    pub(crate) fn object_path(&self, namespace: &str, name: &str) -> String {
+        let scope = match namespace {
+            "" => String::new(),
+            _ => format!("/namespaces/{}", path_segment(namespace)),
+        };
+        format!("{}/{}", self.list_path(&scope), path_segment(name))
+    }
+
+    /// Returns the API path of its list. `scope` is `/namespaces/NAME`, or empty.
+    pub(crate) fn list_path(&self, scope: &str) -> String {
+        let root = if self.api_version == "v1" {
+            "api"
+        } else {
+            "apis"
+        };
+        format!("/{root}/{}{scope}/{}", self.api_version, self.plural)
+    }
+}

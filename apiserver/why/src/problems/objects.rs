@@ -1,0 +1,244 @@
+//! The problems of an object of any kind: its conditions, its phase and its deletion.
+
+use health::{Health, UnmetDependency, conditions};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{ResourceQuota, Service};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use manifests::codec;
+use manifests::kinds::agent_group::HOST_FINALIZER;
+use manifests::kinds::{Agent, AgentPhase, Framework, Reservation};
+use manifests::resources::Milli;
+use manifests::stored_bytes::QUOTA_ENTRY;
+
+use super::kinds::ScannedKind;
+use super::{ProblemExample, ProblemGroups};
+use crate::explain::workload::condition_line;
+use crate::explain::{framework, reservation};
+use crate::outline::ObjectOutline;
+
+/// A write that would exceed a quota is rejected, so the usage seldom reaches all of it.
+const QUOTA_FULL_PERCENT: i64 = 95;
+
+/// An object's health, and the lines that explain it.
+type ExplainedHealth = (Health, Vec<String>);
+
+impl ProblemGroups {
+    /// Adds the problems of the object with this JSON text.
+    pub(crate) fn add_object(&mut self, kind: &ScannedKind, json: &str) {
+        // A custom resource may have fields of other types, which only a tree lets the decoder skip.
+        let object = codec::from_str::<ObjectOutline>(json).unwrap_or_else(|_error| {
+            ObjectOutline::read(&codec::from_str(json).unwrap_or_default())
+        });
+        let name = &object.metadata.name;
+        let namespace = &object.metadata.namespace;
+        // A Pod and its Task are one problem, which `add_pod` may have found.
+        let is_run = matches!(&*object.qualified_kind(), "Pod" | "Task");
+        if is_run && !self.unhealthy.insert((namespace.clone(), name.clone())) {
+            return;
+        }
+        let subject = kind.label(name);
+        let mut found = explained_problems(&object, json, &subject, self.now);
+        let lifecycle = stuck_deletion(&object, self.now).or_else(|| {
+            // A condition says more than a phase does.
+            stuck_phase(&object, json, self.now).filter(|_| found.is_empty())
+        });
+        found.extend(lifecycle.map(|health| (health, Vec::new())));
+        if found.is_empty() && is_old_pending_claim(&object, self.now) {
+            self.pending_claims.extend(codec::from_str(json).ok());
+        }
+        for (health, lines) in found {
+            // Objects of these kinds are many, and usually fail for one cause.
+            let is_shared = health.reason == "Terminating"
+                || object.is_custom()
+                || matches!(object.type_().1, "Agent" | "Volume");
+            let cause = if is_shared { &kind.plural } else { &subject };
+            let key = (namespace.clone(), format!("{} {cause}", health.reason));
+            let example = match lines.is_empty() {
+                true => ProblemExample::Object(kind.object_path(namespace, name)),
+                false => ProblemExample::Lines(lines),
+            };
+            self.add(key, subject.clone(), health, example);
+        }
+    }
+}
+
+/// Returns the problem that the kind's own rule finds, or else those of the conditions. Without
+/// lines, the object's own explanation is shown.
+fn explained_problems(
+    object: &ObjectOutline,
+    json: &str,
+    subject: &str,
+    now: Timestamp,
+) -> Vec<ExplainedHealth> {
+    let kind = object.qualified_kind();
+    let all = object.conditions();
+    let mut reported = conditions::problems(&kind, &all, now)
+        .map(|(one, health)| (health, vec![format!("{subject} {}", condition_line(one))]));
+    let own = match &*kind {
+        _ if object.is_suspended() => return Vec::new(),
+        // Their health is judged with that of their Pods.
+        "Pod" | "Task" | "Deployment" => return Vec::new(),
+        "Agent" => unreachable_agent(json, subject),
+        "Framework" => lost_scheduler(json),
+        "HorizontalPodAutoscaler" => reported
+            .next()
+            .map(|_| (Health::problem("CannotScale"), Vec::new())),
+        "Reservation" => unmet_reservation(json),
+        "ResourceQuota" => full_quota(json),
+        "TaskGroup" => unmet_dependency(json, subject),
+        _ => None,
+    };
+    match own.filter(|(health, _)| health.is_problem()) {
+        Some(problem) => vec![problem],
+        None => reported.collect(),
+    }
+}
+
+fn unreachable_agent(json: &str, subject: &str) -> Option<ExplainedHealth> {
+    let status = codec::from_str::<Agent>(json).ok()?.status?;
+    let since = status.since.map(|at| format!(" since {}", at.0));
+    let first = format!("{subject} is Unreachable{}", since.unwrap_or_default());
+    let reported = conditions::agent_problems(&status.conditions).map(condition_line);
+    let lines = [first].into_iter().chain(reported).collect();
+    (status.phase == AgentPhase::Unreachable).then(|| (Health::problem("Unreachable"), lines))
+}
+
+fn lost_scheduler(json: &str) -> Option<ExplainedHealth> {
+    let own: Framework = codec::from_str(json).ok()?;
+    let health = health::of_framework(own.status.as_ref()?);
+    Some((health, framework::lost_scheduler(&own).unwrap_or_default()))
+}
+
+fn unmet_reservation(json: &str) -> Option<ExplainedHealth> {
+    let own: Reservation = codec::from_str(json).ok()?;
+    let health = health::of_reservation(own.status.as_ref()?);
+    Some((health, reservation::describe(&own)))
+}
+
+fn unmet_dependency(json: &str, subject: &str) -> Option<ExplainedHealth> {
+    let all = UnmetDependency::of_group(&codec::from_str(json).ok()?);
+    let unmet = all.first()?;
+    Some((unmet.health(), vec![format!("{subject} {unmet}")]))
+}
+
+/// Other entries of a quota are meant to be used up, and a rejected Pod shows in its workload.
+fn full_quota(json: &str) -> Option<ExplainedHealth> {
+    let status = codec::from_str::<ResourceQuota>(json).ok()?.status?;
+    let Quantity(used) = status.used?.remove(QUOTA_ENTRY)?;
+    let Quantity(hard) = status.hard?.remove(QUOTA_ENTRY)?;
+    let threshold = hard.parse::<Milli>().ok()?.get() / 100 * QUOTA_FULL_PERCENT;
+    let line = format!(
+        "the namespace's objects take {used} of {hard} ({QUOTA_ENTRY}), and writes beyond that are \
+         rejected; delete objects of any kind, or have the quota raised"
+    );
+    (used.parse::<Milli>().ok()?.get() >= threshold)
+        .then(|| (Health::problem("StoreQuotaFull"), vec![line]))
+}
+
+fn stuck_deletion(object: &ObjectOutline, now: Timestamp) -> Option<Health> {
+    let since = object.metadata.deletion_timestamp.as_ref()?.parse().ok();
+    // Hosts stop once their work has ended. Their AgentGroup reports if they cannot.
+    let waits_by_design = object.metadata.finalizers == [HOST_FINALIZER];
+    Some(Health::stuck("Terminating", since, now)).filter(|it| it.is_problem() && !waits_by_design)
+}
+
+fn stuck_phase(object: &ObjectOutline, json: &str, now: Timestamp) -> Option<Health> {
+    let stuck = |reason| Health::stuck(reason, object.created(), now);
+    let has_host = object.metadata.finalizers.contains(&HOST_FINALIZER.into());
+    let health = match (&*object.qualified_kind(), object.status.phase.as_deref()) {
+        _ if object.is_suspended() || object.metadata.deletion_timestamp.is_some() => return None,
+        (_, Some(phase @ "Lost")) | ("PersistentVolume", Some(phase @ "Failed")) => {
+            Health::problem(phase)
+        }
+        // A group waits for a parent, or its tasks are listed. A claim's class decides about it.
+        ("TaskGroup" | "PersistentVolumeClaim", _) => return None,
+        (_, Some("Pending")) => stuck("Pending"),
+        // An AgentGroup has a timeout of its own for hosts that start.
+        ("Agent", None | Some("Registering")) if !has_host => stuck("Registering"),
+        ("Service", _) if lacks_address(&codec::from_str(json).ok()?) => stuck("Pending"),
+        _ => return None,
+    };
+    Some(health).filter(Health::is_problem)
+}
+
+fn lacks_address(service: &Service) -> bool {
+    let status = service.status.as_ref();
+    let addresses = status.and_then(|it| it.load_balancer.as_ref()?.ingress.as_ref());
+    service.spec.as_ref().and_then(|it| it.type_.as_deref()) == Some("LoadBalancer")
+        && addresses.is_none_or(Vec::is_empty)
+}
+
+fn is_old_pending_claim(object: &ObjectOutline, now: Timestamp) -> bool {
+    object.type_() == ("v1", "PersistentVolumeClaim")
+        && object.status.phase.as_deref() == Some("Pending")
+        && object.metadata.deletion_timestamp.is_none()
+        && Health::stuck("Pending", object.created(), now).is_problem()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+    use crate::workload::fixtures::{read, rows};
+
+    /// Each row has a type, metadata, other fields, and the problems two minutes after the creation.
+    fn check(table: &str) {
+        for [type_, metadata, rest, expected] in rows(table) {
+            let (version, kind) = type_.split_once(' ').unwrap();
+            let yaml = format!(
+                "{{apiVersion: {version}, kind: {kind}, metadata: {{name: x, creationTimestamp: OLD, {metadata}}}, {rest}}}"
+            );
+            let yaml = yaml.replace("OLD", "'2030-01-01T00:00:00Z'");
+            let object: Value = read(&yaml.replace("NEW", "'2030-01-01T00:01:30Z'"));
+            let now = "2030-01-01T00:02:00Z".parse().unwrap();
+            let mut groups = ProblemGroups::new(Vec::new(), None, now);
+            groups.add_object(&ScannedKind::default(), &object.to_string());
+            let found = groups.into_sorted().into_iter();
+            let found = Vec::from_iter(found.map(|one| one.health.to_string()));
+            assert_eq!(found.join(" "), expected, "{yaml}");
+        }
+    }
+
+    #[test]
+    fn every_condition_that_is_a_problem_is_listed() {
+        check("
+            stoa.dev/v1 Agent | | spec: {}, status: {phase: Ready, conditions: [{type: PIDPressure, status: 'True'}, {type: NetworkDegraded, status: 'True'}]} | Failing:NetworkDegraded Degraded:PIDPressure
+            stoa.dev/v1 Agent | | spec: {}, status: {phase: Unreachable, conditions: [{type: PIDPressure, status: 'True'}]} | Failing:Unreachable
+            stoa.dev/v1 Agent | | spec: {}, status: {phase: Ready, conditions: [{type: KernelDeadlock, status: 'True'}, {type: KernelReady, status: 'True'}]} | Degraded:KernelDeadlock
+            stoa.dev/v1 Agent | | spec: {}, status: {phase: Ready, conditions: [{type: Drained, status: 'False'}, {type: DiskPressure, status: 'False'}]} |
+            example.com/v1 Agent | | status: {conditions: [{type: Synced, status: 'True'}]} |
+            example.com/v1 Backup | | status: {conditions: [{type: Ready, status: 'False'}]} | Degraded:NotReady
+            example.com/v1 Backup | | status: {conditions: [{type: Ready, status: 'False', lastTransitionTime: NEW}]} |
+            example.com/v1 Backup | | spec: {suspend: true}, status: {conditions: [{type: Ready, status: 'False'}]} |
+            v1 PersistentVolumeClaim | | status: {conditions: [{type: FileSystemFailed, status: 'True'}]} | Failing:FileSystemFailed
+            autoscaling/v2 HorizontalPodAutoscaler | | status: {conditions: [{type: ScalingActive, status: 'False'}]} | Degraded:CannotScale
+            autoscaling/v2 HorizontalPodAutoscaler | | status: {conditions: [{type: ScalingActive, status: 'False', reason: ScalingDisabled}]} |");
+    }
+
+    #[test]
+    fn what_waits_too_long_is_listed_unless_that_is_intended() {
+        check("
+            v1 Namespace | deletionTimestamp: OLD | | Degraded:Terminating
+            v1 Pod | deletionTimestamp: OLD | status: {phase: Succeeded, conditions: [{type: Ready, status: 'False'}]} | Degraded:Terminating
+            v1 ConfigMap | deletionTimestamp: NEW | |
+            v1 Service | | spec: {type: LoadBalancer} | Degraded:Pending
+            v1 Service | | spec: {type: LoadBalancer}, status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}} |
+            v1 PersistentVolumeClaim | | status: {phase: Lost} | Failing:Lost
+            stoa.dev/v1 Volume | | status: {phase: Pending} | Degraded:Pending
+            stoa.dev/v1 TaskGroup | | status: {phase: Pending} |
+            stoa.dev/v1 Agent | | spec: {} | Degraded:Registering
+            example.com/v1 Backup | | spec: {agent: {a: 1}}, status: {phase: Pending, conditions: 3} | Degraded:Pending");
+        check(&format!(
+            "stoa.dev/v1 AgentGroup | deletionTimestamp: OLD, finalizers: [{HOST_FINALIZER}] | |"
+        ));
+    }
+
+    #[test]
+    fn only_the_quota_of_stored_bytes_is_a_problem_when_used_up() {
+        check("
+            v1 ResourceQuota | | status: {hard: {count/stored-bytes.stoa.dev: 1Mi}, used: {count/stored-bytes.stoa.dev: 992Ki}} | Degraded:StoreQuotaFull
+            v1 ResourceQuota | | status: {hard: {count/stored-bytes.stoa.dev: 1Mi}, used: {count/stored-bytes.stoa.dev: 900Ki}} |
+            v1 ResourceQuota | | status: {hard: {pods: '1'}, used: {pods: '1'}} |");
+    }
+}
