@@ -8,9 +8,13 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::mem;
 
+use health::conditions;
 use jiff::Timestamp;
 use manifests::codec;
+use manifests::condition::Condition;
+use manifests::dependency::DependencyState;
 use manifests::kinds::GROUP;
+use manifests::kinds::agent::DISK_PRESSURE;
 use manifests::lifecycle::TaskState;
 use objects::keys::ObjectKeyParts;
 use serde::Deserialize;
@@ -64,8 +68,8 @@ pub(crate) enum CountedObject {
     Agent {
         /// The agent's `status.phase`.
         phase: String,
-        /// Its disk is nearly full, so it gets no tasks.
-        has_disk_pressure: bool,
+        /// The types of its conditions that report a problem.
+        problems: Vec<String>,
     },
     /// A task.
     Task {
@@ -96,7 +100,19 @@ impl CountedObject {
 #[derive(Debug, Deserialize)]
 struct CountedJson<T> {
     metadata: CountedMetadata,
+    spec: Option<CountedSpec>,
     status: Option<T>,
+}
+
+#[derive(Debug, Deserialize)]
+struct CountedSpec {
+    pod: Option<CountedPod>,
+}
+
+#[derive(Debug, Deserialize)]
+struct CountedPod {
+    #[serde(default)]
+    gated: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -109,16 +125,7 @@ struct CountedMetadata {
 #[serde(default)]
 struct CountedAgentStatus {
     phase: Option<String>,
-    conditions: Vec<CountedCondition>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct CountedCondition {
-    #[serde(rename = "type")]
-    kind: String,
-    status: String,
-    last_transition_time: Option<String>,
+    conditions: Vec<Condition>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -128,7 +135,7 @@ struct CountedTaskStatus {
     reason: Option<String>,
     finished_at: Option<String>,
     not_before: Option<String>,
-    conditions: Vec<CountedCondition>,
+    conditions: Vec<Condition>,
     waiting: Option<CountedWaiting>,
 }
 
@@ -146,10 +153,10 @@ struct CountedRefusal {
 
 fn counted_agent(object: CountedJson<CountedAgentStatus>) -> CountedObject {
     let CountedAgentStatus { phase, conditions } = object.status.unwrap_or_default();
-    let presses = |one: &CountedCondition| one.kind == "DiskPressure" && one.status == "True";
+    let problems = conditions::agent_problems(&conditions);
     CountedObject::Agent {
         phase: phase.unwrap_or_else(|| PHASES[0].to_owned()),
-        has_disk_pressure: conditions.iter().any(presses),
+        problems: problems.map(|one| one.kind.clone()).collect(),
     }
 }
 
@@ -167,28 +174,43 @@ fn counted_task(object: CountedJson<CountedTaskStatus>) -> CountedObject {
     let waits = state == TaskState::Pending;
     let cause = status.waiting.filter(|_| waits);
     let cause = cause.and_then(|waiting| Some(waiting.refusals.into_iter().next()?.cause));
-    // Between two runs, this condition says since when the task has had no agent; the last run's
-    // timestamps have been cleared.
-    let mut conditions = status.conditions.into_iter();
-    let unbound = conditions.find(|one| one.kind == "Scheduled");
+    // A task that waits for a parent or a scheduling gate is not ready to run.
+    let is_gated = object.spec.and_then(|it| it.pod).is_some_and(|it| it.gated);
+    let mut parents = status.conditions.iter().filter_map(DependencyState::of);
+    let unmet = parents.find(|state| *state != DependencyState::Met);
+    let held = unmet.map(DependencyState::reason);
+    let held = held
+        .or(is_gated.then_some("SchedulingGated"))
+        .filter(|_| waits);
     let times = [
         object.metadata.creation_timestamp,
         status.finished_at,
         status.not_before,
-        unbound.and_then(|one| one.last_transition_time),
     ];
+    let is_ready = waits && held.is_none();
     CountedObject::Task {
         state,
-        reason: cause.or(status.reason).unwrap_or_default(),
-        waits_since_s: waits.then(|| latest_s(&times)).flatten(),
+        reason: cause
+            .or(held.map(str::to_owned))
+            .or(status.reason)
+            .unwrap_or_default(),
+        waits_since_s: is_ready
+            .then(|| latest_s(&times, &status.conditions))
+            .flatten(),
     }
 }
 
-/// Returns the latest of these times. A task that ran before has been waiting only since that run,
-/// or since its backoff ended.
-fn latest_s(times: &[Option<String>]) -> Option<i64> {
-    let seconds = |text: &String| Some(text.parse::<Timestamp>().ok()?.as_second());
-    times.iter().flatten().filter_map(seconds).max()
+/// Returns the latest of these times. A task has been waiting only since its last run, its backoff
+/// or its last parent ended. Between two runs, only `Scheduled` has the end of the first.
+fn latest_s(times: &[Option<String>], conditions: &[Condition]) -> Option<i64> {
+    let is_start = |one: &&Condition| one.kind == "Scheduled" || DependencyState::of(one).is_some();
+    let changes = conditions.iter().filter(is_start);
+    let changes = changes.filter_map(|one| Some(one.last_transition_time.as_ref()?.0));
+    let times = times
+        .iter()
+        .flatten()
+        .filter_map(|text| text.parse::<Timestamp>().ok());
+    times.chain(changes).max().map(Timestamp::as_second)
 }
 
 /// Counts by label.
@@ -227,7 +249,7 @@ impl LabelCounts {
 #[derive(Debug, Default)]
 pub(crate) struct ClusterCounts {
     phases: LabelCounts,
-    disk_pressure: u64,
+    agent_problems: LabelCounts,
     states: BTreeMap<TaskState, u64>,
     waiting: LabelCounts,
     /// The number of pending tasks, by the second in which they started waiting.
@@ -275,12 +297,11 @@ impl ClusterCounts {
 
     fn add(&mut self, object: &CountedObject) {
         match object {
-            CountedObject::Agent {
-                phase,
-                has_disk_pressure,
-            } => {
+            CountedObject::Agent { phase, problems } => {
                 self.phases.increment(phase);
-                self.disk_pressure += u64::from(*has_disk_pressure);
+                for condition in problems {
+                    self.agent_problems.increment(condition);
+                }
             }
             CountedObject::Task {
                 state,
@@ -300,13 +321,11 @@ impl ClusterCounts {
 
     fn remove(&mut self, object: &CountedObject) {
         match object {
-            CountedObject::Agent {
-                phase,
-                has_disk_pressure,
-            } => {
+            CountedObject::Agent { phase, problems } => {
                 self.phases.decrement(phase);
-                let less = u64::from(*has_disk_pressure);
-                self.disk_pressure = self.disk_pressure.saturating_sub(less);
+                for condition in problems {
+                    self.agent_problems.decrement(condition);
+                }
             }
             CountedObject::Task {
                 state,
@@ -345,8 +364,18 @@ impl ClusterCounts {
     }
 
     /// Agents whose disk is nearly full.
-    pub(crate) const fn disk_pressure(&self) -> u64 {
-        self.disk_pressure
+    pub(crate) fn disk_pressure(&self) -> u64 {
+        self.agent_problems
+            .0
+            .get(DISK_PRESSURE)
+            .copied()
+            .unwrap_or(0)
+    }
+
+    /// Agents by the conditions that report a problem. Stoa's own are always included.
+    pub(crate) fn agent_problems(&self) -> BTreeMap<String, u64> {
+        let own = conditions::agent_problem_types().map(|name| (name.to_owned(), 0));
+        own.chain(self.agent_problems.0.clone()).collect()
     }
 
     /// Tasks by state, all states.

@@ -113,7 +113,7 @@ function cordonChanges() {
   /** @param {boolean} unschedulable */
   const change = (unschedulable) => ({
     write: () => api("PATCH", path, { spec: { unschedulable } }),
-    shown: { selector: ".legend li", text: "Not schedulable", absent: !unschedulable },
+    shown: { selector: ".legend li", text: "Not ready", absent: !unschedulable },
   });
   return [change(true), change(false)];
 }

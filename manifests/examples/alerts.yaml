@@ -131,6 +131,15 @@ groups:
           summary: '{{ $value }} agents get no tasks, because their disks are nearly full'
           runbook_url: docs/operate/runbook.md#full-disk
 
+      - alert: StoaAgentUnhealthy
+        # StoaAgentDiskFull gives an agent more time to free its disk.
+        expr: max by (condition) (stoa_agent_problems{condition!="DiskPressure"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} agents report a problem in the condition {{ $labels.condition }}'
+          runbook_url: docs/operate/runbook.md#unhealthy-agent
+
       - alert: StoaAgentLost
         expr: max(stoa_agents{phase="Unreachable"}) > 0
         for: 5m

@@ -46,6 +46,19 @@ fn task_attributes_are_parsed() {
             "MemoryLimit",
             None,
         ),
+        (
+            json!({"conditions": [{"type": "AfterSuccess:task/a", "status": "False", "reason": "WaitingForParent"}]}),
+            TaskState::Pending,
+            "WaitingForParent",
+            None,
+        ),
+        (
+            json!({"conditions": [{"type": "AfterSuccess:task/a", "status": "True", "reason": "Met",
+                                   "lastTransitionTime": "2027-01-15T09:00:00Z"}]}),
+            TaskState::Pending,
+            "",
+            Some(CREATED_S + 3_600),
+        ),
         (json!({"state": "Finished"}), TaskState::Finished, "", None),
         (json!({"state": "Levitating"}), TaskState::Unknown, "", None),
     ] {
@@ -121,6 +134,8 @@ fn agents_by_phase() {
     ];
     assert_eq!(phases, expected);
     assert_eq!(metrics.disk_pressure(), 1);
+    assert_eq!(metrics.agent_problems()["DiskPressure"], 1);
+    assert_eq!(metrics.agent_problems()["NetworkDegraded"], 0);
     metrics.apply_change(Some(&full), None);
     assert_eq!(metrics.disk_pressure(), 0);
 }

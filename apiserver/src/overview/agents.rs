@@ -1,11 +1,11 @@
 //! The agents of the overview: one short array for each, and the difference between two lists.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use manifests::condition::Condition;
 use manifests::kinds::AgentPhase;
-use manifests::kinds::agent::DISK_PRESSURE;
 use manifests::resources::{ResourceList, Resources};
 use objects::{keys, object};
 use serde::de::IgnoredAny;
@@ -27,7 +27,7 @@ pub(crate) struct AgentIndex {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AgentTile {
     name: Arc<str>,
-    state: &'static str,
+    state: Cow<'static, str>,
     tasks: usize,
     used: TileAmounts,
     allocatable: TileAmounts,
@@ -104,15 +104,15 @@ impl ObjectIndex for AgentIndex {
     }
 }
 
-fn state(TileAgent { spec, status }: &TileAgent) -> &'static str {
-    let is_pressed = |one: &Condition| one.kind == DISK_PRESSURE && one.status == "True";
+fn state(TileAgent { spec, status }: &TileAgent) -> Cow<'static, str> {
+    let problem =
+        health::conditions::problems("Agent", &status.conditions, jiff::Timestamp::MAX).next();
     match status.phase {
-        AgentPhase::Unreachable => "Unreachable",
-        AgentPhase::Registering => "Registering",
-        AgentPhase::Ready if spec.drain.is_some() => "Draining",
-        AgentPhase::Ready if spec.unschedulable => "Cordoned",
-        AgentPhase::Ready if status.conditions.iter().any(is_pressed) => DISK_PRESSURE,
-        AgentPhase::Ready => "Ready",
+        AgentPhase::Unreachable => "Unreachable".into(),
+        AgentPhase::Registering => "Registering".into(),
+        AgentPhase::Ready if spec.drain.is_some() => "Draining".into(),
+        AgentPhase::Ready if spec.unschedulable => "Cordoned".into(),
+        AgentPhase::Ready => problem.map_or("Ready".into(), |(_, health)| health.reason.into()),
     }
 }
 
@@ -154,7 +154,7 @@ impl Serialize for AgentTile {
             )
         };
         let (used, all) = (in_units(self.used), in_units(self.allocatable));
-        let (name, state, tasks) = (&*self.name, self.state, self.tasks);
+        let (name, state, tasks) = (&*self.name, &*self.state, self.tasks);
         (
             name, state, tasks, used.0, all.0, used.1, all.1, used.2, all.2,
         )

@@ -68,7 +68,7 @@ adminTest("the map is zoomed and panned by pointer and by keyboard", async (page
     return { ...place, verb: "create", body: { spec: {} } };
   });
   await transact(await cluster.newClient(), operations);
-  await shows(page.getByRole("list", { name: "Legend" }), /Not schedulable 20[01]/);
+  await shows(page.getByRole("list", { name: "Legend" }), /Not ready 20[01]/);
   const map = page.getByRole("application");
   const tooltip = region(page, "Agents").getByRole("status");
   /** @param {number} x */

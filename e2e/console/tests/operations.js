@@ -202,7 +202,7 @@ adminTest("an agent is opened from the map, drained and uncordoned", async (page
   await shows(region(page, "Drain"), /Drained.*new kernel/);
   await open(page, `#/agents/a${other}?tab=tasks`, "mover");
   await shows(row(page, "mover"), "Running");
-  await open(page, "#/", "Not schedulable 1");
+  await open(page, "#/", "Not ready 1");
 
   await go(page, `#/agents/a${drained}`);
   await act(page, "Uncordon");

@@ -10,11 +10,11 @@ import { errorState, loading } from "../widgets.js";
 /** @typedef {import("../types/why.js").WhyReference} WhyReference */
 
 /**
- * @param {{path: string}} options the object's API path
+ * @param {{path: string, onLoad?: (why: Why) => void}} options `path` is the object's API path
  * @param {AbortSignal} signal
  * @returns {HTMLElement & {refresh: () => void}} call `refresh` when the object changes
  */
-export function whyPanel({ path }, signal) {
+export function whyPanel({ path, onLoad }, signal) {
   const panel = h("div", { class: "why" }, loading());
   /** @type {Why | null} */
   let why = null;
@@ -22,6 +22,7 @@ export function whyPanel({ path }, signal) {
     let failure = null;
     try {
       why = await get(`${path}/why`, signal);
+      if (why) onLoad?.(why);
     } catch (error) {
       failure = errorState(error);
       // Through an outage the last explanation is still useful, but not once the object is gone.

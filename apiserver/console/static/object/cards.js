@@ -11,19 +11,18 @@ import { conditionsOf } from "./state.js";
 
 const ENDPOINTS_MAX = 100;
 
-/** Conditions for which `True` is the bad state. */
-const ADVERSE = /Pressure|Fail|Stalled|Unavailable|Disruption|Suspended|Reconciling/;
-
-/** @param {ApiObject} object */
-export function conditionsCard(object) {
+/**
+ * @param {ApiObject} object
+ * @param {string[]} problems the types of the conditions that report a problem
+ */
+export function conditionsCard(object, problems) {
   // A task has these two only for Helm. They repeat its state.
   const isShown = (/** @type {{type: string}} */ { type }) =>
     object.kind !== "Task" || !/^(Reconciling|Stalled)$/.test(type);
   const rows = conditionsOf(object)
     .filter(isShown)
     .map(({ type, status, reason, message, lastTransitionTime }) => {
-      const good = ADVERSE.test(type) ? "False" : "True";
-      const state = badge(status, status === good ? "ok" : "warn");
+      const state = badge(status, problems.includes(type) ? "bad" : "neutral");
       return [
         text(type),
         state,

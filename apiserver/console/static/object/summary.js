@@ -24,7 +24,14 @@ export function summaryTab(live, signal) {
   const [progress, details] = [h("div", { class: "contents" }), h("div", { class: "contents" })];
   const nextWhy = restartable(signal);
   const isIngress = type.id === "ingresses.networking.k8s.io";
-  const why = whyPanel({ path }, nextWhy());
+  const conditions = h("div", { class: "contents" });
+  /** @type {string[]} */
+  let problems = [];
+  const onLoad = (/** @type {import("../types/why.js").Why} */ { problemConditions = [] }) => {
+    problems = problemConditions;
+    update(conditions, conditionsCard(live.object, problems));
+  };
+  const why = whyPanel({ path, onLoad }, nextWhy());
   const whyCard = card("Why", why);
 
   live.follow(signal, (object) => {
@@ -33,12 +40,8 @@ export function summaryTab(live, signal) {
       ROLLOUT_TYPES.includes(type.id) && !rolloutProgress(object).isDone && rolloutCard(object),
       type.id === "agents.stoa.dev" && drainCard(object),
     );
-    update(
-      details,
-      containersCard(type, object),
-      card("Details", factList(type, object)),
-      conditionsCard(object),
-    );
+    update(details, containersCard(type, object), card("Details", factList(type, object)));
+    update(conditions, conditionsCard(object, problems));
     // A ConfigMap or a Role has no state to explain, unless its deletion is held up.
     const hasState = object.spec || object.status || object.metadata.deletionTimestamp;
     whyCard.hidden = live.isDeleted || !hasState;
@@ -58,6 +61,7 @@ export function summaryTab(live, signal) {
     type.id === "services" && endpointsCard(live.object, signal),
     (type.id === "secrets" || type.id === "configmaps") && dataCard(live, signal),
     details,
+    conditions,
     type.id === "agents.stoa.dev" && imagesCard(path, signal),
   );
   return h("div", { class: "summary" }, main, timelineCard(live, signal));

@@ -5,10 +5,13 @@ import { problemsCard } from "../components/problems.js";
 import { h } from "../dom.js";
 import { qualifiedTitle } from "../shell/navigation.js";
 
-/** The health of these kinds depends on other objects, so their tables have no column for it. */
+/** The tables of these kinds have no column for their health. */
 const WITHOUT_HEALTH = [
+  "agents.stoa.dev",
+  "cronjobs.batch",
   "horizontalpodautoscalers.autoscaling",
   "ingresses.networking.k8s.io",
+  "persistentvolumeclaims",
   "services",
 ];
 

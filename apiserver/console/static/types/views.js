@@ -91,8 +91,9 @@
  */
 
 /**
- * The first that applies.
- * @typedef {"Unreachable" | "Registering" | "Draining" | "Cordoned" | "DiskPressure" | "Ready"} AgentState
+ * The first that applies: `Unreachable`, `Registering`, `Draining`, `Cordoned`, a problem that a
+ * condition reports, such as `DiskPressure`, or `Ready`.
+ * @typedef {string} AgentState
  */
 
 /**

@@ -8,6 +8,7 @@
  * @property {string} summary One line, e.g. `task/t is pending: needs 9 cpus`.
  * @property {string[]} lines The details. Two leading spaces mark each level of nesting.
  * @property {WhyReference[]} references The other objects that the summary and the lines name.
+ * @property {string[]} [problemConditions] The types of its conditions that report a problem.
  */
 
 /**

@@ -37,6 +37,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
         &[
             "stoa-manifests",
             "stoa-cron",
+            "stoa-health",
             "stoa-mesos",
             "stoa-store",
             "stoa-cel",

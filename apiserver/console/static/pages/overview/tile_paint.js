@@ -19,7 +19,7 @@ export const SHADES = {
   high: "50–75%",
   higher: "75–95%",
   full: "Full",
-  closed: "Not schedulable",
+  closed: "Not ready",
   lost: "Unreachable",
   none: "Has none",
 };

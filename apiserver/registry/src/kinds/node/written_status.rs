@@ -4,31 +4,18 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::condition::Condition;
 use manifests::kinds::AgentStatus;
-use manifests::kinds::agent::{
-    DISK_PRESSURE, DRAINED, DUPLICATE_HOST, FRAMEWORKS_NOTIFIED, GPU_DRIVER_UNAVAILABLE,
-    NETWORK_UNAVAILABLE, TASKS_REPLACED,
-};
 use manifests::names;
 use manifests::resources::{Milli, ResourceList, canonical};
 
 use crate::kinds::FieldCauses;
 
-/// The conditions that Stoa sets.
-const OWN_CONDITIONS: [&str; 10] = [
-    "Ready",
-    "MemoryPressure",
-    "PIDPressure",
-    DISK_PRESSURE,
-    DRAINED,
-    DUPLICATE_HOST,
-    GPU_DRIVER_UNAVAILABLE,
-    NETWORK_UNAVAILABLE,
-    TASKS_REPLACED,
-    FRAMEWORKS_NOTIFIED,
-];
-
 /// The condition that a Node has only in a response, and that a client may write back.
 const COMPUTED_CONDITION: &str = "NonPodTasks";
+
+/// Whether Stoa sets this condition.
+fn is_own(condition: &str) -> bool {
+    health::conditions::is_declared("Agent", condition)
+}
 
 fn is_extended(name: &str) -> bool {
     name.contains('/') && canonical(name) == name
@@ -45,7 +32,7 @@ fn reported(node: &Node) -> (NodeStatus, Vec<(String, String)>) {
         .take()
         .into_iter()
         .flatten()
-        .filter(|it| OWN_CONDITIONS.contains(&&*it.type_));
+        .filter(|it| is_own(&it.type_));
     let mut own = Vec::from_iter(own.map(|it| (it.type_, it.status)));
     own.sort();
     (status, own)
@@ -69,7 +56,7 @@ pub(super) fn validate(causes: &mut FieldCauses, new: &Node, old: &Node) {
 
 /// Copies the written parts of a Node's status. The capacity of an extended resource is also allocatable.
 pub(super) fn apply(agent: &mut AgentStatus, node: &NodeStatus) {
-    let is_foreign = |kind: &str| !OWN_CONDITIONS.contains(&kind) && kind != COMPUTED_CONDITION;
+    let is_foreign = |kind: &str| !is_own(kind) && kind != COMPUTED_CONDITION;
     let mut written = Vec::from_iter(
         node.conditions
             .iter()

@@ -163,6 +163,9 @@ fn register(metrics: &ClusterCounts, now_s: i64, to: &mut Registry) {
     let help = "Agents that get no tasks because their disk is nearly full";
     let full = ConstGauge::new(metrics.disk_pressure());
     to.register("stoa_agents_disk_pressure", help, full);
+    let help = "Agents by the conditions that report a problem";
+    let problems = gauges("condition", metrics.agent_problems());
+    to.register("stoa_agent_problems", help, problems);
     let states = metrics.states();
     let states = states.map(|(state, count)| (state.to_string(), count));
     let help = "Tasks by state; every server reports all of them";
@@ -172,7 +175,7 @@ fn register(metrics: &ClusterCounts, now_s: i64, to: &mut Registry) {
     let help = "Pending tasks, by the main reason they cannot be placed";
     let waiting = gauges("reason", waiting.collect());
     to.register("stoa_tasks_waiting", help, waiting);
-    let help = "How long the oldest pending task has been waiting";
+    let help = "How long the oldest task that is ready to run has been waiting";
     let longest = ConstGauge::new(metrics.longest_wait_s(now_s));
     to.register("stoa_tasks_longest_wait_seconds", help, longest);
     let ended = Family::<LabelPairs<2>, Counter>::default();
