@@ -46,6 +46,8 @@ pub mod transaction;
 
 pub mod wait;
 
+pub mod problems;
+
 pub mod error;
 
 pub mod campaign;

@@ -34,15 +34,25 @@ pub async fn timeout<T>(
 pub async fn until<T>(
     what: &str,
     limit: Duration,
+    check: impl AsyncFnMut() -> TestResult<T>,
+) -> TestResult<T> {
+    until_with(what, limit, CHECK_TIMEOUT, check).await
+}
+
+/// Like [`until`], with another timeout of a single check.
+pub(crate) async fn until_with<T>(
+    what: &str,
+    limit: Duration,
+    check_timeout: Duration,
     mut check: impl AsyncFnMut() -> TestResult<T>,
 ) -> TestResult<T> {
     let start = Instant::now();
     loop {
         let check_start = Instant::now();
-        let reason = match tokio::time::timeout(CHECK_TIMEOUT, check()).await {
+        let reason = match tokio::time::timeout(check_timeout, check()).await {
             Ok(Ok(found)) => return Ok(found),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no response within {CHECK_TIMEOUT:?}"),
+            Err(_) => format!("no response within {check_timeout:?}"),
         };
         if start.elapsed() > limit {
             return Err(TestError::new(format!(

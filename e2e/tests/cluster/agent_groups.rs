@@ -8,8 +8,11 @@ mod lender_isolation;
 use std::path::Path;
 use std::time::Duration;
 
+use harness::problems::ProblemState::Listed;
 use harness::process::{ProcessSpec, TestProcess};
-use harness::{ClusterConfig, TestCluster, TestResult, command, connect, error, host, wait};
+use harness::{
+    ClusterConfig, TestCluster, TestResult, command, connect, error, host, problems, wait,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -263,6 +266,8 @@ fn a_standby_stops_the_host_whose_start_a_killed_provisioner_began() {
         );
         assert_eq!(second.stop().await?, Some(0));
         prints(&cluster, "get agentgroup/g", "NoProvisioner").await?;
+        let client = cluster.client("s1").await?;
+        problems::expect(&client, "NoProvisioner: agentgroup/g", Listed).await?;
         cluster.finish();
         Ok(())
     });

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use harness::cluster::{ClusterConfig, TestCluster};
 use harness::command::CommandOutput;
-use harness::{TestResult, connect, error, host, objects, wait};
+use harness::problems::ProblemState::{Gone, Listed};
+use harness::{TestResult, connect, error, host, objects, problems, wait};
 use kube::Client;
 use manifests::lifecycle::TaskState::Finished;
 use rustix::mount::{MountFlags, mount_remount};
@@ -98,11 +99,13 @@ fn a_pod_restarts_on_the_repaired_file_system_of_its_claim() {
         wait_for(&client, &pod, |pod| !has_condition(pod, "Ready")).await?;
         let names_cause = |events: &Value| events.to_string().contains("which has failed");
         wait_for(&client, "/api/v1/namespaces/default/events", names_cause).await?;
+        problems::expect(&client, "FileSystemFailed: pvc/rows", Listed).await?;
         drop(open);
 
         wait_for(&client, &pod, |pod| has_condition(pod, "Ready")).await?;
         wait_for_lines(&rows, 2).await?;
         wait_for(&client, &claim, |it| !has_condition(it, "FileSystemFailed")).await?;
+        problems::expect(&client, "FileSystemFailed", Gone).await?;
         std::fs::write(rows.with_file_name("filler"), vec![1; 64 << 20]).expect_err("it is full");
         wait_for(&client, &claim, |it| has_condition(it, "FillingUp")).await?;
         let scrape = http::Request::get("/api/v1/nodes/a1/proxy/metrics").body(Vec::new())?;

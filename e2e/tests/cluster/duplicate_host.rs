@@ -4,8 +4,11 @@ use std::ffi::OsString;
 use std::fs;
 use std::time::Duration;
 
+use harness::problems::ProblemState::Listed;
 use harness::process::{ProcessSpec, TestProcess};
-use harness::{ClusterConfig, TestCluster, TestResult, connect, error, host, objects, wait};
+use harness::{
+    ClusterConfig, TestCluster, TestResult, connect, error, host, objects, problems, wait,
+};
 use kube::Client;
 use manifests::lifecycle::TaskState::{Finished, Running};
 
@@ -29,6 +32,7 @@ fn a_copy_of_an_agent_gets_no_work_until_an_operator_decides() {
             error::ensure(text.contains("a second host"), || text)
         })
         .await?;
+        problems::expect(&client, "DuplicateHost: agent/a1", Listed).await?;
         let log = fs::read_to_string(copy.log())?;
         assert!(log.contains("so this one gets no work"), "{log}");
         run_task(&cluster, &client, "first", "a1").await?;

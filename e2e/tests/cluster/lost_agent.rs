@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
+use harness::problems::ProblemState::{Gone, Listed};
+use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, problems, wait};
 use kube::Api;
 use manifests::kinds::recovery::RecoveryState;
 use manifests::kinds::{Agent, AgentPhase};
@@ -50,6 +51,8 @@ fn a_lost_agent_returns_with_its_tasks() {
             );
         }
 
+        problems::expect(&client, "Unreachable: agent/a1", Listed).await?;
+        problems::expect(&client, "Unreachable: task/stays", Listed).await?;
         let states: Api<RecoveryState> = Api::all(client.clone());
         restart_during_hold(&mut cluster, &states).await?;
 
@@ -59,6 +62,7 @@ fn a_lost_agent_returns_with_its_tasks() {
         cluster.wait_agents_ready().await?;
         let after = objects::wait_for_state(&client, "ends", Finished, TIMEOUT).await?;
         objects::wait_for_state(&client, "stays", Running, TIMEOUT).await?;
+        problems::expect(&client, "Unreachable", Gone).await?;
         let started =
             |task: &manifests::kinds::Task| task.status.as_ref().and_then(|s| s.started_at.clone());
         assert_eq!(started(&before), started(&after), "it was started again");

@@ -32,6 +32,7 @@ mod lost_majority;
 mod namespace_backup;
 mod overview;
 mod pods;
+mod problems;
 mod quickstart;
 mod quorum;
 mod reservation;

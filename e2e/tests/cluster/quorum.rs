@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, TestResult, host, objects, wait};
+use harness::problems::ProblemState::{Gone, Listed};
+use harness::{ClusterConfig, TestCluster, TestResult, host, objects, problems, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -26,9 +27,8 @@ fn a_removal_that_would_destroy_the_quorum_is_refused() {
         assert!(!refused.contains("modified concurrently"), "{refused}");
         objects::create_pool(&cluster.client(&living).await?, "after", 1.0).await?;
         check_list(&cluster, 3, "failures tolerated: 0").await?;
-        let problems = cluster.stoa(&["why", "-A"]).await?.stdout;
-        let expected = format!("Unreachable: server {dead}");
-        assert!(problems.contains(&expected), "{problems}");
+        let client = cluster.client(&living).await?;
+        problems::expect(&client, &format!("Unreachable: server {dead}"), Listed).await?;
 
         // The leader has missed some twenty heartbeats meanwhile.
         let log = std::fs::read_to_string(cluster.root().join(format!("logs/{leader}.log")))?;
@@ -43,6 +43,7 @@ fn a_removal_that_would_destroy_the_quorum_is_refused() {
 
         cluster.stoa(&["member", "remove", &dead]).await?.ok()?;
         check_list(&cluster, 2, "2 of 2 voters work").await?;
+        problems::expect(&client, "Unreachable", Gone).await?;
         cluster.finish();
         Ok(())
     });

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
+use harness::problems::ProblemState::{Gone, Listed};
+use harness::{ClusterConfig, TestCluster, TestResult, error, host, problems, wait};
 use k8s_openapi::jiff::Timestamp;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -68,11 +69,14 @@ fn dependants_follow_parents_that_a_pools_limit_has_ended() {
         apply(&cluster, &dependants.join("\n---\n")).await?;
         let state = |name| format!("get {name} -o jsonpath={{.status.conditions[*].reason}}");
         expect_printed(&cluster, &state("task/last"), "ParentIncomplete").await?;
+        let client = cluster.client("s1").await?;
+        problems::expect(&client, "ParentMissing: job/cleanup", Listed).await?;
         let cycle = job("slow", "stoa.dev/after-end: task/last", "['true']");
         let path = "job/slow after task/last after job/cleanup after job/slow";
         expect_rejected(&cluster, &cycle, path).await;
 
         apply(&cluster, &job("slow", "", "[sleep, '600']")).await?;
+        problems::expect(&client, "ParentMissing", Gone).await?;
         let leader = cluster.leader().await?;
         cluster.kill(&leader).await?;
         let reason = "get task/last -o jsonpath={.status.reason}";

@@ -13,6 +13,7 @@ use super::Options;
 use super::cluster::{ClusterSettings, MultiHostCluster, TENANT};
 use crate::fault_test::TestReport;
 use crate::nemesis::TestNetwork;
+use crate::problems::ProblemState::{Gone, Listed};
 use crate::{TestResult, connect, error, wait};
 
 const TASKS: usize = 200;
@@ -69,8 +70,11 @@ pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
     error::ensure(during > 0, || {
         "no task has finished at home while the link was cut".to_owned()
     })?;
+    home.expect_problem("LenderUnreachable: agentgroup/far", Listed)
+        .await?;
     home.heal()?;
     prints(&home, ready, "<2>").await?;
+    home.expect_problem("LenderUnreachable", Gone).await?;
 
     for cluster in [&mut home, &mut lender] {
         let leader = cluster.leader().await?;

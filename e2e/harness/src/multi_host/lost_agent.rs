@@ -14,6 +14,7 @@ use super::{Options, verify};
 use crate::Measurement;
 use crate::fault_test::TestReport;
 use crate::measurement::{PerfTarget, milliseconds};
+use crate::problems::ProblemState::Listed;
 use crate::{TestError, TestResult, error, objects, wait};
 
 /// Service numbers. Each appears in one service's command line.
@@ -44,6 +45,9 @@ pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
     let moved = started.elapsed();
     cluster
         .check_agent_phase(&lost, AgentPhase::Unreachable)
+        .await?;
+    cluster
+        .expect_problem(&format!("Unreachable: agent/{lost}"), Listed)
         .await?;
     cluster.set_link(&lost, true)?;
     cluster.wait_agents_ready().await?;

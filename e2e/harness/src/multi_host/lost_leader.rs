@@ -7,6 +7,7 @@ use super::load::BackgroundLoad;
 use super::{Options, verify, write_outage};
 use crate::TestResult;
 use crate::fault_test::TestReport;
+use crate::problems::ProblemState::{Gone, Listed};
 
 /// Duration of a freeze, far longer than the election timeout.
 const FREEZE_DURATION: Duration = Duration::from_secs(10);
@@ -46,9 +47,13 @@ async fn run(options: &Options, losses: &[ServerFailure]) -> TestResult<TestRepo
         if matches!(loss, ServerFailure::Frozen) {
             tokio::time::sleep(FREEZE_DURATION).await;
         }
+        cluster
+            .expect_problem(&format!("Unreachable: server {leader}"), Listed)
+            .await?;
         loss.heal(&mut cluster, &leader)?;
         cluster.wait_server_ready(&leader).await?;
         cluster.wait_all_voters(SERVERS.len()).await?;
+        cluster.expect_problem("Unreachable", Gone).await?;
         measurements.push(write_outage(&load, loss.description()));
     }
     let summary = verify::final_state(&mut cluster, &load.stop().await).await?;

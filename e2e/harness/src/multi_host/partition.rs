@@ -16,6 +16,7 @@ use super::{Options, verify, write_outage};
 use crate::Measurement;
 use crate::fault_test::TestReport;
 use crate::measurement::{PerfTarget, milliseconds};
+use crate::problems::ProblemState::{Gone, Listed};
 use crate::{TestResult, connect, error, wait};
 
 /// Target for a partitioned server to start rejecting writes: 2 s to detect the partition, plus a
@@ -126,8 +127,12 @@ async fn run_partition(
         moved = moved.max(cluster.run_probe_task(agent).await?);
     }
     load.wait_resumed().await?;
+    cluster
+        .expect_problem(&format!("Unreachable: server {name}"), Listed)
+        .await?;
     cluster.heal()?;
     cluster.wait_all_voters(SERVERS.len()).await?;
+    cluster.expect_problem("Unreachable", Gone).await?;
     let measurement = |what: &str, taken, target| {
         let name = format!("{label}: {what}");
         Measurement::new(name, milliseconds(taken), "ms", PerfTarget::AtMost(target))

@@ -14,6 +14,7 @@ use manifests::lifecycle::TaskState;
 
 use super::cluster::{AGENTS, MultiHostCluster, SERVERS};
 use super::load::AcknowledgedOps;
+use crate::problems::ProblemState::Gone;
 use crate::{TestResult, error, objects, wait};
 
 /// Timeout for all finite tasks to finish.
@@ -39,6 +40,7 @@ pub(super) async fn final_state(
     for agent in AGENTS {
         cluster.run_probe_task(agent).await?;
     }
+    cluster.expect_problem("Unreachable", Gone).await?;
     let (revision, digest) = cluster.wait_converged().await?;
     Ok(format!(
         "{} acknowledged writes, none lost; {} tasks, each ran once; all servers at revision {revision}, \

@@ -8,6 +8,7 @@ use manifests::kinds::{Agent, AgentPhase, Constraint, ConstraintOperator, Task};
 use manifests::lifecycle::TaskState;
 
 use super::{MultiHostCluster, SERVERS, TENANT};
+use crate::problems::{self, ProblemState};
 use crate::{TestError, TestResult, connect, error, members, objects, wait};
 
 /// Timeout for each wait. It allows for debug binaries on a host that is also compiling.
@@ -25,6 +26,16 @@ impl MultiHostCluster {
     pub(in crate::multi_host) async fn any_ready_server(&self) -> TestResult<(String, Client)> {
         let find = async || self.find_ready_server().await;
         Box::pin(wait::until("a ready server", READY_TIMEOUT, find)).await
+    }
+
+    /// Like [`problems::expect`], on any ready server.
+    pub(in crate::multi_host) async fn expect_problem(
+        &self,
+        words: &str,
+        state: ProblemState,
+    ) -> TestResult<()> {
+        let (_, client) = self.any_ready_server().await?;
+        problems::expect(&client, words, state).await
     }
 
     async fn find_ready_server(&self) -> TestResult<(String, Client)> {

@@ -21,6 +21,7 @@ use crate::mesos::scheduler::{TestScheduler, command_task, framework_info};
 use crate::multi_host::Options;
 use crate::multi_host::cluster::{AGENTS, ClusterSettings, MultiHostCluster};
 use crate::nemesis::run_tool;
+use crate::problems::ProblemState::{Gone, Listed};
 use crate::{Measurement, TestResult, error, wait};
 
 /// Hosts that are small enough to fill. Each has 13 Pod addresses.
@@ -118,6 +119,10 @@ pub(in crate::multi_host) async fn run(options: &Options) -> TestResult<TestRepo
         let held = Box::pin(resource.use_up(beta, (&outside, ingress)))
             .await
             .map_err(|e| e.context(&step))?;
+        // The other limits stop the tenant's Pods, which are then replaced.
+        if *resource == SharedResource::Addresses {
+            cluster.expect_problem("deployment/hog", Listed).await?;
+        }
         let waited = start_pod(alpha).await.map_err(|e| e.context(&step))?;
         measurements.push(Measurement::new(
             format!("{step}: a guaranteed Pod starts"),
@@ -128,6 +133,7 @@ pub(in crate::multi_host) async fn run(options: &Options) -> TestResult<TestRepo
         readers.check(&step).await?;
         writer.check(&step).await?;
         held.release(beta).await?;
+        cluster.expect_problem("deployment/hog", Gone).await?;
         let now = alpha.runs().await?;
         error::ensure(now == before, || {
             format!("{step}: the tasks were {before:?}, and are {now:?}")

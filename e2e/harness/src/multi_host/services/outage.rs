@@ -16,6 +16,7 @@ use super::STEP_TIMEOUT;
 use crate::fault_test::TestReport;
 use crate::multi_host::Options;
 use crate::multi_host::cluster::{ClusterSettings, MultiHostCluster};
+use crate::problems::ProblemState::{Gone, Listed};
 use crate::{TestResult, error, members, wait};
 use framework::ReconnectingFramework;
 use ingress_load::IngressLoad;
@@ -287,6 +288,12 @@ impl OutageScenario {
 
     async fn reconnect_zone(&mut self) -> TestResult<()> {
         self.report.start_step("zone is back");
+        self.cluster
+            .expect_problem("Unreachable: server", Listed)
+            .await?;
+        self.cluster
+            .expect_problem("Unreachable: agent/", Listed)
+            .await?;
         let since = Instant::now();
         for agent in LOST_AGENTS {
             self.cluster.set_link(agent, true)?;
@@ -299,6 +306,9 @@ impl OutageScenario {
         let report = &mut self.report;
         report.time("until the StatefulSet's Pod starts", since, RECONNECT_MAX);
         report.violations("starts beside a running Pod", &self.workloads.overlaps());
+        self.cluster
+            .expect_problem("Unreachable: agent/", Gone)
+            .await?;
         Ok(())
     }
 

@@ -6,6 +6,7 @@ use super::{INGRESS_PORT, all_clients, start_cluster, start_traffic};
 use crate::TestResult;
 use crate::fault_test::TestReport;
 use crate::multi_host::{Options, rolling};
+use crate::problems::ProblemState::{Gone, Listed};
 
 pub(in crate::multi_host) async fn run(options: &Options) -> TestResult<TestReport> {
     let first = options.old.as_ref().unwrap_or(&options.stoa);
@@ -45,11 +46,15 @@ pub(in crate::multi_host) async fn run(options: &Options) -> TestResult<TestRepo
     let traffic = start_traffic(vec![outside, (pod, web.service), (staying, web.service)]).await?;
     cluster.shut_down_host("a5").await?;
     traffic.check("the shutdown").await?;
+    cluster
+        .expect_problem("Unreachable: agent/a5", Listed)
+        .await?;
     cluster.set_link("a5", true)?;
     cluster.restart("a5")?;
     cluster.run_probe_task("a5").await?;
     web.wait_available(&cluster).await?;
     traffic.check("the return of the host").await?;
+    cluster.expect_problem("Unreachable", Gone).await?;
     let shutdown = traffic.stop()?;
     cluster.finish();
     let change = options.old.as_ref().map_or("restart", |_| "upgrade");

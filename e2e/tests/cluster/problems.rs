@@ -1,0 +1,134 @@
+//! The list of problems is empty while a cluster works, and follows conditions and backups.
+
+use std::time::Duration;
+
+use harness::problems::ProblemState::{Gone, Listed};
+use harness::{ClusterConfig, TestCluster, TestResult, connect, error, host, problems, wait};
+use kube::Client;
+use serde_json::json;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+const WORKLOAD: &str = "
+{apiVersion: apps/v1, kind: KIND, metadata: {name: w}, spec: {selector: {matchLabels: {app: KIND}},
+ template: {metadata: {labels: {app: KIND}}, spec: {runtimeClassName: process,
+  containers: [{name: c, image: none, command: [sleep, '60VERSION']}]}}}}
+---";
+
+const STEP: &str = "
+{apiVersion: batch/v1, kind: Job, metadata: {name: NAME, annotations: {AFTER}}, spec: {template: {spec: {
+ runtimeClassName: process, restartPolicy: Never, containers: [{name: c, image: none, command: ['true']}]}}}}
+---";
+
+/// It keeps no Jobs, so only its own status shows a failure.
+const BACKUP: &str = "
+{apiVersion: batch/v1, kind: CronJob, metadata: {name: backup}, spec: {schedule: '@every 2s',
+ concurrencyPolicy: Forbid, failedJobsHistoryLimit: 0, successfulJobsHistoryLimit: 0,
+ jobTemplate: {spec: {backoffLimit: 0, template: {spec: {runtimeClassName: process, restartPolicy: Never,
+  containers: [{name: c, image: none, command: ['PROGRAM']}]}}}}}}";
+
+#[test]
+fn only_faults_are_listed() {
+    host::run_test(async || {
+        let cluster = TestCluster::start(ClusterConfig::new(1, 1)).await?;
+        let client = cluster.client("s1").await?;
+        tokio::select! {
+            done = Box::pin(roll_out_and_run_pipeline(&cluster)) => done?,
+            found = Box::pin(first_problems(&client)) => panic!("a healthy cluster lists {found:?}"),
+        }
+        for (program, state) in [("false", Listed), ("true", Gone)] {
+            apply(&cluster, &BACKUP.replace("PROGRAM", program)).await?;
+            problems::expect(&client, "cronjob/backup", state).await?;
+        }
+        check_agent_conditions(&client).await?;
+        cluster.finish();
+        Ok(())
+    });
+}
+
+#[test]
+fn a_failing_copy_of_another_servers_snapshots_is_listed() {
+    host::run_test(async || {
+        let mut cluster = TestCluster::start(ClusterConfig::new(1, 0)).await?;
+        let client = cluster.client("s1").await?;
+        let target = cluster.root().join("copies");
+        let copy = format!("--snapshot-copy-command=cp \"$1\" {}/", target.display());
+        let url = format!("https://{}", cluster.api_address("s1"));
+        cluster
+            .add_server("s2", &url, &["--snapshot-interval=2s", &copy])
+            .await?;
+        problems::expect(&client, "SnapshotNotCopied: server s2", Listed).await?;
+        std::fs::create_dir(target)?;
+        problems::expect(&client, "Snapshot", Gone).await?;
+        cluster.finish();
+        Ok(())
+    });
+}
+
+async fn first_problems(client: &Client) -> TestResult<Vec<String>> {
+    wait::until("the end of the rollouts", TIMEOUT, async || {
+        let mut all = problems::summaries(client).await?;
+        // These depend on the host that runs the tests.
+        all.retain(|it| !it.starts_with("DiskLow") && !it.starts_with("ClientOverload"));
+        error::ensure(!all.is_empty(), || "nothing is listed".to_owned())?;
+        Ok(all)
+    })
+    .await
+}
+
+async fn roll_out_and_run_pipeline(cluster: &TestCluster) -> TestResult<()> {
+    let steps = [
+        ("extract", ""),
+        ("load", "stoa.dev/after-success: extract"),
+        ("alarm", "stoa.dev/after-failure: load"),
+    ];
+    let steps = steps.map(|(name, after)| STEP.replace("NAME", name).replace("AFTER", after));
+    apply(cluster, &steps.concat()).await?;
+    let kinds = ["Deployment", "StatefulSet", "DaemonSet"];
+    for version in ["0", "1"] {
+        let all = kinds.map(|kind| WORKLOAD.replace("KIND", kind).replace("VERSION", version));
+        apply(cluster, &all.concat()).await?;
+        for kind in kinds {
+            let name = format!("{}/w", kind.to_lowercase());
+            cluster.stoa(&["rollout", "status", &name]).await?.ok()?;
+        }
+    }
+    let wait = ["wait", "job/load", "--for=condition=Complete"];
+    cluster.stoa(&wait).await?.ok().map(drop)
+}
+
+/// The agent's own tests cause these faults, but have no real server.
+async fn check_agent_conditions(client: &Client) -> TestResult<()> {
+    const AGENTS: &str = "/apis/stoa.dev/v1/agents";
+    let agent = json!({"apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": "x"}, "spec": {}});
+    let created = connect::send_body(
+        client,
+        "POST",
+        AGENTS,
+        "application/json",
+        agent.to_string(),
+    )
+    .await?;
+    assert_eq!(created.status, 201, "{}", created.text());
+    let types = [
+        "AddressUnavailable",
+        "DiskPressure",
+        "MemoryPressure",
+        "PIDPressure",
+    ];
+    for (status, state) in [("True", Listed), ("False", Gone)] {
+        let conditions = types.map(|name| json!({"type": name, "status": status}));
+        let body = json!({"status": {"conditions": conditions}}).to_string();
+        let path = format!("{AGENTS}/x/status");
+        connect::send_body(client, "PATCH", &path, "application/merge-patch+json", body).await?;
+        for name in types {
+            problems::expect(client, &format!("{name}: agent/x"), state).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn apply(cluster: &TestCluster, manifests: &str) -> TestResult<()> {
+    let output = cluster.stoa_with_stdin(&["apply", "-f", "-"], manifests);
+    output.await?.ok().map(drop)
+}
