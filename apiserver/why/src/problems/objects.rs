@@ -1,6 +1,6 @@
 //! The problems of an object of any kind: its conditions, its phase and its deletion.
 
-use health::{Health, UnmetDependency, conditions};
+use health::{Health, HealthLevel, UnmetDependency, conditions};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ResourceQuota, Service};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -8,6 +8,7 @@ use manifests::codec;
 use manifests::kinds::agent_group::HOST_FINALIZER;
 use manifests::kinds::{Agent, AgentPhase, Framework, Reservation};
 use manifests::resources::Milli;
+use manifests::storage::awaits_import;
 use manifests::stored_bytes::QUOTA_ENTRY;
 
 use super::kinds::ScannedKind;
@@ -39,8 +40,9 @@ impl ProblemGroups {
         let subject = kind.label(name);
         let mut found = explained_problems(&object, json, &subject, self.now);
         let lifecycle = stuck_deletion(&object, self.now).or_else(|| {
-            // A condition says more than a phase does.
-            stuck_phase(&object, json, self.now).filter(|_| found.is_empty())
+            // A condition says more than `Pending` does, but must not hide a loss.
+            stuck_phase(&object, json, self.now)
+                .filter(|it| found.is_empty() || it.level == HealthLevel::Failing)
         });
         found.extend(lifecycle.map(|health| (health, Vec::new())));
         if found.is_empty() && is_old_pending_claim(&object, self.now) {
@@ -150,6 +152,9 @@ fn stuck_phase(object: &ObjectOutline, json: &str, now: Timestamp) -> Option<Hea
         (_, Some(phase @ "Lost")) | ("PersistentVolume", Some(phase @ "Failed")) => {
             Health::problem(phase)
         }
+        ("PersistentVolumeClaim", _) if awaits_import(&codec::from_str(json).ok()?) => {
+            stuck("AwaitsImport")
+        }
         // A group waits for a parent, or its tasks are listed. A claim's class decides about it.
         ("TaskGroup" | "PersistentVolumeClaim", _) => return None,
         (_, Some("Pending")) => stuck("Pending"),
@@ -225,6 +230,7 @@ mod tests {
             v1 Service | | spec: {type: LoadBalancer} | Degraded:Pending
             v1 Service | | spec: {type: LoadBalancer}, status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}} |
             v1 PersistentVolumeClaim | | status: {phase: Lost} | Failing:Lost
+            v1 PersistentVolumeClaim | annotations: {stoa.dev/awaits-import: 'true'} | status: {phase: Bound} | Degraded:AwaitsImport
             stoa.dev/v1 Volume | | status: {phase: Pending} | Degraded:Pending
             stoa.dev/v1 TaskGroup | | status: {phase: Pending} |
             stoa.dev/v1 Agent | | spec: {} | Degraded:Registering
