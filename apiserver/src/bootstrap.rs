@@ -12,6 +12,7 @@ mod storage;
 use jiff::Timestamp;
 use manifests::bundle::Transaction;
 use manifests::codec;
+use manifests::kinds::agent::LEASE_NAMESPACE;
 use objects::body::{BodyMediaType, RawBody};
 use objects::params::Params;
 use objects::registry::builtin::CRD_PLURAL;
@@ -22,7 +23,6 @@ use registry::kinds::namespace::PROTECTED;
 use registry::kinds::pod::{PROCESS_RUNTIME, SYSTEM_PRIORITIES};
 use registry::rbac::GROUP;
 use registry::staged_txn::StagedTxn;
-use registry::verbs::paired::node::LEASE_NAMESPACE;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 

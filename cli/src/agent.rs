@@ -140,7 +140,7 @@ pub(crate) struct Args {
     /// which other hosts cannot reach
     #[arg(long, env = "STOA_TASK_SUBNET", value_name = "CIDR")]
     task_subnet: Option<Subnet>,
-    /// How Pods reach other hosts: auto (direct on the same link, else VXLAN), direct or vxlan
+    /// How Pods reach other hosts: auto (direct on the same link if that works, else VXLAN), direct or vxlan
     #[arg(
         long,
         env = "STOA_POD_ROUTING",

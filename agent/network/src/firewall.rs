@@ -29,6 +29,9 @@ use crate::route::VXLAN_PORT;
 /// An agent's table of marks and the comment of its rules are this prefix and the agent's id.
 pub(crate) const NAME_PREFIX: &str = "stoa-firewall-";
 
+/// The Pod range in a shell command. An agent that can read the range puts it in this place.
+pub(crate) const POD_RANGE: &str = "$(stoa get podnetwork default -o jsonpath={.spec.cidr})";
+
 /// How many jumps are followed in search of a chain's default.
 const JUMPS_MAX: u8 = 8;
 
@@ -49,7 +52,7 @@ impl ForeignTable {
     }
 
     /// Returns what the administrator must do about chains that get no rule. Stoa does not evaluate
-    /// a firewall: a table that mentions Stoa counts as configured.
+    /// a firewall: once a table mentions Stoa, the probes show whether it is open.
     pub(crate) fn problem(&self, may_edit: bool) -> Option<HostProblem> {
         let is_closed = |chain: &&ForeignChain| {
             chain.hook != NetfilterHook::Output
@@ -62,11 +65,18 @@ impl ForeignTable {
             return None;
         }
         let command = if self.name == "firewalld" {
-            "firewall-cmd --permanent --zone=trusted --add-interface=stoa+ && firewall-cmd --reload"
-                .to_owned()
+            // firewalld chooses a packet's zone by where it comes from, so the interfaces admit
+            // nothing that other hosts route directly.
+            format!(
+                "firewall-cmd --permanent --zone=trusted --add-interface=stoa+ && \
+                 firewall-cmd --permanent --zone=trusted --add-source={POD_RANGE} && \
+                 firewall-cmd --permanent --add-port={VXLAN_PORT}/udp && firewall-cmd --reload"
+            )
         } else if self.rules.contains_key("ufw-before-input") {
-            "ufw allow in on stoa+ && ufw route allow in on stoa+ && ufw route allow out on stoa+"
-                .to_owned()
+            format!(
+                "ufw allow in on stoa+ && ufw route allow in on stoa+ && \
+                 ufw route allow out on stoa+ && ufw allow {VXLAN_PORT}/udp"
+            )
         } else {
             let commands = closed.iter().flat_map(|chain| self.nft_commands(chain));
             format!("nft '{}'", commands.collect::<Vec<_>>().join("; "))
@@ -84,13 +94,15 @@ impl ForeignTable {
     }
 
     fn nft_commands(&self, chain: &ForeignChain) -> Vec<String> {
-        let outgoing = (chain.hook == NetfilterHook::Forward).then_some("oifname");
-        let command = |side| format!("insert rule {self} {} {side} \"stoa*\" accept", chain.name);
-        ["iifname"]
-            .into_iter()
-            .chain(outgoing)
+        let from_peers = if chain.hook == NetfilterHook::Forward {
+            "oifname \"stoa*\"".to_owned()
+        } else {
+            format!("udp dport {VXLAN_PORT}")
+        };
+        let command = |packets| format!("insert rule {self} {} {packets} accept", chain.name);
+        ["iifname \"stoa*\"", from_peers.as_str()]
             .map(command)
-            .collect()
+            .into()
     }
 
     const fn can_edit(&self, chain: &ForeignChain) -> bool {
@@ -217,8 +229,14 @@ pub(crate) fn legacy_problem(saved: &str) -> Option<HostProblem> {
         ];
         denials.iter().any(|line| saved.contains(line.as_str()))
     };
-    let sides = [("INPUT", "-i"), ("FORWARD", "-i"), ("FORWARD", "-o")];
-    let command = |(chain, side)| format!("iptables-legacy -I {chain} {side} stoa+ -j ACCEPT");
+    let vxlan = format!("-p udp --dport {VXLAN_PORT}");
+    let sides = [
+        ("INPUT", "-i stoa+"),
+        ("INPUT", vxlan.as_str()),
+        ("FORWARD", "-i stoa+"),
+        ("FORWARD", "-o stoa+"),
+    ];
+    let command = |(chain, side)| format!("iptables-legacy -I {chain} {side} -j ACCEPT");
     let commands: Vec<_> = sides.into_iter().filter(is_closed).map(command).collect();
     (!commands.is_empty() && !saved.contains("stoa")).then(|| {
         closed_firewall(
@@ -233,8 +251,6 @@ fn closed_firewall(firewall: &str, why: &str, command: &str) -> HostProblem {
     HostProblem {
         reason: "FirewallDropsPackets",
         message: format!("{firewall} drops the packets of Pods, and {why}"),
-        remedy: format!(
-            "run `{command}`, and admit the other agents' hosts to UDP port {VXLAN_PORT} and to the Pod range"
-        ),
+        remedy: format!("run `{command}`"),
     }
 }

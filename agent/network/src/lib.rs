@@ -7,7 +7,8 @@
 //! configured over netlink (`message.rs`, `link.rs`), as are the nftables tables that publish
 //! ports (`nftables.rs`), admit other agents (`peers.rs`) and enforce policies (`policy.rs`), so
 //! nothing needs to be installed on the host. `edge/reconcile.rs` restores what other programs
-//! change, and keeps the host's firewall open (`firewall.rs`).
+//! change, and keeps the host's firewall open (`firewall.rs`). Probes measure whether packets
+//! reach other hosts (`peer_links.rs`).
 //!
 //! Start reading at `edge.rs`. Messages are tested here, and real networks in `agent/tests`.
 #![cfg_attr(
@@ -29,6 +30,7 @@ pub(crate) mod qdisc;
 pub(crate) mod route;
 
 pub(crate) mod firewall;
+pub(crate) mod peer_links;
 pub(crate) mod peers;
 pub(crate) mod policy;
 

@@ -10,6 +10,7 @@
 //!     iifname "stoa02b000" ip saddr != 10.192.0.0/22 drop
 //!     ct state established,related accept
 //!     iifname "stoa02b000" udp dport 8473 drop
+//!     iifname "stoa02b000" ip saddr != 10.192.0.0 ip daddr @blocks drop
 //!     oifname "stoa02b000" ct status ! dnat ip saddr & MASK != @blocks ip saddr != @hosts drop }
 //!   chain postrouting { type nat hook postrouting priority srcnat; policy accept;
 //!     ip saddr 10.192.0.0/22 oifname != "stoa02b000" ip daddr & MASK != @blocks masquerade }
@@ -23,7 +24,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use manifests::kinds::pod_network::{PodBlockSpec, PodRouting};
+use manifests::kinds::pod_network::{PodBlockSpec, PodBlockState, PodRouting};
 
 use super::link::{HostAddress, LOOPBACK};
 use super::nftables::batch::{BaseChain, NetfilterHook, NftBatch};
@@ -46,6 +47,7 @@ pub(crate) struct ClaimedBlock {
     pub(crate) agent: String,
     pub(crate) host: Option<Ipv4Addr>,
     pub(crate) routing: PodRouting,
+    pub(crate) state: Option<PodBlockState>,
 }
 
 /// How this host reaches another host's block.
@@ -64,6 +66,7 @@ impl ClaimedBlock {
             agent: spec.agent.clone(),
             host: spec.address.as_ref().and_then(|text| text.parse().ok()),
             routing: spec.routing,
+            state: spec.state,
         })
     }
 
@@ -195,6 +198,13 @@ impl PeerPlan {
         batch.add_rule("forward", &[from_bridge(), forged, nft::drop()]);
         batch.add_rule("forward", &[nft::ct_established(), nft::accept()]);
         batch.add_rule("forward", &[from_bridge(), to_vxlan(), nft::drop()]);
+        // The network addresses of the blocks are those of the agents' probes.
+        let from_pod = nft::address_in(Source, (own.network(), 32), false);
+        let to_prober = nft::in_set(&[Destination], BLOCKS, true);
+        batch.add_rule(
+            "forward",
+            &[from_bridge(), from_pod, to_prober, nft::drop()],
+        );
         let from_stranger = [
             nft::oifname(&bridge, true),
             nft::ct_not_dnat(),
@@ -239,6 +249,7 @@ mod tests {
             agent: "a".to_owned(),
             host: host.parse().ok(),
             routing,
+            state: None,
         }
     }
 

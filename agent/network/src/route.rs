@@ -16,6 +16,9 @@ pub const VXLAN_PORT: u16 = 8473;
 /// The outer IP, UDP and VXLAN headers, and the inner Ethernet header.
 pub(crate) const VXLAN_OVERHEAD_BYTES: u32 = 50;
 
+/// The type of service of the probes that try VXLAN beside a direct route.
+pub(crate) const VXLAN_PROBE_TOS: u8 = 0x08;
+
 const NEW_ROUTE: u16 = 24;
 const DELETE_ROUTE: u16 = 25;
 const GET_ROUTE: u16 = 26;
@@ -31,6 +34,8 @@ const PROTOCOL: u8 = 83;
 const IPV4: u8 = 2;
 const BRIDGE: u8 = 7;
 const MAIN_TABLE: u8 = 254;
+const ANY_SCOPE: u8 = 255;
+const ON_LINK: u32 = 4;
 
 /// Route attributes (`RTA_*`).
 const DESTINATION: u16 = 1;
@@ -45,10 +50,9 @@ fn metric(own: Subnet) -> u32 {
     block_id(own) + 1
 }
 
-fn rtmsg(block: Subnet, scope: u8, flags: u32) -> Vec<u8> {
+fn rtmsg(prefix: u8, tos: u8, scope: u8, flags: u32) -> Vec<u8> {
     const UNICAST: u8 = 1;
-    let prefix = block.prefix();
-    let fixed = [IPV4, prefix, 0, 0, MAIN_TABLE, PROTOCOL, scope, UNICAST];
+    let fixed = [IPV4, prefix, 0, tos, MAIN_TABLE, PROTOCOL, scope, UNICAST];
     [fixed.as_slice(), &flags.to_ne_bytes()].concat()
 }
 
@@ -67,15 +71,43 @@ pub(crate) fn set_route(
     gateway: Ipv4Addr,
     vxlan: Option<InterfaceIndex>,
 ) -> Vec<u8> {
-    const ON_LINK: u32 = 4;
+    let flags = vxlan.map_or(0, |_index| ON_LINK);
+    let fixed = rtmsg(block.prefix(), 0, 0, flags);
+    message(
+        NEW_ROUTE,
+        UPSERT,
+        &fixed,
+        &route_via(own, block, gateway, vxlan),
+    )
+}
+
+/// Routes only the packets with [`VXLAN_PROBE_TOS`] for a block's network address through VXLAN. A
+/// probe can then try that path without moving the traffic of any Pod.
+pub(crate) fn set_probe_route(own: Subnet, block: Subnet, vxlan: InterfaceIndex) -> Vec<u8> {
+    let fixed = rtmsg(32, VXLAN_PROBE_TOS, 0, ON_LINK);
+    let attributes = route_via(own, block, block.gateway(), Some(vxlan));
+    message(NEW_ROUTE, UPSERT, &fixed, &attributes)
+}
+
+/// Deletes a route that [`set_probe_route`] added.
+pub(crate) fn delete_probe_route(own: Subnet, block: Subnet) -> Vec<u8> {
+    let fixed = rtmsg(32, VXLAN_PROBE_TOS, ANY_SCOPE, 0);
+    message(DELETE_ROUTE, ACKNOWLEDGE, &fixed, &[route_key(own, block)])
+}
+
+fn route_via(
+    own: Subnet,
+    block: Subnet,
+    gateway: Ipv4Addr,
+    vxlan: Option<InterfaceIndex>,
+) -> Vec<Vec<u8>> {
     let mut attributes = vec![
         route_key(own, block),
         attribute(GATEWAY, &gateway.octets()),
         attribute(SOURCE, &own.gateway().octets()),
     ];
     attributes.extend(vxlan.map(|index| u32_ne(INTERFACE, index)));
-    let flags = vxlan.map_or(0, |_index| ON_LINK);
-    message(NEW_ROUTE, UPSERT, &rtmsg(block, 0, flags), &attributes)
+    attributes
 }
 
 /// Builds the request for `ip route replace prohibit RANGE`.
@@ -99,8 +131,7 @@ pub(crate) fn prohibit(range: Subnet) -> Vec<u8> {
 
 /// Deletes a route that [`set_route`] added.
 pub(crate) fn delete_route(own: Subnet, block: Subnet) -> Vec<u8> {
-    const ANY_SCOPE: u8 = 255;
-    let fixed = rtmsg(block, ANY_SCOPE, 0);
+    let fixed = rtmsg(block.prefix(), 0, ANY_SCOPE, 0);
     message(DELETE_ROUTE, ACKNOWLEDGE, &fixed, &[route_key(own, block)])
 }
 

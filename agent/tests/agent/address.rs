@@ -62,3 +62,18 @@ pub(crate) fn a_fixed_address_that_the_host_lacks_is_a_condition() {
         host.until_condition("AddressUnavailable", "False");
     });
 }
+
+pub(crate) fn a_host_with_only_ipv6_has_a_condition_until_it_gets_ipv4() {
+    on_own_host(|mut host| {
+        ip("address flush dev eth0");
+        ip("address add fd77::1/64 dev eth0 nodad");
+        host.start();
+        host.cluster.advertise("https://[fd77::fe]:1");
+        until_status(&host, "ip", "fd77::1");
+        host.until_condition("AddressUnavailable", "True");
+        ip("address add 10.0.0.2/24 dev eth0");
+        ip("route add default via 10.0.0.254");
+        until_status(&host, "ip", "10.0.0.2");
+        host.until_condition("AddressUnavailable", "False");
+    });
+}

@@ -287,6 +287,7 @@ fn trials() -> Vec<Trial> {
         address {
             an_agent_beside_its_server_follows_the_hosts_address_and_name
             a_fixed_address_that_the_host_lacks_is_a_condition
+            a_host_with_only_ipv6_has_a_condition_until_it_gets_ipv4
         }
     });
     for (name, test) in isolate::TESTS.into_iter().chain(namespace_user::TESTS) {

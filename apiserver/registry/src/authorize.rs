@@ -7,6 +7,7 @@ mod paths;
 use std::sync::Arc;
 
 use manifests::csi::ACTING_AGENT_FIELD;
+use manifests::kinds::agent::LEASE_NAMESPACE;
 use objects::derived::Derived;
 use objects::status::{GroupResource, StatusError};
 use objects::user::{
@@ -285,6 +286,7 @@ fn owns(user: &User, object: &Value) -> bool {
     match text("/kind") {
         "Task" | "Volume" => text("/spec/agent") == agent,
         "Agent" => text("/metadata/name") == agent,
+        "Lease" => text("/metadata/namespace") == LEASE_NAMESPACE,
         // Every agent routes for the whole cluster. `agent_may` allows only reads.
         "Service" | "EndpointSlice" | "Ingress" | "IngressClass" | "NetworkPolicy"
         | "ServiceCIDR" | "PodNetwork" | "PodBlock" | "PeerSet" => true,
@@ -341,6 +343,10 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
         ) => request.name == agent && verb == "create",
         (GROUP, "podnetworks" | "podblocks" | "peersets", "") => {
             matches!(verb, "get" | "list" | "watch")
+        }
+        // It shows whether a peer that fails a probe is alive.
+        ("coordination.k8s.io", "leases", "") => {
+            verb == "get" && request.namespace == LEASE_NAMESPACE
         }
         (GROUP, "agents", "logtails") => request.name == agent && verb == "create",
         (GROUP, "imagearchives", "" | "chunk") => matches!(verb, "get" | "list"),

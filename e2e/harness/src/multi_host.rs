@@ -63,6 +63,9 @@ pub enum MultiHostScenario {
     /// Check the Pod network and NetworkPolicies; then update a Deployment, drain an agent and kill
     /// the servers under HTTP load; needs a static busybox
     Services,
+    /// Break the Pod network in ways that the agents must report, and move it to WireGuard; needs
+    /// wireguard-go, wg and a static busybox
+    PodNetwork,
     /// Under HTTP load, upgrade from --old (or else restart) one node at a time, and shut down an
     /// agent's host; needs a static busybox
     Shutdown,
@@ -101,13 +104,22 @@ impl MultiHostScenario {
         match self {
             Self::Upgrade if options.old.is_none() => Some("needs an older binary: pass --old"),
             Self::Outage if !is_installed("haproxy") => Some("needs haproxy"),
-            Self::Services | Self::Shutdown | Self::Neighbours | Self::Traffic | Self::Outage
+            Self::PodNetwork if !["wireguard-go", "wg"].into_iter().all(is_installed) => {
+                Some("needs wireguard-go and wg")
+            }
+            Self::Services
+            | Self::PodNetwork
+            | Self::Shutdown
+            | Self::Neighbours
+            | Self::Traffic
+            | Self::Outage
                 if !services::has_web_server() =>
             {
                 Some("needs a static busybox")
             }
             Self::BringUp
             | Self::Services
+            | Self::PodNetwork
             | Self::Shutdown
             | Self::Neighbours
             | Self::Traffic
@@ -141,6 +153,7 @@ impl MultiHostScenario {
             Self::Borrowing => Box::pin(borrowing::run(options)).await,
             Self::Restore => Box::pin(restore::run(options)).await,
             Self::Services => Box::pin(services::run(options)).await,
+            Self::PodNetwork => Box::pin(services::pod_network::run(options)).await,
             Self::Neighbours => Box::pin(services::neighbours::run(options)).await,
             Self::Traffic => Box::pin(services::failures::run(options)).await,
             Self::Outage => Box::pin(services::outage::run(options)).await,

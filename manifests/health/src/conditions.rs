@@ -37,9 +37,9 @@ const AGENT: KindConditions = &[
     // The phase says whether it is unreachable, and a shutdown is intended.
     ("Ready", Informs),
     (agent::NETWORK_UNAVAILABLE, ProblemIfTrue(Failing)),
-    ("NetworkDegraded", ProblemIfTrue(Failing)),
-    ("NetworkPolicyUnenforced", ProblemIfTrue(Failing)),
-    ("AddressUnavailable", ProblemIfTrue(Failing)),
+    (agent::NETWORK_DEGRADED, ProblemIfTrue(Failing)),
+    (agent::NETWORK_POLICY_UNENFORCED, ProblemIfTrue(Failing)),
+    (agent::ADDRESS_UNAVAILABLE, ProblemIfTrue(Failing)),
     (agent::DUPLICATE_HOST, ProblemIfTrue(Failing)),
     (agent::GPU_DRIVER_UNAVAILABLE, ProblemIfTrue(Failing)),
     (agent::DISK_PRESSURE, ProblemIfTrue(Degraded)),

@@ -30,11 +30,29 @@ pub const FRAMEWORKS_NOTIFIED: &str = "FrameworksNotified";
 /// The taint that an unreachable agent's Node has.
 pub const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
 
+/// The namespace of the Leases of Nodes.
+pub const LEASE_NAMESPACE: &str = "kube-node-lease";
+
 /// The label with an agent's zone.
 pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// Condition that is True while the agent cannot connect Pods to the cluster network.
 pub const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
+
+/// Condition that is True while packets of the agent's Pods are lost.
+pub const NETWORK_DEGRADED: &str = "NetworkDegraded";
+
+/// The reason of [`NETWORK_DEGRADED`] when the agent reaches most peers, so the fault may be the peer's.
+pub const PEER_UNREACHABLE: &str = "PeerUnreachable";
+
+/// Condition that is True while NetworkPolicies do not apply to some of the agent's Pods.
+pub const NETWORK_POLICY_UNENFORCED: &str = "NetworkPolicyUnenforced";
+
+/// Condition that is True while the advertised address is not an IPv4 address of the host.
+pub const ADDRESS_UNAVAILABLE: &str = "AddressUnavailable";
+
+/// The ability of an agent that responds to probes of the Pod network.
+pub const NETWORK_PROBES: &str = "NetworkProbes";
 
 /// The condition that is true while containers cannot get the driver of the host's GPUs.
 pub const GPU_DRIVER_UNAVAILABLE: &str = "GPUDriverUnavailable";
@@ -288,7 +306,7 @@ pub struct AgentStatus {
     /// The addresses on which the agent serves Ingresses, as `IP:PORT`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ingress_listeners: Vec<String>,
-    /// The agent's `--pod-routing`: Auto, Direct or Vxlan.
+    /// The agent's `--pod-routing`: Auto, Direct or Vxlan. Auto becomes Vxlan where direct routes fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_routing: Option<String>,
     /// Version of the agent binary.

@@ -69,9 +69,23 @@ pub struct PodBlockSpec {
     /// The IP address of the agent's host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// The agent's `--pod-routing`: Auto, Direct or Vxlan.
+    /// The agent's `status.podRouting`: Auto, Direct or Vxlan.
     #[serde(default)]
     pub routing: PodRouting,
+    /// What other agents can expect of their probes of this block. Absent if its agent responds to none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<PodBlockState>,
+}
+
+/// What agents need to know about a peer to judge their probes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum PodBlockState {
+    /// Probes should pass.
+    Ready,
+    /// The agent reports a fault of its own host's network.
+    Degraded,
+    /// The servers receive no heartbeats of the agent.
+    Unreachable,
 }
 
 /// How packets between an agent's Pods and other hosts travel.

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use self::veth::veth_name;
-pub(super) use self::veth::{connect, disconnect};
+pub(super) use self::veth::{connect, disconnect, is_connected};
 use super::flows;
 use super::ports::ReservedPort;
 use super::socket::{NetlinkSocket, is_errno};
@@ -123,6 +123,12 @@ impl BridgeManager {
     /// Returns the subnet of the bridge, if there is a bridge.
     pub(super) fn subnet(&self) -> Option<Subnet> {
         self.device.as_ref().map(|device| device.subnet)
+    }
+
+    /// Returns the lease of the agent's probes: the network address, which no run gets.
+    pub(super) fn probe_lease(&self, mtu: u32) -> Option<IpLease> {
+        let device = self.device.as_ref()?;
+        Some(device.lease(device.subnet.network(), Some(mtu), &self.options))
     }
 
     /// Returns the address of each connected run.

@@ -15,6 +15,7 @@ use runtime::RunId;
 use runtime::container_spec::{RunContainers, RunNetwork};
 use runtime::edge::kernel::clock;
 use runtime::edge::kernel::rootless::in_bridge_namespace;
+use runtime::host_problem::HostProblem;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::warn;
@@ -25,10 +26,9 @@ use super::etc_files::EtcFiles;
 use super::mac::bridge_mac;
 use super::network_dir::{NetworkDir, list_runs};
 use super::policies::{PolicyEnforcer, wait_for};
-use super::problem::ProblemCondition;
 use super::saved_tables::SavedTables;
 use super::socket::NetlinkSocket;
-use super::{NetworkManager, namespace, ports, setup_error};
+use super::{NetworkManager, degraded, namespace, ports, setup_error};
 use crate::dns::Dns;
 use crate::former_leases::FormerLeases;
 use crate::link::Mac;
@@ -49,7 +49,7 @@ pub(super) struct AgentBridges {
     pub(super) policies: Arc<PolicyEnforcer>,
     pub(super) owner: Mac,
     /// What `reconcile.rs` cannot repair.
-    pub(super) degraded: ProblemCondition,
+    pub(super) host_problem: watch::Sender<Option<HostProblem>>,
 }
 
 /// What an earlier agent process has left of one kind of bridge.
@@ -103,11 +103,11 @@ impl AgentBridges {
             member: watch::Sender::new(None),
             local: Mutex::new(local),
             former: Mutex::new(former),
-            cluster: Arc::new(ClusterNetwork::new(options.clone(), cluster)),
+            cluster: Arc::new(ClusterNetwork::new(dir, options.clone(), cluster)),
             policies: Arc::new(PolicyEnforcer::new(owner, runs)),
             subnets,
             owner,
-            degraded: ProblemCondition::new("NetworkDegraded"),
+            host_problem: watch::Sender::default(),
         })
     }
 
@@ -188,10 +188,12 @@ impl NetworkManager {
             return std::future::pending().await;
         }
         bridges.member.send_replace(Some(member.clone()));
+        let host = bridges.host_problem.subscribe();
+        let probes = bridges.cluster.verdict.subscribe();
         tokio::join!(
             Box::pin(bridges.cluster.run(&member)),
             Box::pin(bridges.policies.run(&member.client, &member.agent)),
-            Box::pin(bridges.degraded.report(&member.client, &member.agent)),
+            Box::pin(degraded::report(&member, host, probes)),
         );
     }
 

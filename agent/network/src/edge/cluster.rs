@@ -5,7 +5,11 @@
 //! claims the block, because only the kernel can keep two clusters on one host from taking the same
 //! addresses. The claim outlives the bridge.
 
+mod prober;
+mod routing_mode;
+
 use std::io;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,9 +21,12 @@ use manifests::kinds::agent::NETWORK_UNAVAILABLE;
 use manifests::kinds::pod_network::{POD_NETWORK_NAME, PodBlock, PodNetwork};
 use runtime::edge::kernel::rootless::spawn_in_bridge_namespace;
 use serde_json::json;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use self::routing_mode::RoutingMode;
 use super::bridge::BridgeManager;
 use super::mirror::{self, KindMirror, is_unknown_kind};
 use super::peer_routes::{self, PeerRoutes};
@@ -28,6 +35,7 @@ use super::problem::{ProblemCondition, ProblemText, RESYNC_INTERVAL};
 use super::reconcile::RepairPass;
 use super::setup_error;
 use super::socket::NetlinkSocket;
+use crate::peer_links::NetworkVerdict;
 use crate::peers::ClaimedBlock;
 use crate::subnet::{Subnet, bridge_name};
 use crate::{NetworkOptions, peers};
@@ -64,6 +72,9 @@ pub(super) struct ClusterNetwork {
     bridge: Mutex<BridgeManager>,
     routes: Mutex<PeerRoutes>,
     problem: ProblemCondition,
+    routing: RoutingMode,
+    /// The result of the probes.
+    pub(super) verdict: watch::Sender<NetworkVerdict>,
 }
 
 /// Keeps the bridge from being removed.
@@ -75,9 +86,11 @@ pub(super) struct BridgeHold<'a> {
 }
 
 impl ClusterNetwork {
-    pub(super) fn new(options: NetworkOptions, bridge: BridgeManager) -> Self {
+    pub(super) fn new(dir: &Path, options: NetworkOptions, bridge: BridgeManager) -> Self {
         let [_, _, seed @ ..] = bridge.owner();
         Self {
+            routing: RoutingMode::open(dir, options.routing),
+            verdict: watch::Sender::default(),
             options,
             seed: u32::from_be_bytes(seed),
             blocks: KindMirror::default(),
@@ -108,6 +121,7 @@ impl ClusterNetwork {
         };
         tokio::join!(
             reconcile,
+            Box::pin(prober::run(self, member)),
             mirror::follow(&member.client, &self.blocks),
             self.problem.report(&member.client, &member.agent),
         );
@@ -121,6 +135,17 @@ impl ClusterNetwork {
             self.problem.set(self.connect(member).await.err());
         }
         self.remove_unless_needed().await;
+    }
+
+    /// Publishes VXLAN as this block's routing. Both ends of each route follow the PodBlock.
+    async fn fall_back_to_vxlan(self: &Arc<Self>, member: &ClusterMember) {
+        let this = Arc::clone(self);
+        if spawn_blocking(move || this.routing.fall_back())
+            .await
+            .is_ok()
+        {
+            self.reconcile(member).await;
+        }
     }
 
     /// Prepares the bridge for a new run. Returns `None` if the cluster has no PodNetwork, as with
@@ -246,7 +271,7 @@ impl ClusterNetwork {
         if let Some(block) = current.or(own.as_ref().map(|own| own.block))
             && self.blocking(move |this| this.ensure_bridge(block)).await?
         {
-            let wanted = (block, self.options.routing);
+            let wanted = (block, self.routing.get());
             if own.is_some_and(|own| (own.block, own.routing) == wanted) {
                 return Ok(true);
             }
@@ -304,7 +329,7 @@ impl ClusterNetwork {
 
     /// Claims a block, and waits until the watch shows the claim. Returns the servers' refusal.
     async fn claim(&self, member: &ClusterMember, block: Subnet) -> Result<(), String> {
-        let routing = self.options.routing;
+        let routing = self.routing.get();
         let patch = Patch::Merge(json!({"status": {"podCidr": block, "podRouting": routing}}));
         let agents = Api::<Agent>::all(member.client.clone());
         let (params, mut backoff) = (PatchParams::default(), Backoff::exponential(50, 1_000));
@@ -344,7 +369,7 @@ fn has_remote_host(claimed: &[ClaimedBlock]) -> io::Result<bool> {
 }
 
 /// Returns the range and the prefix length of its blocks, or `None` if there is no PodNetwork.
-async fn read_range(client: &kube::Client) -> Result<Option<(Subnet, u8)>, ProblemText> {
+pub(super) async fn read_range(client: &kube::Client) -> Result<Option<(Subnet, u8)>, ProblemText> {
     let networks = Api::<PodNetwork>::all(client.clone());
     let mut backoff = Backoff::exponential(50, 1_000);
     let spec = loop {

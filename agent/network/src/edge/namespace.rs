@@ -1,4 +1,4 @@
-//! Network namespaces. Each is pinned by a bind mount, so that it exists before its first process
+//! Network namespaces. A run's is pinned by a bind mount, so that it exists before its first process
 //! and outlives the agent.
 
 use std::fs::{self, File};
@@ -44,6 +44,18 @@ pub(super) fn create(
     path: &Path,
     configure: impl FnOnce(&NamespaceHandles) -> io::Result<()> + Send,
 ) -> io::Result<()> {
+    let created = create_unpinned(|handles| {
+        File::create(path)?;
+        mount_bind(THREAD_NETNS, path)?;
+        configure(handles)
+    });
+    created.map(drop)
+}
+
+/// Like [`create`], for a namespace that lasts only while its file or one of its sockets is open.
+pub(super) fn create_unpinned(
+    configure: impl FnOnce(&NamespaceHandles) -> io::Result<()> + Send,
+) -> io::Result<File> {
     on_own_thread(|| {
         let outer = NetlinkSocket::route()?;
         unshare(CloneFlags::CLONE_NEWNET)?;
@@ -57,10 +69,20 @@ pub(super) fn create(
             inner: NetlinkSocket::route()?,
             namespace: File::open(THREAD_NETNS)?,
         };
-        File::create(path)?;
-        mount_bind(THREAD_NETNS, path)?;
         handles.inner.request(&set_up(LOOPBACK))?;
-        configure(&handles)
+        configure(&handles)?;
+        Ok(handles.namespace)
+    })
+}
+
+/// Calls `open` in a namespace. The sockets that it returns stay there.
+pub(super) fn within<T: Send>(
+    namespace: &File,
+    open: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
+    on_own_thread(|| {
+        setns(namespace, CloneFlags::CLONE_NEWNET)?;
+        open()
     })
 }
 
@@ -97,7 +119,7 @@ pub(super) fn is_pinned(path: &Path) -> bool {
 }
 
 /// A thread that has left the host's namespace cannot be reused.
-fn on_own_thread(work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+fn on_own_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     thread::scope(|scope| {
         let thread = scope.spawn(work).join();
         thread.unwrap_or_else(|_panic| Err(io::Error::other("the network setup thread panicked")))

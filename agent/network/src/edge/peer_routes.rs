@@ -88,7 +88,25 @@ impl PeerRoutes {
         Ok(())
     }
 
+    /// Lets probes reach a block by VXLAN, beside its direct route.
+    pub(super) fn add_probe_route(
+        &self,
+        own: Subnet,
+        block: Subnet,
+        host: Ipv4Addr,
+    ) -> io::Result<()> {
+        let (index, _) = self.vxlan.ok_or(io::ErrorKind::NotFound)?;
+        let socket = NetlinkSocket::route()?;
+        for request in route::vxlan_neighbours(index, block, Some(host)) {
+            socket.request(&request)?;
+        }
+        socket
+            .request(&route::set_probe_route(own, block, index))
+            .map(drop)
+    }
+
     fn remove_route(&self, socket: &NetlinkSocket, own: Subnet, block: Subnet) -> io::Result<()> {
+        let _missing = socket.request(&route::delete_probe_route(own, block));
         if let Some((index, _)) = self.vxlan {
             for request in route::vxlan_neighbours(index, block, None) {
                 // A direct route has no such entries.

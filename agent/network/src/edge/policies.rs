@@ -15,6 +15,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::ResourceExt;
 use kube::api::ListParams;
 use manifests::kinds::Task;
+use manifests::kinds::agent::NETWORK_POLICY_UNENFORCED;
 use manifests::kinds::peer_set::PeerSet;
 use runtime::RunId;
 use runtime::edge::kernel::rootless::spawn_in_bridge_namespace;
@@ -74,7 +75,7 @@ impl PolicyEnforcer {
                 installed: (!has_runs).then(PolicyTable::default),
                 is_unsaved: false,
             }),
-            problem: ProblemCondition::new("NetworkPolicyUnenforced"),
+            problem: ProblemCondition::new(NETWORK_POLICY_UNENFORCED),
         }
     }
 

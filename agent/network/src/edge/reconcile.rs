@@ -74,8 +74,10 @@ impl NetworkManager {
                 legacy = checked.await.ok().flatten();
             }
             let report = |problem: Option<HostProblem>| {
-                let text = problem.map(|one| (one.reason, one.to_string()));
-                self.inner.bridges.degraded.set(text);
+                let current = &self.inner.bridges.host_problem;
+                if *current.borrow() != problem {
+                    current.send_replace(problem);
+                }
             };
             let is_repeated = std::mem::replace(&mut has_failed, repaired.is_err());
             match repaired {

@@ -78,13 +78,15 @@ fn a_chain_that_gets_no_rule_is_reported_with_its_command() {
     assert_eq!(table(false, "ban").problem(false), None);
     assert_eq!(table(true, "allow-stoa").problem(false), None);
     let remedy = table(true, "other").problem(false).unwrap().remedy;
-    assert!(remedy.contains(r#"`nft 'insert rule ip filter base iifname "stoa*" accept'`"#));
+    assert!(remedy.contains(r#"`nft 'insert rule ip filter base iifname "stoa*" accept; "#));
+    assert!(remedy.ends_with("base udp dport 8473 accept'`"));
     let owned = ForeignTable {
         name: "firewalld".to_owned(),
         is_owned: true,
         ..table(false, "closed")
     };
-    assert!(owned.problem(true).unwrap().remedy.contains("firewall-cmd"));
+    let remedy = owned.problem(true).unwrap().remedy;
+    assert!(remedy.contains(&format!("--zone=trusted --add-source={POD_RANGE}")));
     assert_eq!(edit_rules(&[owned], 1, "own", true), None);
 }
 

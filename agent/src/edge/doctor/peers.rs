@@ -1,24 +1,21 @@
 //! Checks that the servers accept the agent's certificate, and that the other agents are reachable.
 //!
-//! Agents have no open port, so the check pings the gateway of each agent's block. That packet takes
-//! the route of the Pods' packets.
+//! It sends the agents' own probe of the Pod network, to all peers instead of a sample.
 
 use std::io::{self, ErrorKind};
-use std::net::Ipv4Addr;
-use std::time::Duration;
+use std::net::IpAddr;
 
 use client::{Api, SharedServerList, error_chain};
 use futures::{StreamExt, stream};
 use kube::api::ListParams;
-use manifests::kinds::pod_network::{PodBlock, PodBlockSpec};
-use network::{Subnet, VXLAN_PORT};
-use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, socket_with};
-use tokio::net::UdpSocket;
+use manifests::kinds::pod_network::{PodBlock, PodBlockSpec, PodBlockState};
+use network::edge::peer_probe::{PeerProbeResult, bridge_mtu, probe_from_host};
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::servers::bounded;
 use super::{CHECK_TIMEOUT, DoctorPlan, RUN_AS_ROOT};
+use crate::edge::sync::address::route_source;
 use crate::edge::sync::identity;
 use crate::edge::sync::tls::AgentTlsConfigs;
 use crate::finding::FindingLevel::{Failed, Skipped};
@@ -29,19 +26,6 @@ const TOPIC: &str = "agents";
 /// Number of agents that are checked at once, well below the usual limit on open files.
 const CONCURRENCY: usize = 256;
 
-const PING_TRIES: u32 = 3;
-const PING_TIMEOUT: Duration = Duration::from_millis(700);
-
-/// An ICMP echo request with the identifier 1, and its checksum (RFC 792).
-const ECHO_REQUEST: [u8; 8] = [8, 0, 0xf7, 0xfe, 0, 1, 0, 0];
-
-/// An agent on another host.
-struct RemoteAgent {
-    name: String,
-    host: Ipv4Addr,
-    gateway: Ipv4Addr,
-}
-
 pub(super) async fn check(plan: &DoctorPlan, ready: &[String]) -> Vec<HostFinding> {
     let skipped = |message: &str, remedy: &str| vec![Skipped.finding(TOPIC, message, remedy)];
     if ready.is_empty() {
@@ -51,13 +35,7 @@ pub(super) async fn check(plan: &DoctorPlan, ready: &[String]) -> Vec<HostFindin
         );
     }
     match bounded(list_blocks(plan, ready)).await {
-        Ok(Some(blocks)) if plan.has_cluster_network => {
-            let agents = blocks
-                .into_iter()
-                .filter_map(|it| RemoteAgent::of(it.spec))
-                .collect();
-            ping_all(agents).await
-        }
+        Ok(Some(blocks)) if plan.has_cluster_network => probe_all(blocks).await,
         Ok(Some(_)) => skipped(
             "this agent is outside the cluster network",
             "to join it, remove --task-subnet",
@@ -94,21 +72,26 @@ async fn list_blocks(plan: &DoctorPlan, servers: &[String]) -> io::Result<Option
     Ok(Some(listed.items))
 }
 
-async fn ping_all(agents: Vec<RemoteAgent>) -> Vec<HostFinding> {
-    let total = agents.len();
+async fn probe_all(blocks: Vec<PodBlock>) -> Vec<HostFinding> {
+    let skipped = |message: &str, remedy: &str| vec![Skipped.finding(TOPIC, message, remedy)];
+    let specs = blocks.into_iter().map(|block| block.spec);
+    let (own, peers): (Vec<_>, Vec<_>) = specs.partition(is_on_this_host);
+    let total = peers.len();
     if total == 0 {
-        let message = "no agent on another host has a block of Pod addresses";
-        return vec![Skipped.finding(
-            TOPIC,
-            message,
+        return skipped(
+            "no agent on another host has a block of Pod addresses",
             "if there are any, start a Pod and check again",
-        )];
+        );
     }
-    if let Err(error) = icmp_socket() {
-        return vec![Skipped.finding(TOPIC, format!("cannot ping: {error}"), RUN_AS_ROOT)];
-    }
-    let checks = stream::iter(agents)
-        .map(RemoteAgent::fault)
+    let Some(mtu) = own
+        .iter()
+        .find_map(|block| bridge_mtu(block.cidr.parse().ok()?))
+    else {
+        let message = "this host has no bridge on the Pod network";
+        return vec![Failed.finding(TOPIC, message, "start the agent, and read its conditions")];
+    };
+    let checks = stream::iter(peers)
+        .map(move |peer| fault(peer, mtu))
         .buffer_unordered(CONCURRENCY);
     let results: Vec<_> = checks.take_until(sleep(CHECK_TIMEOUT)).collect().await;
     let checked = results.len();
@@ -127,81 +110,38 @@ async fn ping_all(agents: Vec<RemoteAgent>) -> Vec<HostFinding> {
     findings
 }
 
-impl RemoteAgent {
-    /// Returns the agent of a block, unless it is on this host.
-    fn of(block: PodBlockSpec) -> Option<Self> {
-        let host: Ipv4Addr = block.address?.parse().ok()?;
-        let gateway = block.cidr.parse::<Subnet>().ok()?.gateway();
-        (!is_local(host)).then_some(Self {
-            name: block.agent,
-            host,
-            gateway,
-        })
+async fn fault(peer: PodBlockSpec, mtu: u32) -> Option<HostFinding> {
+    let name = &peer.agent;
+    if !host_of(&peer).is_some_and(|host| host.is_ipv4()) {
+        let message = format!("{name} has no IPv4 address, so its Pods reach no other host");
+        return Some(Failed.finding(TOPIC, message, "give its host one, and advertise that"));
     }
-
-    async fn fault(self) -> Option<HostFinding> {
-        let Self {
-            name,
-            host,
-            gateway,
-        } = self;
-        let error = ping(gateway).await.err()?;
-        Some(match ping(host).await {
-            Ok(()) => Failed.finding(
-                TOPIC,
-                format!("{name} responds at {host}, but not at {gateway} on the Pod network: {error}"),
-                format!("start both agents, and allow {VXLAN_PORT}/UDP and the Pod range between their hosts"),
-            ),
-            Err(error) => Failed.finding(
-                TOPIC,
-                format!("{name} does not respond to pings at {host}: {error}"),
-                "start that host, check its agent's --advertise, and allow ICMP between the hosts",
-            ),
-        })
-    }
-}
-
-/// The kernel routes to an address of this host from that same address. No packet is sent.
-fn is_local(host: Ipv4Addr) -> bool {
-    let source = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
-        socket.connect((host, VXLAN_PORT))?;
-        socket.local_addr()
-    });
-    host.is_loopback() || source.is_ok_and(|source| source.ip() == host)
-}
-
-/// Opens a raw socket, which has the same calls as a UDP socket.
-fn icmp_socket() -> io::Result<UdpSocket> {
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = socket_with(
-        AddressFamily::INET,
-        SocketType::RAW,
-        flags,
-        Some(ipproto::ICMP),
-    )?;
-    UdpSocket::from_std(socket.into())
-}
-
-async fn ping(address: Ipv4Addr) -> io::Result<()> {
-    let socket = icmp_socket()?;
-    socket.connect((address, 0)).await?;
-    for _ in 0..PING_TRIES {
-        socket.send(&ECHO_REQUEST).await?;
-        if let Ok(replied) = timeout(PING_TIMEOUT, echo_reply(&socket, address)).await {
-            return replied;
+    let Some(state) = peer.state else {
+        let message = format!("{name} does not take part in probes of the Pod network");
+        return Some(Skipped.finding(TOPIC, message, "upgrade the servers and that agent"));
+    };
+    match probe_from_host(peer.cidr.parse().ok()?, mtu).await {
+        Ok(PeerProbeResult::Passed | PeerProbeResult::Inconclusive) => None,
+        Ok(PeerProbeResult::Failed(fault)) => {
+            let problem = fault.problem(name);
+            let remedy = match state {
+                PodBlockState::Unreachable => "start that host and its agent".to_owned(),
+                PodBlockState::Ready | PodBlockState::Degraded => problem.remedy,
+            };
+            Some(Failed.finding(TOPIC, problem.message, remedy))
+        }
+        Err(error) => {
+            let message = format!("cannot probe {name}: {error}");
+            Some(Skipped.finding(TOPIC, message, "raise the limit on open files"))
         }
     }
-    Err(ErrorKind::TimedOut.into())
 }
 
-async fn echo_reply(socket: &UdpSocket, from: Ipv4Addr) -> io::Result<()> {
-    let mut packet = [0_u8; 64];
-    loop {
-        // The socket also has the packets that arrived before it was connected.
-        let (_, source) = socket.recv_from(&mut packet).await?;
-        let icmp_type = packet[usize::from(packet[0] & 0xf) * 4];
-        if source.ip() == from && icmp_type == 0 {
-            return Ok(());
-        }
-    }
+fn host_of(block: &PodBlockSpec) -> Option<IpAddr> {
+    block.address.as_ref()?.parse().ok()
+}
+
+/// The kernel routes to an address of this host from that same address.
+fn is_on_this_host(block: &PodBlockSpec) -> bool {
+    host_of(block).is_none_or(|host| host.is_loopback() || route_source(host) == Some(host))
 }

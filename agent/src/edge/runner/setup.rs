@@ -190,6 +190,7 @@ impl Service {
             not_enforced,
             is_in_group: Arc::default(),
             ingress_listeners: self.ingress_listeners.clone(),
+            has_network_probes: network::edge::peer_probe::is_supported(&self.options.networks),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The address that the agent advertises. It follows the host's name and IP address, unless a flag
 //! fixes it.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use client::edge::join::server_host_port;
@@ -10,8 +10,10 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Patch, PatchParams};
 use manifests::condition::Condition;
+use manifests::kinds::agent::ADDRESS_UNAVAILABLE;
 use manifests::kinds::{Agent, AgentStatus};
 use network::edge::agent_condition::write_condition;
+use network::edge::problem::ProblemText;
 use runtime::edge::kernel::host;
 use serde_json::json;
 use tokio::sync::watch;
@@ -28,9 +30,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Further delay between lookups of an `--advertise` name. Behind NAT they never end.
 const LOOKUP_DELAY: Duration = Duration::from_secs(30);
-
-/// Condition that is True while no interface of the host has the advertised address.
-const ADDRESS_UNAVAILABLE: &str = "AddressUnavailable";
 
 /// Where other hosts find this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,29 +48,40 @@ impl AdvertisedAddress {
         literal.map(|at| at.ip()).or(self.resolved)
     }
 
+    fn problem(&self) -> Option<ProblemText> {
+        let ip = self.ip()?;
+        if self.is_missing {
+            let text = format!(
+                "no interface of the host has {ip}, to which other hosts send the packets for its \
+                 Pods: correct or remove --advertise and --listen, and run `systemctl restart stoa-agent`"
+            );
+            return Some(("NotOnThisHost", text));
+        }
+        (ip.is_ipv6() && !ip.is_loopback()).then(|| {
+            let text = format!(
+                "the agent has the IPv6 address {ip}, but Pods and Services need IPv4. Its Pods reach \
+                 no other host's Pods and no IPv6 address, and Services omit those on the host's \
+                 network: give the hosts IPv4 addresses, and name them with --advertise"
+            );
+            ("NoIPv4Address", text)
+        })
+    }
+
     /// Writes the address to the Agent. The servers derive the Node's and the PodBlock's from it.
     pub(super) async fn publish(&self, client: &kube::Client, name: &str) -> kube::Result<()> {
         let patch = Patch::Merge(json!({"status": {"address": self.address, "ip": self.resolved}}));
         let (agents, params) = (Api::<Agent>::all(client.clone()), PatchParams::default());
         let agent = agents.patch_status(name, &params, &patch).await?;
         let conditions = agent.status.unwrap_or_default().conditions;
-        let (status, reason) = match self.is_missing {
-            true => ("True", "NotOnThisHost"),
-            false if conditions.iter().any(|one| one.kind == ADDRESS_UNAVAILABLE) => {
-                ("False", "Resolved")
-            }
-            false => return Ok(()),
-        };
-        let message = self.ip().filter(|_| self.is_missing).map(|ip| {
-            format!(
-                "no interface of the host has {ip}, to which other hosts send the packets for its \
-                 Pods: correct or remove --advertise and --listen, and run `systemctl restart stoa-agent`"
-            )
-        });
+        let (reason, message) = self.problem().unzip();
+        if reason.is_none() && conditions.iter().all(|one| one.kind != ADDRESS_UNAVAILABLE) {
+            return Ok(());
+        }
+        let status = if reason.is_some() { "True" } else { "False" };
         let condition = Condition {
             kind: ADDRESS_UNAVAILABLE.to_owned(),
             status: status.to_owned(),
-            reason: Some(reason.to_owned()),
+            reason: Some(reason.unwrap_or("Resolved").to_owned()),
             message,
             last_transition_time: Some(Time(Timestamp::now())),
         };
@@ -160,7 +170,7 @@ impl AddressTracker {
             || self.servers.all().iter().any(|url| !is_loopback(url))
     }
 
-    /// Follows the host forever. An IP address is kept for as long as the host has it.
+    /// Follows the host forever. An IPv4 address is kept for as long as the host has it.
     pub(super) async fn follow(&self) {
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -169,7 +179,15 @@ impl AddressTracker {
             let is_usable = old.ip().map_or(is_private, |ip| {
                 is_local(ip) && (is_private || !ip.is_loopback())
             });
-            if is_usable && !old.is_missing && old.address == self.address(old.resolved) {
+            // DHCP often gives a host its IPv4 address after it has one of IPv6.
+            let awaits_ipv4 = old
+                .resolved
+                .is_some_and(|ip| ip.is_ipv6() && !ip.is_loopback());
+            if is_usable
+                && !awaits_ipv4
+                && !old.is_missing
+                && old.address == self.address(old.resolved)
+            {
                 continue;
             }
             let new = self.refresh(old.resolved).await;
@@ -200,23 +218,27 @@ impl AddressTracker {
     /// Other hosts then need the source address of the route to a server, or of the default route.
     async fn find_ip(&self, address: &str, previous: Option<IpAddr>) -> Option<IpAddr> {
         let previous = previous.filter(|ip| !ip.is_loopback());
-        let named = resolve(address).await.or(previous);
+        let named = resolve(address).await.or(previous.filter(IpAddr::is_ipv4));
         let is_usable =
             |ip: IpAddr| !ip.is_loopback() && (self.advertise.is_some() || is_local(ip));
         if named.is_some_and(is_usable) || !self.may_have_peers(previous) {
             return named;
         }
+        let mut ipv6 = None;
         for url in [self.configured.clone(), self.servers.all()].concat() {
-            if let Some(source) = resolve(&server_host_port(&url))
+            let source = resolve(&server_host_port(&url))
                 .await
-                .and_then(route_source)
-            {
-                return Some(source);
+                .and_then(route_source);
+            if source.is_some_and(|ip| ip.is_ipv4()) {
+                return source;
             }
+            // The Pod network needs IPv4, so this is the last resort.
+            ipv6 = ipv6.or(source);
         }
         let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
-        let kept = previous.filter(|ip| is_local(*ip));
+        let kept = previous.filter(|ip| ip.is_ipv4() && is_local(*ip));
         kept.or_else(|| route_source(default_gateway(&routes)?))
+            .or(ipv6)
             .or(previous)
             .or(named)
     }
@@ -233,9 +255,13 @@ async fn resolve(address: &str) -> Option<IpAddr> {
 }
 
 /// Returns the source address of the route to `peer`, unless it is loopback.
-fn route_source(peer: IpAddr) -> Option<IpAddr> {
+pub(crate) fn route_source(peer: IpAddr) -> Option<IpAddr> {
     // Connecting a UDP socket chooses a route, and sends nothing.
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    let any: IpAddr = match peer {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect((peer, 1)).ok()?;
     Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_loopback())
 }

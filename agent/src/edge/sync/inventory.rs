@@ -314,6 +314,7 @@ mod tests {
                 not_enforced: Vec::new(),
                 is_in_group: Arc::default(),
                 ingress_listeners: Vec::new(),
+                has_network_probes: false,
             };
             let (run_queries, _requested) = mpsc::channel(1);
             let opened = Arc::new(AgentDataDir::open(data_dir.path()).unwrap());

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use client::Api;
 use kube::api::{Patch, PatchParams, PostParams};
-use manifests::kinds::agent::ignored_label_warning;
+use manifests::kinds::agent::{NETWORK_PROBES, ignored_label_warning};
 use manifests::kinds::{Agent, AgentSpec, HostDescription, Reserved};
 use manifests::resources::{ResourceList, Resources};
 use runtime::edge::kernel::host;
@@ -28,6 +28,8 @@ pub(crate) struct AgentRegistration {
     pub(crate) instance: Arc<AgentInstance>,
     pub(crate) not_enforced: Vec<String>,
     pub(crate) ingress_listeners: Vec<std::net::SocketAddr>,
+    /// Whether the agent responds to probes of the Pod network.
+    pub(crate) has_network_probes: bool,
     /// Whether the Agent belongs to an AgentGroup. The registration sets it.
     pub(crate) is_in_group: Arc<AtomicBool>,
 }
@@ -140,6 +142,7 @@ fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {
     };
     let mut abilities = host::features().abilities();
     abilities.extend(registration.ingress_listeners.first().map(|_| "Ingress"));
+    abilities.extend(registration.has_network_probes.then_some(NETWORK_PROBES));
     let kept = before.map_or(&[][..], |status| &status.extended_resources);
     json!({
         "capacity": resources_patch(capacity, &wanted, kept),

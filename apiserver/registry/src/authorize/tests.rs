@@ -154,6 +154,27 @@ fn paths() {
 }
 
 #[test]
+fn an_agent_only_gets_the_leases_of_nodes() {
+    let agent = User::new("stoa:agent:a1", AGENTS);
+    for (verb, namespace, is_allowed) in [
+        ("get", "kube-node-lease", true),
+        ("update", "kube-node-lease", false),
+        ("get", "kube-system", false),
+    ] {
+        let request = RequestAttributes {
+            group: "coordination.k8s.io".to_owned(),
+            namespace: namespace.to_owned(),
+            ..attributes(verb, "leases", "", "")
+        };
+        assert_eq!(
+            authorize(&agent, &request).is_ok(),
+            is_allowed,
+            "{verb} {namespace}"
+        );
+    }
+}
+
+#[test]
 fn ownership() {
     let a1 = User::new("stoa:agent:a1", AGENTS);
     for (object, owned) in [

@@ -1,5 +1,5 @@
-//! Shows an agent's heartbeats in the Lease of its Node. Nothing in Stoa reads it: liveness is decided in the
-//! leader's memory.
+//! Shows an agent's heartbeats in the Lease of its Node. Only the probes of the Pod network read it: liveness is
+//! decided in the leader's memory.
 
 use std::sync::Arc;
 

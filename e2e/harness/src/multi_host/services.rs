@@ -1,6 +1,6 @@
 //! A Deployment behind a Service and an Ingress serves every request while it is updated, an agent is
 //! drained, and servers are killed. Before that, the scenario checks the Pod network, first with
-//! direct routes and then with VXLAN, and NetworkPolicies.
+//! direct routes and then on a network that needs VXLAN, and NetworkPolicies.
 //!
 //! The test's own threads enter the network namespaces of hosts and Pods (`endpoint.rs`), so the
 //! image needs only a web server.
@@ -10,6 +10,7 @@ mod endpoint;
 pub(super) mod failures;
 pub(super) mod neighbours;
 pub(super) mod outage;
+pub(super) mod pod_network;
 mod policies;
 mod reachability;
 pub(super) mod shutdown;
@@ -59,9 +60,13 @@ pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
     reachability::check(&cluster, (&a, &b), "dev eth0").await?;
     cluster.kill("a5").await?;
     a.connect_to(&b, deployment::PORT)?;
-    cluster.restart_with("a5", "--pod-routing=vxlan")?;
+    // As a cloud's network does. The agents must change to VXLAN.
+    let m5 = NetworkEndpoint::host(&cluster, "a5")?;
+    m5.drop_packets("prerouting", "iifname eth0 ip saddr 10.192.0.0/12")?;
+    cluster.restart("a5")?;
     reachability::check(&cluster, (&a, &b), "dev stoavx").await?;
     reachability::check_vxlan_filter(&cluster, &a)?;
+    reachability::check_probe_ports(&cluster, (&a, &b))?;
     Box::pin(policies::check(&cluster, &web, (&a, &b))).await?;
     let deletion = ["delete", "pod", "b", "c", "d"];
     cluster.stoa(&deletion).await?;

@@ -80,6 +80,13 @@ pub(in crate::edge) fn connect(
         .map(drop)
 }
 
+/// Returns true if the lease's veth pair exists, and is an active port of the bridge.
+pub(in crate::edge) fn is_connected(lease: &IpLease) -> io::Result<bool> {
+    let name = veth_name(&lease.bridge, lease.subnet, lease.address);
+    let found = NetlinkSocket::route()?.find_link(&name)?;
+    Ok(found.is_some_and(|veth| veth.is_up && veth.master == Some(lease.index)))
+}
+
 /// Configures the host end as a port of the bridge.
 pub(super) fn configure_port(socket: &NetlinkSocket, port: InterfaceIndex) -> io::Result<()> {
     let request = match rootless::host() {

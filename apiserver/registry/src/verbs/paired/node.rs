@@ -7,6 +7,7 @@ use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, VolumeNodeResources}
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::Resource;
 use manifests::codec;
+use manifests::kinds::agent::LEASE_NAMESPACE;
 use manifests::kinds::{Agent, AgentSpec, GROUP};
 use objects::keys;
 use objects::status::StatusError;
@@ -16,9 +17,6 @@ use crate::draft;
 use crate::kinds::node;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
-
-/// The namespace of the Leases of Nodes.
-pub const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// Applies a written Node to its Agent, then derives the Node from the Agent.
 ///

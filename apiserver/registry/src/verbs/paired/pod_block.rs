@@ -3,10 +3,11 @@
 
 use bytes::Bytes;
 use manifests::codec;
+use manifests::kinds::agent::{NETWORK_DEGRADED, NETWORK_PROBES, PEER_UNREACHABLE};
 use manifests::kinds::pod_network::{
-    POD_NETWORK_NAME, PodBlock, PodBlockSpec, PodNetwork, PodNetworkSpec,
+    POD_NETWORK_NAME, PodBlock, PodBlockSpec, PodBlockState, PodNetwork, PodNetworkSpec,
 };
-use manifests::kinds::{Agent, AgentStatus, GROUP};
+use manifests::kinds::{Agent, AgentPhase, AgentStatus, GROUP};
 use manifests::subnet::Subnet;
 use objects::status::{GroupResource, StatusCause, StatusError};
 use objects::{keys, object};
@@ -173,6 +174,7 @@ fn claim_block(
         cidr: block.to_string(),
         agent: agent.to_owned(),
         address: host_ip(status),
+        state: block_state(status),
         routing: codec::from_value(&routing).map_err(|_unknown| {
             StatusCause::invalid(
                 "status.podRouting",
@@ -183,6 +185,21 @@ fn claim_block(
     };
     put(staged, &block_key(block), &PodBlock { metadata, spec });
     Ok(())
+}
+
+fn block_state(status: &AgentStatus) -> Option<PodBlockState> {
+    let mut abilities = status.abilities.iter().flatten();
+    abilities.find(|name| *name == NETWORK_PROBES)?;
+    let has_own_fault = status.conditions.iter().any(|one| {
+        one.kind == NETWORK_DEGRADED
+            && one.status == "True"
+            && one.reason.as_deref() != Some(PEER_UNREACHABLE)
+    });
+    Some(match status.phase {
+        AgentPhase::Registering | AgentPhase::Unreachable => PodBlockState::Unreachable,
+        AgentPhase::Ready if has_own_fault => PodBlockState::Degraded,
+        AgentPhase::Ready => PodBlockState::Ready,
+    })
 }
 
 fn block_key(block: Subnet) -> Bytes {

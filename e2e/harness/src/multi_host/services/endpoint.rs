@@ -92,7 +92,20 @@ impl NetworkEndpoint {
 
     /// Runs `ip` in the namespace, and returns its output.
     pub(super) fn ip(&self, args: &str) -> TestResult<String> {
+        self.run(&format!("ip {args}"))
+    }
+
+    /// Drops the packets that match at this hook, by a rule in the nftables table `fault`.
+    pub(super) fn drop_packets(&self, hook: &str, packets: &str) -> TestResult<()> {
+        let chain = format!("add chain ip fault {hook} {{ type filter hook {hook} priority 0; }}");
+        let rule = format!("add rule ip fault {hook} {packets} drop");
+        self.run(&format!("nft add table ip fault; {chain}; {rule}"))
+            .map(drop)
+    }
+
+    /// Runs a program in the namespace, and returns its output.
+    pub(super) fn run(&self, line: &str) -> TestResult<String> {
         let namespace = self.namespace.display();
-        crate::nemesis::run_tool(&format!("nsenter --net={namespace} ip {args}"))
+        crate::nemesis::run_tool(&format!("nsenter --net={namespace} {line}"))
     }
 }

@@ -61,7 +61,29 @@ pub(super) async fn check(
     m1.expect(a.at(PORT), false)
 }
 
-fn check_transfer(a: &NetworkEndpoint, b: &NetworkEndpoint) -> TestResult<()> {
+/// Only the agents' hosts reach the listeners of the probes on a4: no Pod, and no other host.
+pub(super) fn check_probe_ports(
+    cluster: &MultiHostCluster,
+    (a, b): (&NetworkEndpoint, &NetworkEndpoint),
+) -> TestResult<()> {
+    let host = |node| NetworkEndpoint::host(cluster, node);
+    let address = Ipv4Addr::from_bits(a.address.to_bits() & (u32::MAX << (32 - BLOCK_PREFIX)));
+    let stranger = host("s1")?;
+    stranger.ip(&format!(
+        "route replace {address} via {}",
+        host("a4")?.address
+    ))?;
+    for port in [VXLAN_PORT, VXLAN_PORT + 1] {
+        let target = SocketAddrV4::new(address, port);
+        host("a5")?.expect(target, true)?;
+        for client in [a, b, &stranger] {
+            client.expect(target, false)?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn check_transfer(a: &NetworkEndpoint, b: &NetworkEndpoint) -> TestResult<()> {
     const BYTES: usize = 4 << 20;
     let listener = b.listen(0)?;
     let mut client = a.connect_to(b, listener.local_addr()?.port())?;
