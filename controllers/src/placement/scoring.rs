@@ -1,7 +1,10 @@
 //! Scores an agent that fits: `PreferNoSchedule` taints, preferred affinity, soft topology spread,
-//! recent failures, and whether the task would keep a host running.
+//! recent failures, faults of its network, and whether the task would keep a host running.
 
 use k8s_openapi::api::core::v1::PreferredSchedulingTerm;
+use manifests::kinds::agent::{
+    ADDRESS_UNAVAILABLE, NETWORK_DEGRADED, NETWORK_POLICY_UNENFORCED, NETWORK_UNAVAILABLE,
+};
 use manifests::selector::tolerates;
 
 use super::PlacementRequest;
@@ -21,6 +24,17 @@ const BORROWED_WEIGHT: i64 = 1 << 32;
 
 /// Penalty for each recent failure on the agent. It outweighs ten preferences.
 const FAILURE_WEIGHT: i64 = 1_000;
+
+/// Penalty for a task with its own address on an agent with one of [`NETWORK_CONDITIONS`]. It outweighs
+/// ten failures. It is no filter, because one fault of the network can give all agents a condition.
+const NETWORK_FAULT_WEIGHT: i64 = 10_000;
+
+const NETWORK_CONDITIONS: [&str; 4] = [
+    NETWORK_UNAVAILABLE,
+    NETWORK_DEGRADED,
+    NETWORK_POLICY_UNENFORCED,
+    ADDRESS_UNAVAILABLE,
+];
 
 /// Penalty for an idle agent that its group could stop. It outweighs the default spread of Pods, but
 /// not a preference of the highest weight.
@@ -64,10 +78,17 @@ pub(super) fn penalty(
     };
     let failures = request.failures.map_or(0, |it| it.on(&agent.name, now_ms));
     let is_idle = account.is_removable && cache.work_on(&agent.name).next().is_none();
+    let is_bridged = request.shapes.iter().any(|shape| shape.is_bridged);
     FAILURE_WEIGHT * i64::from(failures)
+        + NETWORK_FAULT_WEIGHT * i64::from(is_bridged && has_network_fault(agent))
         + IDLE_WEIGHT * i64::from(is_idle)
         + distance
         + request.shapes.iter().map(one).sum::<i64>()
+}
+
+fn has_network_fault(agent: &CachedAgent) -> bool {
+    let mut conditions = agent.conditions.iter();
+    conditions.any(|one| one.status == "True" && NETWORK_CONDITIONS.contains(&one.kind.as_str()))
 }
 
 /// Whether the request would rather go to this agent than to any idle one that could be stopped.

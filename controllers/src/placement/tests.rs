@@ -339,6 +339,28 @@ fn a_bridged_task_avoids_an_agent_without_pod_addresses() {
 }
 
 #[test]
+fn a_bridged_task_prefers_an_agent_without_a_network_condition() {
+    for (mode, status, is_avoided) in [
+        ("Bridge", "True", true),
+        ("Bridge", "False", false),
+        ("Host", "True", false),
+    ] {
+        let (mut cache, ledger) = racks();
+        let condition = json!({"type": "NetworkDegraded", "status": status});
+        let agent = json!({
+            "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": "n1", "uid": "n1"},
+            "spec": {}, "status": {"phase": "Ready", "conditions": [condition]},
+        });
+        observe(&mut cache, "agents", &agent);
+        task(&mut cache, "t", "web", &json!({"network": {"mode": mode}}));
+        let task = cache.tasks.get(&ObjectKey::new("default", "t")).unwrap();
+        let query = request(&task.shape, "default", Strategy::Spread);
+        let (chosen, _) = choose(&cache, &ledger, &query, None, 0).unwrap();
+        assert_eq!(&*chosen != "n1", is_avoided, "{mode} {status}");
+    }
+}
+
+#[test]
 fn pressure_repels_tasks_as_in_kubernetes() {
     let tolerant = json!([{"key": "node.kubernetes.io/pid-pressure", "operator": "Exists"}]);
     for (kind, status, spec, fits) in [
