@@ -5,6 +5,7 @@
 //! | deleted for 40 s | fail and are removed, unless they had completed on a host of a group that still exists, which keeps their logs |
 //! | not ready, with the taint `out-of-service` | are deleted when their toleration ends, and removed |
 //! | has the host port that a Pod with `nodeName` needs in use | that Pod fails |
+//! | has a new address | show it as `hostIP`, and as `podIP` on the host's network |
 //!
 //! The controllers beside the allocator evict for all other taints, also on an unreachable node.
 
@@ -73,7 +74,12 @@ impl WorkloadController for NodePodsController {
                 self.pods_by_node.remove(name);
             }
             let key = NamespacedName::new("", name);
-            if !cache.nodes.get(&key).is_some_and(is_ready) || awaits_ports(pod.latest()) {
+            // The old version counts too, so that one batch of new addresses queues the next.
+            let is_settled = |node: &Node| {
+                let mut versions = pod.old.iter().chain(&pod.new);
+                is_ready(node) && versions.all(|it| new_host_ip(node, it).is_none())
+            };
+            if !cache.nodes.get(&key).is_some_and(is_settled) || awaits_ports(pod.latest()) {
                 queue.push(key);
             }
         }
@@ -105,7 +111,12 @@ impl WorkloadController for NodePodsController {
                     None => {}
                 }
             }
-            Some(node) if is_ready(node) => reject_port_conflicts(&mut plan, &on_node),
+            Some(node) if is_ready(node) => {
+                reject_port_conflicts(&mut plan, &on_node);
+                if plan.is_empty() {
+                    update_host_ips(&mut plan, node, &on_node);
+                }
+            }
             Some(node)
                 if taints(node)
                     .any(|taint| taint.key == manifests::kinds::OUT_OF_SERVICE_TAINT) =>
@@ -145,6 +156,32 @@ fn last_change(pod: &CachedPod) -> Option<Timestamp> {
     ready
         .or(pod.metadata.creation_timestamp.as_ref())
         .map(|time| time.0)
+}
+
+/// Returns the node's address, if an unfinished Pod shows another.
+fn new_host_ip<'a>(node: &'a Node, pod: &CachedPod) -> Option<&'a str> {
+    let shown = pod.status.as_ref()?.host_ip.as_ref()?;
+    let mut addresses = node.status.as_ref()?.addresses.iter().flatten();
+    let current = &addresses.find(|it| it.type_ == "InternalIP")?.address;
+    (current != shown && !pods::is_finished(pod)).then_some(current.as_str())
+}
+
+fn update_host_ips(plan: &mut WritePlan, node: &Node, on_node: &[&CachedPod]) {
+    let stale = on_node
+        .iter()
+        .filter_map(|pod| Some((*pod, new_host_ip(node, pod)?)));
+    for (pod, ip) in stale.take(BATCH_MAX) {
+        let mut status = json!({ "hostIP": ip, "hostIPs": [{ "ip": ip }] });
+        if pod
+            .status
+            .as_ref()
+            .is_some_and(|it| it.pod_ip == it.host_ip)
+        {
+            status["podIP"] = ip.into();
+            status["podIPs"] = json!([{ "ip": ip }]);
+        }
+        plan.patch_status(pod, &status);
+    }
 }
 
 fn is_ready(node: &Node) -> bool {
@@ -315,6 +352,33 @@ mod tests {
         fixture.now += SignedDuration::from_secs(seconds);
         let plan = fixture.reconcile_key(&NamespacedName::new("", "n1"));
         plan.operations.into_iter().map(|it| it.body).collect()
+    }
+
+    #[test]
+    fn pods_follow_the_address_of_their_node() {
+        let mut fixture = Fixture::new(NodePodsController::default());
+        let status = json!({
+            "conditions": [{ "type": "Ready", "status": "True" }],
+            "addresses": [{ "type": "InternalIP", "address": "10.0.0.2" }],
+        });
+        fixture.put(
+            "nodes",
+            json!({ "metadata": { "name": "n1" }, "status": status }),
+        );
+        for (name, host, own) in [
+            ("a", "10.0.0.1", "10.0.0.1"),
+            ("b", "10.0.0.1", "10.192.0.2"),
+            ("c", "10.0.0.2", "10.0.0.2"),
+        ] {
+            let mut pod = pod(name, "True");
+            pod["status"]["hostIP"] = host.into();
+            pod["status"]["podIP"] = own.into();
+            fixture.put("pods", pod);
+        }
+        let writes = after(&mut fixture, 0);
+        let ips = |it: &Value| json!([it["status"]["hostIP"], it["status"]["podIP"]]);
+        let expected = json!([["10.0.0.2", "10.0.0.2"], ["10.0.0.2", null]]);
+        assert_eq!(writes.iter().map(ips).collect::<Value>(), expected);
     }
 
     #[test]
