@@ -233,6 +233,7 @@ def test_external(pod, outside):
         service("taken", port=9000, type="LoadBalancer")
         until("the port to be left to the host", lambda: all(metric(name, "blocked_ports") for name in NODES))
         until("the event", lambda: "PortInUse" in json.dumps(api("GET", "/api/v1/namespaces/default/events")))
+        until("no address", lambda: not api("GET", f"{SERVICES}/taken")["status"]["loadBalancer"].get("ingress"))
         with socket_in(outside) as connection:
             connection.connect((NODES["a1"], 9000))
             own.settimeout(5)

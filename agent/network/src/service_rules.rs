@@ -50,6 +50,9 @@ pub(crate) struct ServiceRules {
     dirty: BTreeSet<FrontendKey>,
     /// The frontends that have no rules because the host uses their port.
     blocked: BTreeSet<FrontendKey>,
+    /// The ports that were blocked at the node's address, and are still in use. A load balancer then
+    /// omits that address, so they have no frontend.
+    ports_in_use: BTreeMap<ServicePortId, ServiceHostPort>,
     /// `None` if the next transaction must replace the table.
     installed: Option<InstalledServiceRules>,
 }
@@ -82,6 +85,7 @@ impl ServiceRules {
             wanted: BTreeMap::new(),
             dirty: BTreeSet::new(),
             blocked: BTreeSet::new(),
+            ports_in_use: BTreeMap::new(),
             installed: None,
         }
     }
@@ -113,7 +117,12 @@ impl ServiceRules {
     /// Returns the number of frontends that the host's own programs keep from having rules.
     pub(crate) fn blocked_count(&self) -> usize {
         let is_internal = |key: &&FrontendKey| key.origin == TrafficOrigin::Internal;
-        self.blocked.iter().filter(is_internal).count()
+        let blocked = self.blocked.iter().filter(is_internal).map(|key| &key.at);
+        BTreeSet::from_iter(blocked.chain(self.ports_in_use.values())).len()
+    }
+
+    pub(crate) fn ports_in_use(&self) -> Vec<ServicePortId> {
+        self.ports_in_use.keys().cloned().collect()
     }
 
     /// Takes the new route of a Service port, or its removal.
@@ -121,6 +130,9 @@ impl ServiceRules {
         let old = self.routes.remove(id);
         let old = old.map(|old| frontends(&old, &self.host));
         let route = route.filter(|route| route.frontend.cluster_ip.is_some());
+        if route.is_none() {
+            self.ports_in_use.remove(id);
+        }
         let new = route.as_ref().map(|new| frontends(new, &self.host));
         self.replace_frontends(id, old.unwrap_or_default(), new.unwrap_or_default());
         self.routes.extend(route.map(|route| (id.clone(), route)));
@@ -163,12 +175,18 @@ impl ServiceRules {
     ) -> ServiceTransaction {
         let (mut installed, mut batch) = self.begin();
         let mut transaction = ServiceTransaction::default();
+        let mut in_use = mem::take(&mut self.ports_in_use);
+        in_use.retain(|_, at| self.is_reserved(*at) || is_in_use(*at));
         for key in mem::take(&mut self.dirty) {
             let mut first = self.wanted.get(&key).and_then(|all| all.first());
             let is_taken = |_: &mut _| {
                 self.host.owns(key.at) && (self.is_reserved(key.at) || is_in_use(key.at))
             };
-            match first.take_if(is_taken) {
+            let taken = first.take_if(is_taken);
+            if key.at.address == Some(self.host.node_ip) {
+                in_use.extend(taken.map(|(id, _)| (id.clone(), key.at)));
+            }
+            match taken {
                 Some((id, _)) if self.blocked.insert(key) => {
                     transaction.blocked.insert((id.clone(), key.at));
                 }
@@ -193,6 +211,7 @@ impl ServiceRules {
             }
         }
         installed.objects.write_changes(&mut batch);
+        self.ports_in_use = in_use;
         self.installed = Some(installed);
         transaction.batch = (!batch.is_empty()).then(|| batch.finish());
         transaction

@@ -3,6 +3,7 @@
 
 mod handover;
 pub(crate) mod listeners;
+mod ports_in_use;
 mod programming;
 mod stop_delay;
 

@@ -306,6 +306,9 @@ pub struct AgentStatus {
     /// The addresses on which the agent serves Ingresses, as `IP:PORT`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ingress_listeners: Vec<String>,
+    /// The ports of load balancers that other programs of the host hold, such as `80/TCP`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports_in_use: Vec<String>,
     /// The agent's `--pod-routing`: Auto, Direct or Vxlan. Auto becomes Vxlan where direct routes fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_routing: Option<String>,

@@ -157,6 +157,12 @@ impl ServiceTable {
         self.refresh();
     }
 
+    /// Returns the Service ports that programs of the host hold at the node's address.
+    #[must_use]
+    pub fn ports_in_use(&self) -> Vec<ServicePortId> {
+        self.rules.ports_in_use()
+    }
+
     /// Returns the signal that another program has changed the table. [`Self::rewrite`] is then due.
     #[must_use]
     pub fn damage(&self) -> Arc<Notify> {

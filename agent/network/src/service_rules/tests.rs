@@ -154,6 +154,20 @@ fn the_ports_of_the_host_are_never_redirected() {
 }
 
 #[test]
+fn a_port_stays_in_use_while_the_load_balancer_omits_the_host() {
+    let mut rules = rules();
+    let mut route = load_balancer("web", 7, 80, &[LOCAL]);
+    set(&mut rules, route.clone());
+    rules.commit(|_| true);
+    Arc::make_mut(&mut route.frontend).load_balancer_ips.clear();
+    set(&mut rules, route.clone());
+    rules.commit(|_| true);
+    assert_eq!(rules.ports_in_use(), [route.id]);
+    rules.commit(|_| false);
+    assert!(rules.ports_in_use().is_empty());
+}
+
+#[test]
 fn a_shared_address_stays_with_the_first_service_until_it_leaves() {
     let (first, mut rules) = (load_balancer("z", 7, 80, &[LOCAL]), rules());
     set(&mut rules, first.clone());

@@ -1,7 +1,7 @@
 //! The shared routing table, notification of its changes, and the requests in flight to endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddrV4;
+use std::net::{SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::handover::ListenerState;
 use crate::balancer::{EndpointBalancer, EndpointDemand};
 use crate::ingress::counters::{IngressCounters, IngressStats};
 use crate::record::ServiceLink;
-use crate::route::{RouteEndpoint, ServicePortId, ServicePortRoute};
+use crate::route::{RouteEndpoint, ServicePortId, ServicePortRoute, ServiceProtocol};
 use crate::table::RoutingTable;
 
 /// How long [`ServicesHandle::drained`] waits for one request. Without this bound, an endless
@@ -69,6 +69,8 @@ struct SharedRouting {
     /// By the namespace and name of the Ingress.
     requests: Mutex<BTreeMap<(String, String), Arc<IngressCounters>>>,
     listeners: ListenerState,
+    /// The addresses of load balancers at which the proxy has found another program.
+    ports_in_use: Mutex<BTreeMap<ServicePortId, SocketAddr>>,
 }
 
 #[derive(Debug, Default)]
@@ -97,7 +99,29 @@ impl ServicesHandle {
             rejections: Mutex::default(),
             requests: Mutex::default(),
             listeners: ListenerState::default(),
+            ports_in_use: Mutex::default(),
         }))
+    }
+
+    /// Returns the ports of load balancers that other programs keep from the proxy. It tries each
+    /// again, because the proxy has no listener for an address that the load balancer omits.
+    #[must_use]
+    pub fn proxy_ports_in_use(&self) -> Vec<ServicePortId> {
+        let table = self.table();
+        let mut ports = self.ports_in_use();
+        ports.retain(|id, address| {
+            table.route(id).is_some()
+                && match id.protocol {
+                    ServiceProtocol::Tcp => TcpListener::bind(*address).is_err(),
+                    ServiceProtocol::Udp => UdpSocket::bind(*address).is_err(),
+                    ServiceProtocol::Sctp => false,
+                }
+        });
+        ports.keys().cloned().collect()
+    }
+
+    pub(super) fn ports_in_use(&self) -> MutexGuard<'_, BTreeMap<ServicePortId, SocketAddr>> {
+        lock(&self.0.ports_in_use)
     }
 
     /// Follows the table. The first batch comes once the first lists are complete, and has all

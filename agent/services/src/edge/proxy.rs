@@ -156,6 +156,9 @@ impl ProxyListener {
         loop {
             if let Err(error) = self.listen().await {
                 failures = failures.saturating_add(1);
+                if failures > FAILURES_QUIET && error.kind() == ErrorKind::AddrInUse {
+                    self.set_port_in_use(true);
+                }
                 let warning = self.frontend.warning(error.kind());
                 match warning.filter(|_| failures > FAILURES_QUIET) {
                     Some(warning) if warning.about.field_path.is_none() => {
@@ -169,6 +172,22 @@ impl ProxyListener {
             }
             sleep(backoff.next(random_u64())).await;
         }
+    }
+
+    fn on_bound(&self) {
+        self.set_port_in_use(false);
+        self.end_outage();
+    }
+
+    fn set_port_in_use(&self, is_in_use: bool) {
+        if self.frontend.kind != FrontendKind::LoadBalancerIp {
+            return;
+        }
+        let mut ports = self.context.handle.ports_in_use();
+        match is_in_use {
+            true => ports.insert(self.frontend.port.clone(), self.frontend.address),
+            false => ports.remove(&self.frontend.port),
+        };
     }
 
     fn end_outage(&self) {
@@ -191,7 +210,7 @@ impl ProxyListener {
         let bind_tcp = async || {
             TcpListener::bind(address)
                 .await
-                .inspect(|_| self.end_outage())
+                .inspect(|_| self.on_bound())
         };
         match self.frontend.protocol() {
             ServiceProtocol::Tcp if self.frontend.kind == FrontendKind::HealthCheck => {
@@ -200,7 +219,7 @@ impl ProxyListener {
             ServiceProtocol::Tcp => tcp::serve(self, bind_tcp().await?).await,
             ServiceProtocol::Udp => {
                 let socket = UdpSocket::bind(address).await?;
-                self.end_outage();
+                self.on_bound();
                 udp::serve(self, socket).await;
             }
             ServiceProtocol::Sctp => return Err(ErrorKind::Unsupported.into()),

@@ -108,6 +108,10 @@ impl ServiceNetwork {
         let (_, listeners) = early.unwrap_or_else(|| listen(is_proxy));
         parts.spawn(listeners.map(drop));
         spawn_blocking(move || write_mode(&mode_file, is_proxy));
+        let ports = self
+            .clone()
+            .report_ports_in_use(client.clone(), config.agent.name, is_proxy);
+        parts.spawn(ports);
         let (programmed, reported) = watch::channel(0);
         parts.spawn(self.clone().report_revisions(reported));
         parts.spawn(

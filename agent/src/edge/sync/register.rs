@@ -148,6 +148,7 @@ fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {
         "capacity": resources_patch(capacity, &wanted, kept),
         "allocatable": resources_patch(allocatable, &wanted, kept),
         "revocable": null,
+        "portsInUse": null,
         "version": env!("CARGO_PKG_VERSION"),
         "host": describe_host(),
         "bootId": registration.instance.boot_id(),

@@ -2,7 +2,7 @@
 //! both to another controller that takes them.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::Ingress;
@@ -24,11 +24,11 @@ const ADDRESSES_MAX: usize = 32;
 
 /// The addresses of some of the agents, each with the agent's name.
 #[derive(Debug, Default)]
-struct AgentAddresses(BTreeSet<(Ipv4Addr, String)>);
+struct AgentAddresses(BTreeSet<(IpAddr, String)>);
 
 impl AgentAddresses {
     /// Follows the change of an agent. Returns true if that has changed the listed addresses.
-    fn observe(&mut self, change: &ObjectChange, address: fn(&Agent) -> Option<Ipv4Addr>) -> bool {
+    fn observe(&mut self, change: &ObjectChange, address: fn(&Agent) -> Option<IpAddr>) -> bool {
         let ObjectChange::Agent(agent) = change else {
             return false;
         };
@@ -41,9 +41,10 @@ impl AgentAddresses {
         before != self.listed()
     }
 
-    fn contains(&self, address: Ipv4Addr) -> bool {
-        let next = self.0.range((address, String::new())..).next();
-        next.is_some_and(|(found, _)| *found == address)
+    fn agents_at(&self, address: IpAddr) -> Vec<&str> {
+        let from = self.0.range((address, String::new())..);
+        let at = from.take_while(|(found, _)| *found == address);
+        at.map(|(_, agent)| agent.as_str()).collect()
     }
 
     fn listed(&self) -> Vec<String> {
@@ -113,22 +114,33 @@ fn ingress_listeners(agent: &Agent) -> Vec<SocketAddr> {
     all.filter_map(|text| text.parse().ok()).collect()
 }
 
-/// Whether the agent's Ingress listens on each port of the Service.
-fn holds_all_ports(agent: &Agent, service: &Service) -> bool {
+/// Returns the address at which an agent serves load balancers, which have only IPv4.
+fn balancer_address(agent: &Agent) -> Option<IpAddr> {
+    ready_address(agent).filter(IpAddr::is_ipv4)
+}
+
+/// Returns the ports that the agent's Ingress or another program holds at that address, as `80/TCP`.
+fn held_ports(agent: &Agent) -> Vec<String> {
     let mut listeners = ingress_listeners(agent);
-    listeners.retain(|own| {
-        own.ip().is_unspecified() || Some(own.ip()) == ready_address(agent).map(Into::into)
-    });
+    listeners.retain(|own| own.ip().is_unspecified() || Some(own.ip()) == ready_address(agent));
+    let of_ingress = listeners.iter().map(|own| format!("{}/TCP", own.port()));
+    let of_others = agent.status.iter().flat_map(|status| &status.ports_in_use);
+    of_ingress.chain(of_others.cloned()).collect()
+}
+
+/// Whether the agent can serve no port of the Service. An agent serves only the listed addresses, so
+/// omitting one for a single port would close the others.
+fn holds_all_ports(cache: &WorkloadCache, agent: &str, service: &Service) -> bool {
+    let agent = cache.agents.get(&NamespacedName::new("", agent));
+    let held = agent.map(held_ports).unwrap_or_default();
     let mut ports = service
         .spec
         .iter()
         .flat_map(|spec| spec.ports.iter().flatten());
-    !listeners.is_empty()
+    !held.is_empty()
         && ports.all(|port| {
-            port.protocol.as_deref().is_none_or(|name| name == "TCP")
-                && listeners
-                    .iter()
-                    .any(|own| i32::from(own.port()) == port.port)
+            let protocol = port.protocol.as_deref().unwrap_or("TCP");
+            held.contains(&format!("{}/{protocol}", port.port))
         })
 }
 
@@ -148,9 +160,9 @@ impl WorkloadController for LoadBalancerController {
         cache: &WorkloadCache,
         queue: &mut Vec<NamespacedName>,
     ) {
-        let is_relisted = self.agents.observe(change, ready_address);
+        let is_relisted = self.agents.observe(change, balancer_address);
         if let ObjectChange::Agent(agent) = change
-            && (is_relisted || agent.differs(ready_address) || agent.differs(ingress_listeners))
+            && (is_relisted || agent.differs(ready_address) || agent.differs(held_ports))
         {
             let balancers = self
                 .balancers
@@ -212,10 +224,8 @@ impl LoadBalancerController {
         });
         let nodes: BTreeSet<&str> = ready.filter_map(|one| one.node_name.as_deref()).collect();
         self.agents.listed_of(|name| {
-            let agent = cache.agents.get(&NamespacedName::new("", name));
             // Without any endpoint, an address still shows clients and DNS records where to wait.
-            (nodes.is_empty() || nodes.contains(name))
-                && !agent.is_some_and(|agent| holds_all_ports(agent, service))
+            (nodes.is_empty() || nodes.contains(name)) && !holds_all_ports(cache, name, service)
         })
     }
 
@@ -223,10 +233,13 @@ impl LoadBalancerController {
         let mut awaited = awaited_ports(service).into_iter();
         let is_waiting = awaited.any(|port| matches!(port, SharedName::LoadBalancer(_)));
         let requested = requested_address(service);
-        let missing =
-            requested.filter(|text| !text.parse().is_ok_and(|ip| self.agents.contains(ip)));
+        let address = requested.and_then(|text| text.parse().ok());
+        let owners = address.map_or_else(Vec::new, |ip| self.agents.agents_at(ip));
+        let missing = requested.filter(|_| owners.is_empty());
+        let is_held = |agent: &&str| holds_all_ports(cache, agent, service);
         let wanted = match requested {
             _ if is_waiting || missing.is_some() => Vec::new(),
+            Some(_) if owners.iter().all(is_held) => Vec::new(),
             Some(address) => vec![address.to_owned()],
             None => self.serving_addresses(service, cache),
         };
@@ -243,7 +256,7 @@ impl LoadBalancerController {
             );
             plan.warn(service, "AddressUnavailable", text);
         } else if wanted.is_empty() && !is_waiting && !self.agents.0.is_empty() {
-            let text = "the agents' own Ingress has all its ports; choose others, or start the agents without --ingress-http and --ingress-https";
+            let text = "the agents' own Ingress or other programs of their hosts have all its ports; choose others, stop those programs, or start the agents without --ingress-http and --ingress-https";
             plan.warn(service, "AddressUnavailable", text.to_owned());
         }
         plan
@@ -257,19 +270,20 @@ pub(crate) struct IngressStatusController {
 }
 
 /// Returns the address at which clients reach an agent's Ingress.
-fn ingress_address(agent: &Agent) -> Option<Ipv4Addr> {
+fn ingress_address(agent: &Agent) -> Option<IpAddr> {
     let mut abilities = agent.status.as_ref()?.abilities.iter().flatten();
     let own = ready_address(agent).filter(|_| abilities.any(|name| name == "Ingress"))?;
     let listeners = ingress_listeners(agent);
-    let address = |listener: &SocketAddr| match listener {
-        _ if listener.ip().is_unspecified() => Some(own),
-        SocketAddr::V4(it) => Some(*it.ip()).filter(|ip| own.is_loopback() || !ip.is_loopback()),
-        SocketAddr::V6(_) => None,
+    let address = |listener: &SocketAddr| match listener.ip() {
+        // A listener on `[::]` also takes IPv4, but not the other way round.
+        ip if ip.is_unspecified() => (own.is_ipv4() || ip.is_ipv6()).then_some(own),
+        ip => (own.is_loopback() || !ip.is_loopback()).then_some(ip),
     };
     // An agent of release 0.1.0 lists none.
     listeners
         .iter()
-        .find_map(address)
+        .filter_map(address)
+        .min_by_key(IpAddr::is_ipv6)
         .or(listeners.is_empty().then_some(own))
 }
 

@@ -1,7 +1,7 @@
 //! The Pods and Tasks that a Service selects, as endpoints.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use k8s_openapi::api::core::v1::{ContainerPort, ObjectReference, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
@@ -195,18 +195,24 @@ fn agent<'a>(cache: &'a WorkloadCache, name: &str) -> Option<&'a Agent> {
 
 /// Returns the IPv4 address of an agent's host.
 fn agent_address(agent: &Agent) -> Option<Ipv4Addr> {
+    match advertised_ip(agent)? {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    }
+}
+
+fn advertised_ip(agent: &Agent) -> Option<IpAddr> {
     let status = agent.status.as_ref()?;
-    let advertised = status.address.as_ref()?.parse::<SocketAddr>();
-    match advertised {
-        Ok(SocketAddr::V4(address)) => Some(*address.ip()),
-        Ok(SocketAddr::V6(_)) | Err(_) => status.ip.as_ref()?.parse().ok(),
+    match status.address.as_ref()?.parse::<SocketAddr>() {
+        Ok(address) => Some(address.ip()),
+        Err(_) => status.ip.as_ref()?.parse().ok(),
     }
 }
 
 /// Returns the address of an agent that is ready.
-pub(super) fn ready_address(agent: &Agent) -> Option<Ipv4Addr> {
+pub(super) fn ready_address(agent: &Agent) -> Option<IpAddr> {
     let is_ready = agent.status.as_ref()?.phase == AgentPhase::Ready;
-    agent_address(agent).filter(|_| is_ready)
+    advertised_ip(agent).filter(|_| is_ready)
 }
 
 fn protocol(name: Option<&str>) -> &str {

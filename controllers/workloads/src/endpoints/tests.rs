@@ -271,6 +271,55 @@ fn a_load_balancer_lists_only_agents_that_serve_it_and_keeps_anothers_address() 
 }
 
 #[test]
+fn a_load_balancer_omits_a_host_whose_programs_hold_all_its_ports() {
+    let mut fixture = with_service(LoadBalancerController::default(), &json!(9));
+    let spec = json!({ "type": "LoadBalancer", "ports": [{ "port": 81 }, { "port": 82 }] });
+    fixture.put(
+        "services",
+        json!({ "metadata": { "name": "lb" }, "spec": spec }),
+    );
+    for (version, other, count) in [("1", "82/UDP", 2), ("2", "82/TCP", 1)] {
+        let metadata = json!({ "name": "n2", "resourceVersion": version });
+        let status =
+            json!({ "phase": "Ready", "address": "192.0.2.2:1", "portsInUse": ["81/TCP", other] });
+        fixture.queued.clear();
+        fixture.put(
+            "agents",
+            json!({ "metadata": metadata, "spec": {}, "status": status }),
+        );
+        assert!(fixture.queued.contains("lb"));
+        assert_eq!(
+            listed(&fixture.reconcile("lb")).as_array().unwrap().len(),
+            count
+        );
+    }
+}
+
+#[test]
+fn an_ingress_lists_the_ipv6_addresses_that_serve_it() {
+    let mut fixture = ControllerFixture::new(IngressStatusController::default());
+    for (name, listener) in [("a", "[::]:80"), ("b", "0.0.0.0:80")] {
+        let status = json!({
+            "phase": "Ready", "address": format!("[fd77::{name}]:1"),
+            "abilities": ["Ingress"], "ingressListeners": [listener],
+        });
+        fixture.put(
+            "agents",
+            json!({ "metadata": { "name": name }, "spec": {}, "status": status }),
+        );
+    }
+    let spec = json!({ "ingressClassName": "stoa" });
+    fixture.put(
+        "ingresses",
+        json!({ "metadata": { "name": "web" }, "spec": spec }),
+    );
+    assert_eq!(
+        *listed(&fixture.reconcile("web")),
+        json!([{ "ip": "fd77::a" }])
+    );
+}
+
+#[test]
 fn another_default_class_gets_the_ingresses_without_one() {
     let mut fixture = ControllerFixture::new(IngressStatusController::default());
     fixture.put(
