@@ -50,6 +50,7 @@ impl DoctorPlan {
     pub fn check(self) -> BoxFuture<'static, Vec<HostFinding>> {
         let mut checks = vec![
             blocking("kernel", host::kernel),
+            blocking("kernel", host::selinux),
             blocking("cgroups", host::cgroups),
             blocking("network", move || host::network(!self.no_firewall_rules)),
         ];

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{Container, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Container, ResourceRequirements, SELinuxOptions};
 
 use super::causes::{FieldCauses, indexed};
 use super::{SpecKind, env, probes, security, volumes};
@@ -288,4 +288,10 @@ fn resize_policy(
             );
         }
     }
+}
+
+/// Whether an SELinux label restricts a container. `spc_t` is the type of unconfined ones, at any level.
+#[must_use]
+pub fn is_confining_label(label: &SELinuxOptions) -> bool {
+    *label != SELinuxOptions::default() && label.type_.as_deref() != Some("spc_t")
 }

@@ -16,5 +16,6 @@ pub mod readonly_exe;
 pub(crate) mod ready;
 pub mod resolve;
 pub mod rootless;
+pub mod selinux;
 pub mod signals;
 pub mod subordinate_ids;

@@ -7,6 +7,7 @@ use runtime::disk_space::{DiskShortage, DiskThreshold, format_bytes, shortage};
 use runtime::edge::files::disk_space::measure;
 use runtime::edge::kernel::clock::is_synchronised;
 use runtime::edge::kernel::host::features;
+use runtime::edge::kernel::selinux::SelinuxMode;
 use runtime::edge::process::cgroup;
 use runtime::host_problem::HostProblem;
 use rustix::fs::{StatVfsMountFlags, statvfs};
@@ -28,6 +29,21 @@ pub(super) fn kernel() -> Vec<HostFinding> {
         };
         features().missing().into_iter().map(problem).collect()
     })
+}
+
+pub(super) fn selinux() -> Vec<HostFinding> {
+    let message = match SelinuxMode::of_host() {
+        SelinuxMode::Disabled => return Vec::new(),
+        SelinuxMode::Permissive => {
+            "SELinux is permissive: containers are unconfined, and seLinuxOptions have no effect"
+        }
+        SelinuxMode::Enforcing => {
+            "SELinux is enforcing, but containers are unconfined. Pods with seLinuxOptions other than the type spc_t fail"
+        }
+    };
+    let remedy =
+        "confine containers with seccompProfile, and with runAsNonRoot or hostUsers: false";
+    vec![Warning.finding("kernel", message, remedy)]
 }
 
 pub(super) fn cgroups() -> Vec<HostFinding> {

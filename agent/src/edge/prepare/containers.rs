@@ -2,7 +2,6 @@
 //! policy says whether the plans are built together or each alone, and whether a failure is retried.
 
 use std::io;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use manifests::kinds::agent::GPU_DRIVER_UNAVAILABLE;
 use runtime::container_spec::{
     PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
 };
+use runtime::edge::kernel::selinux::SelinuxMode;
 use runtime::edge::kernel::{app_armor, host};
 use runtime::edge::process::{cgroup, interrupted, prepare};
 use runtime::isolate::{complete_pod_plan, forbidden_sysctl};
@@ -34,9 +34,6 @@ const PULL_ERROR_SHOWN: Duration = Duration::from_secs(2);
 
 /// The runtime handlers that stand for what the agent does: containers on the host's kernel.
 const IMAGE_HANDLERS: [&str; 4] = ["stoa", "runc", "crun", NVIDIA_HANDLER];
-
-/// Exists if the host's kernel has SELinux enabled.
-const SELINUX_STATE: &str = "/sys/fs/selinux/enforce";
 
 /// What the preparation of a run or of a container reports while it lasts.
 #[derive(Debug)]
@@ -86,9 +83,10 @@ pub(crate) struct ContainerPlanRequest {
 /// Returns why this agent cannot run the Pod, if it cannot.
 fn unsupported(containers: &RunContainers) -> Option<String> {
     let pod = containers.pod.as_ref()?;
-    if pod.selinux_labels && Path::new(SELINUX_STATE).exists() {
+    // On any other host, the labels would restrict nothing under containerd either.
+    if pod.selinux_labels && SelinuxMode::of_host() == SelinuxMode::Enforcing {
         return Some(
-            "this host has SELinux, and the agent cannot apply labels; remove seLinuxOptions"
+            "this host enforces SELinux, and the agent cannot apply labels; remove seLinuxOptions, or use the type spc_t"
                 .to_owned(),
         );
     }

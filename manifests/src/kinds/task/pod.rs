@@ -40,8 +40,8 @@ pub struct PodSettings {
     /// The handler of the Pod's RuntimeClass. An agent fails a Pod whose handler it does not have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runtime_handler: Option<String>,
-    /// If true, the Pod sets SELinux labels. As under containerd they have no effect on a host without
-    /// SELinux. An agent on a host with SELinux fails the Pod, because it cannot apply them.
+    /// If true, the Pod sets SELinux labels other than the type `spc_t`. An agent cannot apply them, and
+    /// fails the Pod if its host enforces SELinux. Elsewhere they have no effect.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub selinux_labels: bool,
     /// How long the Pod may be active on its agent, including pulls. It can be shortened.

@@ -1,11 +1,12 @@
 //! What a task runs: one process, containers, or nothing because an executor runs it.
 
-use k8s_openapi::api::core::v1::{Container, SELinuxOptions};
+use k8s_openapi::api::core::v1::Container;
 
 use crate::kinds::TaskSpec;
 use crate::validate::ValueAtPath;
 use crate::validate::causes::FieldCauses;
 use crate::validate::container::ListedContainer;
+use crate::validate::container::is_confining_label;
 use crate::validate::volumes::without_parent;
 
 /// Task fields that describe its single process. With `containers`, they are set per container
@@ -138,8 +139,8 @@ fn unsupported_fields(causes: &mut FieldCauses, path: &str, container: &Containe
     );
     forbid(
         "securityContext.seLinuxOptions",
-        labels.is_some_and(|it| *it != SELinuxOptions::default()),
-        "SELinux labels are not supported; leave it out",
+        labels.is_some_and(is_confining_label),
+        "SELinux confines no container; leave it out, or use the type spc_t",
     );
     forbid(
         "stdinOnce",

@@ -2,9 +2,7 @@
 
 mod annotations;
 
-use k8s_openapi::api::core::v1::{
-    Container, Pod, PodSpec, SELinuxOptions, Toleration, TopologySpreadConstraint,
-};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Toleration, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use manifests::duration::Span;
 use manifests::kinds::{
@@ -12,6 +10,7 @@ use manifests::kinds::{
     Network, PodSettings, RestartPolicy, Security, TaskSpec, Unreachable, Volume,
 };
 use manifests::sizes;
+use manifests::validate::container::is_confining_label;
 
 pub(crate) use self::annotations::PodAnnotations;
 use super::volumes::ephemeral_claim_name;
@@ -201,7 +200,7 @@ fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
         gated: gate(spec, "").is_some(),
         never_preempts: spec.preemption_policy.as_deref() == Some("Never"),
         runtime_handler: None,
-        selinux_labels: labels.any(|own| *own != SELinuxOptions::default()),
+        selinux_labels: labels.any(is_confining_label),
         active_deadline: spec.active_deadline_seconds.map(seconds),
         ephemeral_containers: ephemeral.collect(),
         host_pid: spec.host_pid == Some(true),
