@@ -26,9 +26,10 @@ use self::seccomp::SeccompPolicy;
 
 pub(crate) mod capability;
 mod features;
+mod i386;
 pub mod rootfs;
 pub(crate) mod seccomp;
-mod syscalls;
+pub(crate) mod syscalls;
 
 /// The name of the AppArmor profile of the type `RuntimeDefault`.
 pub const APP_ARMOR_DEFAULT: &str = "stoa-default";

@@ -302,8 +302,8 @@ fn exited(code: i32, oom_scope: Option<OomScope>) -> TerminalStatus {
 
 fn signaled(signal: i32, oom_scope: Option<OomScope>) -> TerminalStatus {
     let hint = if signal == SIGSYS {
-        ", which the seccomp profile sends for a forbidden system call; a 32-bit program needs \
-         seccompProfile: {type: Unconfined}"
+        ", which the seccomp profile sends for a forbidden system call or architecture; a 32-bit program needs \
+         an x86-64 host, and SCMP_ARCH_X86 if its profile is of the type Localhost"
     } else {
         ""
     };

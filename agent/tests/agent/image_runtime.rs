@@ -183,7 +183,7 @@ pub(crate) fn an_error_names_what_the_program_lacks() {
         (
             "foreign",
             "/sigsys",
-            "a 32-bit program needs seccompProfile",
+            "a forbidden system call or architecture",
         ),
     ] {
         let container = host.container("main", "", json!({"command": [program]}));

@@ -4,11 +4,12 @@
 //! takes at most nine comparisons. The program is classic BPF: see seccomp(2) and the kernel's
 //! `Documentation/networking/filter.rst`.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{capability, syscalls};
+use super::{capability, i386, syscalls};
 
 /// A seccomp profile: which syscalls a process may make.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,13 +32,16 @@ pub struct SeccompFilter {
     pub otherwise: SeccompAction,
     /// The listed syscalls, each at most once.
     pub calls: Vec<SyscallRule>,
+    /// The same for 32-bit programs on x86-64. Without it, their first syscall kills them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub i386_calls: Option<Vec<SyscallRule>>,
 }
 
 /// The rules for one syscall.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SyscallRule {
-    /// The syscall's number on this architecture.
+    /// The syscall's number on its architecture.
     pub number: u32,
     /// The first matching case wins.
     pub cases: Vec<SyscallCase>,
@@ -84,13 +88,31 @@ pub enum SeccompAction {
     Kill,
 }
 
-/// Returns a syscall's number on this architecture, or `None` if this release does not know it.
-pub(crate) fn number(name: &str) -> Option<u32> {
-    syscalls::number(name)
-}
+/// The cases of each syscall that a profile names.
+pub(crate) type CasesByName<'a> = BTreeMap<&'a str, Vec<SyscallCase>>;
 
 /// Maximum conditions per case, limited by the range of BPF's conditional jumps.
 pub(crate) const CONDITIONS_MAX: usize = 32;
+
+impl SeccompFilter {
+    /// Skips unknown names, which belong to another architecture or a newer kernel.
+    pub(crate) fn new(
+        profile: &CasesByName<'_>,
+        otherwise: SeccompAction,
+        allows_i386: bool,
+    ) -> Self {
+        let calls = syscalls::all().filter_map(|(name, number)| {
+            let cases = profile.get(name)?.clone();
+            Some(SyscallRule { number, cases })
+        });
+        let has_i386 = allows_i386 && cfg!(target_arch = "x86_64");
+        Self {
+            otherwise,
+            calls: calls.collect(),
+            i386_calls: has_i386.then(|| i386::rules(profile, otherwise)),
+        }
+    }
+}
 
 impl SyscallCase {
     /// Creates an unconditional case.
@@ -155,8 +177,10 @@ const NUMBER: u32 = 0;
 const ARCH: u32 = 4;
 const ARGUMENTS: u32 = 16;
 
-/// The `AUDIT_ARCH_*` value of the architecture whose syscall numbers this release knows. A program
-/// built for another architecture, such as a 32-bit one, is killed at its first syscall.
+/// The `AUDIT_ARCH_*` value of 32-bit programs on x86-64.
+const I386_ARCH: u32 = 0x4000_0003;
+
+/// That of the architecture that this release is built for.
 const NATIVE_ARCH: u32 = if cfg!(target_arch = "x86_64") {
     0xc000_003e
 } else if cfg!(target_arch = "aarch64") {
@@ -169,7 +193,7 @@ const NATIVE_ARCH: u32 = if cfg!(target_arch = "x86_64") {
 const X32_SYSCALL_BIT: u32 = 0x4000_0000;
 
 /// The errno for an unimplemented syscall.
-const ENOSYS: u16 = 38;
+pub(super) const ENOSYS: u16 = 38;
 
 /// Placeholder for the jump to the next case, patched once the distance is known.
 const NEXT_CASE: u8 = u8::MAX;
@@ -194,15 +218,30 @@ struct SyscallRange {
 }
 
 fn compile_filter(filter: &SeccompFilter) -> Vec<BpfInstruction> {
-    let otherwise = vec![return_action(filter.otherwise)];
-    let mut calls: Vec<&SyscallRule> = filter.calls.iter().collect();
+    let i386 = filter.i386_calls.as_ref().map(|calls| (I386_ARCH, calls));
+    let mut program = vec![statement(LOAD, ARCH)];
+    for (arch, calls) in [(NATIVE_ARCH, &filter.calls)].into_iter().chain(i386) {
+        let code = emit_calls(calls, filter.otherwise);
+        let distance = u32::try_from(code.len()).unwrap_or(u32::MAX);
+        program.extend([branch(IF_EQUAL, arch, 1, 0), statement(JUMP, distance)]);
+        program.extend(code);
+    }
+    // The numbers of any other architecture mean other syscalls.
+    program.push(return_action(SeccompAction::Kill));
+    program
+}
+
+/// Emits the code for the syscalls of one architecture.
+fn emit_calls(calls: &[SyscallRule], default: SeccompAction) -> Vec<BpfInstruction> {
+    let otherwise = vec![return_action(default)];
+    let mut calls: Vec<&SyscallRule> = calls.iter().collect();
     calls.sort_by_key(|call| call.number);
     let mut ranges = vec![SyscallRange {
         from: 0,
         body: otherwise.clone(),
     }];
     for call in calls {
-        push_range(&mut ranges, call.number, emit_rule(call, filter.otherwise));
+        push_range(&mut ranges, call.number, emit_rule(call, default));
         push_range(
             &mut ranges,
             call.number.saturating_add(1),
@@ -218,14 +257,9 @@ fn compile_filter(filter: &SeccompFilter) -> Vec<BpfInstruction> {
             vec![return_action(SeccompAction::Refuse(ENOSYS))],
         );
     }
-    let mut program = vec![
-        statement(LOAD, ARCH),
-        branch(IF_EQUAL, NATIVE_ARCH, 1, 0),
-        return_action(SeccompAction::Kill),
-        statement(LOAD, NUMBER),
-    ];
-    program.extend(emit_search(&ranges));
-    program
+    let mut code = vec![statement(LOAD, NUMBER)];
+    code.extend(emit_search(&ranges));
+    code
 }
 
 /// Appends a range of syscall numbers, merging it into the previous range if both have the same BPF
@@ -407,6 +441,7 @@ mod tests {
         };
         let filter = SeccompFilter {
             otherwise: SeccompAction::Refuse(38),
+            i386_calls: None,
             calls: vec![
                 call(
                     9,
@@ -446,7 +481,10 @@ mod tests {
             let found = verdict(&program, number, [first, second, 0, 0, 0, 0]);
             assert_eq!(found, result(wanted), "{number} {first:#x} {second:#x}");
         }
-        assert_eq!(run(&program, 1, 3, [0; 6]), result(SeccompAction::Kill));
+        assert_eq!(
+            run(&program, I386_ARCH, 3, [0; 6]),
+            result(SeccompAction::Kill)
+        );
     }
 
     #[test]
@@ -458,6 +496,7 @@ mod tests {
         let program = compile_filter(&SeccompFilter {
             otherwise: SeccompAction::Allow,
             calls: vec![refused],
+            i386_calls: None,
         });
         let found = |number| verdict(&program, number, [0; 6]);
         assert_eq!(found(165), return_action(SeccompAction::Refuse(1)).value);
@@ -471,11 +510,48 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_arch = "x86_64")]
+    fn a_32_bit_syscall_has_the_rule_of_its_equivalent() {
+        use SeccompAction::{Allow, Refuse, Trap};
+        let default = compile_filter(&syscalls::default_filter(capability::DEFAULT));
+        let always = vec![SyscallCase::always(Trap)];
+        let if_7 = vec![SyscallCase {
+            checks: vec![SyscallArgCondition::equal(0, 7)],
+            verdict: Trap,
+        }];
+        let denied = ["chown", "connect", "shmget"].map(|name| (name, always.clone()));
+        let mut profile = CasesByName::from(denied);
+        profile.insert("mmap", if_7);
+        let custom = compile_filter(&SeccompFilter::new(&profile, Allow, true));
+        for (program, name, number, first, wanted) in [
+            (&default, "mmap2", 192, 0, Allow),
+            (&default, "umount", 22, 0, Refuse(1)),
+            (&default, "clock_settime64", 404, 0, Refuse(1)),
+            (&default, "clone", 120, 0x1000_0000, Refuse(1)),
+            (&default, "socket", 359, 2, Allow),
+            (&default, "socket", 359, 40, Refuse(1)),
+            (&default, "socketcall: socket", 102, 1, Refuse(ENOSYS)),
+            (&default, "socketcall: connect", 102, 3, Allow),
+            (&default, "vm86", 166, 0, Refuse(ENOSYS)),
+            (&custom, "chown32", 212, 0, Trap),
+            (&custom, "socketcall: socket", 102, 1, Allow),
+            (&custom, "socketcall: connect", 102, 3, Trap),
+            (&custom, "ipc: shmget of version 1", 117, 0x1_0017, Trap),
+            (&custom, "mmap", 90, 0, Refuse(ENOSYS)),
+            (&custom, "mmap2", 192, 0, Allow),
+            (&custom, "mmap2", 192, 0x1_0000_0007, Trap),
+        ] {
+            let found = run(program, I386_ARCH, number, [first, 0, 0, 0, 0, 0]);
+            assert_eq!(found, return_action(wanted).value, "{name} {first:#x}");
+        }
+    }
+
+    #[test]
     fn the_default_filter_agrees_with_its_table_for_every_call() {
         let filter = syscalls::default_filter(capability::DEFAULT);
         let program = compile_filter(&filter);
         // The kernel's limit is 4,096 instructions.
-        assert!(program.len() < 1_000, "{}", program.len());
+        assert!(program.len() < 1_500, "{}", program.len());
         for call in &filter.calls {
             let found = verdict(&program, call.number, [u64::MAX; 6]);
             let last = call.cases.last().unwrap();

@@ -7,7 +7,7 @@
 use nix::libc;
 
 use super::capability::bit;
-use super::seccomp::{SeccompAction, SeccompFilter, SyscallArgCondition, SyscallCase, SyscallRule};
+use super::seccomp::{SeccompAction, SeccompFilter, SyscallArgCondition, SyscallCase};
 
 /// Pairs syscall names with their numbers on this architecture.
 macro_rules! numbers {
@@ -200,13 +200,8 @@ const AF_VSOCK: u64 = 40;
 /// and 64-bit variants.
 const PERSONALITIES: [u64; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
-/// Returns a syscall's number on this architecture.
-pub(super) fn number(name: &str) -> Option<u32> {
-    let mut known = all();
-    known.find_map(|(known, number)| (known == name).then_some(number))
-}
-
-fn all() -> impl Iterator<Item = (&'static str, u32)> {
+/// Returns the name and the number of each syscall of this architecture.
+pub(super) fn all() -> impl Iterator<Item = (&'static str, u32)> {
     let known = COMMON.iter().chain(MISSING_FROM_LIBC).chain(LEGACY);
     known.filter_map(|(name, number)| {
         Some((name.strip_prefix("SYS_")?, u32::try_from(*number).ok()?))
@@ -216,14 +211,10 @@ fn all() -> impl Iterator<Item = (&'static str, u32)> {
 /// Builds the default filter for a containerised process with these capabilities. Unknown syscalls
 /// fail with ENOSYS, so that programs fall back to older syscalls.
 pub(super) fn default_filter(capabilities: u64) -> SeccompFilter {
-    let calls = all().map(|(name, number)| SyscallRule {
-        number,
-        cases: cases(name, capabilities),
-    });
-    SeccompFilter {
-        otherwise: SeccompAction::Refuse(enosys()),
-        calls: calls.collect(),
-    }
+    let profile = all()
+        .map(|(name, _)| (name, cases(name, capabilities)))
+        .collect();
+    SeccompFilter::new(&profile, SeccompAction::Refuse(enosys()), true)
 }
 
 fn enosys() -> u16 {
@@ -274,6 +265,11 @@ fn cases(name: &str, capabilities: u64) -> Vec<SyscallCase> {
         }
         _ => vec![SyscallCase::always(SeccompAction::Allow)],
     }
+}
+
+#[cfg(test)]
+pub(crate) fn number(name: &str) -> Option<u32> {
+    all().find_map(|(known, number)| (known == name).then_some(number))
 }
 
 #[cfg(test)]

@@ -1,14 +1,11 @@
 //! Parses seccomp profile files in the format of Docker, Podman and the kubelet.
 
-use std::collections::BTreeMap;
-
 use manifests::codec;
 use serde::Deserialize;
 
 use crate::confine::capability::bit;
 use crate::confine::seccomp::{
-    CONDITIONS_MAX, SeccompAction, SeccompFilter, SyscallArgCondition, SyscallCase, SyscallRule,
-    number,
+    CONDITIONS_MAX, CasesByName, SeccompAction, SeccompFilter, SyscallArgCondition, SyscallCase,
 };
 
 /// A seccomp profile file. Fields that this release does not use are ignored.
@@ -20,6 +17,15 @@ struct SeccompFile {
     default_errno_ret: Option<u16>,
     #[serde(default)]
     syscalls: Vec<SeccompFileRule>,
+    architectures: Option<Vec<String>>,
+    arch_map: Option<Vec<SeccompFileArchitecture>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct SeccompFileArchitecture {
+    architecture: String,
+    sub_architectures: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -64,31 +70,31 @@ struct SeccompFileCondition {
 /// The profile is malformed or uses an unsupported feature.
 pub(super) fn parse(text: &str, capabilities: u64) -> Result<SeccompFilter, String> {
     let file: SeccompFile = codec::from_str(text).map_err(|e| e.to_string())?;
-    let mut calls: BTreeMap<u32, Vec<SyscallCase>> = BTreeMap::new();
-    for rule in file.syscalls {
-        if !rule.applies(capabilities) {
-            continue;
-        }
+    let mut profile = CasesByName::new();
+    for rule in file.syscalls.iter().filter(|it| it.applies(capabilities)) {
         let case = rule.to_case()?;
-        // Skip unknown syscall names. They belong to another architecture or a newer kernel.
-        for number in rule
-            .names
-            .iter()
-            .chain(&rule.name)
-            .filter_map(|name| number(name))
-        {
-            calls.entry(number).or_default().push(case.clone());
+        for name in rule.names.iter().chain(&rule.name) {
+            profile.entry(name.as_str()).or_default().push(case.clone());
         }
     }
-    let call = |(number, mut cases): (u32, Vec<SyscallCase>)| {
+    for cases in profile.values_mut() {
         // Conditional cases come before the unconditional one.
         cases.sort_by_key(|case| case.checks.is_empty());
-        SyscallRule { number, cases }
-    };
-    Ok(SeccompFilter {
-        otherwise: parse_action(&file.default_action, file.default_errno_ret)?,
-        calls: calls.into_iter().map(call).collect(),
-    })
+    }
+    let otherwise = parse_action(&file.default_action, file.default_errno_ret)?;
+    Ok(SeccompFilter::new(&profile, otherwise, file.allows_i386()))
+}
+
+impl SeccompFile {
+    /// As under runc, a profile must list each further architecture.
+    fn allows_i386(&self) -> bool {
+        let mapped = self.arch_map.iter().flatten();
+        let mapped = mapped.filter(|it| it.architecture == "SCMP_ARCH_X86_64");
+        let lists = mapped
+            .flat_map(|it| &it.sub_architectures)
+            .chain(&self.architectures);
+        lists.flatten().any(|name| name == "SCMP_ARCH_X86")
+    }
 }
 
 impl SeccompFileRule {
@@ -182,6 +188,7 @@ fn parse_action(action: &str, error: Option<u16>) -> Result<SeccompAction, Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::confine::syscalls::number;
 
     fn cases(text: &str, capabilities: u64, name: &str) -> Vec<SyscallCase> {
         let filter = parse(text, capabilities).unwrap();
@@ -213,6 +220,30 @@ mod tests {
         let wanted = [first, SyscallCase::always(SeccompAction::Refuse(1))];
         assert_eq!(cases(text, 0, "clone"), wanted);
         assert_eq!(parse(text, 0).unwrap().otherwise, SeccompAction::Refuse(38));
+    }
+
+    #[test]
+    fn only_a_profile_that_lists_i386_has_rules_for_it() {
+        for (field, is_listed) in [
+            (r#""architectures": ["SCMP_ARCH_X86_64"]"#, false),
+            (r#""architectures": ["SCMP_ARCH_X86"]"#, true),
+            (
+                r#""archMap": [{"architecture": "SCMP_ARCH_X86_64", "subArchitectures": null}]"#,
+                false,
+            ),
+            (
+                r#""archMap": [{"architecture": "SCMP_ARCH_X86_64", "subArchitectures": ["SCMP_ARCH_X86"]}]"#,
+                true,
+            ),
+        ] {
+            let text = format!(r#"{{"defaultAction": "SCMP_ACT_LOG", {field}}}"#);
+            let has_rules = parse(&text, 0).unwrap().i386_calls.is_some();
+            assert_eq!(
+                has_rules,
+                is_listed && cfg!(target_arch = "x86_64"),
+                "{field}"
+            );
+        }
     }
 
     #[test]
