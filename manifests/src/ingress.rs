@@ -3,23 +3,27 @@
 //! the Ingress is not served, and otherwise its author gets a warning.
 
 mod access;
+mod client_certificates;
 mod reader;
 mod responses;
+mod snippet;
 mod template;
 
 use std::time::Duration;
 
-use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::api::networking::v1::{Ingress, IngressRule};
 use regex::bytes::{Regex, RegexBuilder};
 
 use self::access::read_only_https;
 pub use self::access::{AccessRules, AuthHost, AuthUrl, BasicAuth, ClientRateLimit, ExternalAuth};
+pub use self::client_certificates::ClientCertificateAuth;
 pub use self::reader::{AnnotationProblem, ProblemEffect};
 use self::reader::{AnnotationReader, flag, header_text, number, size, token};
 pub use self::responses::{CookieAffinity, CorsPolicy, HttpsRedirect, Redirects};
+pub use self::snippet::{EditedMessage, HeaderEdit};
 pub use self::template::{UrlTemplate, UrlVariable};
 
-/// The most memory that a path's regular expression may take, compiled and while it matches.
+/// The most memory that a regular expression may take, compiled and while it matches.
 const REGEX_BYTES_MAX: usize = 256 << 10;
 
 /// The settings of one Ingress.
@@ -27,6 +31,14 @@ const REGEX_BYTES_MAX: usize = 256 << 10;
 pub struct IngressSettings {
     /// Who may use its paths.
     pub access: AccessRules,
+    /// The certificates that all clients of its hosts need.
+    pub client_certificates: Option<ClientCertificateAuth>,
+    /// Whether the TLS connections for its hosts go to the backend of the path `/`, still encrypted.
+    pub is_passthrough: bool,
+    /// What `configuration-snippet` changes, for its paths.
+    pub path_headers: Vec<HeaderEdit>,
+    /// What `server-snippet` changes, for all paths of its hosts.
+    pub host_headers: Vec<HeaderEdit>,
     /// If set, it is served only over HTTPS, or only over plain HTTP.
     pub only_https: Option<bool>,
     /// How many requests one client may send.
@@ -90,6 +102,11 @@ impl IngressSettings {
     #[must_use]
     pub fn new(ingress: &Ingress) -> Self {
         let mut from = AnnotationReader::new(&ingress.metadata);
+        let is_passthrough = from.take("ssl-passthrough", flag).unwrap_or(false);
+        from.is_passthrough = is_passthrough;
+        if is_passthrough && !has_root_of_each_host(ingress) {
+            from.reject("ssl-passthrough", "each rule needs a host and the prefix /");
+        }
         let seconds = |text: &str| {
             let seconds = number(text.trim_end_matches('s'))
                 .ok()
@@ -103,9 +120,18 @@ impl IngressSettings {
         let timeouts =
             ["proxy-read-timeout", "proxy-send-timeout"].map(|name| from.take(name, seconds));
         let access = AccessRules::read(&mut from);
+        let client_certificates = ClientCertificateAuth::read(&mut from);
+        let prefers_https =
+            access.has_authentication() || client_certificates.is_some() || is_passthrough;
+        let path_headers = from.take("configuration-snippet", snippet::for_paths);
+        let host_headers = from.take("server-snippet", snippet::for_hosts);
         let mut settings = Self {
-            redirects: Redirects::read(&mut from, access.has_authentication()),
+            redirects: Redirects::read(&mut from, prefers_https),
             access,
+            client_certificates,
+            is_passthrough,
+            path_headers: path_headers.unwrap_or_default(),
+            host_headers: host_headers.unwrap_or_default(),
             only_https: read_only_https(&mut from),
             rate_limit: ClientRateLimit::read(&mut from),
             has_regex_paths: is_regex || rewrite.is_some(),
@@ -126,6 +152,7 @@ impl IngressSettings {
         };
         settings.check_paths(ingress);
         if settings.only_https == Some(true)
+            && !is_passthrough
             && ingress.spec.as_ref().is_some_and(|spec| spec.tls.is_none())
         {
             settings.problems.push(AnnotationProblem {
@@ -141,6 +168,14 @@ impl IngressSettings {
     #[must_use]
     pub fn effect(&self) -> Option<ProblemEffect> {
         self.problems.iter().map(|problem| problem.effect).max()
+    }
+
+    /// Whether it has an access rule that the connections of another Ingress's passthrough would escape.
+    #[must_use]
+    pub fn is_bypassed_by(&self, passthrough: &Self) -> bool {
+        self.effect() > Some(ProblemEffect::Ignored)
+            || self.client_certificates.is_some()
+            || self.access != AccessRules::default() && self.access != passthrough.access
     }
 
     /// Whether a path of this type is a regular expression.
@@ -181,6 +216,18 @@ impl IngressSettings {
     }
 }
 
+/// A server name chooses a whole host, so a narrower rule would expose more than it says.
+fn has_root_of_each_host(ingress: &Ingress) -> bool {
+    let has_root = |rule: &IngressRule| {
+        let mut paths = rule.http.iter().flat_map(|http| &http.paths);
+        paths.any(|it| {
+            it.path_type != "Exact" && matches!(it.path.as_deref(), None | Some("" | "/"))
+        })
+    };
+    let rules = ingress.spec.as_ref().and_then(|spec| spec.rules.as_ref());
+    rules.is_some_and(|all| all.iter().all(|rule| rule.host.is_some() && has_root(rule)))
+}
+
 /// Compiles a path. It matches the start of a request's path, in either case.
 #[must_use]
 pub fn path_regex(path: &str) -> Option<Regex> {
@@ -190,10 +237,13 @@ pub fn path_regex(path: &str) -> Option<Regex> {
 /// Compiles a path as ingress-nginx does, which anchors only its first alternative.
 #[must_use]
 pub fn location_regex(path: &str) -> Option<Regex> {
-    let mut builder = RegexBuilder::new(&format!("^{path}"));
+    bounded_regex(&format!("(?i)^{path}"))
+}
+
+fn bounded_regex(pattern: &str) -> Option<Regex> {
     // nginx matches bytes, and Unicode's classes would exceed the limit.
-    builder.unicode(false).case_insensitive(true);
-    builder
+    RegexBuilder::new(pattern)
+        .unicode(false)
         .size_limit(REGEX_BYTES_MAX)
         .dfa_size_limit(REGEX_BYTES_MAX)
         .build()

@@ -17,7 +17,13 @@ mod locations;
 
 pub(crate) mod hosts;
 
+pub(crate) mod host_settings;
+
 pub(crate) mod policy;
+
+pub(crate) mod headers;
+
+pub(crate) mod client_certificates;
 
 pub(crate) mod passwords;
 

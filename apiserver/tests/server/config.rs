@@ -260,8 +260,8 @@ async fn an_agent_gets_tokens_only_for_its_own_pods() {
 async fn agents_read_only_the_certificates_that_ingresses_name() {
     let server = TestApiServer::start().await;
     let admin = server.admin().await;
-    for name in ["cert", "foreign", "other"] {
-        let data = json!({"tls.crt": "c", "tls.key": "k", "password": "hunter2"});
+    for name in ["cert", "foreign", "other", "ca"] {
+        let data = json!({"tls.crt": "c", "tls.key": "k", "ca.crt": "c", "ca.crl": "l".repeat(70_000), "password": "hunter2"});
         let secret = json!({"metadata": {"name": name}, "stringData": data});
         create(&admin, "/api/v1/namespaces/default/secrets", &secret).await;
     }
@@ -271,11 +271,12 @@ async fn agents_read_only_the_certificates_that_ingresses_name() {
             "defaultBackend": {"service": {"name": "web", "port": {"number": 80}}},
             "tls": secrets.map(|name| json!({"secretName": name})),
         });
+        let annotations = json!({"nginx.ingress.kubernetes.io/auth-tls-secret": "default/ca"});
         let path = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
         create(
             &admin,
             path,
-            &json!({"metadata": {"name": class}, "spec": spec}),
+            &json!({"metadata": {"name": class, "annotations": annotations}, "spec": spec}),
         )
         .await;
     }
@@ -288,7 +289,9 @@ async fn agents_read_only_the_certificates_that_ingresses_name() {
     let named =
         |ingress, secret| json!({"namespace": "default", "ingress": ingress, "secret": secret});
     let mut cert = named("stoa", "cert");
-    let (_, response) = fetch("a1", json!([cert])).await;
+    let (_, response) = fetch("a1", json!([cert, named("stoa", "ca")])).await;
+    let of_ca = json!({"bytes": {"ca.crt": "Yw==", "ca.crl": ""}});
+    assert_eq!(response["secrets"][1]["data"], of_ca, "{response}");
     let expected = json!({"bytes": {"tls.crt": "Yw==", "tls.key": "aw=="}});
     assert_eq!(response["secrets"][0]["data"], expected, "{response}");
 

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::reader::{AnnotationReader, flag, header_text, list, number, token};
+use super::snippet::{self, HeaderEdit};
 use super::template::UrlTemplate;
 use crate::names;
 
@@ -48,7 +49,7 @@ pub struct ExternalAuth {
     /// The parameter of `sign_in` that says where to return to.
     pub return_parameter: String,
     /// The headers that `auth-snippet` sets on the request.
-    pub request_headers: Vec<(String, UrlTemplate)>,
+    pub request_headers: Vec<HeaderEdit>,
     /// The headers of the response that the backend gets.
     pub response_headers: Vec<String>,
 }
@@ -162,17 +163,7 @@ impl BasicAuth {
         from.take("auth-type", |text| {
             (text == "basic").then_some(()).ok_or("must be basic")
         })?;
-        let namespace = from.namespace;
-        let secret = from.take("auth-secret", |text| {
-            let name = text
-                .strip_prefix(namespace)
-                .and_then(|rest| rest.strip_prefix('/'))
-                .unwrap_or(text);
-            let is_valid = names::dns_subdomain(name).is_none();
-            is_valid
-                .then(|| name.to_owned())
-                .ok_or("must name a Secret of the Ingress's namespace")
-        });
+        let secret = from.take_secret("auth-secret");
         let is_map = from.take("auth-secret-type", |text| match text {
             "auth-file" | "auth-map" => Ok(text == "auth-map"),
             _ => Err("must be auth-file or auth-map"),
@@ -200,7 +191,9 @@ impl ExternalAuth {
             return_parameter: from
                 .take("auth-signin-redirect-param", token)
                 .unwrap_or_else(|| "rd".to_owned()),
-            request_headers: from.take("auth-snippet", set_headers).unwrap_or_default(),
+            request_headers: from
+                .take("auth-snippet", snippet::for_authentication)
+                .unwrap_or_default(),
             response_headers: from
                 .take("auth-response-headers", |text| list(text, token))
                 .unwrap_or_default(),
@@ -240,28 +233,6 @@ impl AuthUrl {
             ))?,
         })
     }
-}
-
-/// Parses a snippet that only sets headers, as those of Authelia and authentik do.
-fn set_headers(text: &str) -> Result<Vec<(String, UrlTemplate)>, &'static str> {
-    let lines = text.lines().filter(|line| !line.trim().starts_with('#'));
-    let directives = lines.flat_map(|line| line.split(';'));
-    directives
-        .filter(|directive| !directive.trim().is_empty())
-        .map(
-            |directive| match Vec::from_iter(directive.split_whitespace())[..] {
-                ["proxy_set_header", name, value]
-                    if name.to_ascii_lowercase().starts_with("x-") =>
-                {
-                    Ok((
-                        token(name)?,
-                        UrlTemplate::parse(value.trim_matches(['"', '\'']))?,
-                    ))
-                }
-                _ => Err("may have only `proxy_set_header X-NAME VALUE;`"),
-            },
-        )
-        .collect()
 }
 
 fn ranges(text: &str) -> Result<Vec<IpNet>, &'static str> {

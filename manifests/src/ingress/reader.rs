@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use crate::names;
+
 const NGINX: &str = "nginx.ingress.kubernetes.io/";
 
 /// How the annotations of Ingress controllers start, after any subdomain.
@@ -89,7 +91,7 @@ const HARMLESS: &[&str] = &[
 
 /// The annotations of ingress-nginx that request what the Ingress always does, with the value that does.
 /// It streams bodies without buffers, and accepts response heads of 400 KiB.
-const ALWAYS_MET: [(&str, Option<&str>); 14] = [
+const ALWAYS_MET: [(&str, Option<&str>); 13] = [
     ("client-body-buffer-size", None),
     ("proxy-buffer-size", None),
     ("proxy-buffers-number", None),
@@ -100,10 +102,22 @@ const ALWAYS_MET: [(&str, Option<&str>); 14] = [
     ("proxy-http-version", Some("1.1")),
     ("proxy-ssl-verify", Some("off")),
     ("service-upstream", Some("false")),
-    ("ssl-passthrough", Some("false")),
     ("enable-modsecurity", Some("false")),
     ("auth-tls-verify-client", Some("off")),
     ("load-balance", Some("round_robin")),
+];
+
+/// The annotations of ingress-nginx that can be honoured without reading a connection's requests.
+const WITH_PASSTHROUGH: [&str; 9] = [
+    "allowlist-source-range",
+    "whitelist-source-range",
+    "denylist-source-range",
+    "backend-protocol",
+    "force-ssl-redirect",
+    "ssl-redirect",
+    "proxy-connect-timeout",
+    "proxy-read-timeout",
+    "proxy-send-timeout",
 ];
 
 /// An annotation that is not honoured.
@@ -128,7 +142,9 @@ pub enum ProblemEffect {
 
 /// The annotations of one Ingress that have not been taken yet.
 pub(super) struct AnnotationReader<'a> {
-    pub(super) namespace: &'a str,
+    namespace: &'a str,
+    /// If set, the annotations that need to read requests cannot be taken.
+    pub(super) is_passthrough: bool,
     left: BTreeMap<&'a str, &'a str>,
     problems: Vec<AnnotationProblem>,
 }
@@ -195,6 +211,7 @@ impl<'a> AnnotationReader<'a> {
             .map(|(key, value)| (key.as_str(), value.trim()));
         Self {
             namespace: metadata.namespace.as_deref().unwrap_or_default(),
+            is_passthrough: false,
             // Charts write empty values for the settings that are off.
             left: all
                 .filter(|(key, value)| !value.is_empty() && is_of_controller(key))
@@ -209,10 +226,25 @@ impl<'a> AnnotationReader<'a> {
         name: &str,
         parse: impl FnOnce(&str) -> Result<T, &'static str>,
     ) -> Option<T> {
-        if self.left.is_empty() {
+        if self.left.is_empty() || self.is_passthrough && !WITH_PASSTHROUGH.contains(&name) {
             return None;
         }
         self.take_key(&format!("{NGINX}{name}"), parse)
+    }
+
+    /// Takes the name of a Secret. An Ingress must not use one of another namespace.
+    pub(super) fn take_secret(&mut self, name: &str) -> Option<String> {
+        let namespace = self.namespace;
+        self.take(name, |text| {
+            let secret = text
+                .strip_prefix(namespace)
+                .and_then(|rest| rest.strip_prefix('/'))
+                .unwrap_or(text);
+            let is_valid = names::dns_subdomain(secret).is_none();
+            is_valid
+                .then(|| secret.to_owned())
+                .ok_or("must name a Secret of the Ingress's namespace")
+        })
     }
 
     /// Takes an annotation by its whole key.
@@ -245,6 +277,9 @@ impl<'a> AnnotationReader<'a> {
             };
             let cause = match name {
                 Some(_) if ALWAYS_MET.iter().any(is_met) => continue,
+                Some(_) if self.is_passthrough => {
+                    "with ssl-passthrough, the Ingress cannot read requests"
+                }
                 Some(_) => "Stoa's Ingress does not support it, or it needs another annotation",
                 None => "it is for another Ingress controller",
             };

@@ -50,7 +50,7 @@ pub struct CookieAffinity {
 
 impl Redirects {
     /// Credentials stay off plain HTTP unless an annotation says otherwise.
-    pub(super) fn read(from: &mut AnnotationReader<'_>, has_authentication: bool) -> Self {
+    pub(super) fn read(from: &mut AnnotationReader<'_>, prefers_https: bool) -> Self {
         // Several controllers read these two under the older prefix.
         let requested = ["force-ssl-redirect", "ssl-redirect"].map(|name| {
             let older = from.take_key(&format!("ingress.kubernetes.io/{name}"), flag);
@@ -58,9 +58,7 @@ impl Redirects {
         });
         let https = match requested {
             [Some(true), _] => HttpsRedirect::Always,
-            [_, redirect] if redirect.unwrap_or(has_authentication) => {
-                HttpsRedirect::WithCertificate
-            }
+            [_, redirect] if redirect.unwrap_or(prefers_https) => HttpsRedirect::WithCertificate,
             _ => HttpsRedirect::Never,
         };
         let status = |text: &str| {

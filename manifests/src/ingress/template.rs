@@ -1,5 +1,7 @@
 //! Text with nginx's variables, as in `https://$host/login` or `/$2`.
 
+use super::reader::header_text;
+
 /// A path, a URL or a header value with variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UrlTemplate {
@@ -29,6 +31,8 @@ pub enum UrlVariable {
     EscapedRequestUri,
     /// The method.
     Method,
+    /// The client's address.
+    Client,
     /// A group of the path's regular expression.
     Capture(usize),
 }
@@ -38,6 +42,11 @@ impl UrlTemplate {
         if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("must be ASCII without spaces");
         }
+        Self::parse_header(text)
+    }
+
+    pub(super) fn parse_header(text: &str) -> Result<Self, &'static str> {
+        let text = header_text(text)?;
         let mut pieces = text.split('$');
         let (mut parts, mut before) = (Vec::new(), pieces.next().unwrap_or_default());
         for piece in pieces {
@@ -94,6 +103,7 @@ impl UrlVariable {
             "host" => Self::Host,
             "http_host" | "best_http_host" => Self::HttpHost,
             "request_method" => Self::Method,
+            "remote_addr" => Self::Client,
             "uri" => Self::Path,
             "args" | "query_string" => Self::Query,
             "is_args" => Self::QueryMark,
@@ -101,7 +111,7 @@ impl UrlVariable {
             "escaped_request_uri" => Self::EscapedRequestUri,
             _ => Self::Capture(name.parse().ok().ok_or(
                 "may have only the variables $1 to $9, $scheme, $host, $http_host, $uri, $args, $is_args, \
-                 $request_method, $request_uri and $escaped_request_uri",
+                 $remote_addr, $request_method, $request_uri and $escaped_request_uri",
             )?),
         })
     }

@@ -11,7 +11,8 @@ fn settings(annotations: &str, path: &str) -> IngressSettings {
     });
     let paths = json!([{"path": path, "pathType": "Prefix", "backend": {}}]);
     let metadata = json!({"namespace": "ns", "annotations": Value::from_iter(annotations)});
-    let ingress = json!({"metadata": metadata, "spec": {"rules": [{"http": {"paths": paths}}]}});
+    let ingress =
+        json!({"metadata": metadata, "spec": {"rules": [{"host": "a", "http": {"paths": paths}}]}});
     IngressSettings::new(&serde_json::from_value(ingress).unwrap())
 }
 
@@ -29,7 +30,12 @@ PathsClosed traefik.ingress.kubernetes.io/router.entrypoints=internal
 PathsClosed haproxy.router.openshift.io/ip_whitelist=10.0.0.1
 PathsClosed alb.ingress.kubernetes.io/scheme=internal
 Ignored appgw.ingress.kubernetes.io/use-private-ip=false
-PathsClosed ~ssl-passthrough=true
+None ~ssl-passthrough=true ~force-ssl-redirect=true ~backend-protocol=HTTPS ~whitelist-source-range=::1
+Ignored ~ssl-passthrough=true ~rewrite-target=/x
+PathsClosed ~ssl-passthrough=yes
+PathsClosed ~ssl-passthrough=true ~auth-type=basic ~auth-secret=users
+PathsClosed ~ssl-passthrough=true ~auth-url=http://a
+HostsClosed ~ssl-passthrough=true ~auth-tls-secret=ca
 Ignored ~proxy-body-size=8mb
 Ignored ~auth-url=http://a ~auth-cache-key=x
 Ignored traefik.ingress.kubernetes.io/router.priority=1
@@ -49,7 +55,12 @@ PathsClosed traefik.frontend.auth.basic=a
 PathsClosed haproxy.org/allow-list=10.0.0.1
 PathsClosed haproxy-ingress.github.io/oauth=oauth2_proxy
 PathsClosed alb.ingress.kubernetes.io/inbound-cidrs=10.0.0.0/8
-HostsClosed ~auth-tls-secret=ns/ca
+None ~auth-tls-secret=ns/ca ~auth-tls-verify-client=on ~auth-tls-verify-depth=2 ~auth-tls-match-cn=CN=a
+HostsClosed ~auth-tls-secret=other/ca
+HostsClosed ~auth-tls-verify-client=on
+HostsClosed ~auth-tls-secret=ca ~auth-tls-verify-client=optional_no_ca
+HostsClosed ~auth-tls-secret=ca ~auth-tls-verify-client=off ~auth-tls-match-cn=CN=a
+HostsClosed ~auth-tls-secret=ca ~auth-tls-match-cn=CN=(
 HostsClosed ~server-snippet=deny
 ";
 
@@ -149,4 +160,33 @@ fn an_auth_snippet_may_only_set_headers() {
             usize::from(is_served)
         );
     }
+}
+
+#[test]
+fn passthrough_needs_the_whole_host() {
+    let effect = settings("~ssl-passthrough=true", "/public").effect();
+    assert_eq!(effect, Some(ProblemEffect::PathsClosed));
+}
+
+#[test]
+fn a_snippet_that_does_more_than_change_headers_is_invalid() {
+    let text = "# it's; fine\nmore_set_headers \"A: b 'c';\n#d \\\"e\\\"\";proxy_set_header Upgrade $http_upgrade;";
+    let edits = snippet::for_paths(text).unwrap();
+    assert_eq!(edits.len(), 1);
+    assert!(edits[0].value.is_text("b 'c'; #d \"e\""), "{edits:?}");
+    for text in [
+        "add_header A b; deny all;",
+        "add_header A b#c; deny all;",
+        "add_header A b\ndeny all;",
+        "add_header A 'b; deny all;",
+        "add_header A 'b\rc';",
+        "add_header A $unknown;",
+        "if ($host) { add_header A b; }",
+        "more_clear_headers -s 404 A;",
+        "more_clear_input_headers X-*;",
+        "proxy_set_header Content-Length 0;",
+    ] {
+        assert!(snippet::for_paths(text).is_err(), "{text}");
+    }
+    assert!(snippet::for_hosts("proxy_set_header A b;").is_err());
 }

@@ -1,5 +1,5 @@
 //! The Ingress: its watch, and the events about what it cannot serve. A request passes `connection.rs`,
-//! `forward.rs`, `auth.rs`, `send.rs` and `backend.rs`.
+//! `forward.rs`, `admission.rs`, `auth.rs`, `send.rs` and `backend.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -34,14 +34,17 @@ use crate::route::ServiceId;
 use crate::table::RoutingTable;
 
 mod access_log;
+mod admission;
 mod auth;
 mod auth_target;
 mod backend;
 mod certificates;
+mod client_certificates;
 mod connection;
 mod failures;
 mod forward;
 mod interim;
+mod passthrough;
 mod pool;
 mod saved;
 mod secrets;
@@ -179,7 +182,7 @@ impl IngressContext {
             scope.spawn(shared().listen(listener, None));
         }
         if let Some(listener) = options.https {
-            scope.spawn(shared().listen(listener, Some(certificates::acceptor(shared()))));
+            scope.spawn(shared().listen(listener, Some(certificates::shared_config(shared()))));
         }
         scope.spawn(Box::pin(auth_target::follow_restrictions(
             shared(),

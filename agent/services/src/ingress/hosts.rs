@@ -9,10 +9,11 @@ use client::ListWatchUpdate;
 use client::reflector::{Reflector, WatchedChange, WatchedKey, watched_key};
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::core::ObjectMeta;
-use manifests::ingress::{BasicAuth, ProblemEffect};
+use manifests::ingress::{BasicAuth, ClientCertificateAuth, ProblemEffect};
 use manifests::wire::{ANY_HOST, DEFAULT_HOST, is_builtin_ingress};
 use serde::{Deserialize, Serialize};
 
+use super::host_settings::VirtualHostSettings;
 use super::locations::HostLocations;
 use super::path;
 use super::rules::{IngressPathRule, IngressRecord, IngressTarget, PathKind};
@@ -34,6 +35,7 @@ pub(crate) struct IngressTable {
 #[derive(Debug, Default)]
 pub(super) struct VirtualHost {
     pub(super) namespace: String,
+    pub(super) settings: Arc<VirtualHostSettings>,
     /// In the order of the Ingress specification.
     pub(super) paths: Vec<Arc<IngressPathRule>>,
     /// Set if an annotation needs them.
@@ -53,6 +55,7 @@ pub(crate) type SecretKey = (WatchedKey, SecretUse);
 pub(crate) enum SecretUse {
     Certificate,
     Passwords { is_map: bool },
+    ClientCa,
 }
 
 impl IngressTable {
@@ -125,7 +128,7 @@ impl IngressTable {
     pub(crate) fn rule(&self, host: &str, path: &str) -> Option<&Arc<IngressPathRule>> {
         let find = |path: &str| {
             // Only the request's own host ends the search with its default.
-            let by_path = self.matching(host).enumerate().find_map(|(index, host)| {
+            let by_path = self.serving(host).enumerate().find_map(|(index, host)| {
                 let found = || {
                     host.rule(path)
                         .filter(|rule| index == 0 || rule.host != DEFAULT_HOST)
@@ -133,7 +136,7 @@ impl IngressTable {
                 host.closing.as_ref().or_else(found)
             });
             by_path.or_else(|| {
-                self.matching(host)
+                self.serving(host)
                     .find_map(|host| host.default_backend.as_ref())
             })
         };
@@ -153,6 +156,12 @@ impl IngressTable {
             }
             (_, restricted) => restricted.or(found),
         }
+    }
+
+    /// Returns the namespace that gets the requests for a host, and its settings for all of them.
+    pub(crate) fn settings_of(&self, host: &str) -> Option<(&str, &Arc<VirtualHostSettings>)> {
+        let own = self.matching(host).next()?;
+        Some((&own.namespace, &own.settings))
     }
 
     /// Whether the host has locations, and nginx would refuse the path or read it unlike its normal form.
@@ -194,6 +203,9 @@ impl IngressTable {
             if let Some(auth) = &record.origin.settings.access.basic {
                 all.insert(SecretUse::passwords(namespace, auth), name.clone());
             }
+            if let Some(auth) = &record.origin.settings.client_certificates {
+                all.insert(SecretUse::client_ca(namespace, auth), name.clone());
+            }
         }
         all
     }
@@ -211,6 +223,13 @@ impl IngressTable {
         found.filter(move |host| *owner.get_or_insert(&host.namespace) == &host.namespace)
     }
 
+    /// Returns those of them whose rules a request may use. Only the first one's client certificates are checked.
+    fn serving<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a VirtualHost> {
+        let mut first = None;
+        self.matching(host)
+            .filter(move |host| first.get_or_insert(&host.settings).covers(&host.settings))
+    }
+
     fn merge(&self, host: &str) -> Option<VirtualHost> {
         let claims = self.claims.get(host)?;
         let (_, (owner, _)) = claims.first()?;
@@ -219,8 +238,10 @@ impl IngressTable {
             ..VirtualHost::default()
         };
         let (mut canaries, mut with_rules) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
         for (_, key) in claims.iter().filter(|(_, key)| key.0 == *owner) {
             let record = self.ingresses.records().get(key)?;
+            records.push(&**record);
             let (settings, paths) = (
                 &record.origin.settings,
                 record.paths.iter().filter(|rule| rule.host == host),
@@ -253,6 +274,7 @@ impl IngressTable {
                     .get_or_insert_with(|| Box::new(canary.clone()));
             }
         }
+        merged.settings = Arc::new(VirtualHostSettings::new(host, &records));
         merged.order(host, &with_rules, self.hosts.get(host));
         Some(merged)
     }
@@ -305,6 +327,10 @@ impl VirtualHost {
 }
 
 impl SecretUse {
+    pub(crate) fn client_ca(namespace: &str, auth: &ClientCertificateAuth) -> SecretKey {
+        ((namespace.to_owned(), auth.secret.clone()), Self::ClientCa)
+    }
+
     pub(crate) fn passwords(namespace: &str, auth: &BasicAuth) -> SecretKey {
         (
             (namespace.to_owned(), auth.secret.clone()),

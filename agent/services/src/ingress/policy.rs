@@ -6,17 +6,17 @@ use http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, COOKIE, HOST, LOCATION, ORIGIN, 
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use manifests::ingress::{
-    AccessRules, Canary, CookieAffinity, CorsPolicy, ExternalAuth, HttpsRedirect, Redirects,
-    UrlTemplate, UrlVariable,
+    AccessRules, Canary, CookieAffinity, CorsPolicy, EditedMessage, ExternalAuth, HttpsRedirect,
+    Redirects, UrlTemplate, UrlVariable,
 };
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 
-use super::path;
 use super::request::{ClientRequest, IngressRefusal, normal_target};
 use super::rules::{IngressPathRule, PathKind};
+use super::{headers, path};
 
 /// What must be escaped in a parameter of a query.
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+pub(super) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
@@ -220,6 +220,7 @@ pub(crate) fn expand(
         UrlVariable::Method => *text += request.method.as_str(),
         UrlVariable::Host => *text += &request.host,
         UrlVariable::HttpHost => *text += request.host_header.to_str().unwrap_or_default(),
+        UrlVariable::Client => *text += &request.client.to_string(),
         UrlVariable::Path => *text += target.path(),
         UrlVariable::Query => *text += target.query().unwrap_or_default(),
         UrlVariable::QueryMark => text.extend(target.query().map(|_| '?')),
@@ -278,6 +279,13 @@ pub(crate) fn rewrite_for_backend(
             head.headers.insert(name, value);
         }
     }
+    headers::edit(
+        &mut head.headers,
+        &[EditedMessage::Request],
+        &settings.path_headers,
+        rule,
+        request,
+    );
     Ok(())
 }
 

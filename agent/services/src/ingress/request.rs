@@ -8,7 +8,7 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version};
 
-use super::{IngressConfig, path};
+use super::{IngressConfig, client_certificates, path};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -235,7 +235,9 @@ fn is_claim(name: &str) -> bool {
     if name.contains('_') {
         return is_claim(&name.replace('_', "-"));
     }
-    name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip" | "proxy")
+    name.starts_with("x-forwarded-")
+        || name.starts_with(client_certificates::HEADER_PREFIX)
+        || matches!(name, "forwarded" | "x-real-ip" | "proxy")
 }
 
 /// Takes the client and the scheme from a trusted proxy's headers, and returns those to pass on.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use client::recorder::EventReport;
 
 use super::hosts::{IngressTable, SecretKey, SecretUse};
+use super::policy::ACME_PATH;
 use super::rules::{IngressRecord, IngressTarget};
 use crate::table::RoutingTable;
 
@@ -23,7 +24,12 @@ pub(crate) fn warnings(
     let mut all = Vec::new();
     for (_, record) in from.take_while(|(key, _)| key.0 == namespace) {
         let settings = &record.origin.settings;
-        let certificates = record.certificates.iter().map(|(_, secret)| {
+        // With passthrough, the backend has the certificate.
+        let certificates = record
+            .certificates
+            .iter()
+            .filter(|_| !settings.is_passthrough);
+        let certificates = certificates.map(|(_, secret)| {
             (
                 "CertificateUnavailable",
                 (
@@ -38,7 +44,11 @@ pub(crate) fn warnings(
                 SecretUse::passwords(namespace, auth),
             )
         });
-        let secrets = certificates.chain(passwords).filter_map(|(reason, key)| {
+        let client_ca = settings.client_certificates.iter();
+        let client_ca =
+            client_ca.map(|auth| ("ClientCaUnavailable", SecretUse::client_ca(namespace, auth)));
+        let keys = certificates.chain(passwords).chain(client_ca);
+        let secrets = keys.filter_map(|(reason, key)| {
             Some((
                 reason,
                 format!("Secret \"{}\": {}", key.0.1, secret_problem(&key)?),
@@ -54,6 +64,7 @@ pub(crate) fn warnings(
             .map(|host| ("HostConflict", host.conflict_message()));
         let problems: BTreeSet<IngressProblem> = hosts
             .chain(path_conflicts(table, namespace, record))
+            .chain(tls_conflicts(table, namespace, record))
             .chain(backend_problems(services, namespace, record))
             .chain(secrets)
             .chain(annotations)
@@ -97,6 +108,30 @@ fn path_conflicts(
             ),
         };
         Some(("PathConflict", message))
+    })
+}
+
+/// Finds the rules that disagree with another one about their host's TLS.
+fn tls_conflicts(
+    table: &IngressTable,
+    namespace: &str,
+    record: &IngressRecord,
+) -> impl Iterator<Item = IngressProblem> {
+    record.paths.iter().filter_map(move |rule| {
+        let name = &rule.host;
+        let host = &table.hosts.get(name).filter(|it| it.namespace == namespace)?.settings;
+        let mut pairs = host.client_certificates.windows(2);
+        let message = match &host.passthrough {
+            Some(other) if other.backend != rule.backend && !rule.path.starts_with(ACME_PATH) => format!(
+                "{name}{} gets no HTTPS requests, because ingress/{} has ssl-passthrough; use another host",
+                rule.written_path, other.origin.name
+            ),
+            None if pairs.any(|pair| pair[0].secret != pair[1].secret) => format!(
+                "the Ingresses of {name} differ in auth-tls-secret, and a client must satisfy all; name one Secret"
+            ),
+            Some(_) | None => return None,
+        };
+        Some(("TlsConflict", message))
     })
 }
 

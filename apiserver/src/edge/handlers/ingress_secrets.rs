@@ -7,7 +7,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use k8s_openapi::api::networking::v1::Ingress;
 use manifests::codec;
-use manifests::ingress::BasicAuth;
+use manifests::ingress::{BasicAuth, ClientCertificateAuth};
 use manifests::wire::{
     INGRESS_SECRETS_MAX, IngressSecretRef, IngressSecretResult, IngressSecretsRequest,
     IngressSecretsResponse, config_key, is_builtin_ingress,
@@ -72,6 +72,12 @@ fn lookup(view: &StoreView, vault: &Vault, wanted: &IngressSecretRef) -> Ingress
         return IngressSecretResult::Unchanged;
     }
     let mut data = agent_config::config_data("secrets", &object::decode(&vault.open(item)));
+    // Without its revocation list, a CA would admit more clients. An empty list is invalid.
+    if let Some(list) = data.bytes.get_mut("ca.crl")
+        && list.0.len() > VALUE_BYTES_MAX
+    {
+        list.0.clear();
+    }
     data.bytes
         .retain(|name, value| is_used(name) && value.0.len() <= VALUE_BYTES_MAX);
     IngressSecretResult::Changed { version, data }
@@ -87,10 +93,13 @@ fn used_keys(view: &StoreView, wanted: &IngressSecretRef) -> Option<impl Fn(&str
     let ingress = ingress.filter(|one| one.metadata.namespace.as_deref() == namespace);
     let ingress = ingress.filter(is_builtin_ingress)?;
     let basic = BasicAuth::of(&ingress.metadata).filter(|auth| auth.secret == wanted.secret);
+    let is_ca = ClientCertificateAuth::of(&ingress.metadata)
+        .is_some_and(|auth| auth.secret == wanted.secret);
     let mut tls = ingress.spec?.tls.into_iter().flatten();
     let is_certificate = tls.any(|tls| tls.secret_name.as_ref() == Some(&wanted.secret));
-    (is_certificate || basic.is_some()).then_some(move |key: &str| {
+    (is_certificate || is_ca || basic.is_some()).then_some(move |key: &str| {
         is_certificate && matches!(key, "tls.crt" | "tls.key")
+            || is_ca && matches!(key, "ca.crt" | "ca.crl")
             || basic
                 .as_ref()
                 .is_some_and(|auth| auth.is_map || key == "auth")

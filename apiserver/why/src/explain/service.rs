@@ -9,7 +9,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressServiceBackend};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use manifests::ingress::{AnnotationProblem, BackendProtocol, IngressSettings, ProblemEffect};
-use manifests::wire::ingress_hosts;
+use manifests::wire::{DEFAULT_HOST, ingress_hosts};
 
 use super::{count, first_names};
 
@@ -252,11 +252,10 @@ pub(crate) fn backend_problem(
         .app_protocol
         .as_deref()
         .map(BackendProtocol::of_app_protocol);
-    let protocol = IngressSettings::new(ingress)
-        .protocol
-        .or(by_port)
-        .unwrap_or_default();
-    (is_tls && !protocol.is_tls && manifests::wire::is_builtin_ingress(ingress)).then(|| {
+    let settings = IngressSettings::new(ingress);
+    let protocol = settings.protocol.or(by_port).unwrap_or_default();
+    let sends_tls = protocol.is_tls || settings.is_passthrough;
+    (is_tls && !sends_tls && manifests::wire::is_builtin_ingress(ingress)).then(|| {
         let text = format!("port {port} of service/{name} appears to use TLS, but the Ingress sends plain HTTP; set its appProtocol to https, or to http if it uses none");
         ("BackendUsesTls", text)
     })
@@ -269,6 +268,22 @@ pub(crate) fn annotation_problems(ingress: &Ingress) -> Vec<AnnotationProblem> {
     let mut problems = settings.unwrap_or_default().problems;
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.effect));
     problems
+}
+
+/// Returns a line if the agents refuse an Ingress's passthrough because of another Ingress.
+pub(crate) fn refused_passthrough(own: &Ingress, all: &[Ingress]) -> Option<String> {
+    let settings = Some(IngressSettings::new(own)).filter(|it| it.is_passthrough)?;
+    let hosts = ingress_hosts(own);
+    let mut others = all.iter().filter(|it| {
+        it.metadata.namespace == own.metadata.namespace && it.metadata.name != own.metadata.name
+    });
+    others.find_map(|other| {
+        let host = ingress_hosts(other).into_iter().find(|it| *it != DEFAULT_HOST && hosts.contains(it))?;
+        let name = other.metadata.name.as_deref()?;
+        IngressSettings::new(other).is_bypassed_by(&settings).then(|| {
+            format!("the host {host} is not passed through, because that would bypass the access rules of ingress/{name}; use another host")
+        })
+    })
 }
 
 /// The name of an Ingress that closes a host, by namespace and host.
@@ -366,14 +381,20 @@ mod tests {
     fn the_ingress_that_closes_anothers_host_is_named() {
         let all: Vec<Ingress> = read(
             "
-            - {metadata: {name: a, annotations: {nginx.ingress.kubernetes.io/auth-tls-secret: ca}}, spec: {rules: [{host: x}]}}
-            - {metadata: {name: b}, spec: {rules: [{host: x}, {host: z}]}}
+            - {metadata: {name: a, annotations: {nginx.ingress.kubernetes.io/server-snippet: deny}}, spec: {rules: [{host: x}]}}
+            - {metadata: {name: b, annotations: {nginx.ingress.kubernetes.io/ssl-passthrough: 'true'}}, spec: {rules: [{host: x}, {host: z}]}}
             - {metadata: {name: c, namespace: other}, spec: {rules: [{host: x}]}}",
         );
         let lines = all.iter().map(|own| closed_hosts(own, &host_closers(&all)));
         let lines: Vec<_> = lines.collect();
         assert_eq!(Vec::from_iter(lines.iter().map(Vec::len)), [0, 1, 0]);
         assert!(lines[1][0].starts_with("the host x returns 503, because ingress/a "));
+        assert!(
+            refused_passthrough(&all[1], &all)
+                .unwrap()
+                .contains("ingress/a;")
+        );
+        assert_eq!(refused_passthrough(&all[1], &all[1..]), None);
     }
 
     #[test]

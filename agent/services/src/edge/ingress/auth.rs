@@ -10,7 +10,7 @@ use http::header::{
 };
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
-use manifests::ingress::{AccessRules, AuthHost, BasicAuth, ExternalAuth};
+use manifests::ingress::{AccessRules, AuthHost, BasicAuth, EditedMessage, ExternalAuth};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -19,10 +19,10 @@ use super::send::unavailable;
 use super::{IngressContext, auth_target};
 use crate::edge::ambient::lock;
 use crate::ingress::hosts::SecretUse;
-use crate::ingress::passwords;
 use crate::ingress::policy::{self, IngressReply};
 use crate::ingress::request::{ClientRequest, IngressRefusal};
 use crate::ingress::rules::IngressPathRule;
+use crate::ingress::{headers, passwords};
 
 /// How long the other service may take.
 const EXTERNAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -75,23 +75,16 @@ pub(super) fn remove_identity_headers(access: &AccessRules, head: &mut Parts) {
     let Some(external) = &access.external else {
         return;
     };
-    let is_identity = |name: &&HeaderName| {
-        let name = name.as_str().replace('_', "-");
+    let is_identity = |name: &str| {
         external
             .response_headers
             .iter()
-            .any(|own| own.replace('_', "-").eq_ignore_ascii_case(&name))
+            .any(|own| headers::is_same_name(own, name))
     };
     // The service must still see the client's credentials. Its response replaces them.
-    for name in Vec::from_iter(
-        head.headers
-            .keys()
-            .filter(is_identity)
-            .filter(|name| *name != AUTHORIZATION)
-            .cloned(),
-    ) {
-        head.headers.remove(name);
-    }
+    headers::remove_if(&mut head.headers, |name| {
+        name != AUTHORIZATION.as_str() && is_identity(name)
+    });
 }
 
 /// What the checks of a rule and of its canary have found.
@@ -292,9 +285,12 @@ fn question(
     ] {
         head.headers.insert(name, value.try_into().ok()?);
     }
-    for (name, value) in &auth.request_headers {
-        let value = policy::expand(value, rule, request).try_into().ok()?;
-        head.headers.insert(name.parse::<HeaderName>().ok()?, value);
-    }
+    headers::edit(
+        &mut head.headers,
+        &[EditedMessage::Request],
+        &auth.request_headers,
+        rule,
+        request,
+    );
     Some(head)
 }

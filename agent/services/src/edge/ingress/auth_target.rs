@@ -30,6 +30,8 @@ use crate::edge::ambient::lock;
 use crate::edge::idle_stream::{IdleLimitedStream, PeerWatch};
 use crate::edge::net;
 use crate::edge::watch::follow;
+use crate::ingress::client_certificates::HEADER_PREFIX;
+use crate::ingress::headers::remove_if;
 use crate::ingress::policy::{SourceVerdict, check_source, rewrite_for_backend};
 use crate::ingress::request::{ClientRequest, normal_target};
 use crate::ingress::rules::{IngressPathRule, IngressTarget};
@@ -205,6 +207,10 @@ pub(super) async fn send_request(
         }
         _ => {
             served = served_rule(context, host, request, &mut head)?;
+            // Another namespace would take these for the verdict of its own CA.
+            if served.origin.namespace != *own {
+                remove_if(&mut head.headers, |name| name.starts_with(HEADER_PREFIX));
+            }
             forward::target(context, &served, None).map_err(|refusal| refusal.1)?
         }
     };
@@ -229,9 +235,13 @@ fn served_rule(
     head: &mut Parts,
 ) -> Result<Arc<IngressPathRule>, &'static str> {
     head.uri = normal_target(&head.uri).ok_or("its path is not valid")?;
-    let served =
+    let (served, settings) =
         forward::find_rule(context, host, &head.uri, &head.uri).map_err(|refusal| refusal.1)?;
+    // The client's certificate has been verified only for the host that it has requested.
+    let is_other_host = host != request.host;
     if served.origin.is_closed()
+        || served.origin.settings.is_passthrough
+        || is_other_host && !settings.client_certificates.is_empty()
         || check_source(&served.origin.settings.access, request.client) != SourceVerdict::Allowed
     {
         return Err("its own path has access rules; give that path an Ingress without them");

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use manifests::wire::ConfigData;
 use rustls::ServerConfig;
 use rustls::crypto::ring::{default_provider, sign};
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, NoClientAuth, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::TlsAcceptor;
 
 use super::IngressContext;
 use crate::edge::ambient::lock;
+use crate::ingress::client_certificates::{pem_objects, pem_text};
 
 /// The object identifier of the curve P-521, in DER.
 const P521: &[u8] = b"\x06\x05\x2b\x81\x04\x00\x23";
@@ -20,14 +21,22 @@ const P521: &[u8] = b"\x06\x05\x2b\x81\x04\x00\x23";
 /// That of RSA.
 const RSA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01";
 
-pub(super) fn acceptor(context: Arc<IngressContext>) -> TlsAcceptor {
+/// Returns the configuration of all hosts that request no client certificate.
+pub(super) fn shared_config(context: Arc<IngressContext>) -> Arc<ServerConfig> {
+    Arc::new(config(context, Arc::new(NoClientAuth)))
+}
+
+pub(super) fn config(
+    context: Arc<IngressContext>,
+    clients: Arc<dyn ClientCertVerifier>,
+) -> ServerConfig {
     let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
-        .with_no_client_auth()
+        .with_client_cert_verifier(clients)
         .with_cert_resolver(context);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    TlsAcceptor::from(Arc::new(config))
+    config
 }
 
 impl ResolvesServerCert for IngressContext {
@@ -41,17 +50,12 @@ impl ResolvesServerCert for IngressContext {
 /// Like nginx, it leaves the certificate's content to the client. The messages quote nothing, because
 /// events are less protected than Secrets.
 pub(super) fn certified_key(data: &ConfigData) -> Result<CertifiedKey, &'static str> {
-    let bytes = |key: &str| {
-        let bytes = data.bytes.get(key).map_or(&[][..], |value| &value.0);
-        bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
-    };
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes("tls.crt")).collect();
-    let chain = chain.ok().filter(|chain| !chain.is_empty());
+    let chain = pem_objects::<CertificateDer<'static>>(data, "tls.crt");
     let chain = chain.ok_or("tls.crt must hold certificates in PEM, of at most 64 KiB")?;
-    if contains(bytes("tls.key"), b"ENCRYPTED") {
+    if contains(pem_text(data, "tls.key"), b"ENCRYPTED") {
         return Err("tls.key is encrypted; remove its passphrase with `openssl pkey`");
     }
-    let key = PrivateKeyDer::from_pem_slice(bytes("tls.key")).ok();
+    let key = PrivateKeyDer::from_pem_slice(pem_text(data, "tls.key")).ok();
     let key = key.ok_or("tls.key must hold a private key in PEM")?;
     let signer = sign::any_supported_type(&key)
         .ok()

@@ -3,27 +3,33 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use proxy_header::{ParseConfig, ProxyHeader};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use rustls::ServerConfig;
+use rustls::server::{Accepted, Acceptor};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_rustls::server::StartHandshake;
 use tokio_util::sync::CancellationToken;
 
+use super::client_certificates::{PresentedChain, requesting_config};
 use super::interim::{InterimQueue, InterimStream};
-use super::{BACKEND_IDLE_TIMEOUT, IngressContext, forward};
+use super::send::OVER_SHARE;
+use super::{BACKEND_IDLE_TIMEOUT, IngressContext, forward, passthrough};
 use crate::edge::ambient::lock;
 use crate::edge::idle_stream::{IdleLimitedStream, PeerWatch};
 use crate::edge::limiter::SharePermit;
 use crate::edge::net::{self, AcceptedStream};
 use crate::fair_share::ShareHolder;
-use crate::ingress::request::ClientOrigin;
+use crate::ingress::hosts::SecretUse;
+use crate::ingress::request::{ClientOrigin, IngressRefusal};
+use crate::ingress::rules::IngressPathRule;
 
 /// How long a rejected client may take to read its response.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,7 +37,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 128;
 
-/// Maximum size of a request's head.
+/// Maximum size of a request's head, and of a ClientHello.
 const HEAD_BYTES_MAX: u32 = 64 << 10;
 
 /// How long a client may take for its first byte and its TLS handshake.
@@ -48,20 +54,38 @@ const CLIENT_IDLE_MARGIN: Duration = Duration::from_secs(10);
 /// learns from that response to reconnect, and does not send into a connection that is closing.
 const LAST_REQUEST_WAIT: Duration = Duration::from_secs(1);
 
+pub(super) type IngressClientStream = IdleLimitedStream<Arc<IngressConnection>>;
+
 /// The connection of a client.
 #[derive(Debug)]
 pub(super) struct IngressConnection {
     pub(super) origin: ClientOrigin,
     /// That of the client's address, until a request shows which namespace the connection is for.
-    pub(super) permit: Mutex<SharePermit>,
+    permit: Mutex<SharePermit>,
     pub(super) closing: CancellationToken,
     pub(super) interim: InterimQueue,
+    /// Set if the handshake has requested a certificate.
+    pub(super) presented: OnceLock<PresentedChain>,
     watch: Arc<PeerWatch>,
 }
 
 impl IngressConnection {
     pub(super) fn has_namespace(&self) -> bool {
         matches!(lock(&self.permit).holder, ShareHolder::Namespace(_))
+    }
+
+    /// Counts the connection against the namespace of its first rule.
+    pub(super) fn ensure_namespace(
+        &self,
+        context: &IngressContext,
+        rule: &IngressPathRule,
+    ) -> Result<(), IngressRefusal> {
+        if !self.has_namespace() {
+            *lock(&self.permit) = context
+                .permit(&context.connections, rule)
+                .ok_or(OVER_SHARE)?;
+        }
+        Ok(())
     }
 
     /// Keeps the connection open while a backend may be silent for this long.
@@ -71,7 +95,11 @@ impl IngressConnection {
 }
 
 impl IngressContext {
-    pub(super) async fn listen(self: Arc<Self>, listener: TcpListener, tls: Option<TlsAcceptor>) {
+    pub(super) async fn listen(
+        self: Arc<Self>,
+        listener: TcpListener,
+        tls: Option<Arc<ServerConfig>>,
+    ) {
         let admit = |client| self.connections.acquire(ShareHolder::Client(client));
         let accept = async {
             loop {
@@ -87,7 +115,7 @@ impl IngressContext {
     async fn handshake(
         self: Arc<Self>,
         accepted: AcceptedStream<SharePermit>,
-        tls: Option<TlsAcceptor>,
+        tls: Option<Arc<ServerConfig>>,
     ) -> io::Result<()> {
         let AcceptedStream {
             mut stream,
@@ -108,17 +136,57 @@ impl IngressContext {
             permit: Mutex::new(permit),
             closing: self.handle.listeners().closing.child_token(),
             interim: InterimQueue::default(),
+            presented: OnceLock::new(),
             watch: PeerWatch::new(BACKEND_IDLE_TIMEOUT + CLIENT_IDLE_MARGIN, None),
         });
         // An upgraded stream outlives `serve`, and keeps the permit.
         let stream = IdleLimitedStream::new(stream, Arc::clone(&client.watch), Arc::clone(&client));
         match tls {
             None => self.serve(stream, client).await,
-            Some(tls) => {
-                let stream = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;
-                self.serve(stream, client).await;
-            }
+            Some(shared) => Box::pin(self.serve_tls(stream, client, shared)).await?,
         }
+        Ok(())
+    }
+
+    /// The server name decides whether the connection is passed through, or needs a client certificate.
+    async fn serve_tls(
+        self: Arc<Self>,
+        mut stream: IngressClientStream,
+        client: Arc<IngressConnection>,
+        shared: Arc<ServerConfig>,
+    ) -> io::Result<()> {
+        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+        let (hello, bytes) = timeout_at(deadline, read_hello(&mut stream)).await??;
+        let name = hello
+            .client_hello()
+            .server_name()
+            .unwrap_or_default()
+            .trim_end_matches('.')
+            .to_ascii_lowercase();
+        let (namespace, host) = lock(&self.table)
+            .settings_of(&name)
+            .map(|(namespace, host)| (namespace.to_owned(), Arc::clone(host)))
+            .unwrap_or_default();
+        if let Some(rule) = &host.passthrough {
+            return passthrough::relay(&self, rule, &client, stream, &bytes).await;
+        }
+        drop(bytes);
+        let auth = host.client_certificates.first();
+        let config = auth.map_or(shared, |auth| {
+            let ca = self
+                .secrets
+                .client_ca(&SecretUse::client_ca(&namespace, auth));
+            requesting_config(Arc::clone(&self), ca)
+        });
+        let handshake = StartHandshake::from_parts(hello, stream).into_stream(config);
+        let stream = timeout_at(deadline, handshake).await??;
+        if auth.is_some() {
+            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+            client
+                .presented
+                .get_or_init(|| PresentedChain::new(name, chain));
+        }
+        self.serve(stream, client).await;
         Ok(())
     }
 
@@ -167,6 +235,30 @@ impl IngressContext {
             connection,
         )
         .await;
+    }
+}
+
+/// Reads a ClientHello. Also returns all bytes that it has read.
+async fn read_hello(stream: &mut IngressClientStream) -> io::Result<(Accepted, Vec<u8>)> {
+    let mut acceptor = Acceptor::default();
+    let mut bytes = Vec::with_capacity(2_048);
+    loop {
+        let known = bytes.len();
+        if known > HEAD_BYTES_MAX as usize || stream.read_buf(&mut bytes).await? == 0 {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let mut new = &bytes[known..];
+        while !new.is_empty() && acceptor.read_tls(&mut new)? > 0 {}
+        match acceptor.accept() {
+            Ok(Some(hello)) => return Ok((hello, bytes)),
+            Ok(None) => {}
+            Err((error, mut alert)) => {
+                let mut record = Vec::new();
+                alert.write_all(&mut record)?;
+                stream.write_all(&record).await?;
+                return Err(io::Error::other(error));
+            }
+        }
     }
 }
 

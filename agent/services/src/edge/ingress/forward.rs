@@ -5,28 +5,28 @@ use std::sync::Arc;
 
 use http::header::{CONNECTION, CONTENT_TYPE, ORIGIN, SET_COOKIE, UPGRADE};
 use http::request::Parts;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version};
 use http_body_util::{Either, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use manifests::ingress::EditedMessage;
 use tokio::io::copy_bidirectional;
 
+use super::IngressContext;
+use super::admission::admit;
 use super::backend::{BackendExchange, ResponseBody};
 use super::connection::IngressConnection;
-use super::send::{BROKEN, BackendTarget, OVER_SHARE, TOO_LARGE, send, unavailable};
-use super::{IngressContext, auth};
+use super::send::{BROKEN, BackendTarget, TOO_LARGE, send, unavailable};
 use crate::edge::ambient::{lock, now};
-use crate::ingress::policy::{self, IngressReply, SourceVerdict};
+use crate::ingress::headers;
+use crate::ingress::host_settings::VirtualHostSettings;
+use crate::ingress::policy::{self, IngressReply};
 use crate::ingress::request::{ClientRequest, IngressRefusal, rewrite, strip_hop_by_hop};
 use crate::ingress::rules::{IngressPathRule, IngressTarget};
 use crate::route::EndpointScope;
 
 const STARTING: IngressRefusal = unavailable("the agent has not read the Ingresses yet");
-
-const CLOSED: IngressRefusal = unavailable(
-    "the Ingress has an access rule that Stoa does not enforce; see `stoa why ingress/NAME`",
-);
 
 const NO_RULE: IngressRefusal = IngressRefusal(
     StatusCode::NOT_FOUND,
@@ -38,27 +38,26 @@ const AMBIGUOUS_PATH: IngressRefusal = IngressRefusal(
     "the path has an invalid escape, or an ambiguous `..`",
 );
 
-const FORBIDDEN_SOURCE: IngressRefusal = IngressRefusal(
-    StatusCode::FORBIDDEN,
-    "the Ingress does not allow this client's address",
-);
-
-const OTHER_SCHEME: IngressRefusal = IngressRefusal(
-    StatusCode::NOT_FOUND,
-    "the Ingress is served on only one of HTTP and HTTPS, and this is the other",
-);
-
-const OVER_RATE: IngressRefusal =
-    unavailable("this client is above the Ingress's limit-rps or limit-rpm");
-
-const PREFLIGHT: IngressRefusal = IngressRefusal(StatusCode::NO_CONTENT, "");
-
 /// What has been learnt about a request, for its response, the log and the metrics.
 #[derive(Default)]
 pub(super) struct RequestProgress {
     pub(super) request: Option<ClientRequest>,
     pub(super) rule: Option<Arc<IngressPathRule>>,
     pub(super) endpoint: Option<SocketAddrV4>,
+    host: Option<Arc<VirtualHostSettings>>,
+}
+
+impl RequestProgress {
+    /// Applies the snippets of the host, and then that of the rule.
+    fn edit_response(&self, kinds: &[EditedMessage], response: &mut HeaderMap) {
+        if let (Some(host), Some(rule), Some(request)) = (&self.host, &self.rule, &self.request) {
+            let edits = host
+                .headers
+                .iter()
+                .chain(&rule.origin.settings.path_headers);
+            headers::edit(response, kinds, edits, rule, request);
+        }
+    }
 }
 
 pub(super) async fn respond(
@@ -97,13 +96,18 @@ pub(super) async fn respond(
         counters.count(response.status(), now() - began);
         context.track_failures(ingress, response.status(), refusal);
     }
+    progress.edit_response(
+        headers::response_kinds(response.status()),
+        response.headers_mut(),
+    );
     // Only the end of the connection shows such a client where the body ends.
     if version == Version::HTTP_10 && response.body().size_hint().exact().is_none() {
         *response.version_mut() = version;
     }
     if version < Version::HTTP_2
         && response.status() != StatusCode::SWITCHING_PROTOCOLS
-        && connection.closing.is_cancelled()
+        && (connection.closing.is_cancelled()
+            || response.status() == StatusCode::MISDIRECTED_REQUEST)
     {
         response
             .headers_mut()
@@ -152,21 +156,18 @@ async fn forward(
         &context.config,
         length.is_some(),
     )?);
-    let main = &**progress
-        .rule
-        .insert(find_rule(context, &request.host, &sent, &request.target)?);
+    let (main, host) = find_rule(context, &request.host, &sent, &request.target)?;
+    let main = &**progress.rule.insert(main);
+    let host = &**progress.host.insert(host);
     let settings = &main.origin.settings;
-    if !connection.has_namespace() {
-        *lock(&connection.permit) = context
-            .permit(&context.connections, main)
-            .ok_or(OVER_SHARE)?;
-    }
+    connection.ensure_namespace(context, main)?;
     let pinned = settings
         .affinity
         .as_ref()
         .and_then(|affinity| policy::pinned_endpoint(affinity, &head.headers));
     let canary = chosen_canary(context, main, &head, pinned);
-    let mut cookies = admit(context, (main, canary), request, (&mut head, connection)).await?;
+    let rules = (main, canary);
+    let mut cookies = admit(context, host, rules, request, (&mut head, connection)).await?;
     let bytes_max = settings.body_bytes_max.unwrap_or(u64::MAX);
     if length.is_some_and(|bytes| bytes > bytes_max) {
         return Err(TOO_LARGE.into());
@@ -201,6 +202,7 @@ async fn forward(
             endpoint.cookie(),
         ));
     }
+    progress.edit_response(&[EditedMessage::BackendResponse], response.headers_mut());
     for cookie in cookies {
         response.headers_mut().append(SET_COOKIE, cookie);
     }
@@ -234,12 +236,13 @@ fn pass_on(
     Ok(response.map(|body| ResponseBody::of_backend(body, exchange)))
 }
 
+/// Returns the rule and its host's settings, as of the same moment.
 pub(super) fn find_rule(
     context: &IngressContext,
     host: &str,
     sent: &Uri,
     normal: &Uri,
-) -> Result<Arc<IngressPathRule>, IngressRefusal> {
+) -> Result<(Arc<IngressPathRule>, Arc<VirtualHostSettings>), IngressRefusal> {
     let ingresses = lock(&context.table);
     if !ingresses.is_usable() {
         return Err(STARTING);
@@ -247,79 +250,9 @@ pub(super) fn find_rule(
     if ingresses.is_ambiguous(host, sent.path(), normal.path()) {
         return Err(AMBIGUOUS_PATH);
     }
-    ingresses.rule(host, normal.path()).cloned().ok_or(NO_RULE)
-}
-
-/// Applies the access rules and the redirects, and returns the cookies for the client.
-async fn admit(
-    context: &IngressContext,
-    (main, canary): (&IngressPathRule, Option<&IngressPathRule>),
-    request: &ClientRequest,
-    (head, connection): (&mut Parts, &IngressConnection),
-) -> Result<Vec<HeaderValue>, IngressReply> {
-    let has_own_rules = |canary: &&IngressPathRule| {
-        canary.origin.is_closed() || canary.origin.settings.access != main.origin.settings.access
-    };
-    let mut outcome = auth::IngressAuthentication::default();
-    for rule in [Some(main), canary.filter(has_own_rules)]
-        .into_iter()
-        .flatten()
-    {
-        let verdict = check(context, rule, request, (head, connection))?;
-        auth::remove_identity_headers(&rule.origin.settings.access, head);
-        if verdict == SourceVerdict::NeedsAuthentication {
-            Box::pin(outcome.check(context, rule, request, head)).await?;
-        }
-    }
-    Ok(outcome.finish(head))
-}
-
-/// Applies the annotations that need no other party.
-fn check(
-    context: &IngressContext,
-    rule: &IngressPathRule,
-    request: &ClientRequest,
-    (head, connection): (&Parts, &IngressConnection),
-) -> Result<SourceVerdict, IngressReply> {
-    let settings = &rule.origin.settings;
-    if rule.origin.is_closed() {
-        return Err(CLOSED.into());
-    }
-    let has_certificate = || {
-        lock(&context.table)
-            .secrets_of(&request.host)
-            .next()
-            .is_some()
-    };
-    let ports = (connection.origin.port, context.https_port);
-    policy::https_redirect(&settings.redirects, request, ports, has_certificate)
-        .map_or(Ok(()), Err)?;
-    let is_acme = || {
-        request.target.path().starts_with(policy::ACME_PATH)
-            && rule.path.starts_with(policy::ACME_PATH)
-    };
-    if settings.only_https == Some(!request.is_https) && !is_acme() {
-        return Err(OTHER_SCHEME.into());
-    }
-    let verdict = match policy::check_source(&settings.access, request.client) {
-        SourceVerdict::Denied => return Err(FORBIDDEN_SOURCE.into()),
-        // cert-manager adds a rule for a challenge to the Ingress itself.
-        SourceVerdict::NeedsAuthentication if !is_acme() => SourceVerdict::NeedsAuthentication,
-        SourceVerdict::NeedsAuthentication | SourceVerdict::Allowed => SourceVerdict::Allowed,
-    };
-    if let Some(limit) = &settings.rate_limit
-        && !lock(&rule.origin.state.rates).admit(limit, request.client, now())
-    {
-        return Err(OVER_RATE.into());
-    }
-    // A browser sends a preflight request without credentials.
-    if settings.cors.is_some()
-        && head.method == Method::OPTIONS
-        && head.headers.contains_key(ORIGIN)
-    {
-        return Err(PREFLIGHT.into());
-    }
-    policy::other_redirect(rule, request).map_or(Ok(verdict), Err)
+    let rule = ingresses.rule(host, normal.path()).ok_or(NO_RULE)?;
+    let (_, settings) = ingresses.settings_of(host).ok_or(NO_RULE)?;
+    Ok((Arc::clone(rule), Arc::clone(settings)))
 }
 
 /// Returns the rule of the canary, if it gets the request. A client stays where its cookie leads.

@@ -22,6 +22,7 @@ use super::IngressContext;
 use super::auth::PasswordChecks;
 use super::certificates::certified_key;
 use crate::edge::ambient::{lock, now};
+use crate::ingress::client_certificates::IngressClientCa;
 use crate::ingress::hosts::{SecretKey, SecretUse};
 use crate::ingress::passwords::PasswordFile;
 
@@ -48,8 +49,9 @@ struct LoadedSecret {
     /// The last valid content, so that a bad update does not take a site down.
     certificate: Option<Arc<CertifiedKey>>,
     passwords: Option<Arc<PasswordChecks>>,
+    client_ca: Option<Arc<IngressClientCa>>,
     problem: Option<&'static str>,
-    /// What `certificate` or `passwords` is made of, for the copy on disk.
+    /// What the content is made of, for the copy on disk.
     data: Option<ConfigData>,
 }
 
@@ -63,6 +65,10 @@ impl IngressSecrets {
 
     pub(super) fn passwords(&self, key: &SecretKey) -> Option<Arc<PasswordChecks>> {
         lock(&self.secrets).get(key)?.passwords.clone()
+    }
+
+    pub(super) fn client_ca(&self, key: &SecretKey) -> Option<Arc<IngressClientCa>> {
+        lock(&self.secrets).get(key)?.client_ca.clone()
     }
 
     /// Returns why a Secret is unusable.
@@ -97,6 +103,20 @@ impl IngressSecrets {
                 new.problem = Some(
                     "it does not exist; create it with `kubectl create secret generic --from-file=auth`",
                 );
+            }
+            (IngressSecretResult::Missing, SecretUse::ClientCa) => {
+                new.problem = Some(
+                    "it does not exist; create it with `kubectl create secret generic --from-file=ca.crt`",
+                );
+            }
+            // The last valid content does not stay: the update may have been meant to lock a client out.
+            (IngressSecretResult::Changed { version, data }, SecretUse::ClientCa) => {
+                match IngressClientCa::parse(&data) {
+                    Ok(ca) => new.client_ca = Some(Arc::new(ca)),
+                    Err(problem) => new.problem = Some(problem),
+                }
+                new.version = version;
+                new.data = Some(data);
             }
             (IngressSecretResult::Changed { version, data }, SecretUse::Certificate) => {
                 let parsed = certified_key(&data).map(Arc::new);

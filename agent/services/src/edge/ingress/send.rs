@@ -29,7 +29,7 @@ use crate::ingress::request::IngressRefusal;
 use crate::route::ServicePortRoute;
 
 /// Maximum number of attempts for one request.
-const ATTEMPTS_MAX: usize = 4;
+pub(super) const ATTEMPTS_MAX: usize = 4;
 
 /// The largest body of an idempotent request that is kept for another attempt.
 const REPEATED_BYTES_MAX: u64 = 64 << 10;
@@ -50,9 +50,9 @@ pub(super) const BROKEN: IngressRefusal = IngressRefusal(
     "the endpoint closed the connection or sent an invalid response",
 );
 
-const NO_ENDPOINT: IngressRefusal = unavailable("the Service has no ready endpoint");
+pub(super) const NO_ENDPOINT: IngressRefusal = unavailable("the Service has no ready endpoint");
 
-const UNREACHABLE: IngressRefusal = IngressRefusal(
+pub(super) const UNREACHABLE: IngressRefusal = IngressRefusal(
     StatusCode::BAD_GATEWAY,
     "cannot connect to an endpoint of the Service",
 );

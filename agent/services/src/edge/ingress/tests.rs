@@ -26,6 +26,7 @@ mod annotations;
 mod failures;
 mod interim;
 mod restart;
+mod tls;
 
 /// An Ingress that sends `a.test` to the Service `web`.
 struct IngressRig {

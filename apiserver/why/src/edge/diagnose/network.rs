@@ -8,7 +8,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
 use kube::ResourceExt;
 use kube::core::PartialObjectMeta;
-use manifests::ingress::{BasicAuth, ProblemEffect};
+use manifests::ingress::{BasicAuth, ClientCertificateAuth, IngressSettings, ProblemEffect};
 use manifests::kinds::Task;
 use manifests::wire::{
     BUILTIN_INGRESS_CONTROLLER, SharedName, ingress_class, ingress_conflicts, ingress_hosts,
@@ -100,13 +100,20 @@ impl Diagnosis<'_> {
         own: &Ingress,
     ) -> Vec<(&'static str, String)> {
         let entries = own.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
-        let certificates = entries.filter_map(|tls| tls.secret_name.clone());
+        // The backend then has the certificate.
+        let is_passthrough = IngressSettings::new(own).is_passthrough;
+        let certificates =
+            entries.filter_map(|tls| tls.secret_name.clone().filter(|_| !is_passthrough));
         let mut all: BTreeSet<_> = certificates
             .map(|name| ("CertificateUnavailable", "TLS certificate", name))
             .collect();
         all.extend(
             BasicAuth::of(&own.metadata)
                 .map(|auth| ("PasswordsUnavailable", "auth-secret", auth.secret)),
+        );
+        all.extend(
+            ClientCertificateAuth::of(&own.metadata)
+                .map(|auth| ("ClientCaUnavailable", "auth-tls-secret", auth.secret)),
         );
         let mut missing = Vec::new();
         for (reason, purpose, name) in all {
@@ -243,11 +250,12 @@ impl Diagnosis<'_> {
             .await
             .unwrap_or_default();
         let closers = service::host_closers(&others);
-        let closed = service::closed_hosts(own, &closers);
+        let mut closed = service::closed_hosts(own, &closers);
+        closed.extend(service::refused_passthrough(own, &others));
         let is_closed = problems.iter().any(|it| it.effect > ProblemEffect::Ignored)
-            || missing
-                .iter()
-                .any(|(reason, _)| *reason == "PasswordsUnavailable")
+            || missing.iter().any(|(reason, _)| {
+                matches!(*reason, "PasswordsUnavailable" | "ClientCaUnavailable")
+            })
             || closed.len() + awaited.len() >= ingress_hosts(own).len().max(1);
         let mut lines = match is_closed {
             true => vec![format!("ingress/{} is not served", own.name_any())],

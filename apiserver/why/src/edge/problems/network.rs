@@ -157,7 +157,8 @@ async fn add_ingresses(
         let (namespace, mut reason) = (
             own.namespace().unwrap_or_default(),
             service::closed_hosts(own, &closers)
-                .first()
+                .pop()
+                .or_else(|| service::refused_passthrough(own, &all))
                 .map(|_| ProblemEffect::HostsClosed.reason())
                 .or_else(|| ingress_problem(own, services)),
         );

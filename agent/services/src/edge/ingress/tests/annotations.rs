@@ -10,8 +10,8 @@ use hyper::service::service_fn;
 use super::*;
 
 impl IngressRig {
-    /// Adds the Ingress `NAME RULE ANNOTATION=VALUE...`, whose annotations are those of ingress-nginx.
-    fn add(&self, line: &str) {
+    /// Adds the Ingress `NAME RULE ANNOTATION=VALUE...`, whose annotations are those of ingress-nginx. `>` is a space.
+    pub(super) fn add(&self, line: &str) {
         let mut words = line.split(' ');
         let (name, rule) = (
             words.next().unwrap(),
@@ -22,7 +22,7 @@ impl IngressRig {
         let annotations = pairs.map(|(name, value)| {
             (
                 format!("nginx.ingress.kubernetes.io/{name}"),
-                value.to_owned(),
+                value.replace('>', " "),
             )
         });
         added.metadata.annotations = Some(annotations.collect());
@@ -30,7 +30,7 @@ impl IngressRig {
     }
 
     /// Sends `METHOD HOST/PATH HEADER:VALUE...`, where `_` in a value is a space. Returns the response.
-    async fn exchange(&self, line: &str) -> String {
+    pub(super) async fn exchange(&self, line: &str) -> String {
         let words: Vec<&str> = line.split(' ').collect();
         let (host, path) = words[1].split_at(words[1].find('/').unwrap());
         let header = |word: &&str| {
@@ -49,7 +49,7 @@ impl IngressRig {
 }
 
 /// Starts a backend that responds with the head of the request. At `/auth` it allows the cookie `good`.
-async fn mirror() -> u16 {
+pub(super) async fn mirror() -> u16 {
     serve_http(|request: Request<Incoming>| async move {
         let is_good = request
             .headers()
@@ -80,7 +80,13 @@ staff a.test/admin>web:80 whitelist-source-range=10.0.0.0/8
 local a.test/local>web:80 allowlist-source-range=127.0.0.1 proxy-body-size=1k
 blocked a.test/blocked>web:80 denylist-source-range=127.0.0.0/8
 snippet a.test/snippet>web:80 configuration-snippet=deny
-client-ca ca.test/some>web:80 auth-tls-secret=ns/ca
+client-ca ca.test/some>web:80 auth-tls-secret=b/ca
+headers h.test/>web:80 proxy-body-size=1 configuration-snippet=add_header>A>'b;>c';proxy_set_header>X-Ip>$remote_addr;proxy_hide_header>X-User;
+of-server h.test/other>web:80 server-snippet=more_set_headers>'Frame:>$host';
+no-ca no-ca.test/>web:80 auth-tls-secret=users auth-tls-verify-client=optional
+wild-ca *.ca.test/>web:80 auth-tls-secret=users
+narrow x.ca.test/open>web:80
+via-auth a.test/via>web:80 auth-url=http://no-ca.test/ ssl-redirect=false
 beside ca.test/>web:80
 password a.test/password>web:80 auth-type=basic auth-secret=users auth-realm=Staff ssl-redirect=false
 either a.test/either>web:80 auth-type=basic auth-secret=users satisfy=any whitelist-source-range=127.0.0.1 ssl-redirect=false
@@ -143,6 +149,13 @@ POST a.test/local Content-Length:1025 => 413
 GET a.test/blocked => 403
 GET a.test/snippet => 503 | does not enforce
 GET ca.test/other => 503 | does not enforce
+GET h.test/ X_Ip:forged Ssl-Client-Verify:forged ssl_client_cert:forged => 200 | a: b; c | frame: h.test | "x-ip": "127.0.0.1" | !forged
+GET h.test/auth Cookie:good => 200 | !jane
+POST h.test/ Content-Length:2 => 413 | frame: h.test | !a: b
+GET no-ca.test/ => 503 | auth-tls-secret
+GET x.ca.test/open => 200
+GET x.ca.test/other => 404
+GET a.test/via => 500
 GET a.test/password => 401 | Basic realm="Staff"
 GET a.test/password Authorization:Basic_amFuZTp3cm9uZw== => 401
 GET a.test/password Authorization:Basic_amFuZTpzZWNyZXQ= => 200 | !authorization
