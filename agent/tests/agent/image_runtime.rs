@@ -192,3 +192,20 @@ pub(crate) fn an_error_names_what_the_program_lacks() {
         assert!(message.contains(wanted), "{message}");
     }
 }
+
+pub(crate) fn a_32_bit_program_runs_under_the_default_seccomp_profile() {
+    // `exit(-unshare(0))`. Only the filter makes that syscall fail.
+    const SOURCE: &str = ".globl _start; _start: mov $310, %eax; xor %ebx, %ebx; int $0x80
+                          sub %eax, %ebx; mov $1, %eax; int $0x80\n";
+    if cfg!(not(target_arch = "x86_64")) {
+        return;
+    }
+    let host = ImageHost::with_image(&json!({}), |root| {
+        fs::write(root.join("i386.s"), SOURCE).unwrap();
+        let mut cc = std::process::Command::new("cc");
+        cc.args(["-m32", "-static", "-nostdlib", "-o", "i386", "i386.s"]);
+        assert!(cc.current_dir(root).status().unwrap().success());
+    });
+    let output = host.run("t", "/i386 || echo errno $?", json!({}), json!({}));
+    assert_eq!(output, "errno 1\n");
+}

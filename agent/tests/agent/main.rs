@@ -235,6 +235,7 @@ fn trials() -> Vec<Trial> {
             the_volumes_of_an_image_are_writable_on_a_read_only_root
             hosts_is_a_writable_copy_on_the_host_network
             an_error_names_what_the_program_lacks
+            a_32_bit_program_runs_under_the_default_seccomp_profile
         }
         pod_images {
             a_restart_and_a_reboot_keep_the_volumes_but_not_the_root
