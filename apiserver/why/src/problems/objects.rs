@@ -8,7 +8,9 @@ use manifests::codec;
 use manifests::kinds::agent_group::HOST_FINALIZER;
 use manifests::kinds::{Agent, AgentPhase, Framework, Reservation};
 use manifests::resources::Milli;
+use manifests::restore::ClaimRecord;
 use manifests::storage::awaits_import;
+use manifests::storage::import::SUPERSEDED_UID;
 use manifests::stored_bytes::QUOTA_ENTRY;
 
 use super::kinds::ScannedKind;
@@ -149,6 +151,8 @@ fn stuck_phase(object: &ObjectOutline, json: &str, now: Timestamp) -> Option<Hea
     let has_host = object.metadata.finalizers.contains(&HOST_FINALIZER.into());
     let health = match (&*object.qualified_kind(), object.status.phase.as_deref()) {
         _ if object.is_suspended() || object.metadata.deletion_timestamp.is_some() => return None,
+        // Its claim has another volume, and its host is not expected to return.
+        ("Volume", Some("Lost")) if is_superseded(json) => return None,
         (_, Some(phase @ "Lost")) | ("PersistentVolume", Some(phase @ "Failed")) => {
             Health::problem(phase)
         }
@@ -164,6 +168,13 @@ fn stuck_phase(object: &ObjectOutline, json: &str, now: Timestamp) -> Option<Hea
         _ => return None,
     };
     Some(health).filter(Health::is_problem)
+}
+
+fn is_superseded(volume: &str) -> bool {
+    let claim = codec::from_str(volume)
+        .ok()
+        .and_then(|it| ClaimRecord::of(&it));
+    claim.is_some_and(|claim| claim.uid == SUPERSEDED_UID)
 }
 
 fn lacks_address(service: &Service) -> bool {

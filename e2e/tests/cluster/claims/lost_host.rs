@@ -43,6 +43,8 @@ pub(super) async fn check(cluster: &mut TestCluster, client: &Client) -> TestRes
         .await?
         .ok()?;
     wait_for_output(cluster, "logs db-0", "found 2").await?;
+    let problems = stoa(cluster, "why -A").await?.stdout;
+    assert!(!problems.contains("superseded"), "{problems}");
 
     cluster.restart(agent)?;
     let copy = format!("superseded-{}", old["metadata"]["uid"].as_str().unwrap());
