@@ -21,6 +21,7 @@ use super::{agent_proxy, exec};
 use crate::ambient;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::transport::response;
 use crate::edge::transport::upgrade::ProtocolUpgrade;
 use crate::edge::transport::websocket::{PROTOCOL, check_origin};
 use crate::engine::unstored::UnstoredRequest;
@@ -73,7 +74,10 @@ pub(super) async fn handle(
     .await?;
     let wanted_agent = info.params.other("agent");
     // A request that cannot carry an archive, as from a link in a browser, changes nothing.
-    if direction == "import" && ProtocolUpgrade::from_request(PROTOCOL, &request).is_some() {
+    if direction == "import"
+        && !info.params.dry_run
+        && ProtocolUpgrade::from_request(PROTOCOL, &request).is_some()
+    {
         check_origin(request.headers())?;
         Box::pin(prepare_import(context, (namespace, name), wanted_agent)).await?;
     }
@@ -82,7 +86,10 @@ pub(super) async fn handle(
         claim.ok_or_else(|| StatusError::not_found(&GroupResource::new("", CLAIMS), name))?;
     let volume = Box::pin(find_volume(context, &claim, name)).await?;
     let agent = &volume.spec.agent;
-    Box::pin(check_agent(context, name, agent, wanted_agent)).await?;
+    Box::pin(check_agent(context, &info, name, agent)).await?;
+    if info.params.dry_run {
+        return Ok(response::text(204, ""));
+    }
     let path = format!(
         "{route}direction={direction}&uid={}&namespace={namespace}&overwrite={}&allowInconsistent={}",
         volume.metadata.uid.as_deref().unwrap_or_default(),
@@ -121,13 +128,20 @@ async fn prepare_import(
 /// Checks that the agent of a claim's volume can transfer it, and is the one that the client wants.
 async fn check_agent(
     context: &ApiContext,
+    info: &RequestInfo,
     claim: &str,
     agent: &str,
-    wanted: Option<&str>,
 ) -> Result<(), StatusError> {
+    let wanted = info.params.other("agent");
     let found: Option<Agent> = read(context, (GROUP, "agents"), "", agent).await?;
     let place = format!("has its volume on agent \"{agent}\"");
     let problem = match found.map(|it| it.status.unwrap_or_default().phase) {
+        // A real import would make it Pending.
+        None if info.params.dry_run => {
+            return Err(StatusError::conflict_text(format!(
+                "claim \"{claim}\" {place}, which was deleted"
+            )));
+        }
         None => format!(
             "{place}, which was deleted; an import gives it a new volume if its StorageClass is local"
         ),
@@ -177,7 +191,8 @@ fn check_params(info: &RequestInfo, direction: &str) -> Result<(), StatusError> 
         .find(|key| {
             !matches!(
                 (direction, *key),
-                ("export", "allowInconsistent" | "maxPauseMs") | ("import", "agent" | "overwrite")
+                ("export", "allowInconsistent" | "maxPauseMs")
+                    | ("import", "agent" | "overwrite" | "dryRun")
             )
         });
     unknown.map_or(Ok(()), |key| {

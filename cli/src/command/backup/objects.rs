@@ -93,6 +93,26 @@ impl<'a> RestoredObject<'a> {
             .any(|field| present[field] != saved[field])
     }
 
+    /// Whether this claim has files that must be kept.
+    pub(super) async fn has_data(&self) -> CliResult<bool> {
+        let claim = self.present.as_ref().map(decode).transpose()?;
+        if claim.is_none_or(|claim| !storage::is_bound(&claim) || storage::awaits_import(&claim)) {
+            return Ok(false);
+        }
+        // The phase becomes Lost only a moment after the deletion of its agent.
+        let dry_run = CliRequest::get(format!("{}/import?dryRun=All", self.path()));
+        match self.cluster.send(dry_run).await {
+            Ok(_) => Ok(true),
+            Err(error) if error.code() == Some(409) => Ok(false),
+            // It is not a local claim.
+            Err(error) if error.code() == Some(400) => Ok(true),
+            Err(error) => Err(self.cluster.to_cli_error(error).hint(format!(
+                "to restore the rest, pass --exclude {}",
+                self.saved.label()
+            ))),
+        }
+    }
+
     /// Whether this restore creates it, or an interrupted one has.
     pub(super) fn is_new(&self) -> bool {
         self.present.as_ref().is_none_or(is_unfinished)

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 use apiserver::backup::export::ExportedObject;
 use apiserver::backup::{self, SnapshotKeySource};
-use manifests::storage;
+
 use manifests::wire::ArchivedImage;
 
 use super::claims::{self, ClaimToFill};
 use super::directory::{BackupDirectory, BackupIndex, SavedClaim, check_size};
 use super::objects::RestoredObject;
 use super::{CLAIMS, images, warning_line};
-use crate::cluster::{ClusterConnection, decode};
+use crate::cluster::ClusterConnection;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult, PartialFailure};
 use crate::kinds::Kinds;
@@ -156,7 +156,7 @@ async fn plan<'a>(
             continue;
         }
         match data_of(&object, index) {
-            Some(_) if has_data(&object)? => plan.kept_claims.push(object.name.to_string()),
+            Some(_) if object.has_data().await? => plan.kept_claims.push(object.name.to_string()),
             Some(data) => {
                 let file = dir.claim_file(&object.name)?;
                 data.archive_bytes
@@ -185,11 +185,6 @@ fn data_of<'a>(object: &RestoredObject<'_>, index: &'a BackupIndex) -> Option<&'
         .claims
         .get(&*object.name)
         .filter(|_| object.saved.resource() == CLAIMS)
-}
-
-fn has_data(claim: &RestoredObject<'_>) -> CliResult<bool> {
-    let present = claim.present.as_ref().map(decode).transpose()?;
-    Ok(present.is_some_and(|claim| storage::is_bound(&claim) && !storage::awaits_import(&claim)))
 }
 
 fn print_plan(plan: &NamespaceRestorePlan<'_>, index: &BackupIndex) -> CliResult {
