@@ -93,6 +93,12 @@ impl ObjectOutline {
     }
 }
 
+/// Whether the API group is neither one of Kubernetes nor that of Stoa.
+pub(crate) fn is_custom_version(api_version: &str) -> bool {
+    let group = api_version.split_once('/').map_or("", |(group, _)| group);
+    group.contains('.') && !group.ends_with(".k8s.io") && group != manifests::kinds::GROUP
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -105,10 +111,4 @@ mod tests {
         assert_eq!(outline.type_(), ("", "K"));
         assert_eq!(outline.status.phase.as_deref(), Some("Up"));
     }
-}
-
-/// Whether the API group is neither one of Kubernetes nor that of Stoa.
-pub(crate) fn is_custom_version(api_version: &str) -> bool {
-    let group = api_version.split_once('/').map_or("", |(group, _)| group);
-    group.contains('.') && !group.ends_with(".k8s.io") && group != manifests::kinds::GROUP
 }

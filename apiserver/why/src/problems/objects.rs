@@ -9,8 +9,8 @@ use manifests::kinds::agent_group::HOST_FINALIZER;
 use manifests::kinds::{Agent, AgentPhase, Framework, Reservation};
 use manifests::resources::Milli;
 use manifests::restore::ClaimRecord;
-use manifests::storage::awaits_import;
 use manifests::storage::import::SUPERSEDED_UID;
+use manifests::storage::{VOLUME_NAMESPACE, awaits_import};
 use manifests::stored_bytes::QUOTA_ENTRY;
 
 use super::kinds::ScannedKind;
@@ -82,6 +82,7 @@ fn explained_problems(
         _ if object.is_suspended() => return Vec::new(),
         // Their health is judged with that of their Pods.
         "Pod" | "Task" | "Deployment" => return Vec::new(),
+        "Volume" if is_of_claim(object) => return Vec::new(),
         "Agent" => unreachable_agent(json, subject),
         "Framework" => lost_scheduler(json),
         "HorizontalPodAutoscaler" => reported
@@ -153,6 +154,7 @@ fn stuck_phase(object: &ObjectOutline, json: &str, now: Timestamp) -> Option<Hea
         _ if object.is_suspended() || object.metadata.deletion_timestamp.is_some() => return None,
         // Its claim has another volume, and its host is not expected to return.
         ("Volume", Some("Lost")) if is_superseded(json) => return None,
+        ("Volume", Some("Lost")) if is_of_claim(object) => return None,
         (_, Some(phase @ "Lost")) | ("PersistentVolume", Some(phase @ "Failed")) => {
             Health::problem(phase)
         }
@@ -175,6 +177,11 @@ fn is_superseded(volume: &str) -> bool {
         .ok()
         .and_then(|it| ClaimRecord::of(&it));
     claim.is_some_and(|claim| claim.uid == SUPERSEDED_UID)
+}
+
+/// The claim shows the faults of such a Volume, until an import gives it another.
+fn is_of_claim(volume: &ObjectOutline) -> bool {
+    volume.metadata.namespace == VOLUME_NAMESPACE && volume.metadata.name.starts_with("pvc-")
 }
 
 fn lacks_address(service: &Service) -> bool {
