@@ -8,7 +8,7 @@ mod slot;
 
 use std::mem;
 
-use self::slot::{ProcessSlot, SlotState};
+use self::slot::{EarlyPreStop, ProcessSlot, SlotState};
 use super::container_spec::{
     ContainerDirective, ContainerRole, LifecyclePolicy, ProcessPlan, ProcessRecord, RestartScope,
 };
@@ -30,10 +30,10 @@ const KILL_RETRY_MS: u64 = 1_000;
 pub(crate) enum ProcessAction {
     /// Start the process.
     Start(usize),
-    /// Send the process its stop signal.
+    /// Run the preStop hook, if there is one, and then send the stop signal once it is due.
     Terminate(usize),
-    /// Send the stop signal now, because the grace period has ended before or during the preStop
-    /// hook.
+    /// Send the stop signal now, because the preStop hook has already run or the grace period has
+    /// ended.
     Signal(usize),
     /// Kill the process.
     Kill(usize),
@@ -90,6 +90,8 @@ impl ProcessSet {
     ) {
         let slot = &mut self.slots[index];
         slot.awaits_post_start = plan.is_some_and(|plan| self.policy.awaits_post_start(plan));
+        slot.has_early_pre_stop = self.policy.starts_pre_stop_hooks_together
+            && plan.is_some_and(|plan| plan.hooks.stopping.is_some());
         slot.direct(directive, plan, self.grace_ms, now_ms);
     }
 
@@ -110,6 +112,13 @@ impl ProcessSet {
     pub(crate) fn on_post_start_failed(&mut self, index: usize, now_ms: u64) {
         self.slots[index].instance.is_unhealthy = true;
         self.slots[index].stop_by(now_ms.saturating_add(self.grace_ms));
+    }
+
+    /// Records the exit of a container's preStop hook. Returns whether its stop signal is due.
+    pub(crate) fn on_pre_stop_exit(&mut self, index: usize) -> bool {
+        let slot = &mut self.slots[index];
+        slot.instance.early_pre_stop = EarlyPreStop::Exited;
+        slot.kill_due_ms().is_some()
     }
 
     /// Records that a container was sent its stop signal.
@@ -314,11 +323,25 @@ impl ProcessSet {
                 ContainerRole::Init | ContainerRole::Main | ContainerRole::Ephemeral => true,
                 ContainerRole::Sidecar => is_late || (!has_others && last == Some(index)),
             };
-            if is_turn && matches!(slot.state, SlotState::Alive { kill_ms: None, .. }) {
+            if !matches!(slot.state, SlotState::Alive { kill_ms: None, .. }) {
+                continue;
+            }
+            let hook = slot.instance.early_pre_stop;
+            if is_turn {
                 slot.kill_at(by_ms);
-                if !is_late {
-                    actions.push(ProcessAction::Terminate(index));
-                }
+                let action = match hook {
+                    EarlyPreStop::NotStarted => Some(ProcessAction::Terminate(index)),
+                    EarlyPreStop::Running => None,
+                    EarlyPreStop::Exited => Some(ProcessAction::Signal(index)),
+                };
+                actions.extend(action.filter(|_| !is_late));
+            } else if slot.has_early_pre_stop
+                && slot.instance.is_running
+                && hook == EarlyPreStop::NotStarted
+            {
+                // A proxy's hook drains the connections that the main containers wait for.
+                slot.instance.early_pre_stop = EarlyPreStop::Running;
+                actions.push(ProcessAction::Terminate(index));
             }
         }
         actions

@@ -166,7 +166,12 @@ impl RunProber {
         if is_new {
             probed_container.has_failed = false;
             probed_container.prober = record.running.map(|running| {
-                let probes = probe_specs(&container.spec, &self.pod.ports, self.is_on_host);
+                let mut probes = probe_specs(&container.spec, &self.pod.ports, self.is_on_host);
+                if self.pod.policy().expands_probe_commands {
+                    for probe in &mut probes {
+                        probe.expand_command(&container.spec);
+                    }
+                }
                 let saved = self.saved_state.processes.remove(name);
                 let since_ms = record
                     .started_us

@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Container, ContainerPort, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use runtime::isolate::expand;
 
 /// The kind of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +90,21 @@ pub(crate) fn probe_specs(
 }
 
 impl ProbeSpec {
+    /// Expands `$(NAME)` in the command. As in the kubelet, only the literal values of `env` count.
+    pub(super) fn expand_command(&mut self, container: &Container) {
+        let ProbeAction::Command(command) = &self.action else {
+            return;
+        };
+        let value = |name: &str| {
+            let variable = container.env.iter().flatten().rfind(|it| it.name == name)?;
+            Some(variable.value.as_deref().unwrap_or_default())
+        };
+        let expanded: Option<Vec<String>> =
+            command.iter().map(|word| expand(word, value)).collect();
+        let too_long = || ProbeAction::Invalid("exec.command is too long".to_owned());
+        self.action = expanded.map_or_else(too_long, ProbeAction::Command);
+    }
+
     fn new(kind: ProbeKind, probe: &Probe, ports: &ProbePortResolver<'_>) -> Self {
         // Zero means the default, as in Kubernetes.
         let number = |value: Option<i32>, default: u32| match value.map(u32::try_from) {

@@ -139,7 +139,7 @@ pub(crate) fn hooks_send_requests_and_sleep() {
     let get = |path: &str| json!({"httpGet": {"port": "hooks", "path": path}});
     let fields = json!({
         "ports": [{"name": "hooks", "containerPort": port}],
-        "lifecycle": {"postStart": get("/up?a=b"), "preStop": get("down")},
+        "lifecycle": {"postStart": get("/up?a=b"), "preStop": get("go down")},
     });
     let sleep = json!({"lifecycle": {"preStop": {"sleep": {"seconds": 1_000}}}});
     let containers = [
@@ -161,7 +161,10 @@ pub(crate) fn hooks_send_requests_and_sleep() {
     host.delete_pod("1000s");
     host.until_container("http", &exited(0));
     let requests = server.join().unwrap();
-    assert_eq!(requests, ["GET /up?a=b HTTP/1.1", "GET /down HTTP/1.1"]);
+    assert_eq!(
+        requests,
+        ["GET /up?a=b HTTP/1.1", "GET /go%20down HTTP/1.1"]
+    );
     host.until_instance("sleeper", 0);
     // A later deletion shortens the grace period, which cuts the hook short.
     host.delete_pod("0s");
@@ -189,7 +192,9 @@ pub(crate) fn probes_act_on_their_own_container() {
     let liveness = json!({
         "livenessProbe": probe("! rm sick"), "lifecycle": {"preStop": exec("echo hook >> log")},
     });
-    let readiness = json!({"readinessProbe": probe("test -e ready")});
+    let readiness = json!({
+        "readinessProbe": probe("test -e '$(FILE)'"), "env": [{"name": "FILE", "value": "ready"}],
+    });
     let containers = [
         process("live", &logged("live"), liveness),
         process("ready", "exec sleep 1000", readiness),

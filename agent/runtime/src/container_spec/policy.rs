@@ -20,6 +20,11 @@ pub struct LifecyclePolicy {
     pub(crate) awaits_post_start_command: bool,
     /// Whether a hook may be `httpGet`. The supervisor must be in the run's network to send it.
     pub(crate) has_http_hooks: bool,
+    /// Whether a sidecar's preStop hook starts with the run's stop. Otherwise it waits, like its stop
+    /// signal, until the later containers have exited.
+    pub(crate) starts_pre_stop_hooks_together: bool,
+    /// Whether `$(NAME)` is expanded in the command of a probe.
+    pub expands_probe_commands: bool,
     /// Whether probes continue while the run is being stopped.
     pub probes_while_stopping: bool,
     /// Whether HTTP probes follow redirects.
@@ -47,6 +52,8 @@ impl LifecyclePolicy {
         fails_together: true,
         awaits_post_start_command: false,
         has_http_hooks: false,
+        starts_pre_stop_hooks_together: false,
+        expands_probe_commands: false,
         probes_while_stopping: false,
         probes_follow_redirects: false,
         kill_margin_ms: 0,
@@ -78,6 +85,8 @@ impl LifecyclePolicy {
         fails_together: false,
         awaits_post_start_command: true,
         has_http_hooks: true,
+        starts_pre_stop_hooks_together: true,
+        expands_probe_commands: true,
         probes_while_stopping: true,
         probes_follow_redirects: true,
         kill_margin_ms: POD_KILL_MARGIN_MS,

@@ -53,6 +53,7 @@ impl PodScenario {
             "stop" => self.set.stop(first.into()),
             "runs" => self.set.on_running(index),
             "signaled" => self.set.on_signaled(index, now_ms),
+            "pre-stop-exits" => assert_eq!(self.set.on_pre_stop_exit(index), second == 1),
             "hook-fails" => self.set.on_post_start_failed(index, now_ms),
             "exits" => _ = self.set.on_exited(index, second.cast_signed(), now_ms),
             directive => self.direct(directive, index, second, now_ms),
@@ -90,6 +91,7 @@ fn parse_container(text: &str) -> (ContainerDirective, ProcessPlan, bool) {
             "env" => directive.rereads_env = true,
             "pulls" => directive.always_pulls = true,
             "hook" => plan.hooks.started = Some(HookAction::Sleep { sleep_ms: 1 }),
+            "pre-stop" => plan.hooks.stopping = Some(HookAction::Sleep { sleep_ms: 1 }),
             "restarts-all" => directive.restart.rules.push(ExitCodeRule {
                 codes: vec![9],
                 is_in: true,
@@ -248,4 +250,19 @@ fn a_pod_that_is_stopped_before_its_main_container_has_not_succeeded() {
     );
     assert!(set.is_over());
     assert_eq!(set.deciding_process(), None);
+}
+
+#[test]
+fn the_pre_stop_hooks_of_sidecars_start_at_once_and_their_signals_come_in_order() {
+    // The last number of `pre-stop-exits` is 1 if the stop signal follows.
+    PodScenario::new("sidecar always pre-stop, sidecar always pre-stop, main").run(
+        "0 - > +0
+         1 runs 0 > +1
+         2 runs 1 > +2
+         3 stop 9000 > ?0 ?1 ?2
+         4 pre-stop-exits 0 0 >
+         5 exits 2 0 >
+         6 pre-stop-exits 1 1 >
+         7 exits 1 0 > ~0",
+    );
 }

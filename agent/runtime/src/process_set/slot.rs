@@ -25,6 +25,8 @@ pub(super) struct ProcessSlot {
     /// Whether the last exit had a code other than 0.
     pub(super) has_failed: bool,
     pub(super) awaits_post_start: bool,
+    /// Whether it has a preStop hook that does not wait for its turn to stop.
+    pub(super) has_early_pre_stop: bool,
     /// Whether an instance has been running and has passed its startup probe.
     has_started: bool,
     /// The backoff before the next restart.
@@ -65,11 +67,21 @@ pub(super) struct InstanceState {
     pub(super) stop_by_ms: Option<u64>,
     /// Whether it must still get its stop signal before SIGKILL, even after the grace period.
     pub(super) awaits_signal: bool,
+    pub(super) early_pre_stop: EarlyPreStop,
     /// The earliest time for SIGKILL.
     pub(super) kill_from_ms: u64,
     /// Whether it ended without a restart, before another container restarted the whole Pod. The
     /// agent does not expect its next instance, and builds no plan for it.
     was_final: bool,
+}
+
+/// The progress of a preStop hook that starts before its sidecar's turn to stop.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum EarlyPreStop {
+    #[default]
+    NotStarted,
+    Running,
+    Exited,
 }
 
 impl ProcessSlot {

@@ -14,6 +14,7 @@ use http_body_util::Full;
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
@@ -22,6 +23,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 use tower::BoxError;
+
+/// What a manifest's path may contain and a request line may not. A kubelet escapes it too.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
 
 /// The config of unverified connections. `None` if rustls rejects its own defaults.
 static CONFIG: LazyLock<Option<Arc<ClientConfig>>> = LazyLock::new(|| {
@@ -87,7 +91,7 @@ pub async fn get(
     user_agent: &str,
     headers: &[(String, String)],
 ) -> io::Result<Response<()>> {
-    let mut request = Request::get(path);
+    let mut request = Request::get(utf8_percent_encode(path, ESCAPED).to_string());
     for (name, value) in [(HOST, host), (USER_AGENT, user_agent)] {
         if !headers.iter().any(|(own, _)| name == own.as_str()) {
             request = request.header(name, value);

@@ -71,14 +71,16 @@ impl SupervisedRun<'_> {
         }
     }
 
-    /// Sends the stop signal at the end of the grace period, without waiting for a hook.
+    /// Sends the stop signal without waiting for a hook.
     pub(super) fn request_late_stop(&mut self, index: usize) {
         self.hooks.retain(|(due, _)| *due != index);
         let is_cut_short = self.kill_hook(index) == Some(HookKind::PreStop);
         let error = "the preStop hook did not finish within the grace period";
         self.update_history(index, |history| {
             history.is_stopping = true;
-            history.pre_stop_error = is_cut_short.then(|| error.to_owned());
+            if is_cut_short {
+                history.pre_stop_error = Some(error.to_owned());
+            }
         });
         self.send_stop_signal(index);
     }
@@ -174,9 +176,11 @@ impl SupervisedRun<'_> {
                 let error = format!("the preStop hook of {name:?} failed: {error}");
                 log_error(&error);
                 self.update_history(index, |history| history.pre_stop_error = Some(error));
-                self.send_stop_signal(index);
             }
-            (HookKind::PreStop, None) => self.send_stop_signal(index),
+            (HookKind::PreStop, None) => {}
+        }
+        if hook == HookKind::PreStop && self.lifecycle.on_pre_stop_exit(index) {
+            self.send_stop_signal(index);
         }
     }
 
