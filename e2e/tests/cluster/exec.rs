@@ -39,8 +39,7 @@ fn exec_cp_and_port_forward_work() {
             error::ensure(text == "here\n", || text)
         })
         .await?;
-        check_exec(&cluster).await?;
-        check_cp(&cluster).await?;
+        tokio::try_join!(Box::pin(check_exec(&cluster)), Box::pin(check_cp(&cluster)))?;
         check_terminal(&client).await?;
         check_stdin(&cluster).await?;
         check_client_disconnect(&cluster, &client).await?;

@@ -26,8 +26,9 @@ use super::{IDLE_TIMEOUT, StreamingClient, StreamingSession};
 pub(super) const CHUNK_BYTES: usize = 16 << 10;
 
 /// After the command exits, reading stops once no output has arrived for this long. Waiting for EOF
-/// is not enough, because background processes may hold the pipes open forever.
-const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
+/// is not enough, because background processes may hold the pipes open forever. containerd waits as
+/// long for their output.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Output that is discarded after a disconnect. The stream is then closed, so that a command such as
 /// `yes` does not keep the agent busy.
