@@ -276,6 +276,12 @@ fn read_forwarded(
             .get(FORWARDED_HOST)
             .map(|host| (FORWARDED_HOST, host.clone())),
     );
+    // The proxy may have verified the client's certificate.
+    let certified = headers.iter().filter(|(name, _)| {
+        name.as_str()
+            .starts_with(client_certificates::HEADER_PREFIX)
+    });
+    passed.extend(certified.map(|(name, value)| (name.clone(), value.clone())));
     passed
 }
 

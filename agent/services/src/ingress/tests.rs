@@ -214,6 +214,17 @@ fn a_client_cannot_set_or_remove_the_forwarding_headers() {
 }
 
 #[test]
+fn only_a_trusted_proxy_can_report_a_client_certificate() {
+    for (trusted, is_passed) in [("192.0.2.0/24", true), ("10.0.0.0/8", false)] {
+        let request = Request::get("http://a.test/").header("ssl-client-verify", "SUCCESS");
+        assert_eq!(
+            rewritten(request, &[trusted]).unwrap().contains("SUCCESS"),
+            is_passed
+        );
+    }
+}
+
+#[test]
 fn only_the_addresses_that_trusted_proxies_report_count() {
     let request = Request::get("http://a.test/")
         .header("x-forwarded-for", "10.9.9.9, 198.51.100.7, 192.0.2.2")

@@ -8,6 +8,8 @@ use super::connection::IngressConnection;
 use super::send::unavailable;
 use super::{IngressContext, auth, client_certificates};
 use crate::edge::ambient::{lock, now};
+use crate::ingress::client_certificates::HEADER_PREFIX;
+use crate::ingress::headers::remove_if;
 use crate::ingress::host_settings::VirtualHostSettings;
 use crate::ingress::policy::{self, IngressReply, SourceVerdict};
 use crate::ingress::request::{ClientRequest, IngressRefusal};
@@ -48,6 +50,10 @@ pub(super) async fn admit(
     let has_own_rules = |canary: &&IngressPathRule| {
         canary.origin.is_closed() || canary.origin.settings.access != main.origin.settings.access
     };
+    // A host that verifies certificates itself does not pass on what a trusted proxy says about them.
+    if !host.client_certificates.is_empty() {
+        remove_if(&mut head.headers, |name| name.starts_with(HEADER_PREFIX));
+    }
     let mut outcome = auth::IngressAuthentication::default();
     for rule in [Some(main), canary.filter(has_own_rules)]
         .into_iter()
