@@ -273,6 +273,7 @@ pub fn is_derived(resource: ExportedResource<'_>, object: &Value) -> bool {
     match resource {
         ("" | "events.k8s.io", "events")
         | ("coordination.k8s.io", "leases")
+        | ("storage.k8s.io", "csistoragecapacities")
         | (GROUP, "offers" | "peersets") => true,
         ("", "configmaps") => name == "kube-root-ca.crt",
         ("", "serviceaccounts") => {
