@@ -130,7 +130,10 @@ impl LifecycleState {
     /// Returns the containers that need a new plan, each with the origin of that plan.
     pub(crate) fn wanted_plans(&self, now: ProbeTime) -> BTreeMap<String, PlanOrigin> {
         let may_plan = !self.is_stopping && !self.own.spec.policy().plans_together;
-        let containers = self.containers().iter().filter(|_| may_plan);
+        let containers = self
+            .containers()
+            .iter()
+            .filter(|it| may_plan && !self.awaits_earlier_plan(it));
         let wanted = containers.filter_map(|container| {
             let name = &container.spec.name;
             let due = self
@@ -325,6 +328,26 @@ impl LifecycleState {
         let backoff_us = i64::try_from(backoff_ms * 1_000).ok()?;
         let finished_us = record.history.exit.as_ref()?.finished_us?;
         Some((record.restarts + 1, finished_us + backoff_us))
+    }
+
+    /// Whether a container's first plan must wait for that of an earlier one with a postStart hook.
+    /// The supervisor skips a main container without a plan, so the hook would delay nothing. As
+    /// under a kubelet, a container whose pull or configuration has failed holds up no other.
+    fn awaits_earlier_plan(&self, container: &RunContainer) -> bool {
+        let is_unplanned = |it: &RunContainer| {
+            it.role == ContainerRole::Main && self.planned(&it.spec.name).is_none()
+        };
+        let comes_first = |it: &RunContainer| {
+            let has_hook = it
+                .spec
+                .lifecycle
+                .iter()
+                .any(|hooks| hooks.post_start.is_some());
+            has_hook && is_unplanned(it) && !self.blockers.contains_key(&it.spec.name)
+        };
+        let all = self.containers().iter();
+        let mut earlier = all.take_while(|it| it.spec.name != container.spec.name);
+        is_unplanned(container) && earlier.any(comes_first)
     }
 
     fn planned(&self, name: &str) -> Option<&PlanOrigin> {

@@ -1,6 +1,8 @@
-//! Tests of a Task's deadline, and of its status from the records of a supervisor of Stoa 0.1.
+//! Tests of the order of plans, of a Task's deadline, and of its status from the records of a
+//! supervisor of Stoa 0.1.
 
 use k8s_openapi::api::core::v1::ContainerState;
+use runtime::StartBlocker;
 use runtime::container_spec::{ContainerRole, ProcessRecord, RunContainer, RunContainers};
 
 use super::state::{LifecycleRecords, LifecycleState};
@@ -124,4 +126,21 @@ fn an_exceeded_deadline_is_reported_once() {
         "ran longer than the 1m that its maxRunTime or its pool allows"
     );
     assert_eq!(state.check_deadline(at(131)), None);
+}
+
+#[test]
+fn a_container_is_planned_after_an_earlier_one_with_a_post_start_hook() {
+    let hook = serde_json::json!({"postStart": {"sleep": {"seconds": 1}}});
+    let pod = serde_json::json!({"pod": {"uid": "p"}, "members": [
+        {"role": "main", "container": {"name": "a"}},
+        {"role": "main", "container": {"name": "b", "lifecycle": hook}},
+        {"role": "main", "container": {"name": "c"}},
+    ]});
+    let mut records = LifecycleRecords::default();
+    records.spec.container_spec = serde_json::from_value(pod).unwrap();
+    let mut state = LifecycleState::new(records, 0, at(1));
+    let wanted = |state: &LifecycleState| String::from_iter(state.wanted_plans(at(1)).into_keys());
+    assert_eq!(wanted(&state), "ab");
+    state.set_blocker("b", Some((StartBlocker::ImageBackOff, String::new())));
+    assert_eq!(wanted(&state), "abc");
 }
