@@ -1,6 +1,11 @@
 //! Turns a stored object into a manifest, by removing what the cluster has added.
 
+use manifests::codec;
+use manifests::condition::Condition;
 use manifests::csi::PROVISIONER_ANNOTATIONS;
+use manifests::dependency::{
+    Dependency, DependencyState, RequiredEnd, WorkKind, WorkRef, annotation_entries,
+};
 use manifests::kinds::GROUP;
 use manifests::storage::{
     BIND_COMPLETED_ANNOTATION, RESTORED_FROM_ANNOTATION, STATEFUL_SET_ANNOTATION,
@@ -64,12 +69,48 @@ pub(super) fn from_stored(resource: ExportedResource<'_>, mut stored: Value) -> 
         (GROUP, "tasks") => remove(object, "/spec", &["agent", "reservation", "pool"]),
         _ => {}
     }
+    let work = [WorkKind::Task, WorkKind::TaskGroup, WorkKind::Job];
+    if let Some(kind) = work.into_iter().find(|kind| kind.resource() == resource) {
+        remove_met_dependencies(object, kind);
+    }
     remove(object, "", &["status"]);
     remove(object, "/metadata/annotations", &ADDED_ANNOTATIONS);
     metadata::map_mut(object).retain(|field, value| {
         KEPT_METADATA.contains(&field.as_str()) && value.as_object().is_none_or(|it| !it.is_empty())
     });
     stored
+}
+
+/// Finished parents are left out, so their dependants would wait for them forever.
+fn remove_met_dependencies(object: &mut Value, kind: WorkKind) {
+    let conditions: Vec<Condition> =
+        codec::from_value(&object["status"]["conditions"]).unwrap_or_default();
+    for required in RequiredEnd::ALL {
+        let is_met = |text: &str| {
+            WorkRef::parse(text, kind).is_ok_and(|parent| {
+                let dependency = Dependency {
+                    parent,
+                    required,
+                    is_optional: false,
+                };
+                dependency.recorded(&conditions) == Some(DependencyState::Met)
+            })
+        };
+        if let Some(Value::Array(parents)) =
+            object.pointer_mut(&format!("/spec/after/{}", required.field()))
+        {
+            parents.retain(|parent| !parent.as_str().is_some_and(is_met));
+        }
+        let key = required.annotation();
+        if let Some(text) = object["metadata"]["annotations"][key].as_str() {
+            let unmet =
+                Vec::from_iter(annotation_entries(text).filter(|parent| !is_met(parent))).join(",");
+            match unmet.is_empty() {
+                true => remove(object, "/metadata/annotations", &[key]),
+                false => object["metadata"]["annotations"][key] = unmet.into(),
+            }
+        }
+    }
 }
 
 /// Removes the addresses and ports that the user did not choose: another Service may have them now.

@@ -48,6 +48,8 @@ fn added_fields_are_removed() {
     let table = "
         /services | spec: {clusterIP: 10.96.0.9, ports: [{port: 1, nodePort: 30001}]} | spec: {ports: [{port: 1}]}
         /services | spec: {clusterIP: None} | spec: {clusterIP: None}
+        stoa.dev/tasks | spec: {after: {success: [a, b]}}, status: {conditions: [{type: 'AfterSuccess:task/a', status: 'True', reason: Met}]} | spec: {after: {success: [b]}}
+        batch/jobs | spec: {}, metadata: {annotations: {stoa.dev/after-end: a}}, status: {conditions: [{type: 'AfterEnd:job/a', status: 'True', reason: Met}]} | spec: {}
         /pods | spec: {nodeName: a}, status: {}, metadata: {uid: u} | spec: {}
         /pods | spec: {nodeName: a}, metadata: {managedFields: [{fieldsV1: {'f:spec': {'f:nodeName': {}}}}]} | spec: {nodeName: a}
         batch/jobs | spec: {selector: {}}, metadata: {labels: {controller-uid: u}} | spec: {}
