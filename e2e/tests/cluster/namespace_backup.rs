@@ -33,6 +33,7 @@ fn a_tenant_gets_its_replicas_back_with_their_data() {
             .ok()?;
         tenant(&cluster, &format!("{RESTORE} first --data-only")).await?;
         wait_for_starts(&cluster, ["xx", "xxx"]).await?;
+        Box::pin(report_wrong_data(&cluster)).await?;
         cluster.finish();
         Ok(())
     });
@@ -122,10 +123,7 @@ async fn restore_deleted_namespace(cluster: &TestCluster) -> TestResult<()> {
         "shop"
     );
     let again = tenant(cluster, &format!("{RESTORE} first")).await?;
-    assert!(
-        !again.contains("create") && !again.contains("import"),
-        "{again}"
-    );
+    assert!(again.ends_with("unchanged"), "{again}");
     Ok(())
 }
 
@@ -138,6 +136,27 @@ async fn restore_idle_replicas(cluster: &TestCluster) -> TestResult<()> {
     tenant(cluster, &format!("{RESTORE} third")).await?;
     apply(cluster, DATABASE).await?;
     wait_for_starts(cluster, ["xxx", "xxx"]).await
+}
+
+async fn report_wrong_data(cluster: &TestCluster) -> TestResult<()> {
+    tenant(cluster, "delete pvc/data-db-1 pod/db-1 --wait=false").await?;
+    wait_for_starts(cluster, ["xx", "x"]).await?;
+    fails(
+        cluster,
+        &format!("{RESTORE} first"),
+        "data-db-1 was created after the backup",
+    )
+    .await?;
+    tenant(cluster, &format!("{RESTORE} first --exclude pvc/data-db-1")).await?;
+
+    let archive = |backup| cluster.root().join(backup).join("claims/data-db-0.tar");
+    fs::copy(archive("second"), archive("first"))?;
+    fails(
+        cluster,
+        &format!("{RESTORE} first --dry-run"),
+        "is from another backup",
+    )
+    .await
 }
 
 async fn wait_for_starts(cluster: &TestCluster, expected: [&str; 2]) -> TestResult<()> {

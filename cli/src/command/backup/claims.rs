@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
-use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION};
+use manifests::storage;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::directory::BackupIndex;
 use crate::cluster::{CliRequest, ClusterConnection, items, path_segment};
 use crate::command::claim::consumers::ClaimConsumers;
 use crate::command::claim::placement::{self, ClaimPlacementFlags};
@@ -55,7 +56,7 @@ pub(super) async fn fill(
             ClaimTransfer::new(cluster.clone(), claim.name, "import", interrupted.clone());
         if claim.is_new && !storage::awaits_import(&transfer.claim().await?) {
             output::line(&format!(
-                "claim {name} has its retained volume again, so nothing is imported"
+                "claim {name} has its retained volume again, so nothing is imported; `stoa claim import --overwrite` replaces its files"
             ))?;
             continue;
         }
@@ -100,7 +101,9 @@ async fn fill_active(
     let mut deadline = timeout.deadline();
     let mut next_log = Instant::now() + LOG_INTERVAL;
     while !waiting.is_empty() && Instant::now() < deadline {
-        let placed = claims_with_volume(cluster).await?;
+        let mut placed = list(cluster).await?;
+        placed.retain(|claim| storage::volume_name(claim).is_some());
+        let placed = BTreeSet::from_iter(placed.iter().map(ResourceExt::name_any));
         for one in Vec::from_iter(waiting.extract_if(.., |it| placed.contains(&it.name))) {
             check_interruption(interrupted)?;
             let filled = import::fill(&one.transfer, &one.archive).await;
@@ -140,14 +143,31 @@ async fn fill_idle(one: &WaitingImport, timeout: WaitTimeout) -> CliResult {
     }
 }
 
-async fn claims_with_volume(cluster: &ClusterConnection) -> CliResult<BTreeSet<String>> {
+/// Reports the claims that lack their data, and are newer than the backup.
+pub(super) async fn check_newer(
+    cluster: &ClusterConnection,
+    index: &BackupIndex,
+    failures: &mut PartialFailure,
+) -> CliResult {
+    for claim in list(cluster).await? {
+        let name = claim.name_any();
+        let is_lost = claim
+            .status
+            .as_ref()
+            .is_some_and(|it| it.phase.as_deref() == Some("Lost"));
+        if (is_lost || storage::awaits_import(&claim)) && !index.claims.contains_key(&name) {
+            failures.check::<()>(Err(without_archive(cluster, &name)));
+        }
+    }
+    Ok(())
+}
+
+async fn list(cluster: &ClusterConnection) -> CliResult<Vec<PersistentVolumeClaim>> {
     let path = format!(
         "/api/v1/namespaces/{}/persistentvolumeclaims",
         path_segment(&cluster.namespace)
     );
-    let mut claims = items::<PersistentVolumeClaim>(cluster.fetch(CliRequest::get(path)).await?);
-    claims.retain(|claim| storage::volume_name(claim).is_some());
-    Ok(claims.iter().map(ResourceExt::name_any).collect())
+    cluster.fetch(CliRequest::get(path)).await.map(items)
 }
 
 fn check_interruption(interrupted: &CancellationToken) -> CliResult {
@@ -159,8 +179,19 @@ fn check_interruption(interrupted: &CancellationToken) -> CliResult {
 
 fn without_archive(cluster: &ClusterConnection, name: &str) -> CliError {
     let namespace = cluster.namespace_flag(&cluster.namespace);
-    CliError::new(format!("the backup does not have the files of claim {name}, so its Pods wait")).hint(format!(
-        "fill it with `stoa claim import {name} FILE{namespace}`\n\
-         or let them start without that data: `stoa annotate pvc {name} {AWAITS_IMPORT_ANNOTATION}-{namespace}`"
+    CliError::new(format!(
+        "the backup does not have the files of claim {name}, so its Pods wait"
+    ))
+    .hint(format!(
+        "run `stoa claim import {name} FILE{namespace}`, or see `stoa why pvc/{name}{namespace}`"
+    ))
+}
+
+/// Returns the error for a claim that was deleted and created again, as a StatefulSet does.
+pub(super) fn replaced(cluster: &ClusterConnection, name: &str) -> CliError {
+    let namespace = cluster.namespace_flag(&cluster.namespace);
+    CliError::new(format!("claim {name} was created after the backup, so it may be empty; it was not changed")).hint(format!(
+        "to discard its files, scale its workload to 0 and run `stoa delete pvc {name}{namespace}`\n\
+         to keep them, pass --exclude pvc/{name}"
     ))
 }

@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::storage;
 use serde_json::Value;
 
-use super::directory::{BackupDirectory, BackupIndex};
+use super::directory::{ArchiveChecksum, BackupDirectory, BackupIndex};
 use super::{CLAIMS, images};
 use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
 use crate::command::claim::consumers::ClaimConsumers;
@@ -131,7 +131,7 @@ async fn read_namespace(cluster: &ClusterConnection) -> CliResult<BackupIndex> {
     index.started_at = Some(started_at);
     let consumers = Box::pin(ClaimConsumers::find(cluster)).await?;
     for (name, claim) in &mut index.claims {
-        claim.was_in_use = consumers.of(name).is_some_and(|it| it.is_active);
+        claim.was_in_use = consumers.controlled.contains(name);
     }
     images::select(cluster, &image_names, &mut index).await?;
     Ok(index)
@@ -224,7 +224,7 @@ async fn save_claims(
             claim::export::save(&transfer, &args.consistency, &file).await
         };
         match exported {
-            Ok(()) => saved.archive_bytes = Some(file.metadata()?.len()),
+            Ok(()) => saved.archive = Some(ArchiveChecksum::of(&file)?),
             Err(error) if interrupted.is_cancelled() => {
                 return Err(error.hint("repeat the command to complete the backup"));
             }

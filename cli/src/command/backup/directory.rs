@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use apiserver::backup::DataKey;
 use apiserver::backup::export::{ExportedObject, NamespaceExport};
+use flate2::CrcReader;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
@@ -48,8 +49,8 @@ pub(super) struct BackupIndex {
     /// The claims that had data, by name.
     pub(super) claims: BTreeMap<String, SavedClaim>,
     pub(super) images: Vec<ArchivedImage>,
-    /// The CRC-32 of each archive of images, by id. The archive of a claim has its own checksum.
-    pub(super) checksums: BTreeMap<String, u32>,
+    /// The archives of those images, by id.
+    pub(super) image_archives: BTreeMap<String, ArchiveChecksum>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -57,10 +58,17 @@ pub(super) struct BackupIndex {
 #[serde(rename_all = "camelCase")]
 pub(super) struct SavedClaim {
     pub(super) uid: String,
-    /// A workload ran on it, so a restore waits for that workload's Pod to place it.
+    /// A controller's Pod used it, so a restore waits for the next such Pod to place it.
     pub(super) was_in_use: bool,
-    /// The size of its archive, if the backup has one.
-    pub(super) archive_bytes: Option<u64>,
+    /// `None` if the backup does not have its files.
+    pub(super) archive: Option<ArchiveChecksum>,
+}
+
+/// Distinguishes an archive from a damaged one, and from that of another claim or backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ArchiveChecksum {
+    bytes: u64,
+    crc32: u32,
 }
 
 pub(super) struct BackupDirectory {
@@ -122,8 +130,8 @@ impl BackupDirectory {
         self.archive(CLAIMS_DIR, name)
     }
 
-    pub(super) fn image_file(&self, image: &ArchivedImage) -> CliResult<PathBuf> {
-        self.archive(IMAGES_DIR, &image.archive)
+    pub(super) fn image_file(&self, id: &str) -> CliResult<PathBuf> {
+        self.archive(IMAGES_DIR, id)
     }
 
     fn archive(&self, dir: &str, name: &str) -> CliResult<PathBuf> {
@@ -205,20 +213,25 @@ impl BackupDirectory {
     }
 }
 
-/// Fails unless an archive has the size that the index records.
-pub(super) fn check_size(file: &Path, bytes: u64) -> CliResult {
-    let hint = "copy the whole backup again, or use another one";
-    let found = fs::metadata(file)
-        .map_err(|error| unreadable(file)(error).hint(hint))?
-        .len();
-    if found != bytes {
-        let problem = format!(
-            "{} has {found} bytes, but was saved with {bytes}",
-            file.display()
-        );
-        return Err(CliError::new(problem).hint(hint));
+impl ArchiveChecksum {
+    pub(super) fn of(path: &Path) -> CliResult<Self> {
+        let mut reader = CrcReader::new(File::open(path).map_err(unreadable(path))?);
+        let bytes = io::copy(&mut reader, &mut io::sink()).map_err(unreadable(path))?;
+        Ok(Self {
+            bytes,
+            crc32: reader.crc().sum(),
+        })
     }
-    Ok(())
+
+    pub(super) fn verify(self, path: &Path) -> CliResult {
+        eprintln!("verifying {}", path.display());
+        let hint = "copy the whole backup again, or use another one";
+        if Self::of(path).map_err(|error| error.hint(hint))? != self {
+            let problem = format!("{} is damaged, or is from another backup", path.display());
+            return Err(CliError::new(problem).hint(hint));
+        }
+        Ok(())
+    }
 }
 
 pub(super) fn unreadable(path: &Path) -> impl Fn(io::Error) -> CliError {

@@ -7,16 +7,16 @@ use std::io::Read;
 use std::path::Path;
 
 use ::agent::full_image_name;
-use flate2::Crc;
+
 use futures::TryStreamExt;
 use manifests::wire::{ArchivedImage, ArchivedImageList};
 use serde_json::{Value, json};
 
-use super::directory::{BackupDirectory, BackupIndex, unreadable};
+use super::directory::{ArchiveChecksum, BackupDirectory, BackupIndex, unreadable};
 use crate::atomic_file::AtomicFile;
 use crate::cluster::{CliRequest, ClusterConnection, decode};
 use crate::command::top::format_size;
-use crate::exit::{CliError, CliResult};
+use crate::exit::CliResult;
 use crate::{ambient, output};
 
 /// Adds the full name in every field `image` of a spec.
@@ -72,34 +72,29 @@ pub(super) async fn save(
             image.name,
             format_size(image.size_bytes)
         );
-        let saved = Box::pin(download(cluster, image, &dir.image_file(image)?)).await;
+        let path = dir.image_file(id)?;
+        Box::pin(download(cluster, image, &path))
+            .await
+            .map_err(|error| error.at(&image.name))?;
         index
-            .checksums
-            .insert(id.clone(), saved.map_err(|error| error.at(&image.name))?);
+            .image_archives
+            .insert(id.clone(), ArchiveChecksum::of(&path)?);
     }
     Ok(())
 }
 
-/// Returns the checksum.
-async fn download(
-    cluster: &ClusterConnection,
-    image: &ArchivedImage,
-    path: &Path,
-) -> CliResult<u32> {
+async fn download(cluster: &ClusterConnection, image: &ArchivedImage, path: &Path) -> CliResult {
     let mut file = AtomicFile::create(path).await?;
-    let mut checksum = Crc::new();
     for chunk in 0..image.chunks() {
         let opened = cluster
             .stream(&ArchivedImage::chunk_path(&image.archive, chunk))
             .await;
         let mut body = opened.map_err(|error| cluster.to_cli_error(error))?;
         while let Some(bytes) = body.try_next().await? {
-            checksum.update(&bytes);
             file.write(&bytes).await?;
         }
     }
-    file.commit().await?;
-    Ok(checksum.sum())
+    file.commit().await
 }
 
 /// Returns the images of the backup that the cluster lacks.
@@ -147,7 +142,7 @@ pub(super) async fn load(
     index: &BackupIndex,
     images: &[&ArchivedImage],
 ) -> CliResult {
-    for (id, checksum) in &index.checksums {
+    for id in index.image_archives.keys() {
         let mut items = Vec::from_iter(
             images
                 .iter()
@@ -161,7 +156,7 @@ pub(super) async fn load(
             first.name,
             format_size(first.size_bytes)
         );
-        let new_id = upload(cluster, &dir.image_file(first)?, first.chunks(), *checksum).await?;
+        let new_id = upload(cluster, &dir.image_file(id)?, first.chunks()).await?;
         for image in &mut items {
             image.archive.clone_from(&new_id);
         }
@@ -174,32 +169,21 @@ pub(super) async fn load(
 }
 
 /// Returns the id of the new archive.
-async fn upload(
-    cluster: &ClusterConnection,
-    path: &Path,
-    chunks: u64,
-    expected: u32,
-) -> CliResult<String> {
+async fn upload(cluster: &ClusterConnection, path: &Path, chunks: u64) -> CliResult<String> {
     let id = format!("{:032x}", ambient::random());
     let file = File::open(path).map_err(unreadable(path))?;
-    let mut checksum = Crc::new();
     for index in 0..chunks {
         let mut chunk = Vec::new();
         let read = (&file)
             .take(ArchivedImage::CHUNK_BYTES as u64)
             .read_to_end(&mut chunk);
         read.map_err(unreadable(path))?;
-        checksum.update(&chunk);
         cluster
             .fetch(CliRequest::post_bytes(
                 ArchivedImage::chunk_path(&id, index),
                 chunk,
             ))
             .await?;
-    }
-    if checksum.sum() != expected {
-        return Err(CliError::new(format!("{} is damaged", path.display()))
-            .hint("copy it again, or run `stoa image load` with another archive of the image"));
     }
     Ok(id)
 }

@@ -6,7 +6,7 @@
 use ::objects::metadata::{self, LAST_APPLIED};
 use apiserver::backup::export::{self, ExportedObject};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, OwnerReference};
-use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION};
+use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
 use serde_json::{Value, json};
 
 use super::directory::SavedClaim;
@@ -111,6 +111,20 @@ impl<'a> RestoredObject<'a> {
                 self.saved.label()
             ))),
         }
+    }
+
+    /// Whether another claim has taken its name, and no restore has created that.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.present
+            .as_ref()
+            .map(object_meta)
+            .is_some_and(|present| {
+                present.uid.as_deref() != ObjectIdentity::of(&self.saved.object).uid
+                    && !present
+                        .annotations
+                        .unwrap_or_default()
+                        .contains_key(RESTORED_FROM_ANNOTATION)
+            })
     }
 
     /// Whether this restore creates it, or an interrupted one has.
@@ -230,10 +244,7 @@ fn manifest(saved: &ExportedObject, data: Option<&SavedClaim>) -> Value {
     if let Some(data) = data {
         manifest["metadata"]["annotations"][AWAITS_IMPORT_ANNOTATION] = "true".into();
         // Its data is in that volume alone, and another one of its class may have other data.
-        if let Some(volume) = saved
-            .chosen_volume()
-            .filter(|_| data.archive_bytes.is_none())
-        {
+        if let Some(volume) = saved.chosen_volume().filter(|_| data.archive.is_none()) {
             manifest["spec"]["volumeName"] = volume.into();
         }
     }

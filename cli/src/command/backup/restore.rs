@@ -8,13 +8,15 @@ use apiserver::backup::{self, SnapshotKeySource};
 use manifests::wire::ArchivedImage;
 
 use super::claims::{self, ClaimToFill};
-use super::directory::{BackupDirectory, BackupIndex, SavedClaim, check_size};
+use super::directory::{BackupDirectory, BackupIndex, SavedClaim};
 use super::objects::RestoredObject;
 use super::{CLAIMS, images, warning_line};
 use crate::cluster::ClusterConnection;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult, PartialFailure};
+use crate::header::ObjectIdentity;
 use crate::kinds::Kinds;
+use crate::name::TargetName;
 use crate::output;
 use crate::wait::WaitTimeout;
 
@@ -29,13 +31,13 @@ pub(super) struct Args {
     /// Create no object; only fill the existing claims that lack their data
     #[arg(long)]
     data_only: bool,
-    /// Leave out objects, named as in the plan, e.g. cronjobs,ingresses/web
-    #[arg(long, value_delimiter = ',', value_name = "RESOURCE[/NAME]")]
+    /// Leave out objects, e.g. cronjobs,ingress/web
+    #[arg(long, value_delimiter = ',', value_name = "KIND[/NAME]")]
     exclude: Vec<String>,
     /// How long to wait for the next claim to get an agent; 0 means no limit
     #[arg(long, default_value = "5m", value_name = "DURATION")]
     timeout: WaitTimeout,
-    /// Only print the plan
+    /// Only verify all archives, and print the plan
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -47,22 +49,22 @@ struct NamespaceRestorePlan<'a> {
     images: Vec<&'a ArchivedImage>,
     objects: Vec<RestoredObject<'a>>,
     claims: Vec<ClaimToFill>,
-    kept_claims: Vec<String>,
+    kept_claims: Vec<TargetName>,
 }
 
 pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let mut connect = args.connect.clone().or(outer);
     let dir = BackupDirectory::new(&args.source, &args.key_file)?;
     let mut index = read(&args, &dir, connect.namespace.as_deref())?;
-    exclude(&mut index.objects, &args.exclude)?;
-    if args.data_only {
-        index.objects.retain(|saved| saved.resource() == CLAIMS);
-        index.warnings.clear();
-    }
     connect.namespace = Some(index.namespace.clone());
     let cluster = connect.cluster().await?;
     let kinds = Kinds::discover(&cluster).await?;
+    exclude(&mut index.objects, &args.exclude, &kinds)?;
+    index
+        .objects
+        .retain(|saved| !args.data_only || saved.resource() == CLAIMS);
     let plan = Box::pin(plan(&cluster, &kinds, &dir, &index, args.data_only)).await?;
+    verify_archives(&plan, &dir, &index, args.dry_run)?;
     print_plan(&plan, &index)?;
     if args.dry_run {
         return Ok(());
@@ -73,19 +75,27 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let has_all_objects = failures.result().is_ok();
     let new = plan.objects.iter().filter(|object| object.is_new());
     let orphans = finish_objects(new, false, &mut failures).await?;
-    if args.data_only && plan.claims.is_empty() {
-        return output::line(
-            "nothing to import: a claim is Lost only once its agent is deleted, or has lost the files",
-        );
-    }
+    let is_needless = plan.claims.is_empty()
+        && plan.images.is_empty()
+        && !plan.objects.iter().any(RestoredObject::is_new);
     let timeout = args.timeout.zero_as_unlimited();
     Box::pin(claims::fill(&cluster, plan.claims, timeout, &mut failures)).await?;
     // By now, controllers have created the owners that a backup leaves out.
     finish_objects(orphans, has_all_objects, &mut failures).await?;
+    claims::check_newer(&cluster, &index, &mut failures).await?;
+    let kept = plan
+        .objects
+        .iter()
+        .filter(|it| it.saved.resource() == CLAIMS && plan.kept_claims.contains(&it.name));
+    for claim in kept.filter(|claim| claim.is_replaced()) {
+        failures.check::<()>(Err(claims::replaced(&cluster, &claim.name)));
+    }
     failures.result().map_err(|_printed| {
-        CliError::new("the restore is incomplete").hint("repeat the command to complete it")
+        CliError::new("the restore is incomplete")
+            .hint("remove the causes above, and repeat the command")
     })?;
-    output::line(&format!("namespace {} restored", index.namespace))
+    let result = if is_needless { "unchanged" } else { "restored" };
+    output::line(&format!("namespace {} {result}", index.namespace))
 }
 
 fn read(args: &Args, dir: &BackupDirectory, namespace: Option<&str>) -> CliResult<BackupIndex> {
@@ -120,9 +130,17 @@ fn read(args: &Args, dir: &BackupDirectory, namespace: Option<&str>) -> CliResul
     }
 }
 
-fn exclude(objects: &mut Vec<ExportedObject>, words: &[String]) -> CliResult {
-    let names =
-        |word: &String, saved: &ExportedObject| *word == saved.plural || *word == saved.label();
+fn exclude(objects: &mut Vec<ExportedObject>, words: &[String], kinds: &Kinds) -> CliResult {
+    let names = |word: &str, saved: &ExportedObject| {
+        let own = ObjectIdentity::of(&saved.object).name;
+        let (kind, name) = word.split_once('/').unwrap_or((word, own));
+        // The cluster may lack the kind.
+        name == own
+            && (kind == saved.plural
+                || kinds
+                    .resolve(kind)
+                    .is_ok_and(|it| it.id() == saved.resource()))
+    };
     if let Some(unknown) = words
         .iter()
         .find(|word| !objects.iter().any(|saved| names(word, saved)))
@@ -132,11 +150,17 @@ fn exclude(objects: &mut Vec<ExportedObject>, words: &[String]) -> CliResult {
                 .hint("--dry-run prints the names"),
         );
     }
-    objects.retain(|saved| !words.iter().any(|word| names(word, saved)));
+    let excluded = objects.extract_if(.., |saved| words.iter().any(|word| names(word, saved)));
+    for claim in excluded.filter(|saved| saved.resource() == CLAIMS) {
+        output::warn(&[format!(
+            "{} is excluded; if it is missing, a StatefulSet creates it empty",
+            claim.label()
+        )]);
+    }
     Ok(())
 }
 
-/// Fails before anything is written if a kind or a needed archive is missing.
+/// Fails before anything is written if an object cannot be restored.
 async fn plan<'a>(
     cluster: &'a ClusterConnection,
     kinds: &'a Kinds,
@@ -156,15 +180,12 @@ async fn plan<'a>(
             continue;
         }
         match data_of(&object, index) {
-            Some(_) if object.has_data().await? => plan.kept_claims.push(object.name.to_string()),
+            Some(_) if object.has_data().await? => plan.kept_claims.push(object.name.clone()),
             Some(data) => {
                 let file = dir.claim_file(&object.name)?;
-                data.archive_bytes
-                    .map(|bytes| check_size(&file, bytes))
-                    .transpose()?;
                 plan.claims.push(ClaimToFill {
                     name: object.name.clone(),
-                    archive: data.archive_bytes.and(Some(file)),
+                    archive: data.archive.and(Some(file)),
                     was_in_use: data.was_in_use,
                     is_new: object.present.is_none(),
                 });
@@ -174,10 +195,28 @@ async fn plan<'a>(
         plan.objects.push(object);
     }
     plan.images = images::missing(cluster, &index.images).await?;
-    for image in &plan.images {
-        check_size(&dir.image_file(image)?, image.size_bytes)?;
-    }
     Ok(plan)
+}
+
+/// Verifies `all` archives, or only those that the plan needs.
+fn verify_archives(
+    plan: &NamespaceRestorePlan<'_>,
+    dir: &BackupDirectory,
+    index: &BackupIndex,
+    all: bool,
+) -> CliResult {
+    for (id, checksum) in &index.image_archives {
+        if all || plan.images.iter().any(|image| image.archive == *id) {
+            checksum.verify(&dir.image_file(id)?)?;
+        }
+    }
+    for (name, saved) in &index.claims {
+        let is_needed = all || plan.claims.iter().any(|claim| *claim.name == **name);
+        if let Some(checksum) = saved.archive.filter(|_| is_needed) {
+            checksum.verify(&dir.claim_file(name)?)?;
+        }
+    }
+    Ok(())
 }
 
 fn data_of<'a>(object: &RestoredObject<'_>, index: &'a BackupIndex) -> Option<&'a SavedClaim> {
@@ -217,9 +256,19 @@ fn print_plan(plan: &NamespaceRestorePlan<'_>, index: &BackupIndex) -> CliResult
         } else {
             "await"
         };
-        output::line(&format!("  {action:<8}the files of claim {}", claim.name))?;
+        let exception = if claim.is_new {
+            ", unless its volume was retained"
+        } else {
+            ""
+        };
+        output::line(&format!(
+            "  {action:<8}the files of claim {}{exception}",
+            claim.name
+        ))?;
     }
-    output::warn(&index.warnings);
+    if plan.objects.iter().any(RestoredObject::is_new) {
+        output::warn(&index.warnings);
+    }
     let changed = plan.objects.iter().filter(|object| object.differs());
     let changed = Vec::from_iter(changed.map(|object| object.saved.label()));
     if !changed.is_empty() {

@@ -1,6 +1,6 @@
 //! Finds the workload that mounts a claim, because its rules decide where the claim may be.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -18,7 +18,7 @@ use crate::exit::CliResult;
 pub(in crate::command) struct ClaimConsumer {
     /// It has a Pod or a Task, or its controller is about to create one.
     pub(in crate::command) is_active: bool,
-    /// The Pod that its controller would create.
+    /// The Pod that its workload would create.
     pub(super) pod: Option<Pod>,
     stateful_set: Option<String>,
 }
@@ -27,6 +27,8 @@ pub(in crate::command) struct ClaimConsumer {
 #[derive(Debug, Default)]
 pub(in crate::command) struct ClaimConsumers {
     by_claim: BTreeMap<String, ClaimConsumer>,
+    /// The claims of the Pods and Tasks that a controller would create again.
+    pub(in crate::command) controlled: BTreeSet<String>,
     /// Whether each claim that exists is bound.
     is_bound: BTreeMap<String, bool>,
 }
@@ -37,6 +39,16 @@ impl ClaimConsumers {
         for claim in list::<PersistentVolumeClaim>(cluster).await? {
             all.is_bound
                 .insert(claim.name_any(), storage::is_bound(&claim));
+        }
+        let mut owned_pods = BTreeSet::new();
+        for mut pod in list::<Pod>(cluster).await? {
+            if pod.owner_references().is_empty() {
+                // Its agent may be the one that was lost.
+                pod.spec.get_or_insert_default().node_name = None;
+                all.add(pod, false, None);
+            } else {
+                owned_pods.insert(pod.name_any());
+            }
         }
         for spec in list::<Job>(cluster)
             .await?
@@ -61,9 +73,10 @@ impl ClaimConsumers {
         for set in list::<StatefulSet>(cluster).await? {
             all.add_replicas(&set);
         }
-        // Every Pod has a Task.
+        // Every Pod has a Task of its name.
         for task in list::<Task>(cluster).await? {
-            all.add_task(task);
+            let is_controlled = task.spec.group.is_some() || owned_pods.contains(&task.name_any());
+            all.add_task(task, is_controlled);
         }
         Ok(all)
     }
@@ -135,7 +148,7 @@ impl ClaimConsumers {
         }
     }
 
-    fn add_task(&mut self, task: Task) {
+    fn add_task(&mut self, task: Task, is_controlled: bool) {
         let has_ended = task.status.is_some_and(|status| status.state.is_terminal());
         if has_ended || task.metadata.deletion_timestamp.is_some() {
             return;
@@ -146,6 +159,9 @@ impl ClaimConsumers {
             .into_iter()
             .filter_map(|it| it.persistent_volume_claim)
         {
+            if is_controlled {
+                self.controlled.insert(claim.claim_name.clone());
+            }
             let without_template = ClaimConsumer {
                 is_active: true,
                 pod: None,

@@ -66,7 +66,11 @@ pub(in crate::command) async fn bind(
     let consumers = Box::pin(ClaimConsumers::find(&transfer.cluster)).await?;
     let claim = transfer.claim().await?;
     let has_pod = consumers.of(&transfer.name).is_some_and(|it| it.is_active);
-    if storage::awaits_import(&claim) && (has_pod || storage::volume_name(&claim).is_some()) {
+    // With --agent, the import does not depend on a task that may wait for something else.
+    let is_placed_by_task = has_pod && flags.agent.is_none();
+    if storage::awaits_import(&claim)
+        && (is_placed_by_task || storage::volume_name(&claim).is_some())
+    {
         let deadline = flags.timeout.zero_as_unlimited().deadline();
         return transfer
             .unless_interrupted(wait_for_volume(transfer, deadline))
@@ -107,9 +111,9 @@ async fn wait_for_volume(transfer: &ClaimTransfer, deadline: Instant) -> CliResu
 pub(in crate::command) fn unplaced(transfer: &ClaimTransfer) -> CliError {
     let namespace = transfer.cluster.namespace_flag(&transfer.cluster.namespace);
     transfer
-        .failure("no Pod that mounts it got an agent")
+        .failure("no Pod or Task that mounts it got an agent")
         .hint(format!(
-            "see `stoa why{namespace}`, and then repeat this command"
+            "see `stoa why{namespace}`, and then repeat this command; or choose its host with `stoa claim import --agent`"
         ))
 }
 
@@ -169,7 +173,8 @@ async fn create_pod(transfer: &ClaimTransfer, mut pod: Value) -> CliResult<Strin
         pod["spec"]["containers"][0]["resources"] = resources;
         transfer.cluster.fetch(CliRequest::post(&pods, &pod))
     };
-    let hint = "a Pending claim gets its volume with its first Pod; run one, then import";
+    let hint =
+        "a Pending claim gets its volume with its first Pod, so the namespace must admit one";
     let created = match create(json!({"limits": {"cpu": "50m", "memory": "32Mi"}})).await {
         // A LimitRange may require more, and then has defaults.
         Err(error) => create(json!({})).await.map_err(|_again| error.hint(hint))?,
