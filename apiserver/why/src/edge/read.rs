@@ -21,6 +21,13 @@ const PAGE_SIZE: &str = "1000";
 /// The same for a kind whose objects may be large, such as CRDs.
 const SMALL_PAGE_SIZE: &str = "200";
 
+/// The parameters of a first page that needs no round trip to a quorum. `resourceVersion=0` would
+/// turn paging off.
+pub(super) const LOCAL_READ: &[(&str, &str)] = &[
+    ("resourceVersion", "1"),
+    ("resourceVersionMatch", "NotOlderThan"),
+];
+
 /// A few lines of a log have no size limit of their own.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
@@ -96,13 +103,15 @@ pub(super) async fn for_some<K: DeserializeOwned>(
         page.decode().for_each(&mut visit);
         page.items.len()
     };
-    for_pages(client, path, PAGE_SIZE, left, visit_page).await
+    for_pages(client, path, &[], PAGE_SIZE, left, visit_page).await
 }
 
-/// Like [`for_some`], but passes each item's JSON, and counts bytes.
+/// Like [`for_some`], but passes each item's JSON, and counts bytes. `first_page` has further
+/// parameters of the first request.
 pub(super) async fn for_each_text(
     client: &Client,
     path: &str,
+    first_page: &[(&str, &str)],
     bytes_left: &mut usize,
     mut visit: impl FnMut(&str),
 ) -> ReadResult<bool> {
@@ -110,13 +119,22 @@ pub(super) async fn for_each_text(
         page.items.iter().for_each(|item| visit(item.get()));
         page.items.iter().map(|item| item.get().len()).sum()
     };
-    for_pages(client, path, SMALL_PAGE_SIZE, bytes_left, visit_page).await
+    for_pages(
+        client,
+        path,
+        first_page,
+        SMALL_PAGE_SIZE,
+        bytes_left,
+        visit_page,
+    )
+    .await
 }
 
 /// `visit` returns what its page takes from `left`.
 async fn for_pages(
     client: &Client,
     path: &str,
+    first_page: &[(&str, &str)],
     page_size: &str,
     left: &mut usize,
     mut visit: impl FnMut(&UndecodedList) -> usize,
@@ -126,7 +144,10 @@ async fn for_pages(
         if *left == 0 {
             return Ok(false);
         }
-        let query = [("limit", page_size), ("continue", &token)];
+        let mut query = vec![("limit", page_size), ("continue", &token)];
+        if token.is_empty() {
+            query.extend_from_slice(first_page);
+        }
         let page: UndecodedList = get(client, &with_query(path, &query)).await?;
         *left = left.saturating_sub(visit(&page));
         next = page.metadata.continue_.filter(|token| !token.is_empty());

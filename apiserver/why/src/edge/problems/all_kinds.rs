@@ -46,13 +46,15 @@ pub(super) async fn add_all_kinds(
     let end = Instant::now() + SCAN_TIMEOUT;
     let mut skipped = BTreeMap::<String, BTreeSet<String>>::new();
     let mut is_tenant = false;
-    for kind in kinds {
+    for (index, kind) in kinds.iter().enumerate() {
         // A user who may not list Agents would get a 403 for each of some thirty kinds.
         if is_tenant && !kind.is_namespaced() {
             continue;
         }
         let deadline = end.min(Instant::now() + KIND_TIMEOUT);
-        let reason = match add_kind(lister, kind, groups, deadline).await {
+        // An earlier list has brought the server up to date.
+        let first_page = if index > 0 { read::LOCAL_READ } else { &[] };
+        let reason = match add_kind(lister, kind, first_page, groups, deadline).await {
             Ok(true) => None,
             Ok(false) => Some("too large or too slow to list; choose a namespace".to_owned()),
             Err(error) => Some(error_text(&error)),
@@ -80,6 +82,7 @@ pub(super) async fn add_all_kinds(
 async fn add_kind(
     lister: &mut ScopedLister<'_>,
     kind: &ScannedKind,
+    first_page: &[(&str, &str)],
     groups: &mut ProblemGroups,
     deadline: Instant,
 ) -> ReadResult<bool> {
@@ -89,13 +92,13 @@ async fn add_kind(
     };
     let mut bytes_left = KIND_BYTES_MAX;
     for scope in scopes {
-        // A timeout does not stop a request that is answered without waiting.
+        // A timeout does not stop a request that returns without waiting.
         if Instant::now() >= deadline {
             return Ok(false);
         }
         let path = kind.list_path(&scope) + kind.query();
         let add = |json: &str| groups.add_object(kind, json);
-        let list = read::for_each_text(lister.client, &path, &mut bytes_left, add);
+        let list = read::for_each_text(lister.client, &path, first_page, &mut bytes_left, add);
         match timeout_at(deadline, list).await {
             Ok(Ok(true)) => {}
             Ok(Ok(false)) | Err(_) => return Ok(false),
