@@ -24,6 +24,7 @@ pub(crate) mod reservation;
 pub mod service;
 pub(crate) mod settings;
 pub(crate) mod storage;
+pub(crate) mod webhook;
 pub mod workload;
 
 use health::{Health, UnmetDependency};

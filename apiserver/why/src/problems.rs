@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use health::{Health, HealthLevel};
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::admissionregistration::v1::ValidatingWebhook;
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::networking::v1::Ingress;
@@ -100,6 +101,8 @@ pub(crate) struct ProblemGroups {
     pub(crate) progressing: usize,
     /// Those that may wait by design, which their class decides.
     pub(crate) pending_claims: Vec<PersistentVolumeClaim>,
+    /// Those whose failure rejects requests, each with the `KIND/NAME` of its configuration.
+    pub(crate) required_webhooks: Vec<(String, ValidatingWebhook)>,
     /// What was not examined, and why.
     pub(crate) unchecked: BTreeSet<String>,
 }

@@ -10,6 +10,7 @@ mod owned;
 mod pods;
 mod storage;
 mod tasks;
+mod webhooks;
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -28,6 +29,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::read::{self, ReadResult, error_text};
+use crate::explain::webhook::ADMISSION_VERSION;
 use crate::explain::{self, autoscaler, cronjob, log, pod, workload};
 use crate::outline::ObjectOutline;
 use crate::url::{path_segment, with_query};
@@ -100,7 +102,12 @@ impl<'a> Diagnosis<'a> {
             }
             return Some(lines);
         }
-        Some(match ObjectOutline::read(object).type_() {
+        let outline = ObjectOutline::read(object);
+        Some(match outline.type_() {
+            (ADMISSION_VERSION, kind) if kind.ends_with("WebhookConfiguration") => {
+                let label = format!("{}/{}", kind.to_lowercase(), outline.metadata.name);
+                Box::pin(self.webhooks(&label, &decode(object)?)).await
+            }
             ("batch/v1", "CronJob") => self.cronjob(&decode(object)?).await,
             ("autoscaling/v2", "HorizontalPodAutoscaler") => {
                 self.autoscaler(&decode(object)?).await

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use manifests::kinds::API_VERSION;
 use serde::Deserialize;
 
+use crate::explain::webhook::ADMISSION_VERSION;
 use crate::outline::{MetadataOutline, is_custom_version};
 use crate::url::path_segment;
 
@@ -93,6 +94,10 @@ impl ScannedKind {
         self.api_version == API_VERSION && self.plural == "agents"
     }
 
+    pub(crate) fn has_webhooks(&self) -> bool {
+        self.api_version == ADMISSION_VERSION && self.plural.ends_with("webhookconfigurations")
+    }
+
     pub(crate) fn is_namespaced(&self) -> bool {
         self.scope == "Namespaced"
     }
@@ -107,13 +112,13 @@ impl ScannedKind {
         )
     }
 
-    /// Returns the query of its list. Without a status to judge, only a deletion can be stuck.
+    /// Returns the query of its list. With nothing else to judge, only a deletion can be stuck.
     pub(crate) fn query(&self) -> &'static str {
         let has_status = self
             .subresources
             .iter()
             .any(|it| it.subresource == "status");
-        match self.is_custom() || (has_status && !self.is_work()) {
+        match self.is_custom() || self.has_webhooks() || (has_status && !self.is_work()) {
             true => "",
             false => TERMINATING_QUERY,
         }

@@ -15,6 +15,7 @@ use manifests::stored_bytes::QUOTA_ENTRY;
 
 use super::kinds::ScannedKind;
 use super::{ProblemExample, ProblemGroups};
+use crate::explain::webhook::{self, WebhookConfigurationOutline};
 use crate::explain::workload::condition_line;
 use crate::explain::{framework, reservation};
 use crate::outline::ObjectOutline;
@@ -40,6 +41,12 @@ impl ProblemGroups {
             return;
         }
         let subject = kind.label(name);
+        if kind.has_webhooks() {
+            let own: WebhookConfigurationOutline = codec::from_str(json).unwrap_or_default();
+            let required = own.webhooks.into_iter().filter(webhook::is_required);
+            self.required_webhooks
+                .extend(required.map(|one| (subject.clone(), one)));
+        }
         let mut found = explained_problems(&object, json, &subject, self.now);
         let lifecycle = stuck_deletion(&object, self.now).or_else(|| {
             // A condition says more than `Pending` does, but must not hide a loss.

@@ -7,10 +7,11 @@ use health::Health;
 use kube::{Client, ResourceExt};
 use tokio::time::{Instant, timeout_at};
 
+use super::add_explained;
 use crate::edge::diagnose::Diagnosis;
 use crate::edge::lister::ScopedLister;
 use crate::edge::read::{self, ReadResult, error_text};
-use crate::explain::{count, first_names};
+use crate::explain::{count, first_names, webhook};
 use crate::problems::kinds::{DISCOVERY_TYPE, ScannedGroupList, ScannedKind};
 use crate::problems::{ProblemExample, ProblemGroups};
 
@@ -25,6 +26,9 @@ const KIND_BYTES_MAX: usize = 32 << 20;
 
 /// The pending claims whose class or Events are read.
 const CLAIMS_MAX: usize = 100;
+
+/// The webhooks whose Services are read.
+const WEBHOOKS_MAX: usize = 200;
 
 /// Returns the kinds that can have problems. Agents are first and custom kinds last.
 pub(super) async fn discover(client: &Client) -> ReadResult<Vec<ScannedKind>> {
@@ -76,6 +80,7 @@ pub(super) async fn add_all_kinds(
         groups.unchecked.insert(format!("{plurals}: {reason}"));
     }
     Box::pin(add_pending_claims(lister.client, groups)).await;
+    Box::pin(add_webhooks(lister.client, groups)).await;
 }
 
 /// Returns false if a limit has ended the list.
@@ -138,5 +143,32 @@ async fn add_pending_claims(client: &Client, groups: &mut ProblemGroups) {
         groups
             .unchecked
             .insert(format!("{claims}; see `stoa why pvc/NAME`"));
+    }
+}
+
+/// Adds the configurations whose webhooks reject requests because they cannot be called.
+async fn add_webhooks(client: &Client, groups: &mut ProblemGroups) {
+    let webhooks = std::mem::take(&mut groups.required_webhooks);
+    let mut unknown = webhooks.len().saturating_sub(WEBHOOKS_MAX);
+    let mut faults = BTreeMap::<String, Vec<String>>::new();
+    for (subject, one) in webhooks.into_iter().take(WEBHOOKS_MAX) {
+        let Some(to) = &one.client_config.service else {
+            continue;
+        };
+        match Diagnosis::new(client, "").webhook_fault(to).await {
+            Ok(None) => {}
+            Ok(Some(fault)) => {
+                let line = webhook::fault_line(&one, &fault);
+                faults.entry(subject).or_default().push(line);
+            }
+            Err(_) => unknown += 1,
+        }
+    }
+    for (subject, lines) in faults {
+        add_explained(groups, subject, webhook::UNAVAILABLE, lines);
+    }
+    if unknown > 0 {
+        let note = format!("the Services of {}", count(unknown, "webhook"));
+        groups.unchecked.insert(note);
     }
 }

@@ -1,0 +1,58 @@
+//! Follows admission webhooks to the endpoints of their Services.
+
+use health::Health;
+use k8s_openapi::api::admissionregistration::v1::ServiceReference;
+use k8s_openapi::api::core::v1::Service;
+
+use super::Diagnosis;
+use crate::edge::read::{ReadResult, error_text};
+use crate::explain::webhook::{self, WebhookConfigurationOutline};
+use crate::explain::{count, health_suffix};
+
+impl Diagnosis<'_> {
+    /// Says why a webhook's Service cannot be called.
+    pub(in crate::edge) async fn webhook_fault(
+        self,
+        to: &ServiceReference,
+    ) -> ReadResult<Option<String>> {
+        let place = Diagnosis::new(self.client, &to.namespace);
+        let found: Option<Service> = place.get("api/v1", "services", &to.name).await?;
+        let slices = match &found {
+            Some(service) => place.slices(service).await?,
+            None => Vec::new(),
+        };
+        Ok(webhook::service_fault(to, found.as_ref(), slices))
+    }
+
+    /// Explains a configuration, starting with a one-line summary.
+    pub(super) async fn webhooks(
+        self,
+        label: &str,
+        own: &WebhookConfigurationOutline,
+    ) -> Vec<String> {
+        let mut lines = vec![format!(
+            "{label} has {}",
+            count(own.webhooks.len(), "webhook")
+        )];
+        let mut is_failing = false;
+        for one in &own.webhooks {
+            let name = &one.name;
+            let Some(to) = &one.client_config.service else {
+                lines.push(format!("webhook {name} has a URL, which is not checked"));
+                continue;
+            };
+            lines.push(match self.webhook_fault(to).await {
+                Ok(None) => format!("webhook {name} has an endpoint"),
+                Ok(Some(fault)) => {
+                    is_failing |= webhook::is_required(one);
+                    webhook::fault_line(one, &fault)
+                }
+                Err(error) => format!("webhook {name} is not checked: {}", error_text(&error)),
+            });
+        }
+        if is_failing {
+            lines[0] += &health_suffix(&Health::problem(webhook::UNAVAILABLE));
+        }
+        lines
+    }
+}

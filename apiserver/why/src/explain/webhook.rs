@@ -1,0 +1,107 @@
+//! Explains why the servers cannot call an admission webhook that names a Service.
+
+use k8s_openapi::api::admissionregistration::v1::{ServiceReference, ValidatingWebhook};
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use serde::Deserialize;
+
+use super::service;
+
+pub(crate) const ADMISSION_VERSION: &str = "admissionregistration.k8s.io/v1";
+
+pub(crate) const UNAVAILABLE: &str = "WebhookUnavailable";
+
+/// A configuration of either kind. A mutating webhook has all fields of a validating one.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct WebhookConfigurationOutline {
+    pub(crate) webhooks: Vec<ValidatingWebhook>,
+}
+
+/// Returns true if requests are rejected while the webhook cannot be called.
+pub(crate) fn is_required(webhook: &ValidatingWebhook) -> bool {
+    webhook.failure_policy.as_deref() != Some("Ignore")
+        && webhook.rules.iter().flatten().next().is_some()
+}
+
+/// Says why the reference leads to no endpoint. `found` is its Service.
+pub(crate) fn service_fault(
+    to: &ServiceReference,
+    found: Option<&Service>,
+    mut slices: Vec<EndpointSlice>,
+) -> Option<String> {
+    let ServiceReference {
+        name, namespace, ..
+    } = to;
+    let subject = format!("its Service {name} in the namespace {namespace}");
+    let Some(found) = found else {
+        return Some(format!(
+            "{subject} does not exist; create it, or delete this configuration"
+        ));
+    };
+    let spec = found
+        .spec
+        .as_ref()
+        .filter(|it| it.external_name.is_none())?;
+    let number = to.port?;
+    let Some(port) = spec.ports.iter().flatten().find(|it| it.port == number) else {
+        return Some(format!(
+            "{subject} has no port {number}; correct clientConfig.service.port"
+        ));
+    };
+    let port_name = port.name.as_deref().unwrap_or_default();
+    slices.retain(|slice| {
+        let mut ports = slice.ports.iter().flatten();
+        ports.any(|it| it.name.as_deref().unwrap_or_default() == port_name)
+    });
+    (service::ready_endpoints(&slices) == 0).then(|| {
+        format!("{subject} has no ready endpoint; see `stoa why -n {namespace} svc/{name}`")
+    })
+}
+
+/// Formats a fault with its effect.
+pub(crate) fn fault_line(webhook: &ValidatingWebhook, fault: &str) -> String {
+    let effect = match is_required(webhook) {
+        true => "rejects every request that it matches",
+        false => "is skipped",
+    };
+    format!("webhook {} {effect}: {fault}", webhook.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workload::fixtures::{read, rows};
+
+    #[test]
+    fn a_webhook_needs_a_ready_endpoint_of_its_port() {
+        let to: ServiceReference = read("{namespace: ns, name: s, port: 443}");
+        let missing = service_fault(&to, None, Vec::new()).unwrap();
+        assert!(missing.contains("does not exist"), "{missing}");
+        let table = "
+            ports: [{port: 443}] | true |
+            externalName: a.test | false |
+            ports: [{port: 443}] | false | no ready endpoint
+            ports: [{port: 443, name: other}] | true | no ready endpoint
+            ports: [{port: 80}] | true | no port 443";
+        for [spec, ready, expected] in rows(table) {
+            let found: Service = read(&format!("spec: {{{spec}}}"));
+            let slice = read(&format!(
+                "{{ports: [{{port: 1}}], endpoints: [{{conditions: {{ready: {ready}}}}}]}}"
+            ));
+            let fault = service_fault(&to, Some(&found), vec![slice]);
+            assert_eq!(fault.is_none(), expected.is_empty(), "{spec}");
+            assert!(fault.unwrap_or_default().contains(expected), "{spec}");
+        }
+    }
+
+    #[test]
+    fn a_webhook_that_may_fail_or_matches_nothing_is_not_required() {
+        let all = [
+            "rules: [{}]",
+            "{rules: [{}], failurePolicy: Ignore}",
+            "rules: []",
+        ];
+        assert_eq!(all.map(|it| is_required(&read(it))), [true, false, false]);
+    }
+}
