@@ -33,6 +33,10 @@ pub(crate) mod counters;
 
 pub(crate) mod warnings;
 
+pub(crate) mod secret_reports;
+
+pub(crate) mod validity;
+
 /// What the operator of an agent decides about its Ingress.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct IngressConfig {

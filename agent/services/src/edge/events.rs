@@ -27,7 +27,7 @@ pub struct ServiceEventRecorder {
     handle: ServicesHandle,
     node: String,
     writer: EventWriter,
-    /// Has no limit, because `OutageReports` paces these events, and none may be dropped.
+    /// Has no limit, because the callers pace these events, and none may be dropped.
     outage_writer: EventWriter,
 }
 

@@ -28,7 +28,7 @@ use super::watch::follow;
 use crate::ingress::IngressConfig;
 use crate::ingress::hosts::IngressTable;
 use crate::ingress::rules::IngressPathRule;
-use crate::ingress::warnings::warnings;
+use crate::ingress::warnings::{WARNING_DELAY, warnings};
 use crate::outage::OutageReports;
 use crate::route::ServiceId;
 use crate::table::RoutingTable;
@@ -64,9 +64,6 @@ const PASSWORD_CHECKS_MAX: usize = 256;
 
 /// How long a backend may be silent by default, also on an upgraded connection.
 const BACKEND_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-
-/// How long a problem waits before it becomes an event. Manifests are applied in any order.
-const WARNING_DELAY: Duration = Duration::from_secs(1);
 
 /// The listeners of the Ingress.
 #[derive(Debug)]
@@ -247,9 +244,8 @@ impl IngressContext {
             namespaces.append(&mut lock(&self.unchecked));
             sleep(WARNING_DELAY).await;
             for namespace in namespaces {
-                let problem = |secret: &_| self.secrets.problem(secret);
                 let table = lock(&self.table);
-                for warning in warnings(&table, &self.handle.table(), &namespace, problem) {
+                for warning in warnings(&table, &self.handle.table(), &namespace) {
                     with_problems.insert(namespace.clone());
                     self.events.report(warning);
                 }

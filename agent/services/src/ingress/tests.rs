@@ -132,12 +132,11 @@ fn every_part_that_is_not_served_has_a_warning() {
         ingress("other/first", 1, &["a/ web:80"], json!({})),
         waiting(ingress("mine", 2, &rules, tls), &json!({"host": "a"})),
     ]);
-    let found = warnings(&all, &table([web, alias], []), "ns", |_| Some("bad"));
+    let found = warnings(&all, &table([web, alias], []), "ns");
     let expected = [
         "BackendUnavailable backend alias:80: a Service of type ExternalName",
         "BackendUnavailable backend gone:80: the Service does not exist",
         "BackendUnavailable backend web:53: the Service has no such TCP port",
-        "CertificateUnavailable Secret \"cert\": bad",
         "HostConflict another namespace claimed the host a first,",
         "PathConflict an earlier rule already serves b/;",
     ];
@@ -145,6 +144,31 @@ fn every_part_that_is_not_served_has_a_warning() {
     for (warning, expected) in found.iter().zip(expected) {
         let text = format!("{} {}", warning.reason, warning.message);
         assert!(text.starts_with(expected), "{text}");
+    }
+}
+
+#[test]
+fn a_secrets_warning_is_delayed_repeated_and_ended() {
+    let tls = json!({"tls": [{"hosts": ["b", "c"], "secretName": "cert"}]});
+    let all = ingresses([ingress("mine", 1, &["b/ web:80", "c/ web:80"], tls)]);
+    let mut reports = super::secret_reports::SecretReports::default();
+    let start = crate::edge::ambient::now();
+    for (second, problem, expected) in [
+        (0, Some("missing"), ""),
+        (2, None, ""),
+        (4, Some("expired"), ""),
+        (6, Some("expired"), "CertificateUnavailable"),
+        (8, Some("expired"), ""),
+        (66, Some("expired"), "CertificateUnavailable"),
+        (68, Some("missing"), ""),
+        (70, None, "SecretResolved"),
+        (72, None, ""),
+    ] {
+        let now = start + std::time::Duration::from_secs(second);
+        let due = reports.update(&all, |_, _| problem.map(str::to_owned), now);
+        assert!(due.iter().all(|it| it.about.field_path.is_some()));
+        let reasons = String::from_iter(due.iter().map(|it| it.reason));
+        assert_eq!(reasons, expected, "{second}");
     }
 }
 

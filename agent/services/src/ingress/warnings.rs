@@ -1,59 +1,31 @@
 //! Explains which parts of an Ingress are not served.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use client::recorder::EventReport;
 
-use super::hosts::{IngressTable, SecretKey, SecretUse};
+use super::hosts::IngressTable;
 use super::policy::ACME_PATH;
 use super::rules::{IngressRecord, IngressTarget};
 use crate::table::RoutingTable;
 
+/// How long a problem waits before it becomes an event. Manifests are applied in any order.
+pub(crate) const WARNING_DELAY: Duration = Duration::from_secs(1);
+
 /// A reason and a message.
 type IngressProblem = (&'static str, String);
 
-/// Returns the warnings about the Ingresses of a namespace. `secret_problem` returns why a Secret is
-/// unusable.
+/// Returns the warnings about the Ingresses of a namespace. `secret_reports.rs` has those about Secrets.
 pub(crate) fn warnings(
     table: &IngressTable,
     services: &RoutingTable,
     namespace: &str,
-    secret_problem: impl Fn(&SecretKey) -> Option<&'static str>,
 ) -> Vec<EventReport> {
     let from = (table.ingresses.records()).range((namespace.to_owned(), String::new())..);
     let mut all = Vec::new();
     for (_, record) in from.take_while(|(key, _)| key.0 == namespace) {
         let settings = &record.origin.settings;
-        // With passthrough, the backend has the certificate.
-        let certificates = record
-            .certificates
-            .iter()
-            .filter(|_| !settings.is_passthrough);
-        let certificates = certificates.map(|(_, secret)| {
-            (
-                "CertificateUnavailable",
-                (
-                    (namespace.to_owned(), secret.clone()),
-                    SecretUse::Certificate,
-                ),
-            )
-        });
-        let passwords = settings.access.basic.iter().map(|auth| {
-            (
-                "PasswordsUnavailable",
-                SecretUse::passwords(namespace, auth),
-            )
-        });
-        let client_ca = settings.client_certificates.iter();
-        let client_ca =
-            client_ca.map(|auth| ("ClientCaUnavailable", SecretUse::client_ca(namespace, auth)));
-        let keys = certificates.chain(passwords).chain(client_ca);
-        let secrets = keys.filter_map(|(reason, key)| {
-            Some((
-                reason,
-                format!("Secret \"{}\": {}", key.0.1, secret_problem(&key)?),
-            ))
-        });
         let annotations = settings
             .problems
             .iter()
@@ -66,7 +38,6 @@ pub(crate) fn warnings(
             .chain(path_conflicts(table, namespace, record))
             .chain(tls_conflicts(table, namespace, record))
             .chain(backend_problems(services, namespace, record))
-            .chain(secrets)
             .chain(annotations)
             .collect();
         all.extend(

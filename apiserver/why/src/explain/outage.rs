@@ -1,7 +1,7 @@
-//! The addresses of a Service or Ingress that agents cannot serve at present.
+//! The addresses and Secrets of a Service or Ingress that agents cannot serve or use at present.
 //!
 //! An agent repeats a warning while an outage lasts, and ends it with a Normal event. Both name the
-//! address in their `fieldPath`.
+//! address or the Secret in their `fieldPath`.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Event;
@@ -12,28 +12,54 @@ pub(crate) const LISTEN_FAILED: &str = "ProxyListenFailed";
 
 pub(crate) const REQUESTS_FAILING: &str = "RequestsFailing";
 
-/// How long a warning holds. An agent repeats it every 20 s, but for an Ingress only with a request.
+/// The reasons about an Ingress, causes first.
+const INGRESS_REASONS: [&str; 4] = [
+    "ClientCaUnavailable",
+    "PasswordsUnavailable",
+    "CertificateUnavailable",
+    REQUESTS_FAILING,
+];
+
+/// How long a warning holds. An agent repeats it every 20 s, but that about a Secret every minute,
+/// and that about requests only with a request.
 fn lifetime(event: &Event) -> Option<SignedDuration> {
     event.involved_object.field_path.as_ref()?;
     match event.reason.as_deref()? {
         LISTEN_FAILED => Some(SignedDuration::from_mins(1)),
-        REQUESTS_FAILING => Some(SignedDuration::from_mins(3)),
+        reason if INGRESS_REASONS.contains(&reason) => Some(SignedDuration::from_mins(3)),
         _ => None,
     }
 }
 
 /// Returns the message of each outage that lasts, from the events of one object.
 pub(crate) fn messages(events: &[Event], now: Timestamp) -> Vec<String> {
-    let order = |event: &Event| (event.last_timestamp.clone(), !is_warning(event));
-    let open = events.iter().filter_map(|event| {
-        let is_recent = now.duration_since(event.last_timestamp.as_ref()?.0) < lifetime(event)?;
-        let is_superseded = events.iter().any(|other| {
-            other.involved_object.field_path == event.involved_object.field_path
-                && order(other) > order(event)
-        });
-        (is_recent && !is_superseded).then_some(one_line(event.message.as_ref()?))
+    let open = events.iter().filter(|event| is_open(event, events, now));
+    open.filter_map(|event| event.message.as_deref().map(one_line))
+        .collect()
+}
+
+/// Returns the reasons of an Ingress's outages that last, causes first.
+pub(crate) fn ingress_reasons(events: &[Event], now: Timestamp) -> Vec<&'static str> {
+    let mut reasons = INGRESS_REASONS.to_vec();
+    reasons.retain(|reason| {
+        let mut own = events
+            .iter()
+            .filter(|it| it.reason.as_deref() == Some(*reason));
+        own.any(|event| is_open(event, events, now))
     });
-    open.collect()
+    reasons
+}
+
+fn is_open(event: &Event, events: &[Event], now: Timestamp) -> bool {
+    let order = |event: &Event| (event.last_timestamp.clone(), !is_warning(event));
+    let Some((last, lifetime)) = event.last_timestamp.as_ref().zip(lifetime(event)) else {
+        return false;
+    };
+    let is_superseded = events.iter().any(|other| {
+        other.involved_object.field_path == event.involved_object.field_path
+            && order(other) > order(event)
+    });
+    now.duration_since(last.0) < lifetime && !is_superseded
 }
 
 /// Returns the warnings that are not about outages.
@@ -65,6 +91,14 @@ mod tests {
                 "involvedObject": {"fieldPath": part}, "lastTimestamp": at(second).to_string()});
             serde_json::from_value(event).unwrap()
         };
+        let both = [
+            event(REQUESTS_FAILING, Some("a"), 90),
+            event("ClientCaUnavailable", Some("b"), 30),
+        ];
+        assert_eq!(
+            ingress_reasons(&both, at(100)),
+            ["ClientCaUnavailable", REQUESTS_FAILING]
+        );
         let failed = |second| event(LISTEN_FAILED, Some("a"), second);
         for (events, count) in [
             (vec![failed(90)], 1),

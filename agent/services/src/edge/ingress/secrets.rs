@@ -21,10 +21,12 @@ use tracing::warn;
 use super::IngressContext;
 use super::auth::PasswordChecks;
 use super::certificates::certified_key;
-use crate::edge::ambient::{lock, now};
+use crate::edge::ambient::{lock, now, wall_clock};
 use crate::ingress::client_certificates::IngressClientCa;
 use crate::ingress::hosts::{SecretKey, SecretUse};
 use crate::ingress::passwords::PasswordFile;
+use crate::ingress::secret_reports::SecretReports;
+use crate::ingress::validity::SecretValidity;
 
 /// How often the agent checks the Secrets for changes. An unchanged one costs only its version.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -51,6 +53,7 @@ struct LoadedSecret {
     passwords: Option<Arc<PasswordChecks>>,
     client_ca: Option<Arc<IngressClientCa>>,
     problem: Option<&'static str>,
+    validity: Option<SecretValidity>,
     /// What the content is made of, for the copy on disk.
     data: Option<ConfigData>,
 }
@@ -71,9 +74,17 @@ impl IngressSecrets {
         lock(&self.secrets).get(key)?.client_ca.clone()
     }
 
-    /// Returns why a Secret is unusable.
-    pub(super) fn problem(&self, key: &SecretKey) -> Option<&'static str> {
-        lock(&self.secrets).get(key)?.problem
+    /// Returns why a Secret is unusable for a host.
+    fn problem(&self, key: &SecretKey, host: &str) -> Option<String> {
+        let secrets = lock(&self.secrets);
+        let secret = secrets.get(key)?;
+        match secret.problem {
+            Some(problem) if secret.certificate.is_some() => Some(format!(
+                "{problem}; the previous certificate is still served"
+            )),
+            Some(problem) => Some(problem.to_owned()),
+            None => secret.validity.as_ref()?.problem(host, wall_clock()),
+        }
     }
 
     pub(super) fn snapshot(&self) -> Vec<(SecretKey, ConfigData)> {
@@ -91,11 +102,10 @@ impl IngressSecrets {
         }
     }
 
-    /// Returns true if the Secret has a problem that it did not have before.
-    fn store(&self, key: &SecretKey, result: IngressSecretResult) -> bool {
+    fn store(&self, key: &SecretKey, result: IngressSecretResult) {
         let mut new = LoadedSecret::default();
         match (result, key.1) {
-            (IngressSecretResult::Unchanged | IngressSecretResult::NotNamed, _) => return false,
+            (IngressSecretResult::Unchanged | IngressSecretResult::NotNamed, _) => return,
             (IngressSecretResult::Missing, SecretUse::Certificate) => {
                 new.problem = Some("it does not exist; create it with `kubectl create secret tls`");
             }
@@ -115,6 +125,7 @@ impl IngressSecrets {
                     Ok(ca) => new.client_ca = Some(Arc::new(ca)),
                     Err(problem) => new.problem = Some(problem),
                 }
+                new.validity = SecretValidity::of_revocation_lists(&data);
                 new.version = version;
                 new.data = Some(data);
             }
@@ -122,6 +133,8 @@ impl IngressSecrets {
                 let parsed = certified_key(&data).map(Arc::new);
                 (new.version, new.problem) = (version, parsed.as_ref().err().copied());
                 if let Ok(certificate) = parsed {
+                    let own = certificate.cert.first();
+                    new.validity = own.and_then(|der| SecretValidity::of_certificate(der));
                     new.certificate = Some(certificate);
                     new.data = Some(data);
                 } else if let Some(old) = lock(&self.secrets).get(key) {
@@ -136,14 +149,13 @@ impl IngressSecrets {
                 new.data = Some(data);
             }
         }
-        let problem = new.problem;
-        let old = lock(&self.secrets).insert(key.clone(), new);
-        problem.is_some() && problem != old.and_then(|old| old.problem)
+        lock(&self.secrets).insert(key.clone(), new);
     }
 }
 
 pub(super) async fn keep_loaded(context: Arc<IngressContext>, client: kube::Client, node: String) {
     let (changed, mut throttle) = (&context.secrets.changed, LogThrottle::new());
+    let mut reports = SecretReports::default();
     loop {
         let mut is_complete = lock(&context.table).is_synced();
         let (keys, wanted): (Vec<_>, Vec<_>) = wanted(&context).into_iter().unzip();
@@ -164,9 +176,7 @@ pub(super) async fn keep_loaded(context: Arc<IngressContext>, client: kube::Clie
             throttle.clear(now());
             for (key, result) in keys.iter().zip(results) {
                 let is_unchanged = result == IngressSecretResult::Unchanged;
-                if context.secrets.store(key, result) {
-                    context.check_later([key.0.0.clone()]);
-                }
+                context.secrets.store(key, result);
                 if !is_unchanged {
                     context.unsaved.send_replace(());
                 }
@@ -174,6 +184,11 @@ pub(super) async fn keep_loaded(context: Arc<IngressContext>, client: kube::Clie
         }
         if is_complete {
             context.handle.listeners().ingress_loaded.cancel();
+            let problem = |key: &SecretKey, host: &str| context.secrets.problem(key, host);
+            let due = reports.update(&lock(&context.table), problem, now());
+            for report in due {
+                context.events.report_outage(&report);
+            }
         }
         sleep(POLL_PAUSE).await;
         if wanted.is_empty() {

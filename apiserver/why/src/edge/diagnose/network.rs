@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
+use health::Health;
 use k8s_openapi::api::core::v1::{Pod, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
@@ -273,9 +274,12 @@ impl Diagnosis<'_> {
                 .map(|host| pod::one_line(&host.conflict_message())),
         );
         let events = self.events(&own.metadata, "").await;
-        let outages = outage::messages(&events, self.now);
-        let is_failing = !outages.is_empty();
-        lines.extend(outages);
+        let reasons = outage::ingress_reasons(&events, self.now);
+        let is_failing = reasons.contains(&outage::REQUESTS_FAILING);
+        if let Some(reason) = reasons.first().filter(|_| !is_closed) {
+            lines[0] += &explain::health_suffix(&Health::problem(reason));
+        }
+        lines.extend(outage::messages(&events, self.now));
         lines.extend(pod::latest_warnings(outage::other_warnings(events), |it| {
             !["HostConflict", "AnnotationIgnored", "AccessRuleNotEnforced"].contains(&it)
         }));

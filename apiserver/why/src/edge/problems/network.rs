@@ -168,8 +168,11 @@ async fn add_ingresses(
                 .await;
             reason = missing.first().map(|(reason, _)| *reason);
         }
-        let is_failing = !outages(groups, events, own).is_empty();
-        if let Some(reason) = reason.or(is_failing.then_some(outage::REQUESTS_FAILING)) {
+        let own_events = events.get(&own.uid()).map_or(&[][..], Vec::as_slice);
+        let reported = outage::ingress_reasons(own_events, groups.now)
+            .first()
+            .copied();
+        if let Some(reason) = reason.or(reported) {
             let subject = format!("ingress/{}", own.name_any());
             let example = ProblemExample::Ingress(Box::new(own.clone()));
             groups.add(
