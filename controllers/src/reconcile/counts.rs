@@ -338,6 +338,8 @@ fn ready_condition(cache: &ObjectCache, framework: &CachedFramework, now_ms: u64
         .find(|pool| cache.pools.get(*pool).is_none());
     let mut pools = framework.all_pools();
     let denied = pools.find_map(|pool| cache.pool_denied(&framework.key.namespace, pool));
+    let connection = framework.status.connection.as_ref();
+    let is_disconnected = connection.is_some_and(|it| !it.connected) && !framework.has_ended();
     let (status, reason, message) = match (denied, missing) {
         (Some(denied), _) => ("False", "PoolForbidden", Some(denied.to_string())),
         (None, Some(pool)) => (
@@ -349,6 +351,10 @@ fn ready_condition(cache: &ObjectCache, framework: &CachedFramework, now_ms: u64
             let name = &framework.key.name;
             let text = format!("the Lease {SCHEDULER_LEASE_PREFIX}{name} has expired");
             ("False", "SchedulerLost", Some(text))
+        }
+        (None, None) if is_disconnected => {
+            let text = "its scheduler must subscribe again within its failover timeout, or its tasks are stopped";
+            ("False", "Disconnected", Some(text.to_owned()))
         }
         (None, None) => ("True", "PoolExists", None),
     };

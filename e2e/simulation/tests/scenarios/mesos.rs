@@ -370,3 +370,20 @@ fn a_framework_reports_why_it_gets_no_offers() {
         assert_eq!(said, expected, "{steps}");
     }
 }
+
+#[test]
+fn a_framework_is_not_ready_while_its_scheduler_is_disconnected() {
+    let start = "pool p\nframework e pool=p external mesos failover=1h\nconnect e\ndisconnect e";
+    for (steps, expected) in [
+        ("pass 2000", "False"),
+        ("pass 2000\nconnect e\npass 2000", "True"),
+    ] {
+        let sim = play(&format!("{start}\n{steps}"));
+        let framework = sim
+            .server
+            .get("frameworks", &ObjectKey::new("default", "e"));
+        let conditions = framework.unwrap()["status"]["conditions"].as_array();
+        let ready = conditions.unwrap().iter().find(|it| it["type"] == "Ready");
+        assert_eq!(ready.unwrap()["status"], expected, "{steps}");
+    }
+}
