@@ -56,12 +56,15 @@ pub enum PeerFault {
 
 impl PeerFault {
     /// Describes the fault between this host and that of the agent `peer`.
+    /// `is_forced_direct` says that one of them has `--pod-routing direct`. Other hosts try VXLAN by themselves.
     #[must_use]
-    pub fn problem(&self, peer: &str) -> HostProblem {
-        let open = format!(
-            "allow {VXLAN_PORT}/UDP and the Pod range in the firewalls of both hosts and between them. \
-             If the network passes only the hosts' own addresses, use --pod-routing vxlan"
+    pub fn problem(&self, peer: &str, is_forced_direct: bool) -> HostProblem {
+        let mut open = format!(
+            "allow {VXLAN_PORT}/UDP and the Pod range in the firewalls of both hosts and between them"
         );
+        if is_forced_direct {
+            open += ". If the network passes only the hosts' own addresses, change --pod-routing from direct to vxlan";
+        }
         let (message, remedy) = match self {
             Self::Connection(error) => (
                 format!("this host cannot connect to the Pods of {peer} ({error})"),
@@ -88,6 +91,7 @@ pub(crate) struct SampledPeer {
     pub(crate) claim: ClaimedBlock,
     /// The peer's host, if the route to it is direct and no operator has chosen that.
     pub(crate) fallback: Option<Ipv4Addr>,
+    is_forced_direct: bool,
 }
 
 /// What one round has found out about one peer.
@@ -138,7 +142,12 @@ pub(crate) fn sample(
         let may_fall_back = [own.routing, claim.routing] == [PodRouting::Auto; 2]
             && claim.route(own.routing, local) == Some(PeerRoute::Direct(host));
         let fallback = may_fall_back.then_some(host);
-        (claim.state? != PodBlockState::Unreachable).then_some(SampledPeer { claim, fallback })
+        let is_forced_direct = [own.routing, claim.routing].contains(&PodRouting::Direct);
+        (claim.state? != PodBlockState::Unreachable).then_some(SampledPeer {
+            claim,
+            fallback,
+            is_forced_direct,
+        })
     };
     let mut ring: Vec<_> = all.into_iter().filter_map(candidate).collect();
     ring.sort_by_key(|peer| (peer.claim.block < own.block, peer.claim.block));
@@ -227,7 +236,12 @@ impl PeerLinks {
 fn problems(links: &[&(SampledPeer, LinkHistory)], least: u32) -> Vec<HostProblem> {
     let broken = links.iter().filter(|(_, link)| link.confirmed >= least);
     broken
-        .filter_map(|(peer, link)| Some(link.fault()?.problem(&peer.claim.agent)))
+        .filter_map(|(peer, link)| {
+            Some(
+                link.fault()?
+                    .problem(&peer.claim.agent, peer.is_forced_direct),
+            )
+        })
         .collect()
 }
 

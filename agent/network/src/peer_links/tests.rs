@@ -119,3 +119,17 @@ fn a_peer_learns_of_a_fault_that_only_this_side_sees() {
     assert_eq!(links.respond(source), PeerProbeResult::Passed);
     assert_eq!(run(&mut links, "ok", 1), "healthy");
 }
+
+#[test]
+fn vxlan_is_advised_only_where_an_operator_has_excluded_it() {
+    let advised = [PodRouting::Auto, PodRouting::Vxlan, PodRouting::Direct].map(|routing| {
+        let own = ClaimedBlock {
+            routing,
+            ..claim(0)
+        };
+        let peer = sample_of(0, &[own, claim(1)]).remove(0);
+        let problem = PeerFault::Inbound.problem("1", peer.is_forced_direct);
+        problem.remedy.contains("--pod-routing")
+    });
+    assert_eq!(advised, [false, false, true]);
+}

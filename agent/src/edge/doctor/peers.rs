@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use client::{Api, SharedServerList, error_chain};
 use futures::{StreamExt, stream};
 use kube::api::ListParams;
-use manifests::kinds::pod_network::{PodBlock, PodBlockSpec, PodBlockState};
+use manifests::kinds::pod_network::{PodBlock, PodBlockSpec, PodBlockState, PodRouting};
 use network::edge::peer_probe::{PeerProbeResult, bridge_mtu, probe_from_host};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -90,8 +90,9 @@ async fn probe_all(blocks: Vec<PodBlock>) -> Vec<HostFinding> {
         let message = "this host has no bridge on the Pod network";
         return vec![Failed.finding(TOPIC, message, "start the agent, and read its conditions")];
     };
+    let is_direct = own.iter().any(|it| it.routing == PodRouting::Direct);
     let checks = stream::iter(peers)
-        .map(move |peer| fault(peer, mtu))
+        .map(move |peer| fault(peer, mtu, is_direct))
         .buffer_unordered(CONCURRENCY);
     let results: Vec<_> = checks.take_until(sleep(CHECK_TIMEOUT)).collect().await;
     let checked = results.len();
@@ -110,7 +111,7 @@ async fn probe_all(blocks: Vec<PodBlock>) -> Vec<HostFinding> {
     findings
 }
 
-async fn fault(peer: PodBlockSpec, mtu: u32) -> Option<HostFinding> {
+async fn fault(peer: PodBlockSpec, mtu: u32, is_direct: bool) -> Option<HostFinding> {
     let name = &peer.agent;
     if !host_of(&peer).is_some_and(|host| host.is_ipv4()) {
         let message = format!("{name} has no IPv4 address, so its Pods reach no other host");
@@ -123,7 +124,7 @@ async fn fault(peer: PodBlockSpec, mtu: u32) -> Option<HostFinding> {
     match probe_from_host(peer.cidr.parse().ok()?, mtu).await {
         Ok(PeerProbeResult::Passed | PeerProbeResult::Inconclusive) => None,
         Ok(PeerProbeResult::Failed(fault)) => {
-            let problem = fault.problem(name);
+            let problem = fault.problem(name, is_direct || peer.routing == PodRouting::Direct);
             let remedy = match state {
                 PodBlockState::Unreachable => "start that host and its agent".to_owned(),
                 PodBlockState::Ready | PodBlockState::Degraded => problem.remedy,
