@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 use manifests::codec;
+use manifests::condition::Condition;
 use manifests::explain::Explanation;
 use manifests::kinds::agent::TASKS_REPLACED;
 use manifests::kinds::{
@@ -183,8 +184,7 @@ fn named_in_fields(object: &Value, outline: &ObjectOutline) -> ReadResult<Vec<Wh
     Ok(agents.chain([other]).collect())
 }
 
-/// Explains a task. If it is stuck on an unreachable agent, adds the agent's condition that says
-/// why it has not been replaced.
+/// Explains a task, with the conditions of its agent that affect it.
 async fn explain_task(
     client: &Client,
     diagnosis: Diagnosis<'_>,
@@ -192,24 +192,34 @@ async fn explain_task(
 ) -> ReadResult<Vec<String>> {
     let task = decode::<Task>(object)?;
     let mut lines = Box::pin(diagnosis.task(&task)).await;
-    let is_unreachable = task
-        .status
-        .is_some_and(|status| status.state == TaskState::Unreachable);
-    let Some(name) = task.spec.agent.filter(|_| is_unreachable) else {
+    let state = explain::state(&task);
+    let is_affected = state.is_active() || state == TaskState::Unreachable;
+    let agent = task.status.and_then(|it| it.agent).or(task.spec.agent);
+    let Some(name) = agent.filter(|_| is_affected) else {
         return Ok(lines);
     };
     let path = read::stoa_object(None, "agents", &name);
     // Users with access to only one namespace cannot read agents. The task's own status must
     // suffice.
     if let Ok(agent) = read::get::<Agent>(client, &path).await {
-        let agent = agent.status.unwrap_or_default();
-        let mut conditions = agent.conditions.into_iter();
-        let replaced = conditions.find(|condition| condition.kind == TASKS_REPLACED);
-        // The task's own message has the other reasons.
-        let replaced = replaced.filter(|one| one.reason.as_deref() == Some("OthersFirst"));
-        lines.extend(replaced.and_then(|replaced| replaced.message));
+        let conditions = agent.status.unwrap_or_default().conditions;
+        lines.extend(agent_notes(&name, &conditions, state));
     }
     Ok(lines)
+}
+
+/// Says why an unreachable task has not been replaced, or else what is wrong with its agent's network.
+fn agent_notes(agent: &str, conditions: &[Condition], state: TaskState) -> Vec<String> {
+    if state == TaskState::Unreachable {
+        let replaced = conditions.iter().find(|one| one.kind == TASKS_REPLACED);
+        // The task's own message has the other reasons.
+        let replaced = replaced.filter(|one| one.reason.as_deref() == Some("OthersFirst"));
+        return Vec::from_iter(replaced.and_then(|one| one.message.clone()));
+    }
+    health::conditions::agent_problems(conditions)
+        .filter(|one| one.kind.starts_with("Network"))
+        .map(|one| format!("agent/{agent} has {}", workload::condition_line(one)))
+        .collect()
 }
 
 async fn explain_recovery(client: &Client) -> Vec<String> {
@@ -282,7 +292,10 @@ fn explain_conditions(label: &str, outline: &ObjectOutline, owned: Vec<String>) 
     let phase = outline.status.phase.as_ref();
     let phase = phase.map(|it| format!(" is {it}")).unwrap_or_default();
     let mut lines = vec![format!("{label}{phase}")];
+    // Each condition of a namespace is an obstacle to its deletion, and False if that is absent.
+    let is_namespace = outline.type_() == ("v1", "Namespace");
     let conditions = outline.status.conditions.iter();
+    let conditions = conditions.filter(|one| !is_namespace || one["status"] != "False");
     lines.extend(conditions.map(explain::format_condition));
     lines.extend(owned);
     let has_context = matches!(
@@ -294,4 +307,30 @@ fn explain_conditions(label: &str, outline: &ObjectOutline, owned: Vec<String>) 
         lines.push("no further status; see `stoa describe` for details".to_owned());
     }
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workload::fixtures;
+
+    #[test]
+    fn a_task_names_the_network_problems_of_its_agent() {
+        let conditions: Vec<Condition> = fixtures::read(
+            "[{type: NetworkDegraded, status: 'True', reason: R}, {type: NetworkUnavailable, status: 'False'}]",
+        );
+        let notes = agent_notes("a", &conditions, TaskState::Running);
+        assert_eq!(notes, ["agent/a has NetworkDegraded=True: R"]);
+    }
+
+    #[test]
+    fn a_namespace_shows_only_the_obstacles_that_it_has() {
+        let outline = ObjectOutline::read(&fixtures::read(
+            "{apiVersion: v1, kind: Namespace, status: {conditions: [{type: A, status: 'False'}, {type: B, status: 'True'}]}}",
+        ));
+        assert_eq!(
+            explain_conditions("x", &outline, Vec::new()),
+            ["x", "B=True"]
+        );
+    }
 }

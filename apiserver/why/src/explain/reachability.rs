@@ -291,6 +291,15 @@ pub(crate) fn against(client: &Pod, mut policies: Vec<NetworkPolicy>) -> Vec<Net
     policies
 }
 
+/// Returns the policies as they apply to a client that is not a Pod, such as the Ingress.
+pub(crate) fn without_egress(mut policies: Vec<NetworkPolicy>) -> Vec<NetworkPolicy> {
+    let specs = policies.iter_mut().filter_map(|one| one.spec.as_mut());
+    for types in specs.filter_map(|spec| spec.policy_types.as_mut()) {
+        types.retain(|kind| kind != "Egress");
+    }
+    policies
+}
+
 fn format_peer(peer: &NetworkPolicyPeer) -> String {
     let part = |noun, selector| match format_selector(selector) {
         labels if labels.is_empty() => format!("all {noun}"),
@@ -365,6 +374,16 @@ mod tests {
                 .len()
         });
         assert_eq!(notes, [0, 1]);
+    }
+
+    #[test]
+    fn egress_rules_do_not_limit_an_ingress() {
+        let policies = without_egress(vec![read("spec: {policyTypes: [Ingress, Egress]}")]);
+        let notes = endpoint().policy_notes(&Pod::default(), &policies, &[]);
+        assert_eq!(
+            Vec::from_iter(notes.iter().map(|it| it.problem)),
+            [Some("BlockedByPolicy")]
+        );
     }
 
     #[test]

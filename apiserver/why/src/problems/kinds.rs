@@ -98,6 +98,11 @@ impl ScannedKind {
         self.api_version == ADMISSION_VERSION && self.plural.ends_with("webhookconfigurations")
     }
 
+    /// Returns true for the kinds in a namespace that no built-in role lets its tenants read.
+    pub(crate) fn is_hidden_from_tenants(&self) -> bool {
+        !self.is_custom() && matches!(&*self.plural, "csistoragecapacities" | "peersets")
+    }
+
     pub(crate) fn is_namespaced(&self) -> bool {
         self.scope == "Namespaced"
     }

@@ -17,7 +17,7 @@ use manifests::wire::{
 
 use super::{CAUSES_MAX, Diagnosis, nested};
 use crate::edge::read::{self, ReadResult, error_text};
-use crate::explain::reachability::{ReachabilityNote, SampleEndpoint};
+use crate::explain::reachability::{ReachabilityNote, SampleEndpoint, without_egress};
 use crate::explain::{self, hosts, outage, pod, service};
 use crate::url::path_segment;
 use crate::workload::{PodOwnerKind, WorkloadView};
@@ -151,6 +151,12 @@ impl Diagnosis<'_> {
 
     /// Explains a Service, starting with a one-line summary.
     pub async fn service(self, own: &Service) -> Vec<String> {
+        let policies = self.policies().await;
+        Box::pin(self.service_under(own, &policies)).await
+    }
+
+    /// Explains a Service for clients to which these policies apply.
+    async fn service_under(self, own: &Service, policies: &[NetworkPolicy]) -> Vec<String> {
         let spec = own.spec.clone().unwrap_or_default();
         let mut slices = match self.slices(own).await {
             Ok(slices) => slices,
@@ -195,8 +201,8 @@ impl Diagnosis<'_> {
             lines.push(text.to_owned());
             return lines;
         };
-        let (endpoints, policies) = (SampleEndpoint::of(&slices), self.policies().await);
-        let (notes, knows_sockets) = Box::pin(self.reachability(&endpoints, &policies)).await;
+        let endpoints = SampleEndpoint::of(&slices);
+        let (notes, knows_sockets) = Box::pin(self.reachability(&endpoints, policies)).await;
         lines.extend(notes.into_iter().map(|note| note.text));
         let labels = service::format_labels(selector);
         match self.list::<Pod>("api/v1", "pods", &labels).await {
@@ -291,6 +297,7 @@ impl Diagnosis<'_> {
     /// Explains the Services of an Ingress. If its requests fail, adds the errors of their Pods.
     async fn backends(self, own: &Ingress, is_failing: bool) -> Vec<String> {
         let mut lines = Vec::new();
+        let policies = without_egress(self.policies().await);
         let backends = service::backends(own);
         let names: BTreeSet<_> = backends.iter().map(|backend| &backend.name).collect();
         for name in names {
@@ -300,7 +307,7 @@ impl Diagnosis<'_> {
                     let problems =
                         named.filter_map(|backend| service::backend_problem(own, backend, &found));
                     lines.extend(problems.map(|(_, text)| text).collect::<BTreeSet<_>>());
-                    let mut own = self.service(&found).await;
+                    let mut own = self.service_under(&found, &policies).await;
                     // An Ingress connects straight to the endpoints, without the Service's proxy.
                     own.retain(|line| !line.contains("last ProxyListenFailed event: "));
                     lines.extend(nested(own));

@@ -52,7 +52,7 @@ pub(super) async fn add_all_kinds(
     let mut is_tenant = false;
     for (index, kind) in kinds.iter().enumerate() {
         // A user who may not list Agents would get a 403 for each of some thirty kinds.
-        if is_tenant && !kind.is_namespaced() {
+        if is_tenant && (!kind.is_namespaced() || kind.is_hidden_from_tenants()) {
             continue;
         }
         let deadline = end.min(Instant::now() + KIND_TIMEOUT);
