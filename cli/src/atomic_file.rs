@@ -14,13 +14,16 @@ pub(crate) const PART_EXTENSION: &str = "part";
 /// Dropping it without [`Self::commit`] removes what was written.
 pub(crate) struct AtomicFile {
     pub(crate) file: File,
-    part: PathBuf,
+    /// Its name until the commit.
+    pub(crate) part: PathBuf,
     path: PathBuf,
 }
 
 impl AtomicFile {
     pub(crate) async fn create(path: &Path) -> CliResult<Self> {
         let part = path.with_added_extension(format!("{}.{PART_EXTENSION}", std::process::id()));
+        // In a container, a writer that was killed may have had the same process id.
+        let _absent = fs::remove_file(&part).await;
         let file = File::options()
             .write(true)
             .create_new(true)
@@ -38,7 +41,8 @@ impl AtomicFile {
         self.file
             .write_all(bytes)
             .await
-            .map_err(unwritable(&self.path))
+            .map_err(unwritable(&self.path))?;
+        self.file.flush().await.map_err(unwritable(&self.path))
     }
 
     pub(crate) async fn commit(mut self) -> CliResult {

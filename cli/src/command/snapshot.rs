@@ -2,7 +2,6 @@
 
 mod export;
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -11,9 +10,8 @@ use bytes::Bytes;
 use clap::Subcommand;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use tokio::fs::File;
-use tokio::io::AsyncWriteExt;
 
+use crate::atomic_file::AtomicFile;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::quote::quoted;
@@ -159,24 +157,17 @@ async fn save(
         return Err(CliError::new(format!("{} already exists", file.display()))
             .hint("choose another file, or pass --overwrite"));
     }
-    // Another save to the same file may be in progress.
-    let part = file.with_added_extension(format!("{}.part", std::process::id()));
-    let saved = async {
-        write(source.await?, &part).await?;
-        let summary = verify(&part, None)?;
-        fs::rename(&part, file)
-            .and_then(|()| sync_dir_of(file))
-            .map_err(unwritable(file))?;
-        Ok(summary)
+    let mut chunks = source.await?;
+    let mut out = AtomicFile::create(file).await?;
+    let broken = |error: io::Error| {
+        CliError::new("the connection was lost while downloading the snapshot").with_cause(error)
     };
-    match saved.await {
-        Ok(summary) => print_summary("saved", file, &summary),
-        Err(failure) => {
-            // Remove the partial file, so that it is not mistaken for a snapshot.
-            fs::remove_file(&part).ok();
-            Err(failure)
-        }
+    while let Some(chunk) = chunks.try_next().await.map_err(broken)? {
+        out.write(&chunk).await?;
     }
+    let summary = verify(&out.part, None)?;
+    out.commit().await?;
+    print_summary("saved", file, &summary)
 }
 
 async fn download(connect: &ConnectionFlags) -> CliResult<SnapshotChunks> {
@@ -209,32 +200,6 @@ async fn read_stopped(dir: PathBuf, pki_dir: Option<PathBuf>) -> CliResult<Snaps
     let chunks = result.await.map_err(io::Error::other)??;
     output::warn(&[STALE_WARNING.to_owned()]);
     Ok(stream::iter(chunks).boxed())
-}
-
-/// Writes the file and fsyncs it.
-async fn write(mut chunks: SnapshotChunks, part: &Path) -> CliResult {
-    // A file that an interrupted save has left would keep its mode.
-    fs::remove_file(part).ok();
-    let mut options = File::options();
-    options.write(true).create_new(true).mode(0o600);
-    let mut out = options.open(part).await.map_err(unwritable(part))?;
-    let broken = |error: io::Error| {
-        CliError::new("the connection was lost while downloading the snapshot").with_cause(error)
-    };
-    while let Some(chunk) = chunks.try_next().await.map_err(broken)? {
-        out.write_all(&chunk).await.map_err(unwritable(part))?;
-    }
-    out.sync_all().await.map_err(unwritable(part))
-}
-
-fn sync_dir_of(file: &Path) -> io::Result<()> {
-    let parent = file.parent().filter(|dir| !dir.as_os_str().is_empty());
-    fs::File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
-}
-
-fn unwritable(path: &Path) -> impl Fn(io::Error) -> CliError + use<> {
-    let path = path.display().to_string();
-    move |error| CliError::new(format!("{path} cannot be written")).with_cause(error)
 }
 
 fn verify(file: &Path, key_file: Option<&Path>) -> CliResult<BackupSummary> {
