@@ -25,6 +25,7 @@ use super::handlers::{
     aggregation, console, discovery_docs, health, join, metrics, resources, snapshot, token_request,
 };
 use super::transport::connection_limits::UnauthenticatedSlot;
+use super::transport::in_process_client::RateLimitExemption;
 use super::transport::request_info::{self, PathTarget};
 use super::transport::response;
 use crate::pki::CertIdentity;
@@ -237,9 +238,11 @@ async fn authenticate_and_dispatch(
         summary.user = user.as_ref().map(|user| user.name.clone());
     }
     let request = Request::from_parts(head, body);
-    let work = user
-        .as_ref()
-        .map(|user| context.admit(user, summary.labels.route()));
+    let is_exempt = request.extensions().get::<RateLimitExemption>().is_some();
+    let work = user.as_ref().map(|user| match is_exempt {
+        true => context.flows.admit(user, summary.labels.route(), None),
+        false => context.admit(user, summary.labels.route()),
+    });
     let caller = (user, authentication);
     let handler = dispatch(
         Arc::clone(context),

@@ -27,6 +27,10 @@ use crate::flow_control::{RequestLimiter, flow_name};
 /// Time limit for an explanation, from when it has its permit.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The reads of a list of problems that count towards its user's rate limit. It reads every kind, so
+/// all of them would exceed a modest burst. With none, a throttle would hardly slow its caller.
+const PROBLEMS_LIMITED_READS: u64 = 10;
+
 /// Each `why` takes a thread, and may hold all Pods of a namespace.
 const WHY_LIMITS: FairQueueLimits = FairQueueLimits {
     permits: 8,
@@ -152,7 +156,12 @@ pub(crate) async fn handle(
         ),
     };
     let permit = limiter.acquire(flow_name(&info.user)).await?;
-    let client = InProcessClient::client(ApiHandler::new(Arc::clone(context)), info.user);
+    let api = ApiHandler::new(Arc::clone(context));
+    let client = if matches!(request, ExplanationRequest::Problems { .. }) {
+        InProcessClient::exempt_after(api, info.user, PROBLEMS_LIMITED_READS)
+    } else {
+        InProcessClient::client(api, info.user)
+    };
     let (source, cancelled) = (Arc::clone(&routes.source), context.shutdown.child_token());
     // Ends the work when the caller disconnects or the time is over.
     let _cancel_on_drop = cancelled.clone().drop_guard();

@@ -19,18 +19,33 @@ use crate::edge::pipeline::{ApiHandler, RequestOrigin};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InProcessRequest;
 
+/// The extension that marks a request to which the user's request rate limit does not apply.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RateLimitExemption;
+
 /// A transport that calls the API handler as one user.
 #[derive(Clone, Debug)]
 pub(crate) struct InProcessClient {
     api: ApiHandler,
     origin: Arc<RequestOrigin>,
+    /// The number of further requests that count towards the user's rate limit.
+    limited_requests: u64,
 }
 
 impl InProcessClient {
     /// A client that acts as this user.
     pub(crate) fn client(api: ApiHandler, user: User) -> kube::Client {
-        let origin = Arc::new(RequestOrigin::Local(user));
-        kube::Client::new(Self { api, origin }, "default")
+        Self::exempt_after(api, user, u64::MAX)
+    }
+
+    /// Like [`Self::client`], but only its first requests count towards the user's rate limit.
+    pub(crate) fn exempt_after(api: ApiHandler, user: User, limited_requests: u64) -> kube::Client {
+        let transport = Self {
+            api,
+            origin: Arc::new(RequestOrigin::Local(user)),
+            limited_requests,
+        };
+        kube::Client::new(transport, "default")
     }
 }
 
@@ -45,6 +60,10 @@ impl Service<Request<kube::client::Body>> for InProcessClient {
 
     fn call(&mut self, mut request: Request<kube::client::Body>) -> Self::Future {
         request.extensions_mut().insert(InProcessRequest);
+        if self.limited_requests == 0 {
+            request.extensions_mut().insert(RateLimitExemption);
+        }
+        self.limited_requests = self.limited_requests.saturating_sub(1);
         let api = self.api.clone();
         let response = api.handle(Arc::clone(&self.origin), request.map(Body::new));
         Box::pin(response.map(Ok))
