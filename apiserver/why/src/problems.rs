@@ -25,6 +25,9 @@ use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 /// A failed Task or Pod that no workload owns is listed for this long. Nothing marks it as resolved.
 const FAILURE_MEMORY: SignedDuration = SignedDuration::from_hours(24);
 
+/// The start of the note about the webhooks that have no Service.
+pub(crate) const WEBHOOK_URLS_NOTE: &str = "the webhook URLs of";
+
 /// The response of `GET /apis/stoa.dev/v1/problems`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "camelCase")]
@@ -38,6 +41,16 @@ pub struct ProblemList {
     pub progressing: usize,
     /// What was not examined, and why.
     pub unchecked: BTreeSet<String>,
+}
+
+impl ProblemList {
+    /// Returns true if nothing is wrong, and no check was skipped. Webhook URLs are never checked, so
+    /// they do not count.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        let mut notes = self.unchecked.iter();
+        self.items.is_empty() && notes.all(|note| note.starts_with(WEBHOOK_URLS_NOTE))
+    }
 }
 
 /// Objects that are not healthy for one cause.
@@ -306,12 +319,12 @@ impl ProblemGroups {
                 && !is_nested
                 && !self.superseded.contains(*uid)
                 && (is_rejected || !self.explained.contains(*uid))
-                && one.health(self.now).is_problem()
+                && workload_health(one, self.now).is_problem()
         });
         for one in own.map(|(_, one)| one.clone()).collect::<Vec<_>>() {
             let (key, health) = (
                 (one.namespace().to_owned(), one.label()),
-                one.health(self.now),
+                workload_health(&one, self.now),
             );
             self.add(
                 key,
@@ -374,6 +387,17 @@ impl ProblemGroups {
         });
         all
     }
+}
+
+/// A Deployment whose ReplicaSet is rejected has no Pod that could show the problem.
+fn workload_health(own: &WorkloadView, now: Timestamp) -> Health {
+    const REJECTED: &str = "ReplicaSetCreateError";
+    let mut conditions = own.status.conditions.iter();
+    let is_rejected = conditions.any(|one| one.reason.as_deref() == Some(REJECTED));
+    if is_rejected && own.phase() == WorkloadPhase::Progressing {
+        return own.health(now).or_worse(Health::problem(REJECTED));
+    }
+    own.health(now)
 }
 
 fn controller(object: &ObjectMeta) -> Option<&OwnerReference> {

@@ -122,7 +122,7 @@ async fn print_running(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult
     .await;
     let list =
         list.map_err(|e| CliError::new("the server has not listed the problems").with_cause(e))??;
-    let is_healthy = list.items.is_empty() && list.unchecked.is_empty();
+    let is_healthy = list.is_healthy();
     // The server takes longer to notice a dead process, and must not contradict the lines above.
     if problems.is_empty() || !is_healthy {
         output::line(&render_problems(&list, None).join("\n"))?;

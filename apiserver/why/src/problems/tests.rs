@@ -123,3 +123,20 @@ fn a_kind_has_its_own_problems_and_those_of_its_pods() {
     ];
     assert_eq!(listed(Some("deployments")), expected);
 }
+
+#[test]
+fn a_deployment_is_listed_while_its_replica_set_is_rejected() {
+    for (condition, expected) in [
+        ("status: 'False', reason: ReplicaSetCreateError", 1),
+        ("status: 'True', reason: NewReplicaSetCreated", 0),
+    ] {
+        let own: WorkloadView = read(&format!(
+            "{{kind: Deployment, {}, status: {{conditions: [{{type: Progressing, {condition}}}]}}}}",
+            metadata("a", "", 1)
+        ));
+        let now = "2026-01-09T00:00:00Z".parse().unwrap();
+        let mut groups = ProblemGroups::new(vec![own], None, now);
+        groups.add_workloads();
+        assert_eq!(groups.into_sorted().len(), expected, "{condition}");
+    }
+}

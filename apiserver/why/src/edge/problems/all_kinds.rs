@@ -13,7 +13,7 @@ use crate::edge::lister::ScopedLister;
 use crate::edge::read::{self, ReadResult, error_text};
 use crate::explain::{count, first_names, webhook};
 use crate::problems::kinds::{DISCOVERY_TYPE, ScannedGroupList, ScannedKind};
-use crate::problems::{ProblemExample, ProblemGroups};
+use crate::problems::{ProblemExample, ProblemGroups, WEBHOOK_URLS_NOTE};
 
 /// A third of the time that the server allows for the whole response.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -151,8 +151,10 @@ async fn add_webhooks(client: &Client, groups: &mut ProblemGroups) {
     let webhooks = std::mem::take(&mut groups.required_webhooks);
     let mut unknown = webhooks.len().saturating_sub(WEBHOOKS_MAX);
     let mut faults = BTreeMap::<String, Vec<String>>::new();
+    let mut with_url = BTreeSet::new();
     for (subject, one) in webhooks.into_iter().take(WEBHOOKS_MAX) {
         let Some(to) = &one.client_config.service else {
+            with_url.insert(subject);
             continue;
         };
         match Diagnosis::new(client, "").webhook_fault(to).await {
@@ -166,6 +168,11 @@ async fn add_webhooks(client: &Client, groups: &mut ProblemGroups) {
     }
     for (subject, lines) in faults {
         add_explained(groups, subject, webhook::UNAVAILABLE, lines);
+    }
+    if !with_url.is_empty() {
+        let names = first_names(&Vec::from_iter(with_url));
+        let note = format!("{WEBHOOK_URLS_NOTE} {names}");
+        groups.unchecked.insert(note);
     }
     if unknown > 0 {
         let note = format!("the Services of {}", count(unknown, "webhook"));
