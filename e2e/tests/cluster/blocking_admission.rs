@@ -91,6 +91,9 @@ fn a_hanging_webhook_does_not_stop_a_new_leader() {
         let webhook = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = webhook.local_addr().unwrap().to_string();
         apply(&cluster, &RULES.replace("ADDRESS", &address)).await?;
+        let list = cluster.stoa(&["why", "-A"]).await?.ok()?;
+        let note = "Not checked: the webhook URLs of validatingwebhookconfiguration/hangs.";
+        assert!(list.contains(note), "{list}");
         // More than the controllers write at once, even in several rounds.
         let blocked = (0..64).map(|index| BLOCKED.replace("NAME", &format!("w{index}")));
         apply(&cluster, &blocked.collect::<String>()).await?;

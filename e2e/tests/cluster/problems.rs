@@ -27,6 +27,19 @@ const BACKUP: &str = "
  jobTemplate: {spec: {backoffLimit: 0, template: {spec: {runtimeClassName: process, restartPolicy: Never,
   containers: [{name: c, image: none, command: ['PROGRAM']}]}}}}}}";
 
+/// Its burst is less than half of the reads of a tenant's list.
+const THROTTLE: &str = "
+{apiVersion: stoa.dev/v1, kind: Throttle, metadata: {name: ann}, spec: {user: ann, requestsPerSecond: 10}}";
+
+/// Nobody renews the Lease.
+const DEAD_SCHEDULER: &str = "
+{apiVersion: stoa.dev/v1, kind: ResourcePool, metadata: {name: own}, spec: {}}
+---
+{apiVersion: stoa.dev/v1, kind: Framework, metadata: {name: own}, spec: {pool: own, scheduler: External}}
+---
+{apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: scheduler-own},
+ spec: {holderIdentity: dead, leaseDurationSeconds: 1}}";
+
 #[test]
 fn only_faults_are_listed() {
     host::run_test(async || {
@@ -41,6 +54,8 @@ fn only_faults_are_listed() {
             problems::expect(&client, "cronjob/backup", state).await?;
         }
         check_agent_conditions(&client).await?;
+        Box::pin(check_dead_scheduler(&cluster, &client)).await?;
+        Box::pin(check_throttled_tenant(&cluster)).await?;
         cluster.finish();
         Ok(())
     });
@@ -126,6 +141,27 @@ async fn check_agent_conditions(client: &Client) -> TestResult<()> {
         }
     }
     Ok(())
+}
+
+async fn check_dead_scheduler(cluster: &TestCluster, client: &Client) -> TestResult<()> {
+    apply(cluster, DEAD_SCHEDULER).await?;
+    problems::expect(client, "SchedulerLost: framework/own", Listed).await?;
+    let deletion = ["delete", "lease", "scheduler-own"];
+    cluster.stoa(&deletion).await?.ok()?;
+    problems::expect(client, "SchedulerLost", Gone).await
+}
+
+async fn check_throttled_tenant(cluster: &TestCluster) -> TestResult<()> {
+    let tenant = ["create", "tenant", "shop", "--user", "ann"];
+    cluster.stoa(&tenant).await?.ok()?;
+    let why = ["why", "--namespace", "shop", "--as", "ann"];
+    wait::until("the tenant's permissions", TIMEOUT, async || {
+        cluster.stoa(&why).await?.ok().map(drop)
+    })
+    .await?;
+    apply(cluster, THROTTLE).await?;
+    let list = cluster.stoa(&why).await?.ok()?;
+    error::ensure(!list.contains("rate limit"), || list.clone())
 }
 
 async fn apply(cluster: &TestCluster, manifests: &str) -> TestResult<()> {

@@ -44,6 +44,14 @@ fn a_removal_that_would_destroy_the_quorum_is_refused() {
         cluster.stoa(&["member", "remove", &dead]).await?.ok()?;
         check_list(&cluster, 2, "2 of 2 voters work").await?;
         problems::expect(&client, "Unreachable", Gone).await?;
+
+        // Without a quorum, an empty list would describe the past.
+        cluster.kill(&living).await?;
+        wait::until("`why` to report the lost quorum", TIMEOUT, async || {
+            let failure = cluster.stoa(&["why", "-A"]).await?.expect_failure()?;
+            harness::error::ensure(failure.contains("quorum"), || failure.clone())
+        })
+        .await?;
         cluster.finish();
         Ok(())
     });

@@ -19,7 +19,8 @@ use futures::{StreamExt, stream};
 use harness::cluster::{ClusterConfig, TestCluster};
 use harness::multi_host::namespaces;
 use harness::prerequisite::Prerequisite;
-use harness::{TestResult, error, host, objects, wait};
+use harness::problems::ProblemState::{Gone, Listed};
+use harness::{TestResult, error, host, objects, problems, wait};
 use libtest_mimic::Trial;
 use rustix::mount::{MountFlags, mount};
 use tonic_prost::ProstCodec;
@@ -241,12 +242,15 @@ async fn device_plugin() -> TestResult<()> {
     host.cluster.kill("a1").await?;
     host.cluster.restart("a1")?;
     host.wait_for(counts, "\":\"").await?;
-    register_plugin().await?;
-    objects::create_tenant(&host.cluster.client("s1").await?, "f", 1.0).await?;
+    let client = host.cluster.client("s1").await?;
+    objects::create_tenant(&client, "f", 1.0).await?;
     let task = "{apiVersion: stoa.dev/v1, kind: Task, metadata: {name: task}, spec: {framework: f,
         command: [env], resources: {cpus: 0.1, mem: 32Mi, example.com/card: 1}}}";
     host.apply(task).await?;
+    problems::expect(&client, "task/task", Listed).await?;
+    register_plugin().await?;
     host.wait_for("logs task", "CARDS=c").await?;
+    problems::expect(&client, "task/task", Gone).await?;
     host.pod("second", script, wants_one).await?;
     host.wait_for("logs second", "card c opened").await?;
     host.pod("third", script, wants_one).await?;

@@ -8,7 +8,8 @@ use super::plugin::{DRIVER, TestPlugin, node_id};
 use super::user::{
     CLAIMS, ClaimUser, PERSISTENT_VOLUMES, STEP_TIMEOUT, STORAGE_API, TASKS, VOLUMES,
 };
-use crate::{TestResult, error, wait};
+use crate::problems::ProblemState::{Gone, Listed};
+use crate::{TestResult, error, problems, wait};
 
 /// The calls that get a fault in [`whole_life`]: the five methods of the controller service, and the
 /// five of the node service on each agent.
@@ -95,6 +96,9 @@ pub(super) async fn reasons_to_wait(user: &ClaimUser) -> TestResult<()> {
         error::ensure(why.contains("no CSI plugin absent"), || why.clone())
     })
     .await?;
+    problems::expect(&user.client, "task/unplaced", Listed).await?;
+    user.delete(TASKS, "unplaced").await?;
+    problems::expect(&user.client, "task/unplaced", Gone).await?;
     let mut class = json!({"metadata": {"name": "locked"}, "provisioner": DRIVER, "parameters": {"tier": "fast"}});
     class["parameters"]["csi.storage.k8s.io/provisioner-secret-name"] = "${pvc.name}".into();
     let response = format!("{:?}", user.send("POST", &classes, &class).await);
@@ -127,6 +131,7 @@ pub(super) async fn single_pod(user: &ClaimUser) -> TestResult<()> {
     let filling_up = "/status/conditions/0/message";
     user.wait_for(CLAIMS, "single", filling_up, "inodes")
         .await?;
+    problems::expect(&user.client, "FillingUp: pvc/single", Listed).await?;
     other_agent_is_refused(user, "first", &volume).await?;
     let claim = user
         .wait_for(CLAIMS, "single", filling_up, "")
@@ -136,7 +141,8 @@ pub(super) async fn single_pod(user: &ClaimUser) -> TestResult<()> {
     user.delete(TASKS, "first").await?;
     user.wait_for(TASKS, "second", "/status/state", "Finished")
         .await?;
-    user.delete_claim("single", &volume).await
+    user.delete_claim("single", &volume).await?;
+    problems::expect(&user.client, "pvc/single", Gone).await
 }
 
 /// The second agent can neither see nor release what the first has for a task.

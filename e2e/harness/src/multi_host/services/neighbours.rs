@@ -38,6 +38,9 @@ const RUNS: [&str; 2] = [
     "get pods -o jsonpath={.items[*].status.containerStatuses[*].restartCount}",
 ];
 
+/// The problem of a tenant whose connections are refused.
+const FAILING_INGRESS: &str = "RequestsFailing: ingress/hog";
+
 /// A tenant, as its administrator uses it.
 #[derive(Clone, Copy, Debug)]
 struct Tenant<'a> {
@@ -122,6 +125,8 @@ pub(in crate::multi_host) async fn run(options: &Options) -> TestResult<TestRepo
         // The other limits stop the tenant's Pods, which are then replaced.
         if *resource == SharedResource::Addresses {
             cluster.expect_problem("deployment/hog", Listed).await?;
+        } else if *resource == SharedResource::Connections {
+            cluster.expect_problem(FAILING_INGRESS, Listed).await?;
         }
         let waited = start_pod(alpha).await.map_err(|e| e.context(&step))?;
         measurements.push(Measurement::new(
@@ -142,19 +147,23 @@ pub(in crate::multi_host) async fn run(options: &Options) -> TestResult<TestRepo
 
     let (requests, written) = (readers.stop()?, writer.stop()?);
     let stored = outside.enter(|| records(ingress, "/records"))?;
-    let stored: BTreeSet<u64> = stored
-        .lines()
-        .filter_map(|line| line.parse().ok())
-        .collect();
-    error::ensure(stored == (0..written).collect(), || {
-        format!("{} of {written} records are stored", stored.len())
-    })?;
+    check_records(&stored, written)?;
     cluster.finish();
     Ok(TestReport {
         summary: format!(
             "0 of {requests} requests failed, 0 of {written} records were lost, and no task restarted"
         ),
         measurements,
+    })
+}
+
+fn check_records(stored: &str, written: u64) -> TestResult<()> {
+    let stored: BTreeSet<u64> = stored
+        .lines()
+        .filter_map(|line| line.parse().ok())
+        .collect();
+    error::ensure(stored == (0..written).collect(), || {
+        format!("{} of {written} records are stored", stored.len())
     })
 }
 
