@@ -151,11 +151,12 @@ impl<'a> DaemonSetSync<'a> {
         let (nodes, without_node) = self.nodes();
         let changes = DaemonStrategy::of(self.spec, &nodes).changes(&nodes);
         let name = batch.name_generator();
-        changes.creations.into_iter().all(|node| {
+        let created = changes.creations.into_iter().take_while(|node| {
             batch.create(|| {
                 placement::pinned(pods::from_template(self.set, &self.template, name()), node)
             })
         });
+        let created: BTreeSet<_> = created.collect();
         let mut deletions = changes.deletions.into_iter().chain(without_node);
         deletions.all(|pod| batch.delete(pod));
         for node in nodes.iter().filter(|node| node.fit != DaemonFit::Leaves) {
@@ -164,7 +165,7 @@ impl<'a> DaemonSetSync<'a> {
         let mut plan = batch.plan;
         let (old, mut status) = (
             self.set.status.clone().unwrap_or_default(),
-            self.status(&nodes),
+            self.status(&nodes, &created),
         );
         replicas::report_pod_health(
             &mut plan,
@@ -279,18 +280,22 @@ impl<'a> DaemonSetSync<'a> {
         );
     }
 
-    fn status(&self, nodes: &[DaemonNode<'_>]) -> DaemonSetStatus {
+    /// `created` has the nodes that get a Pod in this plan. The status commits together with those Pods,
+    /// and would report them as missing if it did not count them.
+    fn status(&self, nodes: &[DaemonNode<'_>], created: &BTreeSet<&str>) -> DaemonSetStatus {
         let (desired, others): (Vec<_>, Vec<_>) =
             nodes.iter().partition(|node| node.fit == DaemonFit::Runs);
         let scheduled = desired.iter().filter_map(|node| node.pods.first());
         let count = |test: fn(&&DaemonPod<'_>) -> bool| scheduled.clone().filter(test).count();
         let number = |count: usize| nonzero(count).unwrap_or(0);
         let available = count(|it| it.is_available);
+        let empty = desired.iter().filter(|node| node.pods.is_empty());
+        let new = empty.filter(|node| created.contains(node.name)).count();
         DaemonSetStatus {
             observed_generation: self.set.metadata.generation,
             desired_number_scheduled: number(desired.len()),
-            current_number_scheduled: number(count(|_| true)),
-            updated_number_scheduled: nonzero(count(|it| it.is_updated)),
+            current_number_scheduled: number(count(|_| true) + new),
+            updated_number_scheduled: nonzero(count(|it| it.is_updated) + new),
             number_ready: number(count(|it| replicas::is_ready(it.pod))),
             number_available: nonzero(available),
             number_unavailable: nonzero(desired.len() - available),

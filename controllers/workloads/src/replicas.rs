@@ -38,6 +38,8 @@ pub(crate) struct PodBatch<'a, O> {
     pub plan: WritePlan,
     /// The reason and message, if the server rejects writes that the owner still needs.
     pub rejection: Option<(&'static str, &'a str)>,
+    /// The ordinals whose Pods a StatefulSet creates in this plan.
+    pub created_ordinals: Vec<i64>,
     owner: &'a O,
     context: &'a SyncContext<'a>,
     creates_left: usize,
@@ -86,6 +88,7 @@ impl<'a, O: ApiObject> PodBatch<'a, O> {
         Self {
             plan,
             rejection: None,
+            created_ordinals: Vec::new(),
             owner,
             context,
             creates_left: if is_ending { 0 } else { context.creates_max },

@@ -193,7 +193,8 @@ impl<'a> StatefulSetSync<'a> {
             self.update_next(&mut batch);
         }
         let mut plan = batch.plan;
-        let (old, mut status) = (self.set.status.clone().unwrap_or_default(), self.status());
+        let old = self.set.status.clone().unwrap_or_default();
+        let mut status = self.status(&batch.created_ordinals);
         let all: Vec<_> = self.pods.values().copied().collect();
         let limited =
             is_limited.then(|| pending_limit::wait_with_condition(&mut plan, self.context));
@@ -347,11 +348,16 @@ impl<'a> StatefulSetSync<'a> {
         self.ordinals.start + i64::from(partition.unwrap_or(0))
     }
 
-    fn new_pod(&self, name: &str, ordinal: i64) -> Pod {
-        let (revision, template) = match &self.previous {
+    /// Returns the name and the template of the revision that a new Pod gets.
+    fn revision_for(&self, ordinal: i64) -> (&str, &PodTemplateSpec) {
+        match &self.previous {
             Some((revision, template)) if ordinal < self.partition() => (*revision, template),
             _ => (self.history.name.as_str(), &self.spec.template),
-        };
+        }
+    }
+
+    fn new_pod(&self, name: &str, ordinal: i64) -> Pod {
+        let (revision, template) = self.revision_for(ordinal);
         let mut pod = pods::from_template(self.set, template, name.to_owned());
         let labels = pod.metadata.labels.get_or_insert_default();
         labels.insert(REVISION_LABEL.to_owned(), revision.to_owned());
@@ -387,16 +393,20 @@ impl<'a> StatefulSetSync<'a> {
         history::prune(plan, unused, surplus);
     }
 
-    fn status(&self) -> StatefulSetStatus {
+    /// The status commits together with the Pods of the `created` ordinals, so it counts them.
+    fn status(&self, created: &[i64]) -> StatefulSetStatus {
         let count = |test: &dyn Fn(&CachedPod) -> bool| {
             nonzero(self.pods.values().filter(|pod| test(pod)).count())
         };
-        let count_of = |revision| {
-            count(&|pod| !pod.is_terminating() && pod.label(REVISION_LABEL) == Some(revision))
+        let count_of = |revision: &str| {
+            let staying = self.pods.values().filter(|pod| !pod.is_terminating());
+            let existing = staying.filter_map(|pod| pod.label(REVISION_LABEL));
+            let new = created.iter().map(|ordinal| self.revision_for(*ordinal).0);
+            nonzero(existing.chain(new).filter(|it| *it == revision).count())
         };
         let update = self.history.name.as_str();
         let (all, ready, updated) = (
-            nonzero(self.pods.len()),
+            nonzero(self.pods.len() + created.len()),
             count(&replicas::is_ready),
             count_of(update),
         );

@@ -1,12 +1,13 @@
 //! Tests of the DaemonSet controller.
 
+use manifests::bundle::TransactionVerb;
 use serde_json::{Value, json};
 
 use super::DaemonSetController;
 use super::placement::{self, DaemonFit};
 use crate::fixture::ControllerFixture;
 use crate::plan::WritePlan;
-use crate::replicas::testing::{owner, pod, put_pods, put_revision, status, writes};
+use crate::replicas::testing::{owner, pod, put_pods, put_revision, rejected, status, writes};
 
 const KIND: &str = "DaemonSet";
 
@@ -88,14 +89,28 @@ fn each_node_keeps_one_current_pod() {
 fn the_status_counts_nodes() {
     let plan = fixture(&json!({}), "a:n1:old b:n2:unready c:closed").reconcile("web");
     let expected = json!({
-        "observedGeneration": 1, "desiredNumberScheduled": 3, "currentNumberScheduled": 2, "numberReady": 1,
-        "updatedNumberScheduled": 1, "numberAvailable": 1, "numberUnavailable": 2, "numberMisscheduled": 1,
+        "observedGeneration": 1, "desiredNumberScheduled": 3, "currentNumberScheduled": 3, "numberReady": 1,
+        "updatedNumberScheduled": 2, "numberAvailable": 1, "numberUnavailable": 2, "numberMisscheduled": 1,
         "conditions": [{
             "type": "PodsHealthy", "status": "False", "reason": "NotReady",
             "message": "At least one Pod is not healthy.", "lastTransitionTime": "2030-01-01T00:00:00Z",
         }],
     });
     assert_eq!(status(&plan), expected);
+}
+
+#[test]
+fn the_status_lacks_only_pods_that_cannot_be_created() {
+    let mut fixture = fixture(&json!({}), "a:n1");
+    assert_eq!(
+        status(&fixture.reconcile("web"))["currentNumberScheduled"],
+        3
+    );
+    fixture.failure = rejected(TransactionVerb::Create);
+    assert_eq!(
+        status(&fixture.reconcile("web"))["currentNumberScheduled"],
+        1
+    );
 }
 
 #[test]

@@ -88,6 +88,7 @@ impl<'a> StatefulSetSync<'a> {
             .for_each(|claim| batch.plan.require(claim));
         missing.iter().for_each(|claim| batch.add("claim", claim));
         batch.add("pod", &self.new_pod(name, ordinal));
+        batch.created_ordinals.push(ordinal);
         true
     }
 

@@ -112,6 +112,15 @@ fn the_update_ends_when_all_pods_are_updated_and_ready() {
 }
 
 #[test]
+fn the_status_lacks_only_pods_that_cannot_be_created() {
+    let mut fixture = fixture(&json!({}), "web-0");
+    let counted = status(&fixture.reconcile("web"));
+    assert_eq!([&counted["replicas"], &counted["updatedReplicas"]], [2, 2]);
+    fixture.failure = rejected(TransactionVerb::Create);
+    assert_eq!(status(&fixture.reconcile("web"))["replicas"], 1);
+}
+
+#[test]
 fn a_million_replicas_cost_one_batch() {
     let mut fixture = fixture(
         &json!({"replicas": 1_000_000, "podManagementPolicy": "Parallel"}),
