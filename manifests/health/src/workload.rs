@@ -277,7 +277,7 @@ impl WorkloadView {
             matches!(
                 (&*one.kind, &*one.status),
                 ("ReplicaFailure", "True") | (PODS_HEALTHY, "False")
-            )
+            ) || one.reason.as_deref() == Some("ReplicaSetCreateError")
         });
         let problems = reported.chain(self.failure());
         let problems =

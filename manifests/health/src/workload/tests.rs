@@ -45,6 +45,7 @@ fn a_workload_is_no_healthier_than_its_pods_and_its_rollout() {
         Deployment | | replicas: 2, availableReplicas: 1, conditions: [{type: PodsHealthy, status: 'False', reason: NotReady}] | Degraded:NotReady
         Deployment | | conditions: [{type: Progressing, status: 'False', reason: ProgressDeadlineExceeded}] | Failing:ProgressDeadlineExceeded
         Deployment | | conditions: [{type: ReplicaFailure, status: 'True', reason: FailedCreate}] | Failing:FailedCreate
+        Deployment | | conditions: [{type: Progressing, status: 'False', reason: ReplicaSetCreateError}] | Failing:ReplicaSetCreateError
         Deployment | replicas: 0 | | Stopped
         StatefulSet | | | Degraded:PodsMissing
         DaemonSet | | | Degraded:NoNodes
