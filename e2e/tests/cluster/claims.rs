@@ -244,6 +244,7 @@ async fn move_claim(cluster: &TestCluster, client: &Client, from: &str) -> TestR
         async |words: &str| stoa(cluster, &format!("claim import rows --agent {to} {words}")).await;
     for (words, expected) in [
         ("large.tar", "do not fit"),
+        ("none.tar", "imported claim"),
         ("rows.tar", "imported claim"),
         ("rows.tar", "pass --overwrite"),
         ("rows.tar --overwrite", "imported claim"),

@@ -142,6 +142,8 @@ impl PersistentVolumes {
             is_nosuid: is_image,
             owner: &|owner| self.local_owner(&transfer.request.namespace, owner),
         };
+        let needs_files = transfer.request.overwrite
+            || self.usable_volume(&transfer.request.uid)?.awaits_import();
         match unpack(streams.input, &incoming, &rules, streams.omit) {
             Err(error) if error.kind() == ErrorKind::StorageFull => {
                 let size = size_text(record.bytes);
@@ -150,12 +152,13 @@ impl PersistentVolumes {
                 )));
             }
             // `tar` writes such an archive when it cannot read its input. That of an empty
-            // directory has one entry.
-            Ok(0) => {
+            // directory has one entry. It must not replace files, or start a database empty.
+            Ok(0) if needs_files => {
                 return Err(io::Error::other(
                     "the archive has no entries, so nothing was imported; check the command that wrote it",
                 ));
             }
+            Ok(0) => (streams.report)("warning: the archive has no entries".to_owned()),
             Ok(_) => {}
             Err(error) => return Err(error),
         }
