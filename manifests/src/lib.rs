@@ -4,6 +4,11 @@
 //! The crate does no I/O, reads no clock, uses no randomness and knows neither the store nor the
 //! network. Everything is a pure function of its arguments.
 //!
+//! **Stable** between releases are the types and fields of [`kinds`] and [`bundle`], [`resources`],
+//! [`lifecycle::TaskState`], and the items of [`accept`] that the examples use. They gain fields and
+//! variants as the API does: write `..Default::default()`, or decode a manifest, and give a `match` a
+//! wildcard arm. The rest is public for Stoa's own crates.
+//!
 //! Start reading at `lifecycle.rs`, then `resources.rs`, then `kinds/task.rs`.
 //!
 //! Tests are table-driven: the lifecycle over every state and event, arithmetic against a

@@ -11,6 +11,9 @@
 //! The crate uses only the wire API: it links neither the API server nor the store, and has no
 //! logic about kinds other than Event.
 //!
+//! **Stable** between releases are [`submit`], [`submit_as`], [`TransactionOutcome`], [`FailureStatus`],
+//! [`Backoff`], [`transaction::PATH`] and [`rate_limit`]. The rest is public for Stoa's own crates.
+//!
 //! Start reading at `transaction.rs` and `list_watch.rs`. Everything outside `edge/` is pure and
 //! has table tests. `edge/` is tested over real connections to small servers.
 #![cfg_attr(

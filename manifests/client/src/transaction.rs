@@ -9,6 +9,7 @@ use std::time::Duration;
 use manifests::bundle::TransactionResult;
 use manifests::codec::{self, JsonFields, JsonItems};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use crate::error::{ApiRequestError, FailureStatus};
 
@@ -39,7 +40,7 @@ pub trait TransactionResponseBody: Sized {
     fn decode(json: &str) -> serde_json::Result<Self>;
 }
 
-impl TransactionResponseBody for TransactionResult {
+impl<T: DeserializeOwned> TransactionResponseBody for T {
     fn decode(json: &str) -> serde_json::Result<Self> {
         codec::from_str(json)
     }

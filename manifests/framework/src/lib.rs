@@ -26,6 +26,9 @@
 //! The crate uses only the API: it links neither the server nor the agent. It needs the role `edit`
 //! in the framework's namespace.
 //!
+//! Every documented item is **stable** between releases. Enums can gain variants, and the types of
+//! [`kinds`] gain fields as the API does.
+//!
 //! Start reading at [`Round`] and [`TaskUnit`], and test with [`testing`]. Everything outside `edge` is pure
 //! and has unit tests. The examples run in the tests of whole clusters.
 

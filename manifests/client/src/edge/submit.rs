@@ -28,7 +28,8 @@ pub async fn submit(
     submit_as(client, path, transaction, backoff, should_retry).await
 }
 
-/// Like [`submit`], but decodes the result as `R`, such as `transaction::WrittenObjects`.
+/// Like [`submit`], but decodes the result as `R`: any type that implements `Deserialize`, or
+/// `transaction::WrittenObjects`.
 pub async fn submit_as<R: TransactionResponseBody>(
     client: &kube::Client,
     path: &str,
