@@ -2,7 +2,7 @@
 //!
 //! A task is charged its price for the time in which this leader sees it run. The sums are stored in the
 //! pool's status, and the next leader continues from them at its own start. So no time is charged
-//! twice, and time without a leader is free.
+//! twice, and time without a leader is free. What exceeds the budget of one period counts in the next.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ pub(crate) struct BidSpending {
 struct BidAccount {
     /// The sum of the prices of the running tasks, in millionths for an hour.
     rate: i128,
-    /// The amount spent in the period that contains `at_ms`.
+    /// The amount spent in the period that contains `at_ms`, with the overdraft of earlier ones.
     spent: f64,
     at_ms: u64,
 }
@@ -71,11 +71,15 @@ impl BidSpending {
             let Some((budget, stored)) = pool.budget.zip(pool.status.spending.as_ref()) else {
                 continue;
             };
-            let is_current = stored.since >= txn::condition_time(period_start_ms(budget, now_ms));
-            for (namespace, spent) in stored.namespaces.iter().filter(|_| is_current) {
+            // The stored time is rounded down to a second, which may be in the period before.
+            let since_ms = u64::try_from(stored.since.0.as_millisecond()).unwrap_or(0);
+            let since_ms = since_ms.next_multiple_of(budget.period.ms());
+            for (namespace, spent) in &stored.namespaces {
                 let key = (pool.name.clone(), namespace.into());
                 let account = self.accounts.entry(key).or_default();
-                (account.spent, account.at_ms) = (spent.max(0.0), now_ms);
+                account.spent = *spent;
+                account.repay(budget, since_ms, now_ms);
+                account.at_ms = now_ms;
             }
         }
         self.next_ms = Some(now_ms);
@@ -133,15 +137,30 @@ impl BidSpending {
     reason = "amounts need not be exact, and a float cast saturates"
 )]
 impl BidAccount {
-    /// Charges the time since the last update. A new period starts from zero.
+    /// Charges the time since the last update.
     fn accrue(&mut self, budget: Option<BidBudget>, now_ms: u64) {
-        let since_ms = budget.map_or(u64::MAX, |budget| period_start_ms(budget, now_ms));
-        if self.at_ms < since_ms {
+        if let Some(budget) = budget {
+            let from_ms = self.at_ms.max(now_ms.saturating_sub(GAP_MAX_MS));
+            let period_ms = period_start_ms(budget, now_ms).max(from_ms);
+            self.charge(period_ms - from_ms);
+            self.repay(budget, self.at_ms, now_ms);
+            self.charge(now_ms.saturating_sub(period_ms));
+        } else {
             self.spent = 0.0;
         }
-        let elapsed_ms = now_ms.saturating_sub(self.at_ms.max(since_ms));
-        self.spent += self.rate as f64 * elapsed_ms.min(GAP_MAX_MS) as f64 / MILLIONTH_MS_PER_UNIT;
         self.at_ms = self.at_ms.max(now_ms);
+    }
+
+    fn charge(&mut self, elapsed_ms: u64) {
+        self.spent += self.rate as f64 * elapsed_ms as f64 / MILLIONTH_MS_PER_UNIT;
+    }
+
+    /// Subtracts the budget of each period that has ended between the two times. If an overdraft
+    /// vanished, a bid far above the budget would win again in every period. Nothing is saved up.
+    fn repay(&mut self, budget: BidBudget, from_ms: u64, now_ms: u64) {
+        let period_ms = budget.period.ms();
+        let periods = (now_ms / period_ms).saturating_sub(from_ms / period_ms);
+        self.spent = (self.spent - budget.amount * periods as f64).max(0.0);
     }
 
     /// Returns when the account must be updated again.

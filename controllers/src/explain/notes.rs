@@ -254,7 +254,7 @@ fn spent_budget(view: ExplainContext<'_>, request: &ScanRequest) -> Option<Strin
     let bid_max = view.cache.bid_max(pool, &request.namespace().into())?;
     (bid_max < i64::MAX).then(|| {
         format!(
-            "its namespace has spent its budget in pool {}, so it bids the reserve price of {} until the next period",
+            "its namespace has spent its budget in pool {}, so it bids the reserve price of {} until the budgets of later periods cover that",
             pool.name, pool.reserve_price
         )
     })

@@ -175,6 +175,7 @@ pub struct WeightRange {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BidBudget {
     /// The amount for each period. Once it is spent, the namespace's tasks compete at the reserve price.
+    /// What is spent beyond it counts in the next period.
     #[schemars(range(min = 0.0))]
     pub amount: f64,
     /// The length of a period. Periods count from 1970, so those of `24h` start at midnight UTC.
@@ -277,7 +278,7 @@ pub struct ResourcePoolStatus {
 pub struct Spending {
     /// When the period started.
     pub since: Time,
-    /// The amount that each namespace has spent.
+    /// The amount that each namespace has spent, with its overdraft from earlier periods.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub namespaces: BTreeMap<String, f64>,
 }

@@ -26,6 +26,9 @@ fn without_budget_a_namespace_competes_at_the_reserve_price() {
          show tasks
          show status kind=resourcepools name=a fields=spending.namespaces.rich
          pass 3600000
+         show status kind=resourcepools name=a fields=spending.namespaces.rich
+         leader 3
+         pass 3600000
          show status kind=resourcepools name=a fields=spending.namespaces.rich",
         "t2 Pending -
          t1 Finished n1
@@ -36,7 +39,30 @@ fn without_budget_a_namespace_competes_at_the_reserve_price() {
          t3 Finished n1
          t4 Pending -
          12.001
+         2.000999
          null",
+    );
+}
+
+#[test]
+fn a_bid_far_above_the_budget_does_not_win_again_in_the_next_period() {
+    check(
+        "pool a policy=LimitedPrice reserve=1 budget=10 period=1h
+         agent n1 cpus=1
+         framework rich/f pool=a
+         framework poor/f pool=a
+         task rich/t1 framework=f cpus=1 bid=36000
+         pass 5000
+         finish rich/t1
+         pass 3600000
+         leader 2
+         pass 1000
+         task rich/t2 framework=f cpus=1 bid=36000
+         task poor/t3 framework=f cpus=1 bid=2
+         show tasks",
+        "t3 Staging n1
+         t1 Finished n1
+         t2 Pending -",
     );
 }
 
