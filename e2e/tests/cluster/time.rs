@@ -100,14 +100,18 @@ fn a_reservation_takes_its_agent_from_a_service_at_its_start() {
         let config = ClusterConfig::new(1, 1).resources("cpus=2;mem=1Gi");
         let cluster = TestCluster::start(config).await?;
         apply(&cluster, SETUP).await?;
-        let now = Timestamp::now().as_second();
         let reservation = |start_s: i64| {
+            let now = Timestamp::now().as_second();
             let start = Timestamp::from_second(now + start_s).unwrap();
             format!(
                 "{{apiVersion: stoa.dev/v1, kind: Reservation, metadata: {{name: r}},
                   spec: {{pool: default, resources: {{cpus: '2'}}, startsAt: '{start}'}}}}"
             )
         };
+        let dry_run = ["apply", "--dry-run=server", "-f", "-"];
+        let yesterday = reservation(-86_400);
+        let warnings = cluster.stoa_with_stdin(&dry_run, &yesterday).await?.stderr;
+        assert!(warnings.contains("is in the past"), "{warnings}");
         apply(&cluster, &reservation(20)).await?;
         let confirmed = "--for=condition=Confirmed";
         let waited = cluster.stoa(&["wait", "reservation/r", confirmed]).await?;

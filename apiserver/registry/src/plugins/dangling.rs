@@ -1,13 +1,13 @@
 //! Warnings about references that lead nowhere: a topology key or a limited resource that no agent
 //! has, and a reservation's pool that does not exist. They are not errors, because these may appear
-//! later.
+//! later. A reservation's start in the past gets a warning too.
 //!
 //! Agents and pools are read without guarding the write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::codec;
-use manifests::kinds::{Agent, GROUP, ResourcePoolSpec};
+use manifests::kinds::{Agent, GROUP, ReservationSpec, ResourcePoolSpec};
 use manifests::resources::{PIDS, canonical};
 use manifests::validate::attribute_topology_keys;
 use objects::status::StatusError;
@@ -24,6 +24,9 @@ use crate::write::WriteContext;
 /// Maximum number of agents that one request reads, which takes a few milliseconds. A larger
 /// cluster gives no warning about topology keys or resources; `stoa why` still reports them.
 const AGENTS_MAX: usize = 1_000;
+
+/// A start up to this many seconds ago was meant to be the present.
+const PAST_START_S: i64 = 60;
 
 #[derive(Deserialize)]
 struct AgentAttributesJson {
@@ -48,6 +51,21 @@ pub(crate) fn warn(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusEr
     if !request.context.user.is_system() {
         let dangling = warnings(request.staged, request.context, &resource.kind, object);
         request.warnings.extend(dangling);
+    }
+    Ok(())
+}
+
+/// Warns about a new Reservation whose start has passed, as with a wrong year or time zone.
+pub(crate) fn warn_of_past_start(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let spec = codec::from_value::<ReservationSpec>(&request.object["spec"]).ok();
+    if let Some(start) = spec.and_then(|it| it.starts_at)
+        && request.context.now.as_second() - start.0.as_second() > PAST_START_S
+    {
+        request.warnings.push(format!(
+            "spec.startsAt: {} is in the past, so the reservation starts at once; check the date and \
+             the time zone",
+            start.0
+        ));
     }
     Ok(())
 }

@@ -124,6 +124,7 @@ const CHAIN: &[AdmissionStep] = &[
     step(WITH_BYTE_AMOUNTS, Object, byte_amounts::warn),
     step(&[INGRESSES], Object, service::warn_of_annotations),
     step(&[QUOTAS], Object, dangling::warn_of_quota).reads(&[AGENTS]),
+    step(&[RESERVATIONS], Create, dangling::warn_of_past_start),
     step(&[QUOTAS], Object, coverage::warn_of_scopes),
     step(WITH_RULES, Object, coverage::warn_of_rules),
     step(&[TASKS, GROUPS], Object, security::check).reads(&[TASKS]),
