@@ -295,7 +295,7 @@ impl AllocationRound<'_> {
                         .external_state
                         .overruns_bookings(&to.framework.key);
                 let stay_ms = offer_stay_ms(is_unlimited, self.cache.run_time_of(&to.pool));
-                let leaves_ms = stay_ms.map(|ms| self.now_ms.saturating_add(ms));
+                let leaves_ms = Some(self.now_ms.saturating_add(stay_ms));
                 let bypass = starvation.offer_bypass(shares, &contender, leaves_ms);
                 Resources::min(&amount, &bypass.leave(account, &to.pool, &free))
             });

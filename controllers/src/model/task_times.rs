@@ -14,17 +14,19 @@ const STOP_LATENCY_MS: u64 = 1_000;
 /// How long before a reservation starts its resources are no longer offered.
 pub(crate) const OFFER_LEAD_MS: u64 = 30_000;
 
+/// How long before a reservation starts its resources are closed to tasks without a known end. Most such
+/// tasks end within a day. One that entered earlier and still runs at the start is evicted.
+pub(crate) const BOOKING_LEAD_MS: u64 = 24 * 3_600_000;
+
 /// Returns how long after an offer its unknown tasks must be able to stay. Most frameworks can choose
 /// tasks that end before a reservation starts. Unlimited tasks, such as those of Mesos, have only their pool's limit.
-pub(crate) fn offer_stay_ms(is_unlimited: bool, pool: RunTime) -> Option<u64> {
-    match is_unlimited {
-        true => Some(
-            pool.imposed(None, false)?
-                .ms()
-                .saturating_add(2 * OFFER_LEAD_MS),
-        ),
-        false => Some(OFFER_LEAD_MS),
+pub(crate) fn offer_stay_ms(is_unlimited: bool, pool: RunTime) -> u64 {
+    if !is_unlimited {
+        return OFFER_LEAD_MS;
     }
+    let run_ms = pool.default.map_or(BOOKING_LEAD_MS, Span::ms);
+    let run_ms = run_ms.min(pool.max.map_or(u64::MAX, Span::ms));
+    run_ms.saturating_add(2 * OFFER_LEAD_MS)
 }
 
 impl CachedTask {
@@ -78,15 +80,25 @@ impl CachedTask {
         self.is_service && is_replaced && !has_volumes && self.claims.is_empty()
     }
 
+    /// Returns how long the task must be able to run before a reservation may evict it, or `None` if it
+    /// should not start unless it can finish.
+    fn evictable_after_ms(&self, pool: RunTime) -> Option<u64> {
+        if self.is_revocable() || self.is_movable_service() {
+            return Some(pool.min.map_or(0, Span::ms));
+        }
+        // A pool's maximum says nothing about how long this task takes.
+        let declared_ms = self.run_ms_in(RunTime { max: None, ..pool });
+        declared_ms.is_none().then_some(BOOKING_LEAD_MS)
+    }
+
     /// Returns how long after its binding the task could be gone for a reservation that starts. With
-    /// `by_eviction`, a task that loses little by an eviction need not end by itself.
+    /// `by_eviction`, a task that may be evicted for it need not end by itself.
     #[must_use]
     pub(crate) fn stay_ms(&self, pool: RunTime, by_eviction: bool) -> Option<u64> {
         if let Some((kind, _)) = self.key.placeholder_owner() {
-            return offer_stay_ms(self.mesos.is_some(), pool).filter(|_| kind == "framework");
+            return (kind == "framework").then(|| offer_stay_ms(self.mesos.is_some(), pool));
         }
-        let is_evictable = by_eviction && (self.is_revocable() || self.is_movable_service());
-        let min_ms = is_evictable.then(|| pool.min.map_or(0, Span::ms));
+        let min_ms = self.evictable_after_ms(pool).filter(|_| by_eviction);
         let run_ms = self.run_ms_in(pool).into_iter().chain(min_ms).min()?;
         // A start has a latency too.
         Some(run_ms.saturating_add(self.stop_ms().saturating_add(STOP_LATENCY_MS)))

@@ -185,3 +185,24 @@ fn a_task_of_its_pool_starts_with_it_and_takes_other_resources_from_the_agent() 
          t-3 Pending -",
     );
 }
+
+#[test]
+fn a_start_in_two_days_admits_a_task_without_a_limit_and_evicts_it_then() {
+    check(
+        "pool a
+         pool b max=90d
+         agent n1 cpus=4 can=PoolRunTime
+         framework f pool=b
+         reservation r pool=a cpus=4 starts=174000 expires=175000
+         pass 1
+         task long framework=f cpus=1 max=8d
+         task unknown framework=f cpus=1
+         show tasks
+         run unknown
+         pass 172998000
+         show status kind=tasks name=unknown fields=eviction.reason",
+        "long Pending -
+         unknown Staging n1
+         \"Preempted\"",
+    );
+}
