@@ -83,10 +83,10 @@ def task(cpus: int, *command: str) -> Json:
     return {"framework": "batch", "command": command, "resources": {"cpus": str(cpus)}}
 
 
-def read_trace(path: str) -> list[TraceJob]:
+def read_trace(path: str, skipped: int = SKIPPED_JOBS) -> list[TraceJob]:
     lines = (line.split() for line in Path(path).read_text().splitlines() if line.strip() and line[0] != ";")
     usable = [it for it in lines if int(it[3]) > 0 and 0 < int(it[4]) <= HOSTS * HOST_CPUS]
-    chosen, jobs = usable[SKIPPED_JOBS : SKIPPED_JOBS + JOBS], []
+    chosen, jobs = usable[skipped : skipped + JOBS], []
     for fields in chosen:
         submit, run, cpus, requested = (int(fields[at]) for at in (1, 3, 4, 8))
         submit_s, hosts = (submit - int(chosen[0][1])) / SPEEDUP, math.ceil(cpus / HOST_CPUS)
