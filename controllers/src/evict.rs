@@ -61,7 +61,12 @@ pub fn evict(
     message: &str,
     now_ms: u64,
 ) -> Vec<TransactionOperation> {
-    if !task.is_active() || task.is_stopping() {
+    // A preemption also shortens the grace period of a stop in progress.
+    let is_needless = match matches!(cause, EvictionCause::Drained | EvictionCause::Moved) {
+        true => task.is_stopping(),
+        false => task.is_stopping_promptly(),
+    };
+    if !task.is_active() || is_needless {
         return Vec::new();
     }
     let eviction = json!({
@@ -117,11 +122,12 @@ fn essential_members<'a>(cache: &'a ObjectCache, task: &'a CachedTask) -> Vec<&'
     members
 }
 
-/// Whether the task is a Pod beyond the minimum of its PodGroup.
+/// Whether the task's group does not need it: it is stopping, or is a Pod beyond the minimum of its PodGroup.
 #[must_use]
 pub(crate) fn is_surplus(cache: &ObjectCache, task: &CachedTask) -> bool {
-    task.pod_group().is_some()
-        && essential_members(cache, task)
-            .iter()
-            .all(|it| it.key != task.key)
+    task.is_stopping()
+        || task.pod_group().is_some()
+            && essential_members(cache, task)
+                .iter()
+                .all(|it| it.key != task.key)
 }

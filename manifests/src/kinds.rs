@@ -84,7 +84,7 @@ pub use pool::{
 pub use reservation::{AgentSelector, PlannedAgent};
 pub use reservation::{Reservation, ReservationSpec, ReservationStatus};
 pub use revocation::{Revocation, RevocationSpec};
-pub use run_time::{RunTerms, RunTime};
+pub use run_time::{DEFAULT_GRACE, RunTerms, RunTime};
 pub use task::{
     DebugContainer, Eviction, KillPolicy, PodGang, PodSettings, Process, RestartPolicy, Retry,
     Task, TaskSpec, TaskStatus, Unreachable, Uri,

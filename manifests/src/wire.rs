@@ -244,6 +244,9 @@ pub struct KnownRun {
     /// The time limit that it was given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_run_time: Option<crate::duration::Span>,
+    /// The bound of its grace period.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_grace_period: Option<crate::duration::Span>,
     /// Its ports, with the numbers that it was given.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<k8s_openapi::api::core::v1::ContainerPort>,

@@ -72,6 +72,9 @@ pub struct RunSpec {
     /// sets none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grace_ms: Option<u64>,
+    /// The longest grace period at the time limit or in a preemption.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grace_max_ms: Option<u64>,
     /// The files to fetch into the sandbox before the command starts.
     #[serde(default, skip_serializing_if = "FetchSpec::is_empty")]
     pub files: FetchSpec,
@@ -239,6 +242,7 @@ impl RunSpec {
         let grace = task.spec.kill_policy.as_ref();
         let grace = grace.and_then(|policy| policy.grace_period);
         spec.grace_ms = grace.map(|grace| grace.ms());
+        spec.grace_max_ms = task.max_grace_period().map(|grace| grace.ms());
         spec.container_spec = RunContainers::from_task(task);
         let bridged = spec
             .container_spec

@@ -4,7 +4,7 @@ use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, SPEC_C
 use serde::{Deserialize, Serialize};
 
 /// The default grace period, as in Mesos.
-pub const DEFAULT_GRACE_MS: u64 = 3_000;
+pub const DEFAULT_GRACE_MS: u64 = manifests::kinds::DEFAULT_GRACE.ms();
 
 /// The most that the second phase adds to a shutdown: the default grace period of a Pod.
 const SECOND_PHASE_MAX_MS: u64 = 30_000;

@@ -234,7 +234,10 @@ impl ExecutorTask {
 
     fn grace_ms(&self) -> Option<u64> {
         let policy = self.object.task.spec.kill_policy.as_ref()?;
-        policy.grace_period.map(|grace| grace.ms())
+        // Without a grace period in the event, the executor applies its own default.
+        policy
+            .grace_period
+            .and(Some(self.object.task.grace_period().ms()))
     }
 
     /// Handles deletion of the task object. If it was deleted while the agent was disconnected, the

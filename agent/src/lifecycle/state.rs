@@ -41,6 +41,8 @@ pub(crate) struct LifecycleState {
     pub(crate) prober: RunProber,
     /// Whether the whole run is being stopped.
     is_stopping: bool,
+    /// Whether the exceeded deadline has been reported.
+    is_overdue: bool,
     /// The time from which the deadline counts, on the monotonic clock. It is negative if it lies
     /// before the host's boot.
     active_since_ms: Option<i64>,
@@ -61,6 +63,7 @@ impl LifecycleState {
             processes: BTreeMap::new(),
             blockers: BTreeMap::new(),
             is_stopping: false,
+            is_overdue: false,
             active_since_ms: None,
             events: Vec::new(),
         };
@@ -252,6 +255,15 @@ impl LifecycleState {
             None => format!("ran longer than the {limit} that its maxRunTime or its pool allows"),
         };
         let stop = StopReason::DeadlineExceeded;
+        self.is_overdue = true;
+        if self.is_stopping {
+            // The run keeps its stop reason. The deadline only bounds the rest of its grace period.
+            return Some(RunFailure {
+                stop,
+                message,
+                grace_ms: None,
+            });
+        }
         let event = PodEvent::warning(None, stop.reason(), &message);
         self.events.push(event);
         self.own.directives.failure = Some(message.clone());
@@ -355,9 +367,9 @@ impl LifecycleState {
         plan.map(|plan| &plan.origin)
     }
 
-    /// Returns the run's deadline on the monotonic clock, unless the run is already being stopped.
+    /// Returns the run's deadline on the monotonic clock, until it has been reported.
     fn deadline_ms(&self) -> Option<u64> {
-        let since_ms = self.active_since_ms.filter(|_| !self.is_stopping)?;
+        let since_ms = self.active_since_ms.filter(|_| !self.is_overdue)?;
         Some(self.time_limit()?.ms().saturating_add_signed(since_ms))
     }
 

@@ -129,6 +129,16 @@ fn an_exceeded_deadline_is_reported_once() {
 }
 
 #[test]
+fn the_deadline_also_applies_to_a_run_that_is_stopping() {
+    let mut state = state_of(&container(ContainerRole::Main, None), Some(60_000));
+    state.on_started(at(100).us, at(100));
+    state.on_stopping();
+    assert_eq!(state.wake_ms(at(100)), Some(160_000));
+    assert!(state.check_deadline(at(160)).is_some());
+    assert_eq!(state.records().directives.failure, None);
+}
+
+#[test]
 fn a_container_is_planned_after_an_earlier_one_with_a_post_start_hook() {
     let hook = serde_json::json!({"postStart": {"sleep": {"seconds": 1}}});
     let pod = serde_json::json!({"pod": {"uid": "p"}, "members": [

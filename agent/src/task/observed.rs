@@ -2,7 +2,7 @@
 
 use manifests::kinds::Task;
 use manifests::lifecycle::{TaskState, is_outdated};
-use runtime::{DEFAULT_GRACE_MS, RunId, StopReason};
+use runtime::{RunId, StopReason};
 
 /// One version of a task, from the watch.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,27 +26,12 @@ pub struct ObservedTask {
     pub task: Box<Task>,
 }
 
-/// The default grace period of a Mesos executor, which must stop its tasks first.
-const EXECUTOR_GRACE_MS: u64 = 5_000;
-
 impl ObservedTask {
     /// Returns `None` if the object lacks a uid or resourceVersion. Stored objects have both.
     #[must_use]
     pub fn new(task: Task) -> Option<Self> {
         let status = task.status.clone().unwrap_or_default();
         let id = RunId::new(task.metadata.uid.as_deref()?, status.attempt)?;
-        let grace = task
-            .spec
-            .kill_policy
-            .as_ref()
-            .and_then(|policy| policy.grace_period);
-        let mesos = task.spec.mesos.as_ref();
-        let is_executor = mesos.is_some_and(|mesos| mesos.executor.is_some());
-        let default_ms = if is_executor {
-            EXECUTOR_GRACE_MS
-        } else {
-            DEFAULT_GRACE_MS
-        };
         let is_killed = task.spec.killed || task.metadata.deletion_timestamp.is_some();
         let stop = if is_killed {
             Some(StopReason::Requested)
@@ -62,7 +47,7 @@ impl ObservedTask {
             // it with `boundAt` would not work, because the two times come from different clocks.
             has_started: status.started_at.is_some(),
             stop,
-            grace_ms: grace.map_or(default_ms, |grace| grace.ms()),
+            grace_ms: task.grace_period().ms(),
             task: Box::new(task),
         })
     }

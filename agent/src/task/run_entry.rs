@@ -152,6 +152,12 @@ impl RunEntry {
         }
     }
 
+    /// Returns the grace period at the time limit or in a preemption.
+    pub(super) fn bounded_grace_ms(&self) -> u64 {
+        self.grace_ms
+            .min(self.spec.grace_max_ms.unwrap_or(u64::MAX))
+    }
+
     /// Whether the run was found on disk with neither a checkpoint nor an exit.
     pub(super) fn lacks_checkpoint(&self) -> bool {
         self.run == RunState::Held && self.spec.name.is_empty()

@@ -289,11 +289,16 @@ impl TaskManager {
         let Some(entry) = self.runs.get_mut(id) else {
             return;
         };
-        // An eviction without a grace period also ends that of a run which is already stopping.
+        let is_overdue = failure.stop == StopReason::DeadlineExceeded;
+        let grace_ms = failure.grace_ms.unwrap_or(match is_overdue {
+            true => entry.bounded_grace_ms(),
+            false => entry.grace_ms,
+        });
+        // The time limit, and an eviction without a grace period, also shorten a stop in progress.
         if let RunState::Killing { kill, .. } = entry.run
-            && (failure.stop, failure.grace_ms) == (StopReason::Evicted, Some(0))
+            && (is_overdue || (failure.stop, grace_ms) == (StopReason::Evicted, 0))
         {
-            let (grace_ms, stop) = (0, kill.stop);
+            let stop = kill.stop;
             return self.apply(id, RunEvent::Kill { grace_ms, stop }, now_ms, effects);
         }
         // A fast probe may fail before the manager learns that the command has started.
@@ -306,7 +311,7 @@ impl TaskManager {
         }
         entry.notes.apply(RunNote::Failure(failure.message));
         let kill_request = RunEvent::Kill {
-            grace_ms: failure.grace_ms.unwrap_or(entry.grace_ms),
+            grace_ms,
             stop: failure.stop,
         };
         self.apply(id, kill_request, now_ms, effects);

@@ -166,7 +166,7 @@ impl Allocator {
                 false => Vec::new(),
             },
             maintenance: agent.and_then(|of| self.next_unavailability(of, now_ms)),
-            run_time: Some(cache.run_time_of(&offer.pool)).filter(|it| it.is_limited()),
+            run_time: Some(cache.run_time_of(&offer.pool)).filter(|it| it.sets_terms()),
             expires_at: Some(MicroTime(txn::timestamp(offer.expires_ms))),
         };
         let entry = self.offers.get_mut(key)?;

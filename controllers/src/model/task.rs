@@ -44,7 +44,7 @@ pub struct CachedTask {
     pub expected_ms: Option<u64>,
     /// The time limit that its agent enforces. Until the task is bound, without that of its pool.
     pub max_run_ms: Option<u64>,
-    /// Set if the current run is in held capacity, or has a price.
+    /// Set if the current run is in held capacity, has a price, or gets less time than its spec requests.
     pub terms: Option<Box<CachedRunTerms>>,
     /// Set while it has dependencies that are not met.
     pub dependant: Option<Box<Dependant>>,
@@ -121,12 +121,14 @@ pub struct CachedTask {
 }
 
 /// What was decided about a run when it was bound.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CachedRunTerms {
     /// When the work for which its capacity is held was expected to need it.
     pub backfill_until_ms: Option<u64>,
     /// What an hour of the run costs, in millionths.
     pub price_millionths: i64,
+    /// The bound of its grace period, if the task's own is longer.
+    pub grace_max_ms: Option<u64>,
 }
 
 /// What the controllers need to know about a task's Pod.

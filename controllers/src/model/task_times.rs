@@ -1,12 +1,9 @@
 //! How long a task holds its resources: by its estimate, by its limits, or until it is evicted.
 
 use manifests::duration::Span;
-use manifests::kinds::RunTime;
+use manifests::kinds::{DEFAULT_GRACE, Eviction, RunTime};
 
 use super::CachedTask;
-
-/// The grace period that agents give a task without one.
-const DEFAULT_GRACE_MS: u64 = 3_000;
 
 /// The time that a stop takes besides the grace period: the eviction's write, and the agent's report.
 const STOP_LATENCY_MS: u64 = 1_000;
@@ -53,11 +50,38 @@ impl CachedTask {
         shortest.filter(|_| !self.is_service)
     }
 
-    /// Returns the time from the decision to stop the task until its resources are free.
+    /// Returns the time from a preemption or the time limit until the running task's resources are free.
     #[must_use]
     pub(crate) fn stop_ms(&self) -> u64 {
-        let grace_ms = self.grace_ms.unwrap_or(DEFAULT_GRACE_MS);
-        grace_ms.saturating_add(STOP_LATENCY_MS)
+        let grace_ms = self.grace_max_ms().or(self.grace_ms);
+        grace_ms
+            .unwrap_or(DEFAULT_GRACE.ms())
+            .saturating_add(STOP_LATENCY_MS)
+    }
+
+    /// Like [`Self::stop_ms`], for a pending task in a pool with these limits.
+    #[must_use]
+    pub(crate) fn stop_ms_in(&self, pool: RunTime) -> u64 {
+        let bound_ms = pool.grace_bound().ms().saturating_add(STOP_LATENCY_MS);
+        self.stop_ms().min(bound_ms)
+    }
+
+    fn grace_max_ms(&self) -> Option<u64> {
+        self.terms.as_ref()?.grace_max_ms
+    }
+
+    /// Whether a preemption would shorten the grace period that the run has now.
+    #[must_use]
+    pub(crate) fn has_excess_grace(&self) -> bool {
+        let eviction = self.eviction.as_ref().filter(|_| self.is_evicting());
+        self.grace_max_ms().is_some() && !eviction.is_some_and(Eviction::is_preemption)
+    }
+
+    /// Whether the run is stopping within the bound of its grace period. One that was deleted or drained
+    /// with a longer period keeps its resources until it is preempted, like one that runs.
+    #[must_use]
+    pub fn is_stopping_promptly(&self) -> bool {
+        self.is_stopping() && !self.has_excess_grace()
     }
 
     /// Returns when the agent stops the running task for its time limit.
@@ -101,7 +125,7 @@ impl CachedTask {
         let min_ms = self.evictable_after_ms(pool).filter(|_| by_eviction);
         let run_ms = self.run_ms_in(pool).into_iter().chain(min_ms).min()?;
         // A start has a latency too.
-        Some(run_ms.saturating_add(self.stop_ms().saturating_add(STOP_LATENCY_MS)))
+        Some(run_ms.saturating_add(self.stop_ms_in(pool).saturating_add(STOP_LATENCY_MS)))
     }
 
     /// Whether the run entered capacity that was held for other work.

@@ -20,7 +20,7 @@ pub(super) struct CacheIndex {
     pub(super) claim_users: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     pub(super) service_selectors: SelectorIndex<ObjectKey>,
     nested: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
-    /// The tasks that are being killed, deleted or evicted, and are still charged.
+    /// The tasks that are stopping promptly, and are still charged.
     stopping: BTreeSet<ObjectKey>,
     /// The tasks in held capacity that are not stopping, by the time at which they should have ended.
     backfilled: BTreeSet<(u64, ObjectKey)>,
@@ -226,10 +226,10 @@ impl CacheIndex {
             let tasks = self.active.entry(agent.clone()).or_default();
             tasks.insert(new.key.clone());
         }
-        if new.is_stopping() && (new.is_active() || new.retries_now) {
+        if new.is_stopping_promptly() && (new.is_active() || new.retries_now) {
             self.stopping.insert(new.key.clone());
         }
-        if let Some(at_ms) = new.overrun_ms().filter(|_| !new.is_stopping()) {
+        if let Some(at_ms) = new.overrun_ms().filter(|_| !new.is_stopping_promptly()) {
             self.backfilled.insert((at_ms, new.key.clone()));
         }
         for claim in new.claim_keys() {

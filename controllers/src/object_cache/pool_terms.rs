@@ -32,7 +32,7 @@ impl ObjectCache {
         let needed = needed_ms.and_then(|ms| Timestamp::from_millisecond(ms.try_into().ok()?).ok());
         let bid_max = self.bid_max(pool, &task.key.namespace);
         RunTerms {
-            run_time: Some(self.run_time_of(&pool.name)).filter(|it| it.is_limited()),
+            run_time: Some(self.run_time_of(&pool.name)).filter(|it| it.sets_terms()),
             backfill_until: needed.map(MicroTime),
             price_millionths: bid_max.map(|max| bid_millionths(pool, task).min(max)),
         }

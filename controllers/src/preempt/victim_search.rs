@@ -224,7 +224,7 @@ impl<'a> VictimSearch<'a> {
             .victims
             .iter()
             .filter_map(|key| self.cache.tasks.get(*key));
-        let victims = victims.filter(|task| task.is_active() && !task.is_stopping());
+        let victims = victims.filter(|task| task.is_active() && !task.is_stopping_promptly());
         let all = self.cache.stopping_tasks().chain(victims);
         all.filter(|task| task.state != TaskState::Unreachable)
             .collect()
@@ -373,7 +373,7 @@ impl<'a> VictimSearch<'a> {
                 matches!(
                     task.state,
                     TaskState::Staging | TaskState::Starting | TaskState::Running
-                )
+                ) || task.state == TaskState::Killing && task.has_excess_grace()
             };
             let counted = tasks.iter().filter(|task| counts(task));
             let mut group = VictimGroup {
@@ -427,7 +427,7 @@ impl<'a> VictimSearch<'a> {
 
     /// Whether the task is terminating already, or is a victim of this or another search.
     fn is_leaving(&self, draft: &PlanDraft<'a>, task: &CachedTask) -> bool {
-        task.is_stopping()
+        task.is_stopping_promptly()
             || self.leaving.victims.contains(&task.key)
             || draft.tasks().any(|victim| victim.key == task.key)
     }

@@ -4,11 +4,24 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Process, TaskSpec};
+use super::{Eviction, Process, Task, TaskSpec};
 use crate::duration::Span;
+
+/// The grace period of a task without one, as in Mesos.
+pub const DEFAULT_GRACE: Span = Span::from_secs(3);
+
+/// The same for a Mesos executor, which must stop its tasks first.
+const EXECUTOR_GRACE: Span = Span::from_secs(5);
+
+/// The bound of a pool without `maxGracePeriod`. A host's shutdown allows as much.
+const GRACE_BOUND_DEFAULT: Span = Span::from_secs(300);
+
+/// A short `max` lowers that bound, but not below the default grace period of a Pod.
+const GRACE_BOUND_MIN: Span = Span::from_secs(30);
 
 /// Time limits for each run of a task. The time that a task waits does not count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct RunTime {
     /// The limit of a task without `maxRunTime`, or a Pod without `activeDeadlineSeconds`. It does not
     /// apply to those with `restartPolicy: Always`.
@@ -20,18 +33,41 @@ pub struct RunTime {
     /// How long a task runs before it can be preempted by priority or for a fair share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min: Option<Span>,
+    /// The longest grace period of a task that a time limit, a preemption or a reservation stops.
+    /// Default 5m, or `max` if that is shorter, but at least 30s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_grace_period: Option<Span>,
 }
 
 impl RunTime {
     /// Combines the limits of a pool with those of an ancestor. The nearer default and minimum apply,
-    /// and the shorter maximum.
+    /// and the shorter maximums.
     #[must_use]
     pub fn within(self, ancestor: Self) -> Self {
+        let graces = [self.max_grace_period, ancestor.max_grace_period];
         Self {
             default: self.default.or(ancestor.default),
             max: self.max.into_iter().chain(ancestor.max).min(),
             min: self.min.or(ancestor.min),
+            max_grace_period: graces.into_iter().flatten().min(),
         }
+    }
+
+    /// Returns `maxGracePeriod`, or its default.
+    #[must_use]
+    pub fn grace_bound(self) -> Span {
+        let of_max = self
+            .max
+            .map(|max| max.clamp(GRACE_BOUND_MIN, GRACE_BOUND_DEFAULT));
+        self.max_grace_period
+            .or(of_max)
+            .unwrap_or(GRACE_BOUND_DEFAULT)
+    }
+
+    /// Whether a binding needs these limits to record the terms of a run.
+    #[must_use]
+    pub const fn sets_terms(self) -> bool {
+        self.is_limited() || self.max_grace_period.is_some()
     }
 
     /// Returns the limit that the pool imposes on a run, or `None` if it leaves the task's `own` limit
@@ -65,10 +101,60 @@ pub struct RunTerms {
 impl RunTerms {
     /// Records the terms in the status of the task's new run.
     pub fn record(&self, spec: &TaskSpec, process: &mut Process) {
-        let imposed = |limits: RunTime| limits.imposed(spec.own_time_limit(), spec.is_service());
-        process.max_run_time = self.run_time.and_then(imposed).or(spec.max_run_time);
+        let pool = self.run_time.unwrap_or_default();
+        let imposed = pool.imposed(spec.own_time_limit(), spec.is_service());
+        process.max_run_time = imposed.or(spec.max_run_time);
+        // Other work is planned around this grace period, so the task cannot raise it later.
+        process.max_grace_period = Some(spec.grace_period().min(pool.grace_bound()));
         process.backfill_until.clone_from(&self.backfill_until);
         process.price_millionths = self.price_millionths;
+    }
+}
+
+impl TaskSpec {
+    /// Returns `killPolicy.gracePeriod`, or its default.
+    #[must_use]
+    pub fn grace_period(&self) -> Span {
+        let is_executor = self.mesos.as_ref().is_some_and(|it| it.executor.is_some());
+        let own = self.kill_policy.as_ref().and_then(|it| it.grace_period);
+        own.unwrap_or(if is_executor {
+            EXECUTOR_GRACE
+        } else {
+            DEFAULT_GRACE
+        })
+    }
+}
+
+impl Task {
+    /// Returns [`Process::max_grace_period`]. A release up to 0.3.0 did not record it.
+    #[must_use]
+    pub fn max_grace_period(&self) -> Option<Span> {
+        self.status.as_ref()?.process.as_ref()?.max_grace_period
+    }
+
+    /// Whether other work waits for the capacity of the current run.
+    #[must_use]
+    pub fn is_preempted(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| {
+            let eviction = status.eviction.as_ref();
+            eviction.is_some_and(|it| it.attempt == status.attempt && it.is_preemption())
+        })
+    }
+
+    /// Returns the grace period of a stop that the servers request now.
+    #[must_use]
+    pub fn grace_period(&self) -> Span {
+        let own = self.spec.grace_period();
+        let bound = self.max_grace_period().filter(|_| self.is_preempted());
+        bound.map_or(own, |bound| own.min(bound))
+    }
+}
+
+impl Eviction {
+    /// Whether the run is stopped for a task, a guarantee or a reservation, and not drained or moved.
+    #[must_use]
+    pub fn is_preemption(&self) -> bool {
+        matches!(&*self.reason, "Preempted" | "Reclaimed")
     }
 }
 
@@ -80,7 +166,7 @@ mod tests {
         RunTime {
             default: default.map(Span::from_secs),
             max: max.map(Span::from_secs),
-            min: None,
+            ..RunTime::default()
         }
     }
 

@@ -167,6 +167,7 @@ pub const CHANGES: &[SpecChangeRule] = &[
     },
     SpecChangeRule {
         ended: Effect::NextRun,
+        note: "At a time limit or in a preemption, a run gets at most the grace period that it was bound with.",
         ..task_field("killPolicy")
     },
     SpecChangeRule {

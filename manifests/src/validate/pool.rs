@@ -43,6 +43,7 @@ impl SemanticValidator {
     }
 
     fn run_time(&mut self, run_time: &ValueAtPath<'_>) {
+        self.duration(&run_time.field("maxGracePeriod"));
         let max = self.time_limit(&run_time.field("max"));
         let (default, min) = (run_time.field("default"), run_time.field("min"));
         let spans = [self.time_limit(&default), self.duration(&min)];

@@ -197,7 +197,10 @@ impl LifecycleWorker {
             self.state.on_started(started.at_us, now());
         }
         records::observe(&mut self.state, &self.dir)?;
-        let failure = self.failure.take().or(self.state.check_deadline(now()));
+        let failure = self
+            .failure
+            .take()
+            .or_else(|| self.state.check_deadline(now()));
         self.jobs.reconcile(&mut self.state);
         let stored = self.store().await.and_then(|()| self.notify());
         let unhealthy = std::mem::take(&mut self.unhealthy);

@@ -46,6 +46,8 @@ struct DefaultExecutor {
     stop: Option<(StopReason, u64)>,
     /// An eviction, unlike SHUTDOWN, leaves each task its own grace period.
     is_evicted: bool,
+    /// A preemption bounds those grace periods.
+    is_preempted: bool,
 }
 
 impl ExecutorName {
@@ -112,6 +114,7 @@ impl TaskManager {
         });
         let eviction = task.status.as_ref().and_then(|now| now.eviction.as_ref());
         executor.is_evicted = eviction.is_some();
+        executor.is_preempted = task.is_preempted();
         self.executors.changed.insert(id.clone());
     }
 
@@ -201,7 +204,9 @@ impl TaskManager {
                 }
                 (Some(_), Some((stop, grace_ms))) => {
                     let is_limited = !executor.is_evicted && stop != StopReason::AgentStopped;
-                    let grace_max_ms = is_limited.then_some(grace_ms);
+                    let preempted = self.runs.get(task).filter(|_| executor.is_preempted);
+                    let bound_ms = preempted.map(RunEntry::bounded_grace_ms);
+                    let grace_max_ms = is_limited.then_some(grace_ms).or(bound_ms);
                     self.stop_with_executor(task, stop, grace_max_ms, now_ms, effects);
                 }
                 (Some(RunState::Running { .. }), None) => self.admit(task),

@@ -75,6 +75,7 @@ fn known_run(id: &RunId, entry: &RunEntry) -> KnownRun {
         pool: entry.spec.pool.clone(),
         revocable: entry.spec.limits.is_idle,
         max_run_time: containers.and_then(|run| run.run_max_ms.map(Span::from_ms)),
+        max_grace_period: entry.spec.grace_max_ms.map(Span::from_ms),
         ports: containers
             .iter()
             .flat_map(|run| run.ports.clone())

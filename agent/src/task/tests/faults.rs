@@ -202,3 +202,53 @@ fn a_frozen_run_is_running_but_not_ready() {
         assert_eq!(status["ready"], json!(message.map(|_| false)));
     }
 }
+
+/// Returns a version of a task with a grace period of an hour, which its pool bounds to 10 s.
+fn with_bounded_grace(version: u64, state: &str, more: &Value) -> Event {
+    let mut task = observed_task(0, version, state, more).task;
+    task.spec.kill_policy = serde_json::from_value(json!({"gracePeriod": "1h"})).unwrap();
+    let status = task.status.as_mut().unwrap();
+    let mut process = manifests::lifecycle::process_at_bind(&task.spec, status);
+    process.max_grace_period = "10s".parse().ok();
+    status.process = Some(process);
+    Event::Observed(Box::new(ObservedTask::new(*task).unwrap()))
+}
+
+#[test]
+fn only_a_time_limit_or_a_preemption_shortens_a_grace_period() {
+    let killed = json!({"spec": {"killed": true}});
+    let evicted = |reason: &str| {
+        let more = json!({"spec": {"killed": true}, "status": {"eviction": {"reason": reason}}});
+        with_bounded_grace(14, "Running", &more)
+    };
+    let overdue = || {
+        let failure = RunFailure {
+            stop: StopReason::DeadlineExceeded,
+            message: String::new(),
+            grace_ms: None,
+        };
+        Event::Failing(id(), failure)
+    };
+    for is_killed_first in [false, true] {
+        for (event, grace_ms) in [
+            (overdue(), 10_000),
+            (evicted("Preempted"), 10_000),
+            (evicted("Reclaimed"), 10_000),
+            (evicted("Drained"), 3_600_000),
+            (unhealthy(), 3_600_000),
+        ] {
+            let mut fixture = ManagerFixture::new();
+            fixture.handle(with_bounded_grace(10, "Staging", &json!({})));
+            fixture.prepared(0);
+            fixture.run(0, RunEvent::Started(STARTED));
+            if is_killed_first {
+                fixture.handle(with_bounded_grace(13, "Running", &killed));
+            }
+            fixture.handle(event);
+            let Some(RunState::Killing { kill, .. }) = fixture.manager.run(&id()) else {
+                panic!("the run is not being stopped");
+            };
+            assert_eq!(kill.deadline_ms - fixture.now_ms, grace_ms);
+        }
+    }
+}

@@ -130,15 +130,18 @@ fn max_run_ms(task: &kinds::Task) -> Option<u64> {
     limits.min().map(Span::ms)
 }
 
-fn run_terms(status: &kinds::TaskStatus) -> Option<Box<CachedRunTerms>> {
+fn run_terms(spec: &kinds::TaskSpec, status: &kinds::TaskStatus) -> Option<Box<CachedRunTerms>> {
     let run = (status.process.as_ref()).filter(|_| status.state.is_active())?;
     let until = run.backfill_until.as_ref();
-    (until.is_some() || run.price_millionths.is_some()).then(|| {
-        Box::new(CachedRunTerms {
-            backfill_until_ms: until.map(|t| unsigned_ms(t.0.as_millisecond())),
-            price_millionths: run.price_millionths.unwrap_or(0).max(0),
-        })
-    })
+    let grace_max = run
+        .max_grace_period
+        .filter(|max| *max < spec.grace_period());
+    let terms = CachedRunTerms {
+        backfill_until_ms: until.map(|t| unsigned_ms(t.0.as_millisecond())),
+        price_millionths: run.price_millionths.unwrap_or(0).max(0),
+        grace_max_ms: grace_max.map(Span::ms),
+    };
+    (terms != CachedRunTerms::default()).then(|| Box::new(terms))
 }
 
 /// Dependencies hold back only the first run.
@@ -219,7 +222,7 @@ impl Cacheable for CachedTask {
         let reservation = spec.reservation.as_deref().filter(|_| reserved.is_empty());
         Self {
             max_run_ms,
-            terms: run_terms(&status),
+            terms: run_terms(&spec, &status),
             dependant: dependant(&spec, &status),
             not_before_ms: not_before_ms(&status, now_ms),
             started_ms: started_ms(&status, now_ms),

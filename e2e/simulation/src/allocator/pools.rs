@@ -29,7 +29,7 @@ pub(super) fn namespace(
 pub(super) fn pool(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
     let namespaces = from.text("namespaces").into_iter();
     let namespaces: Vec<&str> = namespaces.flat_map(|list| list.split(',')).collect();
-    let run_time = ["default", "max", "min"].map(|name| (name, from.text(name)));
+    let run_time = ["default", "max", "min", "maxGracePeriod"].map(|name| (name, from.text(name)));
     let has_run_time = run_time.iter().any(|(_, limit)| limit.is_some());
     let budget = from.text("budget").map(parse_number::<f64>).transpose()?;
     let period = from.text("period").unwrap_or("24h");

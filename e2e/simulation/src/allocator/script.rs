@@ -23,7 +23,7 @@
 //! | `group NAME framework= size= same cpus= last=4 in=zone prefers=rack` | writes a task group; `same` puts all members on one agent; `last` is the CPUs of the last member; `in` and `prefers` are its topology |
 //! | `reservation NAME pool= count= exclusive drain from= expires=1060 select=rack:r1 cpus=` | writes a reservation |
 //! | `reservation NAME starts=1030 framework=f` | a reservation with a start, or for one framework |
-//! | `pool NAME default=1m max=1h min=10s cap=2 range=0.5..2 budget=10 period=1h` | time limits, a cap on running tasks, a weight that follows usage, a budget |
+//! | `pool NAME default=1m max=1h min=10s maxGracePeriod=5s cap=2 range=0.5..2 budget=10 period=1h` | time limits, a cap on running tasks, a weight that follows usage, a budget |
 //! | `task NAME max=1m grace=5s success=a,b failure=c end=taskgroup/d` | a time limit, a grace period, and dependencies. A group takes the dependencies as a whole |
 //! | `volume NAME agent= pool= size=1Gi` | writes a volume |
 //! | `pool NAME preempts fair lend defrag halflife=1h` | enables preemption by priority or down to fair shares, lending of the guarantee, or defragmentation; sets the half-life of past usage |

@@ -170,3 +170,49 @@ fn a_task_that_overruns_its_estimate_is_evicted_once_the_holder_could_start() {
          \"Staging\"",
     );
 }
+
+#[test]
+fn a_binding_fixes_the_bound_of_the_grace_period() {
+    for (pool, own, bound) in [
+        ("", "30d", "5m"),
+        ("", "7s", "7s"),
+        ("max=5s", "30d", "30s"),
+        ("max=2m", "30d", "2m"),
+        ("maxGracePeriod=1h", "30d", "1h"),
+    ] {
+        check(
+            &format!(
+                "pool a {pool}
+                 pool a.b
+                 agent n1 cpus=1 can=PoolRunTime
+                 framework f pool=a.b
+                 task t framework=f cpus=1 grace={own}
+                 pass 1
+                 task t framework=f cpus=1 grace=60d
+                 show status kind=tasks name=t fields=process.maxGracePeriod"
+            ),
+            &format!("{bound:?}"),
+        );
+    }
+}
+
+#[test]
+fn a_task_that_was_deleted_with_a_long_grace_period_is_still_preempted() {
+    for (grace, eviction) in [("30d", "\"Preempted\""), ("1m", "null")] {
+        check(
+            &format!(
+                "pool a policy=Priority preempts
+                 agent n1 cpus=1
+                 framework f pool=a
+                 task low framework=f cpus=1 grace={grace}
+                 pass 1
+                 run low
+                 delete low
+                 task high framework=f cpus=1 priority=5
+                 pass 7000
+                 show status kind=tasks name=low fields=eviction.reason"
+            ),
+            eviction,
+        );
+    }
+}

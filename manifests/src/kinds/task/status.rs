@@ -163,6 +163,10 @@ pub struct Process {
     /// The run's time limit: the task's `maxRunTime`, or what its pool imposes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_run_time: Option<Span>,
+    /// The run's longest grace period at its time limit, in a preemption or before a reservation: the
+    /// task's own when it was bound, or its pool's `runTime.maxGracePeriod` if that is shorter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_grace_period: Option<Span>,
     /// For a run in capacity that is held for other work: when that work is expected to need it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backfill_until: Option<MicroTime>,

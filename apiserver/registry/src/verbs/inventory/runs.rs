@@ -104,6 +104,7 @@ pub(super) fn adopt(
     let terms = RunTerms {
         run_time: Some(RunTime {
             max: run.max_run_time,
+            max_grace_period: run.max_grace_period,
             ..RunTime::default()
         }),
         ..RunTerms::default()

@@ -318,11 +318,8 @@ fn start_eviction(pod: &mut Pod, task: &Task, context: &WriteContext<'_>) -> boo
         eviction.message.as_deref().unwrap_or_default(),
         context.now,
     );
-    let grace_s = pod
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.termination_grace_period_seconds);
-    let grace_s = grace_s.unwrap_or(0).clamp(1, i32::MAX.into());
+    let grace_s = task.grace_period().ms().div_ceil(1_000).cast_signed();
+    let grace_s = grace_s.clamp(1, i32::MAX.into());
     pod.metadata.deletion_timestamp = Some(Time(context.now + SignedDuration::from_secs(grace_s)));
     pod.metadata.deletion_grace_period_seconds = Some(grace_s);
     true

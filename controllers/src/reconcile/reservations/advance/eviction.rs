@@ -83,7 +83,7 @@ fn in_the_way<'a>(
     };
     let tasks = fit
         .staying(agent)
-        .filter(|it| it.is_active() && !it.is_stopping());
+        .filter(|it| it.is_active() && !it.is_stopping_promptly());
     let mut tasks: Vec<_> = tasks.filter(|it| !ends_in_time(it)).collect();
     let mut reserved = holds_and_bookings(cache, fit.cluster.ledger.account(&agent.name));
     reserved.retain(|it| it.reservation != reservation.key);
