@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use manifests::duration::Span;
 use manifests::kinds::{ClaimReference, Eviction};
 use manifests::lifecycle::{TaskState, UnreachableTimeout};
 use manifests::resources::{Milli, Resources};
@@ -146,6 +147,8 @@ pub struct CachedPodSettings {
     pub gang_size: Option<usize>,
     /// The PodGroup that defines the gang. The size is 0 while that does not exist.
     pub pod_group: Option<ObjectName>,
+    /// The deadline of its Job.
+    pub job_deadline: Option<Span>,
     /// When the Pod ended, in Unix microseconds.
     pub finished_us: Option<i64>,
 }

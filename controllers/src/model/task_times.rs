@@ -43,6 +43,7 @@ impl CachedTask {
     /// tasks that may set a longer limit than the default, and for a reservation, which has none.
     #[must_use]
     pub(crate) fn run_ms_in(&self, pool: RunTime) -> Option<u64> {
+        let pool = pool.for_job(self.pod.as_ref().and_then(|it| it.job_deadline));
         let imposed = pool.imposed(self.max_run_ms.map(Span::from_ms), self.is_service);
         let imposed = imposed.filter(|_| self.key.placeholder_owner().is_none());
         let limits = [self.expected_ms, self.max_run_ms, imposed.map(Span::ms)];

@@ -53,6 +53,16 @@ impl RunTime {
         }
     }
 
+    /// Returns the limits for a Pod whose Job has this deadline. The Job controller enforces the deadline,
+    /// so a pool without a default adds no limit.
+    #[must_use]
+    pub fn for_job(self, deadline: Option<Span>) -> Self {
+        Self {
+            default: self.default.and(self.default.max(deadline)),
+            ..self
+        }
+    }
+
     /// Returns `maxGracePeriod`, or its default.
     #[must_use]
     pub fn grace_bound(self) -> Span {
@@ -101,7 +111,10 @@ pub struct RunTerms {
 impl RunTerms {
     /// Records the terms in the status of the task's new run.
     pub fn record(&self, spec: &TaskSpec, process: &mut Process) {
-        let pool = self.run_time.unwrap_or_default();
+        let pool = self
+            .run_time
+            .unwrap_or_default()
+            .for_job(spec.job_deadline());
         let imposed = pool.imposed(spec.own_time_limit(), spec.is_service());
         process.max_run_time = imposed.or(spec.max_run_time);
         // Other work is planned around this grace period, so the task cannot raise it later.
@@ -112,6 +125,12 @@ impl RunTerms {
 }
 
 impl TaskSpec {
+    /// Returns the deadline of the Job that the task's Pod belongs to.
+    #[must_use]
+    pub fn job_deadline(&self) -> Option<Span> {
+        self.pod.as_ref()?.job_deadline
+    }
+
     /// Returns `killPolicy.gracePeriod`, or its default.
     #[must_use]
     pub fn grace_period(&self) -> Span {
@@ -183,6 +202,19 @@ mod tests {
         ] {
             let imposed = pool.imposed(own.map(Span::from_secs), is_service);
             assert_eq!(imposed, expected.map(Span::from_secs), "{pool:?} {own:?}");
+        }
+    }
+
+    #[test]
+    fn a_jobs_deadline_replaces_only_a_shorter_default() {
+        for (pool, expected) in [
+            (limits(None, None), None),
+            (limits(Some(5), None), Some(60)),
+            (limits(Some(5), Some(9)), Some(9)),
+            (limits(Some(90), None), Some(90)),
+        ] {
+            let imposed = pool.for_job(Some(Span::from_secs(60))).imposed(None, false);
+            assert_eq!(imposed, expected.map(Span::from_secs), "{pool:?}");
         }
     }
 

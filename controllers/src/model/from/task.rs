@@ -166,6 +166,7 @@ fn pod_settings(pod: &kinds::PodSettings, status: &kinds::TaskStatus) -> Box<Cac
     Box::new(CachedPodSettings {
         uid: pod.uid.clone(),
         gated: pod.gated,
+        job_deadline: pod.job_deadline,
         finished_us: status.finished_at.as_ref().map(|at| at.0.as_microsecond()),
         replaced_by: pod.replaced_by.as_deref().map(Into::into),
         restarts: pod.restart_policy != RestartPolicy::Never,

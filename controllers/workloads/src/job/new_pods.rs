@@ -1,8 +1,8 @@
-//! Builds the Pods of a Job: their finalizer, their index and their gang.
+//! Builds the Pods of a Job: their finalizer, their index, their gang and their deadline.
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
-use manifests::kinds::PodGang;
+use manifests::kinds::{PodGang, PodSettings};
 use manifests::workload::set_completion_index;
 
 use super::backoff::{FAILURES_KEY, IGNORED_KEY};
@@ -42,6 +42,9 @@ pub(super) fn new_pod(
         annotate(&mut pod, PodGang::NAME_ANNOTATION, job.uid().to_owned());
         annotate(&mut pod, PodGang::SIZE_ANNOTATION, size.to_string());
     }
+    if let Some(deadline) = deadline_annotation(progress) {
+        annotate(&mut pod, PodSettings::JOB_DEADLINE_ANNOTATION, deadline);
+    }
     for key in [
         PodGang::REQUIRED_TOPOLOGY_ANNOTATION,
         PodGang::PREFERRED_TOPOLOGY_ANNOTATION,
@@ -54,6 +57,12 @@ pub(super) fn new_pod(
         }
     }
     pod
+}
+
+/// Returns the Job's deadline as the value of its Pods' annotation.
+pub(super) fn deadline_annotation(progress: &JobProgress<'_>) -> Option<String> {
+    let seconds = progress.spec.active_deadline_seconds?;
+    Some(format!("{}s", seconds.min(i32::MAX.into())))
 }
 
 fn annotate(pod: &mut Pod, key: &str, value: String) {

@@ -8,12 +8,14 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::bundle::TransactionVerb;
+use manifests::kinds::PodSettings;
+use serde_json::json;
 
 use super::backoff::{index_backoff_end, job_backoff_end};
 use super::completion::{JobOutcome, outcome};
 use super::failure_policy::FailureAction;
 use super::gang::rejection_message;
-use super::new_pods::new_pod;
+use super::new_pods::{deadline_annotation, new_pod};
 use super::progress::{JobProgress, is_placed};
 use super::tracking::{is_tracked, set_tracked};
 use super::true_condition;
@@ -126,8 +128,25 @@ impl<'a> JobSync<'a> {
             let mut job = self.job.clone();
             job.status = Some(self.status);
             self.plan.update_status(&job);
+        } else if self.plan.operations.is_empty() {
+            // A plan of its own, so that a policy which rejects it cannot hold up the Job.
+            self.pass_on_deadline();
         }
         self.plan
+    }
+
+    /// Passes a changed deadline on to the active Pods, whose runs are then extended.
+    fn pass_on_deadline(&mut self) {
+        let Some(deadline) = deadline_annotation(self.progress) else {
+            return;
+        };
+        let key = PodSettings::JOB_DEADLINE_ANNOTATION;
+        let active = self.progress.active.iter();
+        let outdated = active.filter(|pod| pod.annotation(key) != Some(deadline.as_str()));
+        for pod in outdated.take(BATCH_MAX) {
+            let patch = json!({ "metadata": { "annotations": { key: deadline } } });
+            self.plan.patch_latest(*pod, None, patch);
+        }
     }
 
     /// Returns how many Pods one plan may count or delete. A gang is never divided.

@@ -47,6 +47,9 @@ pub struct PodSettings {
     /// How long the Pod may be active on its agent, including pulls. It can be shortened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active_deadline: Option<Span>,
+    /// The `activeDeadlineSeconds` of the Pod's Job. It replaces a shorter `runTime.default` of the pool.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_deadline: Option<Span>,
     /// Containers that were added to the running Pod. They are never restarted or removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ephemeral_containers: Vec<DebugContainer>,
@@ -96,6 +99,11 @@ pub struct PodSettings {
     /// The gang that the Pod starts with, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gang: Option<PodGang>,
+}
+
+impl PodSettings {
+    /// The annotation in which the Job controller passes `job_deadline` to a Pod.
+    pub const JOB_DEADLINE_ANNOTATION: &str = "stoa.dev/job-deadline";
 }
 
 /// Pods of one namespace that start together or not at all.

@@ -191,6 +191,7 @@ fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
     let of_containers =
         containers(spec).filter_map(|one| one.security_context.as_ref()?.se_linux_options.as_ref());
     let mut labels = of_containers.chain(&security.se_linux_options);
+    let annotations = PodAnnotations::of(pod);
     PodSettings {
         critical: is_critical(&pod.metadata, spec),
         replaced_by: replaced_by(&pod.metadata),
@@ -213,7 +214,8 @@ fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
         no_service_links: spec.enable_service_links == Some(false),
         sysctls: security.sysctls.unwrap_or_default(),
         strict_groups: security.supplemental_groups_policy.as_deref() == Some("Strict"),
-        gang: PodAnnotations::of(pod).gang,
+        gang: annotations.gang,
+        job_deadline: annotations.job_deadline,
     }
 }
 

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::duration::Span;
-use manifests::kinds::{PodGang, Uri};
+use manifests::kinds::{PodGang, PodSettings, Uri};
 use manifests::{codec, names, validate};
 use serde_json::json;
 
@@ -17,6 +17,7 @@ pub(crate) struct PodAnnotations {
     pub(super) bid: Option<f64>,
     pub(super) is_revocable: bool,
     pub(super) expected_duration: Option<Span>,
+    pub(super) job_deadline: Option<Span>,
     pub(super) uris: Vec<Uri>,
     pub(super) gang: Option<PodGang>,
     /// The names of the ports whose host port the allocator chooses.
@@ -94,6 +95,9 @@ impl PodAnnotations {
             Self::EXPECTED_DURATION => {
                 self.expected_duration =
                     Some(text.parse::<Span>().map_err(|error| error.to_string())?)
+            }
+            PodSettings::JOB_DEADLINE_ANNOTATION => {
+                self.job_deadline = Some(text.parse::<Span>().map_err(|error| error.to_string())?)
             }
             PodGang::NAME_ANNOTATION => {
                 text.clone_into(&mut self.gang.get_or_insert_default().name)
