@@ -8,6 +8,7 @@ mod affinity_index;
 mod affinity_violation;
 mod booking;
 mod csi_volumes;
+mod extension;
 mod journal;
 mod load_index;
 mod reserved;
@@ -65,6 +66,7 @@ pub struct Ledger {
     accounts: InternedMap<ObjectName, AgentAccount>,
     /// The number of bookings on all agents.
     booking_count: usize,
+    extensions: extension::AssumedExtensions,
     total: ClusterTotal,
     free: ClusterTotal,
     offered: ClusterTotal,

@@ -42,6 +42,8 @@ mod resize;
 
 pub(crate) mod restored;
 
+mod run_extension;
+
 mod stranded;
 
 mod stranded_volumes;
@@ -87,6 +89,7 @@ pub(crate) fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
         Box::new(drain::DrainReconciler::default()),
         Box::new(reservations::ReservationReconciler::default()),
         Box::new(resize::ResizeReconciler::default()),
+        Box::new(run_extension::RunExtensionReconciler::default()),
         Box::new(volumes::VolumeReconciler::default()),
         Box::new(stranded_volumes::StrandedVolumeReconciler::default()),
         Box::new(claims::ClaimReconciler::default()),

@@ -360,6 +360,21 @@ impl RunSpec {
         *self != before
     }
 
+    /// Returns the time limit that the run was bound with or extended to, in milliseconds.
+    #[must_use]
+    pub fn run_max_ms(&self) -> Option<u64> {
+        self.container_spec.as_ref()?.run_max_ms
+    }
+
+    /// Raises the run's time limit, if it has a shorter one. Returns true if it did.
+    pub fn extend_run(&mut self, limit_ms: Option<u64>) -> bool {
+        let is_longer = self.run_max_ms().is_some() && self.run_max_ms() < limit_ms;
+        if let Some(run) = self.container_spec.as_mut().filter(|_| is_longer) {
+            run.run_max_ms = limit_ms;
+        }
+        is_longer
+    }
+
     /// Whether anything must be fetched or prepared before the run can start.
     #[must_use]
     pub fn needs_fetch(&self) -> bool {

@@ -96,7 +96,8 @@ impl LifecycleState {
 
     /// Takes over the changeable parts of a newer spec.
     pub(crate) fn update_spec(&mut self, wanted: &RunSpec) {
-        if self.own.spec.update_pod(wanted, true) {
+        self.own.spec.extend_run(wanted.run_max_ms());
+        if wanted.pod().is_some() && self.own.spec.update_pod(wanted, true) {
             self.on_change();
         }
     }

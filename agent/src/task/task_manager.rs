@@ -94,8 +94,8 @@ pub enum Effect {
     /// Prepare what a run lacks, and manage its containers until it ends. Reply with `Fetched` once
     /// a container can start and with `Started` once one has, or with `Ended` on failure.
     ManageContainers(RunId),
-    /// Apply the changeable parts of this spec to a Pod that is being managed.
-    UpdatePod(RunId, Box<RunSpec>),
+    /// Apply the changeable parts of this spec to a run that is being managed.
+    UpdateSpec(RunId, Box<RunSpec>),
     /// Start the supervisor. Reply with `Started` and later `Ended`.
     Spawn(RunId),
     /// Cancel any fetch, and record on disk that the run has ended without starting. Reply with

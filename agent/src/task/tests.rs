@@ -560,7 +560,7 @@ impl ManagerFixture {
             Effect::Checkpoint(id, _) => format!("checkpoint {}", id.attempt()),
             Effect::Fetch(id) => format!("fetch {}", id.attempt()),
             Effect::ManageContainers(id) => format!("manage {}", id.attempt()),
-            Effect::UpdatePod(id, _) => format!("update pod {}", id.attempt()),
+            Effect::UpdateSpec(id, _) => format!("update pod {}", id.attempt()),
             Effect::Spawn(id) => format!("spawn {}", id.attempt()),
             Effect::Abort(id, _, ExitCause::KilledBeforeStart { stop }) => {
                 format!("settle {} KilledBeforeStart {stop:?}", id.attempt())

@@ -130,6 +130,8 @@ pub struct CachedRunTerms {
     pub price_millionths: i64,
     /// The bound of its grace period, if the task's own is longer.
     pub grace_max_ms: Option<u64>,
+    /// The time limit that the spec requests, if that of the run is shorter.
+    pub wanted_limit: Option<Span>,
 }
 
 /// What the controllers need to know about a task's Pod.

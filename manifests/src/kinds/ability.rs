@@ -39,10 +39,12 @@ pub enum Ability {
     AppArmor,
     /// Stops a run at the time limit of its pool. An older agent would let it run on.
     PoolRunTime,
+    /// Extends the time limit of a run. An older agent would stop it at the first limit.
+    RunTimeExtension,
 }
 
 impl Ability {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::Images,
         Self::Mounts,
         Self::Users,
@@ -57,6 +59,7 @@ impl Ability {
         Self::AwaitImport,
         Self::AppArmor,
         Self::PoolRunTime,
+        Self::RunTimeExtension,
     ];
 
     /// Returns the name used in an Agent's `status.abilities`.
@@ -77,6 +80,7 @@ impl Ability {
             Self::AwaitImport => "AwaitImport",
             Self::AppArmor => "AppArmor",
             Self::PoolRunTime => "PoolRunTime",
+            Self::RunTimeExtension => "RunTimeExtension",
         }
     }
 }
@@ -99,6 +103,7 @@ impl fmt::Display for Ability {
             Self::AwaitImport => "make a task wait for the import of its claim",
             Self::AppArmor => "apply AppArmor profiles",
             Self::PoolRunTime => "enforce the time limits of a pool",
+            Self::RunTimeExtension => "extend the time limit of a run",
         })
     }
 }

@@ -140,7 +140,7 @@ pub struct TaskSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "kubernetes::one::<Lifecycle>")]
     pub lifecycle: Option<Box<Lifecycle>>,
-    /// The maximum duration of one run.
+    /// The maximum duration of one run. Raising it extends the current run, unless other work needs the capacity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_run_time: Option<Span>,
     /// Containers that run one after another before the main ones. Those with `restartPolicy:

@@ -135,7 +135,10 @@ pub const CHANGES: &[SpecChangeRule] = &[
     },
     next_run("imagePullPolicy"),
     next_run("imagePullSecrets"),
-    next_run("maxRunTime"),
+    SpecChangeRule {
+        note: "A longer limit also extends the current run, unless other work needs the capacity.",
+        ..next_run("maxRunTime")
+    },
     SpecChangeRule {
         running: Effect::Rescheduled,
         ended: Effect::NextRun,

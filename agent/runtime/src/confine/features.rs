@@ -76,6 +76,7 @@ impl HostFeatures {
             (true, Ability::PersistentVolumes),
             (true, Ability::AwaitImport),
             (true, Ability::PoolRunTime),
+            (true, Ability::RunTimeExtension),
             (self.has_loop_mounts(), Ability::Nfs),
             (images, Ability::ImageVolumes),
             (self.has_loop_mounts(), Ability::BlockVolumes),

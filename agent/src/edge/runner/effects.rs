@@ -85,7 +85,7 @@ impl EffectRunner {
     /// channel.
     pub(crate) fn perform(&self, effect: Effect) {
         debug!(?effect, "effect");
-        if let Effect::UpdatePod(id, spec) = effect {
+        if let Effect::UpdateSpec(id, spec) = effect {
             return self.workers.update(&id, spec);
         } else if let Effect::ManageContainers(id) = effect {
             return self.manage_containers(id);
@@ -103,7 +103,7 @@ impl EffectRunner {
             match effect {
                 Effect::Checkpoint(id, spec) => this.checkpoint(id, spec).await,
                 Effect::Fetch(id) => this.prepare(id, &stop).await,
-                Effect::ManageContainers(_) | Effect::UpdatePod(..) => {}
+                Effect::ManageContainers(_) | Effect::UpdateSpec(..) => {}
                 Effect::Spawn(id) => this.spawn(id).await,
                 Effect::Abort(id, spec, cause) => this.abort_before_start(id, spec, cause).await,
                 Effect::Terminate(id, kill) => this.terminate(id, kill).await,

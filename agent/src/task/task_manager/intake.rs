@@ -56,6 +56,7 @@ impl TaskManager {
             }
             Some(entry) => {
                 if entry.observe(observed) {
+                    self.extend_run(observed, effects);
                     self.update_pod(observed, effects);
                     self.reconcile(observed, now_ms, effects);
                 }

@@ -14,12 +14,13 @@ impl TaskManager {
         entry.is_some_and(|entry| entry.spec.container_spec.is_some())
     }
 
-    /// Starts the run's worker. A Pod's spec may have changed since the checkpoint.
+    /// Starts the run's worker. A Pod's spec, or a time limit, may have changed since the checkpoint.
     pub(super) fn manage_containers(&self, id: &RunId, effects: &mut Vec<Effect>) {
         effects.push(Effect::ManageContainers(id.clone()));
-        if let Some(entry) = self.runs.get(id).filter(|entry| entry.spec.pod().is_some()) {
+        let may_change = |spec: &RunSpec| spec.pod().is_some() || spec.run_max_ms().is_some();
+        if let Some(entry) = self.runs.get(id).filter(|entry| may_change(&entry.spec)) {
             let spec = Box::new(entry.spec.clone());
-            effects.push(Effect::UpdatePod(id.clone(), spec));
+            effects.push(Effect::UpdateSpec(id.clone(), spec));
         }
     }
 
@@ -28,6 +29,18 @@ impl TaskManager {
         let is_live = |run: &RunState| !run.is_over() && *run != RunState::Held;
         if self.has_containers(id) && self.run(id).is_some_and(is_live) {
             self.manage_containers(id, effects);
+        }
+    }
+
+    /// Takes over a time limit that the controllers have extended.
+    pub(super) fn extend_run(&mut self, observed: &ObservedTask, effects: &mut Vec<Effect>) {
+        let status = observed.task.status.as_ref();
+        let limit = status.and_then(|it| it.process.as_ref()?.max_run_time);
+        if let Some(entry) = self.runs.get_mut(&observed.id)
+            && entry.spec.extend_run(limit.map(|it| it.ms()))
+        {
+            let spec = Box::new(entry.spec.clone());
+            effects.push(Effect::UpdateSpec(observed.id.clone(), spec));
         }
     }
 
@@ -48,7 +61,7 @@ impl TaskManager {
         let charged = charged.map(|all| all.without_ports());
         let is_admitted = charged.is_some() && charged == task.spec.resources.exact().ok();
         if entry.spec.update_pod(&wanted, is_admitted) {
-            effects.push(Effect::UpdatePod(id.clone(), Box::new(entry.spec.clone())));
+            effects.push(Effect::UpdateSpec(id.clone(), Box::new(entry.spec.clone())));
         }
     }
 

@@ -136,10 +136,12 @@ fn run_terms(spec: &kinds::TaskSpec, status: &kinds::TaskStatus) -> Option<Box<C
     let grace_max = run
         .max_grace_period
         .filter(|max| *max < spec.grace_period());
+    let wanted = spec.own_time_limit().or(spec.job_deadline());
     let terms = CachedRunTerms {
         backfill_until_ms: until.map(|t| unsigned_ms(t.0.as_millisecond())),
         price_millionths: run.price_millionths.unwrap_or(0).max(0),
         grace_max_ms: grace_max.map(Span::ms),
+        wanted_limit: wanted.filter(|it| run.max_run_time.is_some_and(|limit| limit < *it)),
     };
     (terms != CachedRunTerms::default()).then(|| Box::new(terms))
 }

@@ -216,3 +216,59 @@ fn a_task_that_was_deleted_with_a_long_grace_period_is_still_preempted() {
         );
     }
 }
+
+const EXTENSIBLE: &str = "
+    pool a ageing=10s
+    pool b
+    agent n1 cpus=4 can=PoolRunTime,RunTimeExtension
+    framework f pool=a
+    task t framework=f cpus=2 max=2m
+    pass 1
+    run t";
+
+#[test]
+fn a_run_is_extended_unless_something_conflicts() {
+    for (other, limit) in [
+        ("", "10m"),
+        ("pool a max=10m", "10m"),
+        ("agent n1 cpus=4 can=PoolRunTime", "2m"),
+        ("task large framework=f cpus=4", "2m"),
+        ("reservation r pool=b cpus=4 starts=1300", "2m"),
+        ("reservation r pool=b cpus=2 starts=1300", "10m"),
+        ("reservation r pool=b cpus=4 starts=1700", "10m"),
+        ("pass 120000", "2m"),
+    ] {
+        check(
+            &format!(
+                "{EXTENSIBLE}
+                 {other}
+                 pass 20000
+                 task t framework=f cpus=2 max=10m
+                 pass 1
+                 show status kind=tasks name=t fields=process.maxRunTime"
+            ),
+            &format!("{limit:?}"),
+        );
+    }
+}
+
+#[test]
+fn a_run_is_extended_once_the_conflict_has_ended() {
+    check(
+        &format!(
+            "{EXTENSIBLE}
+             reservation r pool=b cpus=4 starts=1300
+             pass 1000
+             task t framework=f cpus=2 max=10m
+             pass 1000
+             leader 2
+             pass 1000
+             show status kind=tasks name=t fields=process.maxRunTime
+             delete r kind=reservations
+             pass 6000
+             show status kind=tasks name=t fields=process.maxRunTime"
+        ),
+        "\"2m\"
+         \"10m\"",
+    );
+}

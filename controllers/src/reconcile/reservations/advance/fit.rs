@@ -197,7 +197,10 @@ impl<'a> BookingFit<'a> {
         let stops_ms = if task.is_stopping() || self.may_evict_any_time(task) {
             self.now_ms
         } else if task.is_active() {
-            task.deadline_ms().filter(|_| !task.is_service)?
+            self.cluster
+                .ledger
+                .deadline_ms(task)
+                .filter(|_| !task.is_service)?
         } else {
             return None;
         };

@@ -1,0 +1,238 @@
+//! Extends the time limit of a run whose spec now has a longer one, unless other work counts on its
+//! end. The agent follows `status.process.maxRunTime`. An Event reports each decision.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+
+use manifests::duration::Span;
+use manifests::kinds::Ability;
+use serde_json::json;
+
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
+use crate::effect::EventRecord;
+use crate::ledger::SoftHoldOwner;
+use crate::model::{CachedTask, ObjectKey, ObjectName};
+use crate::object_cache::{CacheChange, ObjectCache};
+use crate::txn;
+
+/// The interval at which a conflict is checked again, and a write that has not shown is repeated.
+const RETRY_MS: u64 = 5_000;
+
+/// Reconciles the running tasks that request a longer limit than they have.
+#[derive(Debug, Default)]
+pub(super) struct RunExtensionReconciler {
+    marked: BTreeSet<ObjectKey>,
+    /// The tasks to decide again at `retry_ms`.
+    postponed: BTreeSet<ObjectKey>,
+    retry_ms: Option<u64>,
+    /// The last refusal that was reported for each task, with the limit that it requested.
+    refused: BTreeMap<ObjectKey, (Span, ExtensionConflict)>,
+    /// The Events of the extensions that the cache has shown.
+    extended: Vec<EventRecord>,
+}
+
+/// Why a run keeps its limit. The messages name no other tenant's object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+enum ExtensionConflict {
+    #[error("its pool allows at most {0}")]
+    PoolMaximum(Span),
+    #[error("it has already reached that limit")]
+    TooLate,
+    #[error("its agent is too old to extend a run; upgrade the agent")]
+    OldAgent,
+    #[error("its agent's capacity is held for a task that waits")]
+    Hold,
+    #[error("a reservation needs its capacity at {}", txn::format_time(*.0))]
+    Booking(u64),
+}
+
+impl ExtensionConflict {
+    /// Whether it is worth checking again although the task has not changed.
+    const fn is_temporary(self) -> bool {
+        match self {
+            Self::OldAgent | Self::Hold | Self::Booking(_) => true,
+            Self::PoolMaximum(_) | Self::TooLate => false,
+        }
+    }
+}
+
+/// A running task that requests a longer limit.
+struct RunExtension<'a> {
+    task: &'a CachedTask,
+    agent: &'a ObjectName,
+    current: Span,
+    wanted: Span,
+}
+
+impl Reconciler for RunExtensionReconciler {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+        if let CacheChange::Pool(delta) = change
+            && let (Some(old), Some(new)) = (&delta.old, &delta.new)
+            && old.run_time != new.run_time
+        {
+            self.marked.extend(self.refused.keys().cloned());
+        }
+        let CacheChange::Task(delta) = change else {
+            return;
+        };
+        let before = delta.old.as_deref().and_then(RunExtension::of);
+        let task = delta.latest();
+        if before.is_some() || RunExtension::of(task).is_some() {
+            self.marked.insert(task.key.clone());
+        }
+        if let Some((before, limit)) = before.zip(task.max_run_ms.map(Span::from_ms))
+            && task.is_active()
+            && before.current < limit
+        {
+            let message = format!("the time limit of the run is now {limit}");
+            self.extended
+                .push(EventRecord::for_task(task, "Extended", message));
+        }
+    }
+
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let mut result = ReconcileResult::default();
+        result.records.append(&mut self.extended);
+        if self.retry_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+            self.marked.append(&mut self.postponed);
+        }
+        for key in mem::take(&mut self.marked) {
+            let task = cluster.cache.tasks.get(&key);
+            let Some(extension) = task.and_then(|it| RunExtension::of(it)) else {
+                cluster.ledger.forget_extension(&key);
+                self.refused.remove(&key);
+                continue;
+            };
+            let decision = extension.decide(&cluster, now_ms);
+            match decision {
+                Ok(limit) => {
+                    let status = json!({ "process": { "maxRunTime": limit } });
+                    result
+                        .writes
+                        .push(ReconcileWrite::status_if_unchanged(extension.task, &status));
+                    cluster
+                        .ledger
+                        .assume_extension(extension.task, extension.deadline_ms(limit));
+                }
+                Err(conflict) => result.records.extend(self.report(&extension, conflict)),
+            }
+            if decision.err().is_none_or(ExtensionConflict::is_temporary) {
+                self.postponed.insert(key);
+                self.retry_ms.get_or_insert(now_ms + RETRY_MS);
+            }
+        }
+        result.wake_ms = self.retry_ms;
+        result
+    }
+}
+
+impl RunExtensionReconciler {
+    /// Returns the Event of a refusal, unless it would repeat the last one.
+    fn report(
+        &mut self,
+        extension: &RunExtension<'_>,
+        conflict: ExtensionConflict,
+    ) -> Option<EventRecord> {
+        let RunExtension {
+            task,
+            current,
+            wanted,
+            ..
+        } = *extension;
+        let last = self.refused.insert(task.key.clone(), (wanted, conflict));
+        let message =
+            format!("the run keeps its time limit of {current} instead of {wanted}: {conflict}");
+        (last != Some((wanted, conflict))).then(|| EventRecord {
+            warning: true,
+            ..EventRecord::for_task(task, "NotExtended", message)
+        })
+    }
+}
+
+impl<'a> RunExtension<'a> {
+    fn of(task: &'a CachedTask) -> Option<Self> {
+        Some(Self {
+            task,
+            wanted: task.terms.as_ref()?.wanted_limit?,
+            agent: task.agent.as_ref().filter(|_| !task.is_stopping())?,
+            current: Span::from_ms(task.max_run_ms?),
+        })
+    }
+
+    fn deadline_ms(&self, limit: Span) -> u64 {
+        self.task.started_ms.saturating_add(limit.ms())
+    }
+
+    /// Returns the new limit of the run.
+    fn decide(
+        &self,
+        cluster: &ReconcileContext<'_>,
+        now_ms: u64,
+    ) -> Result<Span, ExtensionConflict> {
+        let cache = cluster.cache;
+        let max = cache
+            .charged_pool(self.task)
+            .and_then(|pool| cache.run_time_of(pool).max);
+        let limit = max.map_or(self.wanted, |max| max.min(self.wanted));
+        if limit <= self.current {
+            return Err(ExtensionConflict::PoolMaximum(limit));
+        }
+        if self.deadline_ms(self.current) <= now_ms {
+            return Err(ExtensionConflict::TooLate);
+        }
+        let agent = cache.agents.get(self.agent);
+        if !agent.is_some_and(|it| it.abilities.contains(Ability::RunTimeExtension)) {
+            return Err(ExtensionConflict::OldAgent);
+        }
+        let deadline_ms = self.deadline_ms(limit);
+        let leaves_ms = deadline_ms.saturating_add(self.task.stop_ms());
+        let reservation = self
+            .task
+            .reservation
+            .as_ref()
+            .and_then(|key| cache.reservations.get(key));
+        // Nobody waits for a task that can be evicted at any time, or that stays within its reservation.
+        if self.task.is_revocable() || reservation.is_some_and(|it| leaves_ms <= it.period().end_ms)
+        {
+            return Ok(limit);
+        }
+        if self.delays_hold(cluster, deadline_ms) {
+            return Err(ExtensionConflict::Hold);
+        }
+        match self.displaced_booking_ms(cluster, leaves_ms) {
+            Some(start_ms) => Err(ExtensionConflict::Booking(start_ms)),
+            None => Ok(limit),
+        }
+    }
+
+    /// Whether a waiting task may need the agent before the new deadline.
+    fn delays_hold(&self, cluster: &ReconcileContext<'_>, deadline_ms: u64) -> bool {
+        let holds = cluster.ledger.account(self.agent).soft_holds().iter();
+        let mut starved = holds.filter(|it| matches!(it.owner, SoftHoldOwner::Starved(_)));
+        starved.any(|it| it.backfill_until_ms.is_none_or(|ms| ms < deadline_ms))
+    }
+
+    /// Returns the start of the first booking that would not fit if the task stayed until `leaves_ms`.
+    fn displaced_booking_ms(&self, cluster: &ReconcileContext<'_>, leaves_ms: u64) -> Option<u64> {
+        let account = cluster.ledger.account(self.agent);
+        let stays = |task: &CachedTask, until_ms: u64| {
+            let deadline_ms = cluster
+                .ledger
+                .deadline_ms(task)
+                .filter(|_| !task.is_service);
+            let is_gone =
+                deadline_ms.is_some_and(|ms| ms.saturating_add(task.stop_ms()) <= until_ms);
+            task.key == self.task.key || !(is_gone || task.is_revocable())
+        };
+        let mut starts = account
+            .bookings_before(Some(leaves_ms))
+            .map(|it| it.period.start_ms);
+        starts.find(|start_ms| {
+            let tasks = cluster.cache.tasks_on(self.agent).map(|it| &**it);
+            let then = account.with_only(tasks.filter(|it| stays(it, *start_ms)));
+            !then
+                .free(&None)
+                .contains(&account.booked(Some(start_ms + 1)))
+        })
+    }
+}
