@@ -145,7 +145,8 @@ impl PlanContext<'_> {
             origin: PlanOrigin::default(),
             argv0: mesos.and_then(|run| run.argv0.clone()),
             terminal: self.mesos_settings().and_then(|own| own.terminal),
-            stops_children: mesos.is_some(),
+            // An image's program that is process 1 stops its own children, as under a kubelet.
+            stops_children: own_pids || self.image.is_none(),
             env,
         })
     }

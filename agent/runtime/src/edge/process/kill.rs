@@ -2,9 +2,13 @@
 
 use std::io;
 
-use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
+use rustix::process::{
+    Pid, PidfdFlags, Signal, getpgid, kill_process, kill_process_group, pidfd_open,
+    pidfd_send_signal,
+};
 
 use super::{cgroup, follow, freezer};
+use crate::container_spec::ProcessPlan;
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::procs;
 use crate::{RunSpec, Started};
@@ -33,6 +37,9 @@ pub fn force_kill(dir: &RunDir, started: &Started) -> io::Result<()> {
     let spec = follow::spec_or_default(dir)?;
     if dir.has_plans() {
         signal_containers(started, &spec, Signal::KILL)?;
+    } else if spec.cgroups.is_empty() {
+        // The command may have exited, and left its children to use the grace period.
+        kill_orphans(Some(started), &spec)?;
     } else {
         kill_run(started, &spec);
     }
@@ -55,13 +62,45 @@ pub fn suspend(dir: &RunDir) -> io::Result<()> {
 
 /// Sends SIGTERM to every process of a run. The run's command is expected to be alive.
 pub(crate) fn terminate(started: &Started, spec: &RunSpec) {
-    signal_run(started, spec, Signal::TERM);
+    let members = pids(spec, is_alive(started).then_some(started));
+    send_stop_signal(started, &members, Signal::TERM);
 }
 
 /// Sends SIGKILL to every process of a run. The supervisor kills any processes that are forked in
 /// the meantime.
 fn kill_run(started: &Started, spec: &RunSpec) {
     signal_run(started, spec, Signal::KILL);
+}
+
+/// Sends the stop signal to a command, and to the other `members` of its run or container. The caller
+/// lists those first, so that a program which the command's signal handler starts gets no signal.
+pub(super) fn send_stop_signal(command: &Started, members: &[i32], signal: Signal) {
+    // A signal to the group also reaches the children that were forked since then.
+    let group = Pid::from_raw(command.pid).filter(|_| is_alive(command));
+    let group = group.filter(|group| kill_process_group(*group, signal).is_ok());
+    if group.is_none() {
+        let _has_ended = signal_leader(command, signal);
+    }
+    let others = members.iter().filter(|pid| **pid != command.pid);
+    for pid in others.filter_map(|pid| Pid::from_raw(*pid)) {
+        if getpgid(Some(pid)).ok() != group {
+            let _already_gone = kill_process(pid, signal);
+        }
+    }
+}
+
+/// Returns the processes of one container without an image: those in its own cgroups, or else in its session.
+pub(super) fn container_pids(command: &Started, plan: &ProcessPlan) -> Vec<i32> {
+    if let Some(group) = plan.cgroups().first().filter(|_| plan.limits.is_some()) {
+        return cgroup::pids(group);
+    }
+    let all = procs::list().unwrap_or_default();
+    let session = all.iter().filter(|it| it.session == command.pid);
+    session.map(|it| it.pid).collect()
+}
+
+fn is_alive(command: &Started) -> bool {
+    procs::is_alive(command.pid, command.ticks).unwrap_or(false)
 }
 
 fn signal_run(started: &Started, spec: &RunSpec, signal: Signal) {

@@ -1,4 +1,4 @@
-//! Lets the children of a Mesos task's command use its grace period. The command is usually a
+//! Lets the children of a command use its grace period. The command is often a
 //! shell, which dies of the stop signal at once.
 
 use std::os::fd::AsFd;
@@ -29,8 +29,18 @@ impl SupervisedRun<'_> {
         }
         let is_on_host = plan.stops_children && !plan.has_image();
         if is_on_host {
-            let at_us = process.started_us;
-            kill::terminate(&Started { pid, ticks, at_us }, self.spec);
+            let signal = signals::from_number(plan.stop_signal);
+            let started = Started {
+                pid,
+                ticks,
+                at_us: process.started_us,
+            };
+            let members = match self.containers.len() {
+                1 => kill::pids(self.spec, Some(&started)),
+                // A sidecar gets its signal later.
+                _ => kill::container_pids(&started, plan),
+            };
+            kill::send_stop_signal(&started, &members, signal);
         }
         is_on_host
     }
@@ -53,11 +63,16 @@ impl SupervisedRun<'_> {
         self.terminal.copy(&mut self.pump, 0);
     }
 
-    /// Returns how much of a Mesos task's grace period is left, if it is being stopped.
+    /// Returns how much of the grace period is left, if the run is being stopped and its children get that.
     pub(super) fn children_grace_ms(&self) -> Option<u64> {
-        self.spec.mesos.as_ref()?;
+        let is_on_host = self.containers.iter().any(|it| !it.plan.has_image());
+        if !is_on_host && self.spec.mesos.is_none() {
+            return None;
+        }
         let kill = self.dir.kill_record().ok()??;
-        let left_ms = kill.deadline_ms.saturating_sub(clock::now_ms());
+        let left_ms = kill
+            .deadline_ms
+            .saturating_sub(clock::now_ms() + self.policy.kill_margin_ms);
         (left_ms > 0).then_some(left_ms)
     }
 }
