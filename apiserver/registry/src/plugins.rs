@@ -3,6 +3,8 @@
 
 pub mod agent;
 
+pub(crate) mod annotations;
+
 pub(crate) mod author;
 
 pub(crate) mod byte_amounts;

@@ -8,9 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use manifests::codec;
 use manifests::condition::Condition;
-use manifests::dependency::{
-    self, After, Dependency, DependencyState, RequiredEnd, WorkKind, WorkRef,
-};
+use manifests::dependency::{self, After, Dependency, DependencyState, WorkKind, WorkRef};
 use manifests::validate::job_dependency_errors;
 use objects::status::{StatusCause, StatusError};
 use objects::{keys, metadata};
@@ -78,28 +76,6 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
         causes.push(StatusCause::invalid_because(field, text));
     }
     resource.reject_invalid(object, causes)
-}
-
-/// Warns of annotations that seem to name parents, but delay nothing.
-pub(crate) fn warn_of_annotations(
-    request: &mut AdmissionAttributes<'_>,
-) -> Result<(), StatusError> {
-    let object: &Value = &request.object;
-    let is_job = request.write.resource.id() == WorkKind::Job.resource();
-    let known = RequiredEnd::ALL.map(RequiredEnd::annotation);
-    for (owner, counts) in [(object, is_job), (&object["spec"]["template"], false)] {
-        let keys = owner["metadata"]["annotations"].as_object().into_iter();
-        let keys = keys.flat_map(|all| all.keys().map(String::as_str));
-        let unused = keys
-            .filter(|key| key.starts_with("stoa.dev/after") && !(counts && known.contains(key)));
-        request.warnings.extend(unused.map(|key| {
-            format!(
-                "annotation {key} has no effect: only {} name parents, in the metadata of a Job",
-                known.join(", ")
-            )
-        }));
-    }
-    Ok(())
 }
 
 const fn field(kind: WorkKind) -> &'static str {

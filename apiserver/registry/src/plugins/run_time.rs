@@ -1,5 +1,6 @@
 //! Rejects a task whose own time limit is longer than its pool allows. Its binding would shorten the
-//! limit, and the run would be stopped hours later with its work lost.
+//! limit, and the run would be stopped hours later with its work lost. Warns of other limits that would
+//! surprise.
 
 use k8s_openapi::api::core::v1::Pod;
 use manifests::codec;
@@ -11,8 +12,9 @@ use objects::status::{StatusCause, StatusError};
 use serde_json::Value;
 
 use crate::kinds::pod::task::{PodAnnotations, other_scheduler};
-use crate::plugins::{AdmissionAttributes, pool_access};
+use crate::plugins::{AdmissionAttributes, pool_access, workload};
 use crate::staged_txn::StagedTxn;
+use crate::task_fields::decode_status;
 
 /// Checks the `maxRunTime` of a Task, or of the members of a TaskGroup, if it is new.
 pub(crate) fn check_task(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
@@ -66,6 +68,65 @@ pub(crate) fn check_pod(request: &mut AdmissionAttributes<'_>) -> Result<(), Sta
     resource.reject_invalid(&request.object, Vec::from_iter(cause))
 }
 
+/// Warns if the pool's maximum stops the Pods of a workload earlier than its spec suggests.
+pub(crate) fn warn_of_maximum(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let (group, plural) = request.write.resource.id();
+    let path = workload::template_path(group, plural).and_then(|it| it.strip_suffix(".template"));
+    let Some(path) = path.filter(|_| !request.context.user.is_system()) else {
+        return Ok(());
+    };
+    let namespace = request.namespace();
+    let spec = path
+        .split('.')
+        .fold(&*request.object, |outer, field| &outer[field]);
+    let pool = spec["template"]["metadata"]["annotations"][PodAnnotations::POOL].as_str();
+    let pool = pool
+        .map(str::to_owned)
+        .or_else(|| pool_access::default_pool(request.staged, namespace));
+    let pool = pool.as_deref().unwrap_or(DEFAULT_POOL);
+    let Some(max) = maximum(request.staged, pool) else {
+        return Ok(());
+    };
+    let consequence = match spec["activeDeadlineSeconds"].as_u64() {
+        _ if group != "batch" => {
+            "so Pods that start together also stop together; run services in a pool without runTime.max"
+        }
+        Some(seconds) if max.ms() < seconds.saturating_mul(1_000) => {
+            "although the Job's activeDeadlineSeconds is longer"
+        }
+        Some(_) | None => return Ok(()),
+    };
+    request.warnings.push(format!(
+        "pool {pool} stops each Pod after {max}, {consequence}"
+    ));
+    Ok(())
+}
+
+/// Says what a changed `maxRunTime` means for the current run of a Task.
+pub(crate) fn warn_of_change(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let own = |task: &Value| limits(task).pop().map(|(_, limit)| limit);
+    let wanted = own(&request.object);
+    let old = request.old.filter(|old| own(old) != wanted);
+    let status = old
+        .and_then(decode_status)
+        .filter(|it| it.state.is_active());
+    let Some(run) = status
+        .and_then(|it| it.process)
+        .filter(|it| it.max_run_time != wanted)
+    else {
+        return Ok(());
+    };
+    request.warnings.push(match run.max_run_time {
+        Some(limit) if Some(limit) < wanted => format!(
+            "the current run is extended beyond {limit} unless other work needs its capacity; \
+             the task's events show the result"
+        ),
+        Some(limit) => format!("the current run keeps its time limit of {limit}"),
+        None => "the current run has no time limit; maxRunTime applies from the next".to_owned(),
+    });
+    Ok(())
+}
+
 /// Returns each `maxRunTime` of a Task or TaskGroup, with its path.
 fn limits(object: &Value) -> Vec<(String, Span)> {
     let limit = |spec: &Value| codec::from_value::<Span>(spec.get("maxRunTime")?).ok();
@@ -87,9 +148,13 @@ fn cause(staged: &StagedTxn, pool: &str, (field, limit): (String, Span)) -> Opti
 
 /// Returns the maximum of the pool and its ancestors, if it is shorter than `limit`.
 fn exceeded(staged: &StagedTxn, pool: &str, limit: Span) -> Option<Span> {
+    maximum(staged, pool).filter(|max| *max < limit)
+}
+
+fn maximum(staged: &StagedTxn, pool: &str) -> Option<Span> {
     let maximums = pool_access::lineage(pool).filter_map(|name| {
         let key = keys::object(GROUP, "resourcepools", None, name);
         staged.peek::<ResourcePool>(&key)?.spec.run_time?.max
     });
-    maximums.min().filter(|max| *max < limit)
+    maximums.min()
 }

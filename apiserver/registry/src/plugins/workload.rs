@@ -287,7 +287,8 @@ pub fn is_workload((group, plural): (&str, &str)) -> bool {
     template_path(group, plural).is_some()
 }
 
-fn template_path(group: &str, plural: &str) -> Option<&'static str> {
+/// Returns the path of a workload's Pod template.
+pub(super) fn template_path(group: &str, plural: &str) -> Option<&'static str> {
     let found = WORKLOADS
         .iter()
         .find(|row| (row.0, row.1) == (group, plural));

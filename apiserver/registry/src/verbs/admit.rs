@@ -36,9 +36,9 @@ use super::{update, validation};
 use crate::draft::DraftObject;
 use crate::kinds::{ResourceId, id_of};
 use crate::plugins::{
-    AdmissionAttributes, agent, author, byte_amounts, coverage, dangling, decodable, dependencies,
-    escalation, framework, limit_range, login, naming, pod, pods_only, policy_status, pool,
-    pool_access, resource_quota, run_time, security, service, spec_change, storage, workload,
+    AdmissionAttributes, agent, annotations, author, byte_amounts, coverage, dangling, decodable,
+    dependencies, escalation, framework, limit_range, login, naming, pod, pods_only, policy_status,
+    pool, pool_access, resource_quota, run_time, security, service, spec_change, storage, workload,
 };
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -120,7 +120,11 @@ const CHAIN: &[AdmissionStep] = &[
     step(ANY, Object, dangling::warn)
         .reads(&[AGENTS, POOLS])
         .when(|(group, _)| group == GROUP),
-    step(ANY, Object, dependencies::warn_of_annotations),
+    step(ANY, Object, annotations::warn),
+    step(ANY, Object, run_time::warn_of_maximum)
+        .reads(&[POOLS])
+        .when(workload::is_workload),
+    step(&[TASKS], Object, run_time::warn_of_change),
     step(WITH_BYTE_AMOUNTS, Object, byte_amounts::warn),
     step(&[INGRESSES], Object, service::warn_of_annotations),
     step(&[QUOTAS], Object, dangling::warn_of_quota).reads(&[AGENTS]),

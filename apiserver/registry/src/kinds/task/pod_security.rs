@@ -31,7 +31,7 @@ pub(crate) const BASELINE_CAPABILITIES: [&str; 13] = [
 ];
 
 /// The annotation of a namespace that lists the servers from which the agents may fetch its `uris`.
-const URI_HOSTS_ANNOTATION: &str = "stoa.dev/uri-hosts";
+pub(crate) const URI_HOSTS_ANNOTATION: &str = "stoa.dev/uri-hosts";
 
 const MODES: [&str; 3] = ["enforce", "warn", "audit"];
 

@@ -54,8 +54,9 @@ const GUARD_STEPS: [&str; 8] = [
 ];
 
 /// The other such steps, which restrict no user, or have a counterpart for Tasks.
-const OTHER_STEPS: [&str; 9] = [
-    "dependencies::warn_of_annotations",
+const OTHER_STEPS: [&str; 10] = [
+    "annotations::warn",
+    "run_time::warn_of_maximum",
     "run_time::check_pod",
     "agent::check_owner",
     "storage::default_class",

@@ -26,11 +26,11 @@ pub(crate) struct PodAnnotations {
 
 impl PodAnnotations {
     pub(crate) const POOL: &str = manifests::accept::POOL_ANNOTATION;
-    const BID: &str = "stoa.dev/bid";
-    const EXPECTED_DURATION: &str = "stoa.dev/expected-duration";
-    const REVOCABLE: &str = "stoa.dev/revocable";
-    const URIS: &str = "stoa.dev/uris";
-    pub(in crate::kinds::pod) const HOST_PORTS: &str = "stoa.dev/host-ports";
+    pub(crate) const BID: &str = "stoa.dev/bid";
+    pub(crate) const EXPECTED_DURATION: &str = "stoa.dev/expected-duration";
+    pub(crate) const REVOCABLE: &str = "stoa.dev/revocable";
+    pub(crate) const URIS: &str = "stoa.dev/uris";
+    pub(crate) const HOST_PORTS: &str = "stoa.dev/host-ports";
 
     /// The annotations that take effect when the Pod is created.
     pub(in crate::kinds::pod) const IMMUTABLE: [&str; 8] = [

@@ -1,0 +1,118 @@
+//! Warns of Stoa's annotations in places where nothing reads them.
+
+use manifests::dependency::RequiredEnd;
+use manifests::kinds::pool::POOLS_ANNOTATION;
+use manifests::kinds::{GROUP, PodGang, PodSettings};
+use manifests::storage::{AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
+use objects::registry::builtin::admission::RAISE_LIMITS_ANNOTATION;
+use objects::status::StatusError;
+use serde_json::Value;
+
+use crate::kinds::pod::task::PodAnnotations;
+use crate::kinds::task::pod_security::URI_HOSTS_ANNOTATION;
+use crate::plugins::{AdmissionAttributes, workload};
+
+/// Returns the kinds on which an annotation has an effect, if it is one that users set.
+fn kinds_of(key: &str) -> Option<&'static [&'static str]> {
+    Some(match key {
+        PodAnnotations::POOL
+        | PodAnnotations::BID
+        | PodAnnotations::EXPECTED_DURATION
+        | PodAnnotations::REVOCABLE
+        | PodAnnotations::URIS
+        | PodAnnotations::HOST_PORTS
+        | PodGang::NAME_ANNOTATION
+        | PodGang::SIZE_ANNOTATION
+        | PodSettings::JOB_DEADLINE_ANNOTATION => &["Pod"],
+        PodGang::REQUIRED_TOPOLOGY_ANNOTATION | PodGang::PREFERRED_TOPOLOGY_ANNOTATION => {
+            &["Pod", "Job", "Task"]
+        }
+        PodGang::JOB_ANNOTATION => &["Job"],
+        cron::START_ANNOTATION | cron::RUNS_ANNOTATION => &["CronJob"],
+        POOLS_ANNOTATION | URI_HOSTS_ANNOTATION => &["Namespace"],
+        RAISE_LIMITS_ANNOTATION => &["LimitRange"],
+        AWAITS_IMPORT_ANNOTATION => &["PersistentVolumeClaim", "Volume"],
+        RESTORED_FROM_ANNOTATION => &["PersistentVolumeClaim", "PersistentVolume"],
+        _ if RequiredEnd::ALL.iter().any(|it| it.annotation() == key) => &["Job"],
+        _ => return None,
+    })
+}
+
+/// Checks the annotations of the object, and of its templates.
+pub(crate) fn warn(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let (group, plural) = request.write.resource.id();
+    // The operator of a custom resource may pass its annotations on to Jobs and Pods.
+    let is_custom = group.contains('.') && group != GROUP && !group.ends_with(".k8s.io");
+    if !is_custom && !request.context.user.is_system() {
+        let template = workload::template_path(group, plural);
+        request.warnings.extend(warnings(&request.object, template));
+    }
+    Ok(())
+}
+
+fn warnings(object: &Value, pod_template: Option<&str>) -> Vec<String> {
+    let own_kind = object["kind"].as_str().unwrap_or_default();
+    let places = [
+        Some((own_kind, "")),
+        (own_kind == "CronJob").then_some(("Job", "spec.jobTemplate")),
+        pod_template.map(|path| ("Pod", path)),
+    ];
+    let mut warnings = Vec::new();
+    for (kind, path) in places.into_iter().flatten() {
+        let owner = path
+            .split_terminator('.')
+            .fold(object, |outer, field| &outer[field]);
+        let annotations = owner["metadata"]["annotations"].as_object();
+        for (key, _) in annotations.into_iter().flatten() {
+            if let Some(advice) = advice(key, kind, &places) {
+                warnings.push(format!(
+                    "annotation {key} has no effect on a {kind}: {advice}"
+                ));
+            }
+        }
+    }
+    warnings
+}
+
+/// Says where the annotation belongs, unless that is this kind. `places` has the kind and path of the
+/// object and of its templates.
+fn advice(key: &str, kind: &str, places: &[Option<(&str, &str)>]) -> Option<String> {
+    let Some(kinds) = kinds_of(key) else {
+        // A misspelt dependency would start the Job at once.
+        return key.starts_with("stoa.dev/after").then(|| {
+            let known = RequiredEnd::ALL.map(RequiredEnd::annotation).join(", ");
+            format!("only {known} name the parents of a Job")
+        });
+    };
+    let right = places.iter().flatten().find(|(it, _)| kinds.contains(it));
+    (!kinds.contains(&kind)).then(|| match right {
+        Some((_, "")) => "move it to metadata.annotations".to_owned(),
+        Some((_, path)) => format!("move it to {path}.metadata.annotations"),
+        None => format!("it applies only to a {}", kinds.join(" or ")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_misplaced_annotation_gets_its_right_place() {
+        let annotations = json!({"stoa.dev/pool": "a", "stoa.dev/gang": "true", "other": ""});
+        let metadata = json!({"annotations": annotations});
+        let job = json!({"kind": "Job", "metadata": metadata, "spec": {"template": {"metadata": metadata}}});
+        assert_eq!(
+            warnings(&job, Some("spec.template")),
+            [
+                "annotation stoa.dev/pool has no effect on a Job: move it to spec.template.metadata.annotations",
+                "annotation stoa.dev/gang has no effect on a Pod: move it to metadata.annotations",
+            ]
+        );
+        assert_eq!(
+            warnings(&json!({"kind": "Pod", "metadata": metadata}), None),
+            ["annotation stoa.dev/gang has no effect on a Pod: it applies only to a Job"]
+        );
+    }
+}
