@@ -129,6 +129,18 @@ fn an_exceeded_deadline_is_reported_once() {
 }
 
 #[test]
+fn an_extension_moves_the_deadline_and_is_checkpointed() {
+    let mut state = state_of(&container(ContainerRole::Main, None), Some(60_000));
+    state.on_started(at(100).us, at(100));
+    let mut wanted = state.spec().clone();
+    assert!(!wanted.extend_run(Some(10_000)) && !wanted.extend_run(None));
+    assert!(wanted.extend_run(Some(90_000)));
+    state.update_spec(&wanted);
+    assert_eq!(state.wake_ms(at(100)), Some(190_000));
+    assert_eq!(state.records().spec.run_max_ms(), Some(90_000));
+}
+
+#[test]
 fn the_deadline_also_applies_to_a_run_that_is_stopping() {
     let mut state = state_of(&container(ContainerRole::Main, None), Some(60_000));
     state.on_started(at(100).us, at(100));

@@ -166,6 +166,7 @@ fn trials() -> Vec<Trial> {
             exec_joins_the_environment_of_the_process
         }
         task_lifecycle {
+            the_program_of_a_script_gets_the_signal_and_the_grace_period
             the_stop_signal_follows_a_pre_stop_hook_that_outlasts_the_grace_period
             the_startup_probe_of_a_sidecar_delays_later_containers
             a_task_that_waits_for_its_sidecar_can_be_killed

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::image_host::extended;
+use super::image_host::{extended, pod};
 use super::pod_host::{exec, logged, process, waiting};
 use super::test_host::TestHost;
 use super::wait;
@@ -113,4 +113,28 @@ pub(crate) fn the_stop_signal_follows_a_pre_stop_hook_that_outlasts_the_grace_pe
     host.until_file("log", "+a");
     host.delete_pod("1s");
     host.until_file("log", "+a -a");
+}
+
+pub(crate) fn the_program_of_a_script_gets_the_signal_and_the_grace_period() {
+    // `timeout` takes the program out of the shell's process group. It saves only after the shell is gone.
+    let save =
+        "trap : TERM; while kill -0 $1; do sleep 0.02; done; sleep 0.2; echo saved >> log; exit";
+    let script = format!(
+        "timeout 1000 sh -c 'save() {{ {save}; }}; trap \"save $0\" TERM; echo up >> log; sleep 1000 & wait' $$; echo done"
+    );
+    let containers = json!({"containers": [
+        process("main", &script, json!({})), process("other", "exec sleep 1000", json!({})),
+    ]});
+    for spec in [
+        json!({"command": ["sh", "-c", script]}),
+        json!({"containers": [process("main", &script, json!({}))], "maxRunTime": "1h"}),
+        containers.clone(),
+        pod(json!({"restartPolicy": "Never"}), containers),
+    ] {
+        let host = start_task(spec.clone());
+        host.until_file("log", "up");
+        host.delete_pod("10m");
+        host.until_state("p", "Killed");
+        assert_eq!(host.file("log"), "up saved", "{spec}");
+    }
 }

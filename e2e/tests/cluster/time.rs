@@ -50,6 +50,31 @@ async fn expect_printed(cluster: &TestCluster, line: &str, wanted: &str) -> Test
     .await
 }
 
+/// Raises the limit of a running Task, and the deadline of a running Job beyond its pool's maximum.
+async fn extend_limits(cluster: &TestCluster) -> TestResult<()> {
+    let work = |task_limit: &str, job_seconds: u32| {
+        let deadline = format!("activeDeadlineSeconds: {job_seconds}, backoffLimit");
+        let job = job("own", "", "[sleep, '600']").replace("backoffLimit", &deadline);
+        format!(
+            "{}\n---\n{job}",
+            task("a", &format!("maxRunTime: {task_limit}"))
+        )
+    };
+    let limits = "get tasks -o jsonpath={.items[*].status.process.maxRunTime}";
+    apply(cluster, &work("10m", 900)).await?;
+    expect_printed(cluster, limits, "10m 15m").await?;
+    let longer = work("20m", 7_200);
+    let warnings = cluster
+        .stoa_with_stdin(&["apply", "-f", "-"], &longer)
+        .await?
+        .stderr;
+    for wanted in ["is extended beyond 10m", "stops each Pod after 1h"] {
+        assert!(warnings.contains(wanted), "{warnings}");
+    }
+    expect_printed(cluster, limits, "20m 1h").await?;
+    expect_printed(cluster, "get events", "its pool allows at most 1h").await
+}
+
 #[test]
 fn dependants_follow_parents_that_a_pools_limit_has_ended() {
     host::run_test(async || {
@@ -61,6 +86,7 @@ fn dependants_follow_parents_that_a_pools_limit_has_ended() {
         let dry_run = ["apply", "--dry-run=server", "-f", "-"];
         let warning = cluster.stoa_with_stdin(&dry_run, &misspelt).await?.stderr;
         assert!(warning.contains("after-sucess has no effect"), "{warning}");
+        extend_limits(&cluster).await?;
         let dependants = [
             job("cleanup", "stoa.dev/after-failure: slow", "['true']"),
             job("report", "stoa.dev/after-success: slow", "['true']"),

@@ -158,3 +158,27 @@ fn maximum(staged: &StagedTxn, pool: &str) -> Option<Span> {
     });
     maximums.min()
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::verbs::admit::fixture::{AdmissionFixture, object};
+
+    #[test]
+    fn replicas_get_a_warning_only_under_a_maximum() {
+        for (limit, count) in [("default", 0), ("max", 1)] {
+            let mut fixture = AdmissionFixture::new();
+            let pool = object("ResourcePool", json!({"runTime": {limit: "1h"}}));
+            fixture.create(&pool).unwrap();
+            let template = json!({
+                "metadata": {"labels": {"a": "b"}, "annotations": {"stoa.dev/pool": "x"}},
+                "spec": {"containers": [{"name": "c", "image": "app"}]},
+            });
+            let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template});
+            let warnings = fixture.create(&object("Deployment", spec)).unwrap();
+            let own = warnings.iter().filter(|it| it.contains("stop together"));
+            assert_eq!(own.count(), count, "{warnings:?}");
+        }
+    }
+}

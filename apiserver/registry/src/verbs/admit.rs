@@ -324,7 +324,7 @@ fn validate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
 }
 
 #[cfg(test)]
-pub(super) mod fixture;
+pub(crate) mod fixture;
 #[cfg(test)]
 mod guard_table;
 #[cfg(test)]

@@ -225,6 +225,17 @@ fn a_job_fails_only_once_its_pods_have_stopped() {
 }
 
 #[test]
+fn the_pods_follow_the_deadline_of_their_job() {
+    let mut job = JobFixture::new(json!({ "completions": 1 }));
+    for seconds in [30, 90] {
+        job.job["spec"]["activeDeadlineSeconds"] = json!(seconds);
+        job.settle();
+        let annotations = &job.pod("j-")["metadata"]["annotations"];
+        assert_eq!(annotations["stoa.dev/job-deadline"], format!("{seconds}s"));
+    }
+}
+
+#[test]
 fn suspension_counts_no_failure_and_restarts_the_deadline() {
     let mut job = JobFixture::new(json!({ "completions": 1, "activeDeadlineSeconds": 30 }));
     job.settle();
