@@ -7,6 +7,7 @@ pub(crate) mod container;
 pub(crate) mod kubelet_access;
 pub(crate) mod logs;
 pub(crate) mod metrics;
+mod sandbox_archive;
 mod sandbox_files;
 
 use std::io;
@@ -183,9 +184,10 @@ struct LogApiState {
 }
 
 impl LogApiState {
-    /// Returns a permit for one stream, or the reason why there is none.
-    fn acquire(&self) -> Result<OwnedSemaphorePermit, (StatusCode, String)> {
-        self.slots.clone().try_acquire_owned().map_err(|_none| {
+    /// Returns a permit for this many streams, or the reason why there is none.
+    fn acquire(&self, count: u32) -> Result<OwnedSemaphorePermit, (StatusCode, String)> {
+        let permit = self.slots.clone().try_acquire_many_owned(count);
+        permit.map_err(|_none| {
             let max = self.limit;
             let message = format!(
                 "the agent has reached its limit of {max} concurrent log streams; close some of them\n"
@@ -250,7 +252,7 @@ async fn get_log(
         Ok(since_us) => since_us,
         Err(error) => return (StatusCode::BAD_REQUEST, error).into_response(),
     };
-    let permit = match state.acquire() {
+    let permit = match state.acquire(1) {
         Ok(permit) => permit,
         Err(rejection) => return rejection.into_response(),
     };

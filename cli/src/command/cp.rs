@@ -1,6 +1,8 @@
-//! `stoa cp`: copies files to or from a task by running `tar` in it.
+//! `stoa cp`: copies files to or from a task by running `tar` in it, or from the sandbox of a task
+//! that has ended.
 
 mod copy_path;
+mod sandbox;
 
 use std::fs;
 use std::io::{self, BufWriter, Read, Write};
@@ -8,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes};
 use client::channel::{ChannelFrame, ERROR, ExecResult, STDERR, STDIN, STDOUT};
+use futures::future::Either;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
@@ -21,7 +24,8 @@ use copy_path::CopyPath;
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Write the path in the task as TASK:PATH. If TO is an existing directory, FROM is copied \
-         into it; otherwise TO is the name of the copy. DIR/. copies the contents of DIR."
+         into it; otherwise TO is the name of the copy. DIR/. copies the contents of DIR. \
+         Of a task that has ended, only the sandbox is left, and PATH is relative to that."
 )]
 pub(crate) struct Args {
     /// Source file or directory
@@ -56,7 +60,9 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         })
     };
     match (CopyPath::parse(&args.from), CopyPath::parse(&args.to)) {
-        (CopyPath::InTask(task, path), CopyPath::Local(to)) => peer(task)?.download(path, to).await,
+        (CopyPath::InTask(task, path), CopyPath::Local(to)) => {
+            Box::pin(peer(task)?.download(path, to)).await
+        }
         (CopyPath::Local(from), CopyPath::InTask(task, path)) => {
             peer(task)?.upload(from, path).await
         }
@@ -79,11 +85,18 @@ impl CopyContainer<'_> {
         let from = format!("./{name}");
         let session = self
             .exec(&["tar", "cf", "-", "-C", dir, &from], false)
-            .await?;
+            .await;
         let (chunks, archive) = mpsc::channel(QUEUE_CHUNKS);
+        let transfer = match session {
+            Ok(session) => Either::Left(run_tar(session, None, Some(chunks))),
+            Err(refused) => {
+                let body = Box::pin(sandbox::open_archive(self.cluster, self.task, path)).await?;
+                Either::Right(sandbox::receive(body.ok_or(refused)?, chunks))
+            }
+        };
         let name = name.to_owned();
         let unpacked = spawn_blocking(move || unpack(ChunkReader::new(archive), &name, &target));
-        let tar_result = run_tar(session, None, Some(chunks)).await;
+        let tar_result = transfer.await;
         let unpacked = unpacked.await.map_err(io::Error::other)?;
         // Report tar's error first: it explains why the archive is invalid.
         tar_result?;
@@ -230,7 +243,13 @@ fn unpack(mut archive: ChunkReader, name: &str, target: &Path) -> io::Result<()>
     fs::create_dir(&staging.0)?;
     tar::Archive::new(&mut archive).unpack(&staging.0)?;
     // `tar` pads its last block, and only then reports whether it could read everything.
-    io::copy(&mut archive, &mut io::sink())?;
+    let rest = io::copy(&mut archive, &mut io::sink())?;
+    // The reader stops within the end marker. It also accepts an archive that lacks one.
+    if rest == 0 {
+        return Err(io::Error::other(
+            "the transfer ended early; try again, or see the log of the task's agent",
+        ));
+    }
     let found = match name {
         "." => staging.0.clone(),
         name => staging.0.join(name),
@@ -378,6 +397,19 @@ mod tests {
             "{refused}"
         );
         assert_eq!(fs::read_dir(at("private")).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn archive_without_an_end_marker_copies_nothing() {
+        let root = tempfile::tempdir().unwrap();
+        let at = |path: &str| root.path().join(path);
+        fs::write(at("a"), "new").unwrap();
+        let mut cut = archive(&at("a"), "a");
+        // A header, and one block of content.
+        cut.rest = cut.chunks.blocking_recv().unwrap().slice(..1_024);
+        let refused = unpack(cut, "a", &at("b")).unwrap_err();
+        assert!(refused.to_string().contains("ended early"), "{refused}");
+        assert!(!at("b").exists());
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use client::channel::{self, ChannelFrame, ExecResult, STDIN, STDOUT};
 use client::edge::socket;
 use harness::{ClusterConfig, TestCluster, TestError, TestResult, error, host, objects, wait};
-use manifests::lifecycle::TaskState::Running;
+use manifests::lifecycle::TaskState::{Finished, Running};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
@@ -55,6 +55,7 @@ fn exec_cp_and_port_forward_work() {
             log.starts_with("20") && log.ends_with("Z begun\n"),
             "{log:?}"
         );
+        Box::pin(check_cp_after_end(&cluster, &client)).await?;
         cluster.stoa(&["delete", "task/host"]).await?.ok()?;
         cluster.finish();
         Ok(())
@@ -131,6 +132,35 @@ async fn check_cp(cluster: &TestCluster) -> TestResult<()> {
     let missing = cluster.stoa(&["cp", "host:nothing", &at("none")]).await?;
     let missing = missing.expect_failure()?;
     assert!(missing.contains("nothing"), "{missing}");
+    assert!(!Path::new(&at("none")).exists());
+    Ok(())
+}
+
+async fn check_cp_after_end(cluster: &TestCluster, client: &kube::Client) -> TestResult<()> {
+    let at = |path: &str| cluster.root().join(path).display().to_string();
+    let script = "mkdir -p out/inner; echo rows > out/inner/file; ln out/inner/file out/second; \
+                  truncate -s 1M out/sparse; ln -s ../.. out/link";
+    objects::create(client, &objects::task("ended", "hosts", script, "1")).await?;
+    objects::wait_for_state(client, "ended", Finished, TIMEOUT).await?;
+    for (from, to, copy) in [
+        ("ended:out/", "results", "results/inner/file"),
+        ("ended:/mnt/stoa/sandbox/out/second", "one", "one"),
+        ("ended:.", "all", "all/out/second"),
+    ] {
+        cluster.stoa(&["cp", from, &at(to)]).await?.ok()?;
+        assert_eq!(fs::read_to_string(at(copy))?, "rows\n");
+    }
+    assert_eq!(fs::metadata(at("results/sparse"))?.len(), 1 << 20);
+    assert_eq!(fs::read_link(at("results/link"))?, Path::new("../.."));
+    for (from, words) in [
+        ("ended:nothing", "No such file"),
+        ("ended:/out", "has ended"),
+        ("ended:out/link/.", "leads out"),
+    ] {
+        let refused = cluster.stoa(&["cp", from, &at("none")]).await?;
+        let refused = refused.expect_failure()?;
+        assert!(refused.contains(words), "{from}: {refused}");
+    }
     assert!(!Path::new(&at("none")).exists());
     Ok(())
 }

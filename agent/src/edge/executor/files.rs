@@ -123,7 +123,7 @@ fn path_field(call: &Value, at: &str) -> Result<String, MesosResponse> {
 }
 
 /// Runs file I/O on a blocking thread and maps its errors to HTTP responses.
-async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     job: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, MesosResponse> {
     let done = spawn_blocking(job)

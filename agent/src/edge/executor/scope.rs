@@ -26,11 +26,11 @@ pub(crate) enum SandboxScope {
 /// An `O_PATH` descriptor of a file or directory within a [`SandboxScope`]. The descriptor refers
 /// to the same inode even if a task renames the file or replaces it with a symlink.
 #[derive(Debug)]
-pub(super) struct PinnedFile(File);
+pub(crate) struct PinnedFile(File);
 
 impl PinnedFile {
     /// Returns a `/proc/self/fd` path to the file, valid while `self` is alive.
-    pub(super) fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
     }
 }
@@ -46,7 +46,7 @@ impl SandboxScope {
     }
 
     /// Resolves `path`. Follows symlinks, but fails if they lead outside the scope.
-    pub(super) fn resolve(&self, path: &str) -> io::Result<PinnedFile> {
+    pub(crate) fn resolve(&self, path: &str) -> io::Result<PinnedFile> {
         let (root, full, location) = match self {
             Self::All(root) => {
                 let location = "not in a sandbox; sandboxes are under";

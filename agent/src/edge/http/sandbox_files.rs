@@ -1,5 +1,5 @@
 //! `/v1/tasks/UID/ATTEMPT/files/PAGE`: Mesos's `/files` endpoints for one run, with its sandbox at
-//! the path `/`.
+//! the path `/`, and the page `archive`.
 
 use axum::body::Body;
 use axum::extract::{Path, State};
@@ -8,7 +8,7 @@ use axum::response::Response;
 use futures::StreamExt;
 use runtime::RunId;
 
-use super::LogApiState;
+use super::{LogApiState, sandbox_archive};
 use crate::edge::executor::files;
 use crate::edge::executor::scope::SandboxScope;
 
@@ -20,16 +20,26 @@ pub(super) async fn handle(
 ) -> Result<Response, (StatusCode, String)> {
     let invalid = || (StatusCode::BAD_REQUEST, "invalid task uid".to_owned());
     let id = RunId::new(&uid, attempt).ok_or_else(invalid)?;
-    let permit = state.acquire()?;
+    let is_archive = page == "archive";
+    let permit = state.acquire(if is_archive {
+        sandbox_archive::STREAMS
+    } else {
+        1
+    })?;
     let sandbox = state.data_dir.sandbox(&id);
     if !sandbox.exists() {
         let message = "the agent has no sandbox of this run; it may have been collected";
         return Err((StatusCode::NOT_FOUND, message.to_owned()));
     }
     let scope = SandboxScope::Listed([("/".into(), sandbox)].into());
-    let response = files::handle(scope, &page, uri.query()).await;
+    let response = match is_archive {
+        true => sandbox_archive::handle(scope, uri.query()).await,
+        false => files::handle(scope, &page, uri.query())
+            .await
+            .map(Body::new),
+    };
     Ok(response.map(|body| {
-        let chunks = Body::new(body).into_data_stream().inspect(move |_| {
+        let chunks = body.into_data_stream().inspect(move |_| {
             let _held = &permit;
         });
         Body::from_stream(chunks)

@@ -1,5 +1,5 @@
 //! `files/browse`, `files/read` and `files/download` of a Task or a Pod: proxies Mesos's `/files`
-//! endpoints for its sandbox.
+//! endpoints for its sandbox. `files/archive` returns a file or directory as a tar archive.
 //!
 //! A sandbox can hold secrets, so these requests are authorised and admitted as an exec.
 
@@ -23,7 +23,7 @@ const ENTRIES_MAX: usize = 2_000;
 /// Returns the endpoint that the path names, if it is one of these.
 pub(super) fn page(path: &ResourcePath) -> Option<&str> {
     let page = path.task_subresource()?.strip_prefix("files/")?;
-    matches!(page, "browse" | "read" | "download").then_some(page)
+    matches!(page, "browse" | "read" | "download" | "archive").then_some(page)
 }
 
 /// Forwards the request to the task's agent and streams its response.
@@ -46,7 +46,11 @@ pub(super) async fn handle(
             "task \"{name}\" runs in a custom executor: its files are in the sandbox of task \"{executor}\""
         )));
     }
-    let command = [if page == "browse" { "ls" } else { "cat" }, &file];
+    let command = match page {
+        "browse" => vec!["ls", &file],
+        "archive" => vec!["tar", "cf", "-", &file],
+        _ => vec!["cat", &file],
+    };
     let options = json!({
         "kind": "PodExecOptions", "container": "", "command": command,
         "stdin": false, "stdout": true, "stderr": false, "tty": false,
@@ -62,9 +66,12 @@ pub(super) async fn handle(
         let text = agent_proxy::error_text(body).await;
         return Err(match head.status.as_u16() {
             403 => StatusError::forbidden_text(format!("{file} leads out of the sandbox")),
-            404 if text.is_empty() => StatusError::bad_request(format!(
-                "agent \"{agent}\" runs a release that does not serve sandbox files; upgrade it"
-            )),
+            // Stoa 0.3 has only the other pages, and no code of its own for that.
+            404 if text.is_empty() || text.starts_with("unknown endpoint") => {
+                StatusError::bad_request(format!(
+                    "agent \"{agent}\" runs a release that does not serve files/{page}; upgrade it"
+                ))
+            }
             404 => {
                 StatusError::not_found(&resource, &file).map_messages(|_| format!("{file}: {text}"))
             }

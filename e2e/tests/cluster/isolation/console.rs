@@ -68,6 +68,9 @@ async fn check_files(admin: &kube::Client, b: &IsolationClient) -> TestResult<()
             ("browse".to_owned(), (200, "/stdout")),
             ("read?path=stdout&offset=0".to_owned(), (200, MARKER_OF_B)),
             ("download?path=/stdout".to_owned(), (200, MARKER_OF_B)),
+            ("archive?path=stdout".to_owned(), (200, MARKER_OF_B)),
+            ("archive?path=..".to_owned(), (403, "leads out")),
+            (format!("archive?path=../{uid}.0"), (403, "leads out")),
             ("browse?path=..".to_owned(), (403, "leads out")),
             (
                 format!("download?path=../{uid}.0/stdout"),
@@ -81,7 +84,7 @@ async fn check_files(admin: &kube::Client, b: &IsolationClient) -> TestResult<()
         }
     }
     for foreign in runs(A) {
-        for page in ["browse", "read", "download"] {
+        for page in ["browse", "read", "download", "archive"] {
             expect(b, get(&foreign, page), (403, "/exec")).await?;
         }
     }

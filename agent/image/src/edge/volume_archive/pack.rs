@@ -6,7 +6,7 @@ use std::ffi::{CStr, OsStr};
 use std::fs::{File, Metadata};
 use std::io::{self, Write};
 use std::ops::Range;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -32,7 +32,20 @@ const PATH_BYTES_MAX: usize = 4_095;
 const LINK_MEMORY_MAX: usize = 128 << 20;
 const LINK_OVERHEAD: usize = 96;
 
+/// The nested directories of a copy. Each holds a descriptor while the client reads.
+pub const COPY_DEPTH_MAX: usize = 64;
+
+/// What an archive is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ArchivePurpose {
+    /// An import, which restores holes and hard links.
+    Volume,
+    /// `stoa cp`, which gets the whole content of each file.
+    Copy,
+}
+
 struct VolumePacker<'a> {
+    purpose: ArchivePurpose,
     out: ChecksumStream<&'a mut dyn Write>,
     omit: OmissionSink<'a>,
     device: u64,
@@ -47,38 +60,73 @@ struct VolumePacker<'a> {
 /// # Errors
 /// A file cannot be read, or `out` fails. The archive then has no end marker.
 pub fn pack(top: &File, out: &mut dyn Write, omit: OmissionSink<'_>) -> io::Result<()> {
-    let mut packer = VolumePacker {
-        out: ChecksumStream::new(out),
-        omit,
-        device: top.metadata()?.dev(),
-        links: BTreeMap::new(),
-        link_memory: 0,
-        buffer: vec![0; BUFFER_BYTES],
-    };
+    let mut packer = VolumePacker::new(ArchivePurpose::Volume, top, out, omit)?;
     packer.write_top(top, FIRST_COMMENT)?;
-    let mut open = vec![(Dir::read_from(top)?, PathBuf::from("."))];
-    while let Some((dir, parent)) = open.last_mut() {
-        let Some(entry) = dir.read().transpose()? else {
-            open.pop();
-            continue;
-        };
-        let name = entry.file_name();
-        if name != c"." && name != c".." {
-            let path = parent.join(OsStr::from_bytes(name.to_bytes()));
-            let written = packer.write_entry(dir.fd()?, name, &path);
-            open.extend(
-                written
-                    .map_err(|error| at(&path, &error))?
-                    .map(|dir| (dir, path)),
-            );
-        }
-    }
+    packer.write_contents(Dir::read_from(top)?, PathBuf::from("."))?;
     packer.write_top(top, &packer.out.comment())?;
-    packer.out.write_all(&[0; 2 * BLOCK_BYTES])?;
-    packer.out.flush()
+    packer.write_end()
 }
 
-impl VolumePacker<'_> {
+/// Writes what `tar cf - -C DIR ./NAME` would, without sockets and devices. `name` is `.` or an
+/// entry of `dir`.
+///
+/// # Errors
+/// As for [`pack`], or the tree is deeper than [`COPY_DEPTH_MAX`].
+pub fn pack_copy(dir: &File, name: &CStr, out: &mut dyn Write) -> io::Result<()> {
+    let mut omit = |_: &Path, _: &str| {};
+    let mut packer = VolumePacker::new(ArchivePurpose::Copy, dir, out, &mut omit)?;
+    let path = Path::new(".").join(OsStr::from_bytes(name.to_bytes()));
+    if let Some(inner) = packer.write_entry(dir.as_fd(), name, &path)? {
+        packer.write_contents(inner, path)?;
+    }
+    packer.write_end()
+}
+
+impl<'a> VolumePacker<'a> {
+    fn new(
+        purpose: ArchivePurpose,
+        top: &File,
+        out: &'a mut dyn Write,
+        omit: OmissionSink<'a>,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            purpose,
+            out: ChecksumStream::new(out),
+            omit,
+            device: top.metadata()?.dev(),
+            links: BTreeMap::new(),
+            link_memory: 0,
+            buffer: vec![0; BUFFER_BYTES],
+        })
+    }
+
+    fn write_contents(&mut self, top: Dir, path: PathBuf) -> io::Result<()> {
+        let mut open = vec![(top, path)];
+        while let Some((dir, parent)) = open.last_mut() {
+            let Some(entry) = dir.read().transpose()? else {
+                open.pop();
+                continue;
+            };
+            let name = entry.file_name();
+            if name != c"." && name != c".." {
+                let path = parent.join(OsStr::from_bytes(name.to_bytes()));
+                let written = self.write_entry(dir.fd()?, name, &path);
+                let inner = written.map_err(|error| at(&path, &error))?;
+                open.extend(inner.map(|dir| (dir, path)));
+            }
+            if self.purpose == ArchivePurpose::Copy && open.len() > COPY_DEPTH_MAX {
+                let text = format!("more than {COPY_DEPTH_MAX} directories are nested");
+                return Err(io::Error::other(text));
+            }
+        }
+        Ok(())
+    }
+
+    fn write_end(&mut self) -> io::Result<()> {
+        self.out.write_all(&[0; 2 * BLOCK_BYTES])?;
+        self.out.flush()
+    }
+
     fn write_top(&mut self, top: &File, comment: &str) -> io::Result<()> {
         let mut header = PaxHeader::new(&top.metadata()?);
         header.record(COMMENT, comment);
@@ -151,7 +199,7 @@ impl VolumePacker<'_> {
 
     /// Returns the path under which the archive already has this file.
     fn earlier_link(&mut self, found: &Metadata, path: &Path) -> io::Result<Option<PathBuf>> {
-        if found.is_dir() || found.nlink() < 2 {
+        if self.purpose == ArchivePurpose::Copy || found.is_dir() || found.nlink() < 2 {
             return Ok(None);
         }
         let cost = |path: &Path| path.as_os_str().len() + LINK_OVERHEAD;
@@ -202,7 +250,10 @@ impl VolumePacker<'_> {
         file: &File,
         size: u64,
     ) -> io::Result<()> {
-        let extents = data_extents(file, size, EXTENTS_MAX - 1)?;
+        let extents = match self.purpose {
+            ArchivePurpose::Volume => data_extents(file, size, EXTENTS_MAX - 1)?,
+            ArchivePurpose::Copy => std::iter::once(0..size).collect(),
+        };
         let stored: u64 = extents.iter().map(|it| it.end - it.start).sum();
         if stored == size {
             self.out

@@ -1,0 +1,83 @@
+//! Reads from the sandbox of a task that has ended. Its agent writes the archive.
+
+use std::io;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use k8s_openapi::api::core::v1::Pod;
+use manifests::kinds::Task;
+use tokio::sync::mpsc;
+
+use crate::cluster::{ClusterConnection, with_query};
+use crate::command::task_paths::{self, TaskPaths};
+use crate::exit::{CliError, CliResult};
+
+/// Where a Task and a Mesos task with an image see their sandbox.
+const MOUNT_POINTS: [&str; 2] = ["/mnt/stoa/sandbox", "/mnt/mesos/sandbox"];
+
+const ONLY_SANDBOX: &str = "only the sandbox of an ended task is left: give a path relative to \
+    $STOA_SANDBOX, or TASK:. for all of it";
+
+type ArchiveBody = BoxStream<'static, io::Result<Bytes>>;
+
+/// Requests the archive of a path in the task. Returns `None` unless the task has ended.
+pub(super) async fn open_archive(
+    cluster: &ClusterConnection,
+    name: &str,
+    path: &str,
+) -> CliResult<Option<ArchiveBody>> {
+    let paths = TaskPaths::new(cluster, name)?;
+    let task = task_paths::read::<Task>(cluster, &paths.task).await?;
+    let has_ended = match &task {
+        Some(task) => task.status.iter().any(|it| it.state.is_terminal()),
+        // A Role may allow only Pods.
+        None => has_pod_ended(cluster, &paths.pod).await?,
+    };
+    if !has_ended {
+        return Ok(None);
+    }
+    let outside = || CliError::new(format!("task {name} has ended, so {path} cannot be read"));
+    let inner = in_sandbox(path).ok_or_else(|| outside().hint(ONLY_SANDBOX))?;
+    let page = with_query("/files/archive", &[("path", inner.trim_end_matches('/'))]);
+    let paths = paths.with(&page);
+    // The missing Pod would hide why the request for a plain Task was forbidden.
+    let opened = match task.is_some_and(|it| it.spec.pod.is_none()) {
+        true => cluster.stream(&paths.task).await,
+        false => paths.send(|path| cluster.stream(path)).await,
+    };
+    opened
+        .map(Some)
+        .map_err(|error| match error.is_not_found() {
+            true => cluster.to_cli_error(error).hint(ONLY_SANDBOX),
+            false => cluster.to_cli_error(error),
+        })
+}
+
+async fn has_pod_ended(cluster: &ClusterConnection, path: &str) -> CliResult<bool> {
+    let pod = task_paths::read::<Pod>(cluster, path).await?;
+    let phase = pod.and_then(|pod| pod.status?.phase);
+    Ok(matches!(phase.as_deref(), Some("Succeeded" | "Failed")))
+}
+
+/// Returns the path relative to the sandbox, unless it is an absolute one that is not below it.
+fn in_sandbox(path: &str) -> Option<&str> {
+    if !path.starts_with('/') {
+        return Some(path);
+    }
+    let rest = MOUNT_POINTS.iter().find_map(|it| path.strip_prefix(*it))?;
+    let inner = rest.strip_prefix('/')?.trim_start_matches('/');
+    (!inner.is_empty()).then_some(inner)
+}
+
+/// Passes the archive to the thread that unpacks it.
+pub(super) async fn receive(mut body: ArchiveBody, chunks: mpsc::Sender<Bytes>) -> CliResult {
+    while let Some(chunk) = body.next().await {
+        let chunk = chunk.map_err(|e| CliError::new("the copy was interrupted").with_cause(e))?;
+        // That thread reports its own error.
+        if chunks.send(chunk).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
