@@ -34,6 +34,8 @@ pub mod agent_group;
 
 pub(crate) mod ability;
 
+pub mod namespace_uid;
+
 pub mod pod_network;
 
 pub mod peer_set;

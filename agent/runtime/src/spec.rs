@@ -110,6 +110,9 @@ pub struct RunSpec {
 pub struct NamespaceUser {
     /// The user's uid, which is also its gid.
     pub id: Option<u32>,
+    /// The task's `namespaceUid`. It becomes `id` once the agent has checked it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub assigned: Option<u32>,
     /// The directory to hide from the command; only the sandbox inside it stays visible. This is
     /// the agent's data directory, or a parent of it that this user cannot access.
     pub hidden: PathBuf,
@@ -253,10 +256,10 @@ impl RunSpec {
             (None, bandwidth) => spec.wants_bandwidth = bandwidth != Ok(Bandwidth::default()),
         }
         spec.requests = Some(RunRequests::new(task, &request, &limits));
-        spec.namespace_user = task
-            .spec
-            .runs_as_namespace_user()
-            .then(NamespaceUser::default);
+        spec.namespace_user = task.spec.runs_as_namespace_user().then(|| NamespaceUser {
+            assigned: task.spec.namespace_uid,
+            ..NamespaceUser::default()
+        });
         spec.parent = ParentRun::from_task(task);
         spec.mesos = MesosRun::from_task(task);
         spec.sandbox = sandbox.to_path_buf();

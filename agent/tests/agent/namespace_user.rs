@@ -93,6 +93,11 @@ fn each_namespace_keeps_its_own_id() {
     host.start();
     assert_ne!(id(&host, "b", "team-b"), first);
     assert_eq!(id(&host, "c", "team-a"), first);
+    let assigned = json!({"namespaceUid": 54_321});
+    put(&host, "d", "team-a", "id -u; id -G; touch own", assigned);
+    assert_eq!(output(&host, "d"), "54321\n54321\n");
+    put(&host, "e", "team-b", "true", json!({"namespaceUid": 0}));
+    host.until_state("e", "Failed");
 }
 
 fn only_its_own_files_and_processes_are_visible() {

@@ -110,6 +110,12 @@ pub fn restored_claim(namespace: &str, name: &str) -> Bytes {
     format!("/restored-claims/{namespace}:{name}").into()
 }
 
+/// Returns the key that records which namespace got this uid last.
+#[must_use]
+pub fn namespace_uid(uid: u32) -> Bytes {
+    format!("/namespace-uids/{uid}").into()
+}
+
 /// Returns the key of the ranges of cluster IPs and node ports.
 #[must_use]
 pub fn service_ranges() -> Bytes {

@@ -28,6 +28,8 @@ pub(crate) mod limit_range;
 
 pub mod login;
 
+pub(crate) mod namespace_uid;
+
 pub mod naming;
 
 pub(crate) mod parent;

@@ -23,6 +23,8 @@ pub enum Ability {
     UserNamespaces,
     /// Runs commands as the unprivileged user of their namespace (`spec.namespaceUser`).
     NamespaceUser,
+    /// Gives that user the uid in `spec.namespaceUid`. An older agent would choose one itself.
+    NamespaceUid,
     /// Runs the tasks of Pods (`spec.pod`), and tasks with `initProcess: false`.
     Pods,
     /// Keeps persistent volumes. An older agent would give the task an empty directory instead.
@@ -44,13 +46,14 @@ pub enum Ability {
 }
 
 impl Ability {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::Images,
         Self::Mounts,
         Self::Users,
         Self::Seccomp,
         Self::UserNamespaces,
         Self::NamespaceUser,
+        Self::NamespaceUid,
         Self::Pods,
         Self::PersistentVolumes,
         Self::Nfs,
@@ -72,6 +75,7 @@ impl Ability {
             Self::Seccomp => "Seccomp",
             Self::UserNamespaces => "UserNamespaces",
             Self::NamespaceUser => "NamespaceUser",
+            Self::NamespaceUid => "NamespaceUid",
             Self::Pods => "Pods",
             Self::PersistentVolumes => "PersistentVolumes",
             Self::Nfs => "Nfs",
@@ -95,6 +99,7 @@ impl fmt::Display for Ability {
             Self::Seccomp => "filter system calls",
             Self::UserNamespaces => "give a task a user namespace",
             Self::NamespaceUser => "run a command as the unprivileged user of its namespace",
+            Self::NamespaceUid => "run a command with the uid of its namespace",
             Self::Pods => "run Pods",
             Self::PersistentVolumes => "keep persistent volumes",
             Self::Nfs => "mount NFS exports",
@@ -110,7 +115,7 @@ impl fmt::Display for Ability {
 
 /// A set of abilities.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct AbilitySet(u16);
+pub struct AbilitySet(u32);
 
 impl FromIterator<Ability> for AbilitySet {
     fn from_iter<I: IntoIterator<Item = Ability>>(all: I) -> Self {
@@ -186,6 +191,7 @@ impl AbilitySet {
             ),
             (Ability::UserNamespaces, spec.host_users == Some(false)),
             (Ability::NamespaceUser, spec.runs_as_namespace_user()),
+            (Ability::NamespaceUid, spec.namespace_uid.is_some()),
             (
                 Ability::Pods,
                 spec.pod.is_some() || spec.init_process == Some(false),
@@ -321,6 +327,15 @@ mod tests {
             assert_eq!(lacking(Some(&names)), expected, "{path} {read_only}");
             assert_eq!(lacking(None), Some(Ability::PersistentVolumes));
         }
+    }
+
+    #[test]
+    fn an_agent_that_chooses_uids_itself_gets_no_task_with_one() {
+        let spec = json!({"command": ["id"], "namespaceUser": true, "namespaceUid": 2000});
+        let needed = AbilitySet::required_by(&serde_json::from_value(spec).unwrap());
+        let older = AbilitySet::from_reported(Some(&["NamespaceUser".to_owned()]));
+        let lacking = needed.first_missing_from(older);
+        assert_eq!(lacking, Some(Ability::NamespaceUid));
     }
 
     #[test]

@@ -105,6 +105,9 @@ pub struct TaskSpec {
     /// the `agentusers` permission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace_user: Option<bool>,
+    /// That user's uid and gid. The server copies it from the namespace's annotation `stoa.dev/uid`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace_uid: Option<u32>,
     /// The task's network configuration. Defaults to the host network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<Network>,

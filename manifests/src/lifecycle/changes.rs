@@ -209,6 +209,10 @@ pub const CHANGES: &[SpecChangeRule] = &[
         ..immutable("Task", "pod")
     },
     SpecChangeRule {
+        note: "The server sets it when the task is created, and when its process changes.",
+        ..immutable("Task", "namespaceUid")
+    },
+    SpecChangeRule {
         kind: "TaskGroup",
         running: Effect::Replaced,
         ended: Effect::RunsAgain,

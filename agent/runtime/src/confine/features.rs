@@ -72,6 +72,7 @@ impl HostFeatures {
             (self.seccomp, Ability::Seccomp),
             (images && self.user_namespaces, Ability::UserNamespaces),
             (self.has_namespace_users(), Ability::NamespaceUser),
+            (self.has_namespace_users(), Ability::NamespaceUid),
             (true, Ability::Pods),
             (true, Ability::PersistentVolumes),
             (true, Ability::AwaitImport),

@@ -1,6 +1,7 @@
 //! Warns of Stoa's annotations in places where nothing reads them.
 
 use manifests::dependency::RequiredEnd;
+use manifests::kinds::namespace_uid::UID_ANNOTATION;
 use manifests::kinds::pool::POOLS_ANNOTATION;
 use manifests::kinds::{GROUP, PodGang, PodSettings};
 use manifests::storage::{AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
@@ -29,7 +30,7 @@ fn kinds_of(key: &str) -> Option<&'static [&'static str]> {
         }
         PodGang::JOB_ANNOTATION => &["Job"],
         cron::START_ANNOTATION | cron::RUNS_ANNOTATION => &["CronJob"],
-        POOLS_ANNOTATION | URI_HOSTS_ANNOTATION => &["Namespace"],
+        POOLS_ANNOTATION | UID_ANNOTATION | URI_HOSTS_ANNOTATION => &["Namespace"],
         RAISE_LIMITS_ANNOTATION => &["LimitRange"],
         AWAITS_IMPORT_ANNOTATION => &["PersistentVolumeClaim", "Volume"],
         RESTORED_FROM_ANNOTATION => &["PersistentVolumeClaim", "PersistentVolume"],

@@ -15,7 +15,7 @@ use objects::{keys, metadata};
 use serde_json::Value;
 
 use super::host_permissions::{self, AGENT_USERS, CAPABILITIES, HOST_ACCESS, PRIVILEGED};
-use super::parent;
+use super::{namespace_uid, parent};
 use crate::authorize::is_superuser;
 use crate::kinds::task::pod_security::{self, PodSecurityLevel, PodSecurityLevels};
 use crate::kinds::task::process::{self, namespace_user_conflict};
@@ -96,6 +96,8 @@ pub(crate) fn confine_pod(
         }
     } else if lacks(AGENT_USERS) && namespace_user_conflict(spec).is_none() {
         spec.namespace_user = Some(true);
+        // `namespace_uid::check_pod` reports the error.
+        spec.namespace_uid = namespace_uid::assigned(staged, namespace).unwrap_or_default();
     }
 }
 

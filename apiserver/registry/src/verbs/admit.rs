@@ -37,8 +37,9 @@ use crate::draft::DraftObject;
 use crate::kinds::{ResourceId, id_of};
 use crate::plugins::{
     AdmissionAttributes, agent, annotations, author, byte_amounts, coverage, dangling, decodable,
-    dependencies, escalation, framework, limit_range, login, naming, pod, pods_only, policy_status,
-    pool, pool_access, resource_quota, run_time, security, service, spec_change, storage, workload,
+    dependencies, escalation, framework, limit_range, login, namespace_uid, naming, pod, pods_only,
+    policy_status, pool, pool_access, resource_quota, run_time, security, service, spec_change,
+    storage, workload,
 };
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -57,6 +58,7 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[INGRESSES], Object, service::resolve_ingress_class).reads(&[INGRESS_CLASSES]),
     step(&[CLAIMS], Object, storage::drop_late_import),
     step(&[TASKS, GROUPS], Object, security::confine),
+    step(&[TASKS], Object, namespace_uid::set_on_task),
     step(&[GROUPS], All, author::record),
     step(ANY, Object, update::settle_generation),
     step(&[TASKS, GROUPS], Object, spec_change::apply).reads(&[AGENTS, FRAMEWORKS, POOLS]),
@@ -102,6 +104,9 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[POOLS], Object, pool_access::check_pool_namespaces),
     step(&[NAMESPACES], All, pool_access::check_namespace),
     step(&[NAMESPACES], All, security::check_namespace),
+    step(&[NAMESPACES], All, namespace_uid::claim).reads_in_any_order(&[TASKS]),
+    step(&[GROUPS], Object, namespace_uid::check_group),
+    step(&[PODS], Create, namespace_uid::check_pod),
     step(&[NAMESPACES], All, pods_only::check_namespace).reads_in_any_order(&[TASKS]),
     step(POOL_USERS, All, pool_access::check_use).reads(&[POOLS]),
     step(&[RESERVATIONS], All, pool_access::check_reservation_sources)
@@ -331,6 +336,8 @@ mod guard_table;
 mod guard_tests;
 #[cfg(test)]
 mod input_tests;
+#[cfg(test)]
+mod namespace_uid_tests;
 #[cfg(test)]
 mod pods_only_tests;
 #[cfg(test)]

@@ -66,7 +66,11 @@ pub(super) fn from_stored(resource: ExportedResource<'_>, mut stored: Value) -> 
             remove(object, "/metadata/labels", &JOB_UID_LABELS);
             remove(object, "/spec/template/metadata/labels", &JOB_UID_LABELS);
         }
-        (GROUP, "tasks") => remove(object, "/spec", &["agent", "reservation", "pool"]),
+        (GROUP, "tasks") => remove(
+            object,
+            "/spec",
+            &["agent", "reservation", "pool", "namespaceUid"],
+        ),
         _ => {}
     }
     let work = [WorkKind::Task, WorkKind::TaskGroup, WorkKind::Job];

@@ -17,6 +17,7 @@ fn example(kind: &str, field: &str) -> (&'static str, Value, Value) {
         ("Task", "framework") => of_task(json!({"framework": "g"})),
         ("Task", "agent") => of_task(json!({"agent": "a9"})),
         ("Task", "reservation") => of_task(json!({"reservation": "default/r"})),
+        ("Task", "namespaceUid") => of_task(json!({"namespaceUid": 2000})),
         ("Task", "group") => (
             "tasks",
             json!({"framework": "f", "command": ["true"], "group": "g"}),

@@ -8,6 +8,7 @@ use clap::{ArgGroup, ValueEnum};
 use client::transaction::{PATH, UnresolvedTransaction};
 use client::{ApiRequestError, Backoff, submit};
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use manifests::kinds::namespace_uid::{UID_ANNOTATION, parse_uid};
 use manifests::kinds::pool::POOLS_ANNOTATION;
 use manifests::kinds::{API_VERSION, Quota};
 use manifests::names;
@@ -59,6 +60,9 @@ pub(super) struct Args {
     /// Servers from which tasks may fetch uris, as HOST or HOST:PORT, or * for all
     #[arg(long, value_delimiter = ',', value_name = "HOSTS")]
     uri_hosts: Vec<String>,
+    /// UID and GID of its commands on all hosts, for shared directories [default: one per agent]
+    #[arg(long, value_parser = parse_uid, value_name = "NUMBER")]
+    uid: Option<u32>,
     #[command(flatten)]
     bounds: TenantBounds,
 }
@@ -137,7 +141,11 @@ fn print_settings(args: &Args) -> CliResult {
             describe(&args.guarantees.clone().unwrap_or_default()),
         ),
     ];
-    let mut settings = own.into_iter().chain(args.bounds.summary(&limits));
+    let uid = args.uid.map(|uid| ("uid", uid.to_string()));
+    let mut settings = own
+        .into_iter()
+        .chain(uid)
+        .chain(args.bounds.summary(&limits));
     settings.try_for_each(|(title, value)| output::line(&format!("  {title:<19}{value}")))
 }
 
@@ -154,6 +162,9 @@ fn operations(args: &Args) -> Vec<TransactionOperation> {
     if !args.uri_hosts.is_empty() {
         let hosts = args.uri_hosts.join(",");
         namespace["metadata"]["annotations"]["stoa.dev/uri-hosts"] = hosts.into();
+    }
+    if let Some(uid) = args.uid {
+        namespace["metadata"]["annotations"][UID_ANNOTATION] = uid.to_string().into();
     }
     let mut pool = json!({
         "apiVersion": API_VERSION, "kind": "ResourcePool", "metadata": {"name": name},

@@ -13,6 +13,8 @@ use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use manifests::kinds::namespace_uid::{UID_ANNOTATION, UID_RULE, is_assignable};
+
 use super::sync_dir;
 use crate::edge::kernel::host::NAMESPACE_USER_IDS;
 
@@ -66,6 +68,31 @@ impl UserIds {
         symlink(id.to_string(), &record)?;
         self.records.ancestors().take(2).try_for_each(sync_dir)?;
         Ok(id)
+    }
+
+    /// Claims the UID that an administrator has given the namespace, and returns it.
+    ///
+    /// # Errors
+    /// The UID or the equal GID has another owner on this host, whose files the run would reach.
+    pub(crate) fn claim_assigned(&self, id: u32, namespace: &str) -> io::Result<u32> {
+        let accounts = host_accounts(&self.etc);
+        let problem = if !is_assignable(id) {
+            UID_RULE.to_owned()
+        } else if accounts.iter().any(|ids| ids.contains(&u64::from(id))) {
+            format!(
+                "is in this host's /etc/passwd, group, subuid or subgid; an administrator must \
+                 choose another in the namespace's annotation {UID_ANNOTATION}"
+            )
+        } else if self.claim(id, namespace)? {
+            return Ok(id);
+        } else {
+            format!(
+                "was used by another namespace on this host; an administrator must remove that \
+                 user's files, and then {}/{id}",
+                self.claims.display()
+            )
+        };
+        Err(io::Error::other(format!("the uid {id} {problem}")))
     }
 
     fn read(&self, record: &Path) -> io::Result<Option<u32>> {
@@ -189,6 +216,23 @@ mod tests {
             all.map(|(name, namespace)| id(name, namespace).unwrap()),
             ids
         );
+    }
+
+    #[test]
+    fn an_assigned_id_is_shared_only_within_its_namespace() {
+        let host = tempfile::tempdir().unwrap();
+        fs::write(host.path().join("group"), "docker:x:1001:\n").unwrap();
+        for (name, namespace, id, expected) in [
+            ("a1", "a", 2_000, "Ok(2000)"),
+            ("a2", "a", 2_000, "Ok(2000)"),
+            ("a2", "b", 2_000, "another namespace"),
+            ("a1", "b", 1_001, "/etc/passwd, group"),
+            ("a1", "b", 0, "must be a number from"),
+            ("a1", "b", NAMESPACE_USER_IDS.start, "must be a number from"),
+        ] {
+            let claimed = agent(host.path(), name, 1..2).claim_assigned(id, namespace);
+            assert!(format!("{claimed:?}").contains(expected), "{claimed:?}");
+        }
     }
 
     #[test]

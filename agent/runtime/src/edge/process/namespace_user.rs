@@ -17,7 +17,11 @@ pub(super) fn allocate(data_dir: &AgentDataDir, run: &RunId, spec: &mut RunSpec)
     if spec.namespace_user.is_none() || !host::features().has_namespace_users() {
         return Ok(());
     }
-    let id = data_dir.user_ids.get_or_allocate(&spec.namespace);
+    let assigned = spec.namespace_user.as_ref().and_then(|user| user.assigned);
+    let id = match assigned {
+        Some(id) => data_dir.user_ids.claim_assigned(id, &spec.namespace),
+        None => data_dir.user_ids.get_or_allocate(&spec.namespace),
+    };
     let id = id.map_err(|e| {
         io::Error::new(
             e.kind(),
@@ -26,6 +30,7 @@ pub(super) fn allocate(data_dir: &AgentDataDir, run: &RunId, spec: &mut RunSpec)
     })?;
     spec.namespace_user = Some(NamespaceUser {
         id: Some(id),
+        assigned,
         hidden: outermost_private_dir(data_dir.root()).to_path_buf(),
         accounts: data_dir.run(run).path().to_path_buf(),
     });

@@ -46,6 +46,7 @@ pub(crate) fn updated_task_spec(pod: &Pod, old: &TaskSpec) -> TaskSpec {
         framework: old.framework.clone(),
         security_context: old.security_context.clone(),
         namespace_user: old.namespace_user,
+        namespace_uid: old.namespace_uid,
         network: old.network.clone(),
         agent: old.agent.clone(),
         pool: old.pool.clone(),
