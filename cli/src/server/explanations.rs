@@ -45,6 +45,7 @@ impl ExplanationSource for ServerExplanations {
     fn explain(
         &self,
         client: Client,
+        server: Client,
         request: ExplanationRequest,
         cancelled: CancellationToken,
     ) -> LocalBoxFuture<'_, Result<Value, FailureStatus>> {
@@ -77,7 +78,7 @@ impl ExplanationSource for ServerExplanations {
                     };
                     let order =
                         |all, turns| serving_order(all, turns, &self.unshared, ambient::now_ms());
-                    let listing = why::list_queue(&client, &query, &order, ambient::now());
+                    let listing = why::list_queue(&client, &server, &query, &order, ambient::now());
                     Ok(json!(Box::pin(listing).await.map_err(to_status)?))
                 }
                 ExplanationRequest::WhatIf { pool, weight } => {

@@ -1,6 +1,6 @@
 //! The subresources `why` of every object and `whatif` of a pool, the list of `problems` and the
 //! `queue`. Another crate computes them through a client that acts as the caller, so they show nothing
-//! that the caller may not read.
+//! that the caller may not read. Only the queue's timelines add anonymous amounts of other work.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use http::Uri;
 use manifests::kinds::{GROUP, VERSION};
 use objects::params::Params;
 use objects::status::{GroupResource, StatusError};
+use objects::user::User;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -90,10 +91,11 @@ pub enum ExplanationRequest {
 /// Computes explanations.
 pub trait ExplanationSource: std::fmt::Debug + Send + Sync {
     /// Returns the response body. The future has a thread of its own and may block, but must end
-    /// soon after `cancelled`.
+    /// soon after `cancelled`. `client` acts as the caller, and `server` may read everything.
     fn explain(
         &self,
         client: kube::Client,
+        server: kube::Client,
         request: ExplanationRequest,
         cancelled: CancellationToken,
     ) -> LocalBoxFuture<'_, Result<Value, FailureStatus>>;
@@ -157,6 +159,7 @@ pub(crate) async fn handle(
     };
     let permit = limiter.acquire(flow_name(&info.user)).await?;
     let api = ApiHandler::new(Arc::clone(context));
+    let server = InProcessClient::client(api.clone(), User::controllers());
     let client = if matches!(request, ExplanationRequest::Problems { .. }) {
         InProcessClient::exempt_after(api, info.user, PROBLEMS_LIMITED_READS)
     } else {
@@ -168,7 +171,7 @@ pub(crate) async fn handle(
     // Decoding thousands of objects on an async worker would delay other requests.
     let work = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        let explanation = source.explain(client, request, cancelled.clone());
+        let explanation = source.explain(client, server, request, cancelled.clone());
         tokio::runtime::Handle::current().block_on(cancelled.run_until_cancelled(explanation))
     });
     let outcome = tokio::time::timeout(TIMEOUT, work)

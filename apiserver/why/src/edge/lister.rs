@@ -86,6 +86,11 @@ impl<'a> ScopedLister<'a> {
         Ok(())
     }
 
+    /// Returns true if the kind was listed in all namespaces.
+    pub(super) fn has_listed_all(&self, plural: &str) -> bool {
+        self.scopes == [""] && !self.forbidden.contains_key(plural)
+    }
+
     /// Names the kinds that the user may not list.
     pub(super) fn forbidden_note(&self) -> Option<String> {
         let plurals = Vec::from_iter(self.forbidden.keys().cloned()).join(", ");

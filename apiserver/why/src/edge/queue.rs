@@ -16,6 +16,7 @@ use crate::explain::pool;
 use crate::queue_listing::builder::{QueueContext, QueueListingBuilder};
 use crate::queue_listing::timeline::TimelineBuilder;
 use crate::queue_listing::{QueueListing, QueueQuery, ServingOrderFn};
+use crate::url::with_query;
 
 /// The objects that are read of each list. The first in a queue can have any name, so a lower bound
 /// would make the order wrong for a cluster of the supported size.
@@ -61,12 +62,14 @@ impl From<ListedTask> for Task {
     }
 }
 
-/// Lists the waiting work that the client's user may list.
+/// Lists the waiting work that the client's user may list. `server` may read everything, and is used
+/// only for the amounts and times that complete the timelines.
 ///
 /// # Errors
 /// A list fails, or the user may not list Tasks in the namespace.
 pub async fn list_queue(
     client: &Client,
+    server: &Client,
     query: &QueueQuery,
     order: ServingOrderFn<'_>,
     now: Timestamp,
@@ -75,7 +78,11 @@ pub async fn list_queue(
     let mut timeline = TimelineBuilder::new(query.timeline.as_deref().unwrap_or_default(), now);
     let context = Box::pin(read_context(&mut lister, &mut timeline)).await?;
     let mut builder = QueueListingBuilder::new(query, context, now);
-    let add = |one: ListedTask| builder.add_task(&one.into());
+    let add = |one: ListedTask| {
+        let task = Task::from(one);
+        builder.add_task(&task);
+        timeline.add_task(&task);
+    };
     let tasks = (API_VERSION, "tasks");
     lister.scan(tasks, PENDING, OBJECTS_MAX, add).await?;
     if query.namespace.is_some()
@@ -99,6 +106,8 @@ pub async fn list_queue(
         held.iter().for_each(|item| timeline.add_hold(item));
         let add = |one: ListedTask| timeline.add_task(&one.into());
         lister.scan(tasks, PLACED, OBJECTS_MAX, add).await?;
+        let agents = timeline.close_agents();
+        Box::pin(add_unlisted(server, &mut lister, &agents, &mut timeline)).await?;
         listing.timeline = Some(timeline.finish());
     }
     listing.notes.extend(lister.cut.iter().map(|plural| {
@@ -106,6 +115,50 @@ pub async fn list_queue(
     }));
     listing.notes.extend(lister.forbidden_note());
     Ok(listing)
+}
+
+/// Adds the capacity of these agents and the work on them, as far as the caller has not listed that.
+/// A full agent would otherwise look empty.
+async fn add_unlisted(
+    server: &Client,
+    lister: &mut ScopedLister<'_>,
+    agents: &[String],
+    timeline: &mut TimelineBuilder<'_>,
+) -> ReadResult<()> {
+    if agents.is_empty() {
+        return Ok(());
+    }
+    for name in agents {
+        if !timeline.has_agent(name) {
+            match read::get::<Agent>(server, &read::stoa_object(None, "agents", name)).await {
+                Err(error) if error.is_not_found() => {}
+                agent => timeline.add_agent(&agent?),
+            }
+        }
+    }
+    if !lister.has_listed_all("reservations") {
+        let add = |one: Reservation| timeline.add_other_reservation(&one);
+        read::for_each(server, &read::stoa_collection(None, "reservations"), add).await?;
+    }
+    if lister.has_listed_all("tasks") {
+        return Ok(());
+    }
+    // Tasks are indexed by agent, so a small tenant does not make the server read all that run.
+    let tasks = read::stoa_collection(None, "tasks");
+    let existing = agents.iter().filter(|name| timeline.has_agent(name));
+    let placed = existing.map(|name| {
+        let selector = format!("spec.agent={name},status.state!=Pending,status.state!=Finished");
+        with_query(&tasks, &[("fieldSelector", selector.as_str())])
+    });
+    let paths = Vec::from_iter(placed.chain([format!("{tasks}{PENDING}")]));
+    let mut left = OBJECTS_MAX;
+    for path in paths {
+        let add = |one: ListedTask| timeline.add_other_task(&one.into());
+        if !read::for_some(server, &path, &mut left, add).await? {
+            lister.cut.insert("tasks".to_owned());
+        }
+    }
+    Ok(())
 }
 
 async fn read_context(

@@ -1,7 +1,7 @@
 //! Which work is listed, in which order and with which expected start; and the spans of agents.
 
 use jiff::Timestamp;
-use manifests::kinds::Task;
+use manifests::kinds::{Agent, Task};
 use serde_json::json;
 
 use super::builder::{QueueContext, QueueListingBuilder};
@@ -97,6 +97,7 @@ fn a_timeline_is_bounded_and_shows_only_declared_ends() {
         "{metadata: {name: r}, spec: {pool: p, resources: {}}, \
          status: {planned: [{name: z, since: '2026-01-01T00:00:00Z'}]}}",
     ));
+    builder.add_agent(&agent("a0"));
     let status = "state: Running, startedAt: '2026-01-01T09:00:00.000000Z'";
     for spec in [
         "expectedDuration: 30m",
@@ -105,7 +106,7 @@ fn a_timeline_is_bounded_and_shows_only_declared_ends() {
     ] {
         builder.add_task(&task("t", &format!("agent: z, {spec}"), status));
     }
-    for index in 0..60 {
+    for index in 0..510 {
         builder.add_task(&task("t", &format!("agent: a{index}"), status));
     }
     for _ in 0..20 {
@@ -122,7 +123,50 @@ fn a_timeline_is_bounded_and_shows_only_declared_ends() {
     ]);
     assert_eq!(json!(spans), expected);
     assert_eq!(found["omitted"], 11);
-    assert_eq!(found["agents"][1]["omitted"], 1);
+    assert_eq!(found["agents"][1]["omitted"], 13);
+    let sum = &found["agents"][1]["omittedSums"][0];
+    assert_eq!(sum["request"], json!({"cpus": "13"}));
+}
+
+fn agent(name: &str) -> Agent {
+    read(&format!(
+        "{{metadata: {{name: {name}}}, spec: {{}}, status: {{phase: Ready, allocatable: {{cpus: 32}}}}}}"
+    ))
+}
+
+#[test]
+fn a_timeline_has_planned_runs_and_only_the_amounts_of_other_tenants() {
+    let planned =
+        "waiting: {summary: s, earliestStart: '2026-01-01T11:00:00Z', planned: {agent: a}}";
+    let own = task("own", "", planned);
+    let mut builder = TimelineBuilder::new("", now());
+    builder.add_task(&own);
+    assert_eq!(builder.close_agents(), ["a"]);
+    builder.add_agent(&agent("a"));
+    builder.add_other_task(&own);
+    for (spec, status) in [
+        ("agent: a", "state: Running"),
+        ("agent: a", "state: Running"),
+        ("agent: secret", "state: Running"),
+        ("", planned),
+    ] {
+        let mut other = task("secret", spec, status);
+        other.metadata.namespace = Some("secret".to_owned());
+        other.spec.resources = read("{cpus: 1, secret: 1}");
+        builder.add_other_task(&other);
+    }
+    let found = json!(builder.finish());
+    assert!(!found.to_string().contains("secret"), "{found}");
+    let rows = |list: &str| {
+        let all = found["agents"][0][list].as_array().unwrap().iter();
+        Vec::from_iter(all.map(|it| json!([it["type"], it["request"]["cpus"], it["start"]])))
+    };
+    let expected = [
+        json!(["Expected", "1", "2026-01-01T11:00:00Z"]),
+        json!(["Running", "2", null]),
+    ];
+    assert_eq!(rows("spans"), expected[..1]);
+    assert_eq!(rows("others"), expected);
 }
 
 #[test]

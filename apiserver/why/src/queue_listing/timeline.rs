@@ -1,69 +1,79 @@
 //! `AgentTimelines`: what occupies each agent, from when until when.
 
+mod span;
+mod sums;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
-use manifests::duration::Span;
-use manifests::kinds::{Agent, Reservation, Task};
-use manifests::resources::ResourceList;
+use manifests::kinds::{Agent, AgentPhase, Reservation, Task};
+use manifests::resources::{ResourceList, Resources};
 use serde::{Deserialize, Serialize};
 
+use self::span::{TimelineSpan, TimelineSpanType};
+use self::sums::{TimelineSum, TimelineSums};
 use super::QueueItem;
 use super::items::scalars;
 
-/// With [`SPANS_MAX`], a page has at most 1,000 bars.
-const AGENTS_MAX: usize = 50;
+/// More lanes would not fit on a few screens.
+const AGENTS_MAX: usize = 500;
 
-/// The spans of one agent.
-const SPANS_MAX: usize = 20;
+/// The spans of one agent. More would be thinner than a pixel.
+const AGENT_SPANS_MAX: usize = 128;
+
+/// The spans of a response, about 1 MB. The agents get equal parts.
+const SPANS_MAX: usize = 4_000;
 
 /// The timelines of some agents.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AgentTimelines {
-    /// Those with holds, reservations or maintenance first, and idle ones last.
+    /// Those with planned runs, holds, reservations or maintenance first, and idle ones last.
     agents: Vec<AgentTimeline>,
     /// The number of further agents.
     omitted: usize,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 struct AgentTimeline {
     name: String,
+    capacity: ResourceList,
+    /// True if the agent is not ready, or is cordoned or draining.
+    unschedulable: bool,
     /// By type, and then by end.
     spans: Vec<TimelineSpan>,
-    /// The number of further spans.
+    /// The number of further spans, and what they request.
     omitted: usize,
+    omitted_sums: Vec<TimelineSum>,
+    /// The work of the namespaces that were not listed.
+    others: Vec<TimelineSum>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-enum TimelineSpanType {
-    #[default]
-    Maintenance,
-    Reserved,
-    Planned,
-    Held,
-    Running,
+/// What a timeline shows of the Agent itself.
+#[derive(Debug, Default)]
+struct TimelineAgent {
+    capacity: Resources,
+    unschedulable: bool,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct TimelineSpan {
-    r#type: TimelineSpanType,
-    /// As in a [`QueueItem`]. All three are empty for what the agent's own spec sets.
-    namespace: String,
-    kind: String,
-    name: String,
-    request: ResourceList,
-    /// Unset if it has started at an unknown time.
-    start: Option<Time>,
-    /// Unset if nothing declares it.
-    end: Option<Time>,
-    /// When a task is stopped at the latest.
-    limit: Option<Time>,
-    /// For a task in held capacity: when other work is expected to need that.
-    backfill_until: Option<Time>,
+/// The work on one agent, while it is collected.
+#[derive(Debug, Default)]
+struct TimelineWork {
+    spans: Vec<TimelineSpan>,
+    omitted: usize,
+    omitted_sums: TimelineSums,
+    others: TimelineSums,
+}
+
+impl TimelineWork {
+    fn truncate(&mut self, count: usize, now: Timestamp) {
+        for span in self.spans.split_off(count.min(self.spans.len())) {
+            self.omitted += 1;
+            self.omitted_sums.add(span, now);
+        }
+    }
 }
 
 /// Which agents are shown first if there are too many.
@@ -74,16 +84,19 @@ enum TimelineRank {
     Idle,
 }
 
-/// Collects spans, and keeps only those that are shown. Tasks must be added last.
+/// Collects spans, and keeps only those that are shown. Running tasks must follow the caller's
+/// other objects, and the work of other namespaces must follow [`Self::close_agents`].
 #[derive(Debug)]
 pub(crate) struct TimelineBuilder<'a> {
     now: Timestamp,
     /// What an agent's name must contain.
     search: &'a str,
     ranks: BTreeMap<String, TimelineRank>,
-    shown: BTreeMap<(TimelineRank, String), AgentTimeline>,
-    /// The agents that the caller may list.
-    listed: BTreeSet<String>,
+    shown: BTreeMap<(TimelineRank, String), TimelineWork>,
+    agents: BTreeMap<String, TimelineAgent>,
+    /// The namespaces in which the caller has listed these kinds.
+    task_namespaces: BTreeSet<String>,
+    reservation_namespaces: BTreeSet<String>,
 }
 
 impl<'a> TimelineBuilder<'a> {
@@ -93,7 +106,9 @@ impl<'a> TimelineBuilder<'a> {
             search,
             ranks: BTreeMap::new(),
             shown: BTreeMap::new(),
-            listed: BTreeSet::new(),
+            agents: BTreeMap::new(),
+            task_namespaces: BTreeSet::new(),
+            reservation_namespaces: BTreeSet::new(),
         }
     }
 
@@ -117,29 +132,21 @@ impl<'a> TimelineBuilder<'a> {
             };
             self.add(&name, span);
         }
-        self.listed.insert(name);
+        let status = agent.status.as_ref();
+        let is_ready = status.is_some_and(|it| it.phase == AgentPhase::Ready);
+        let known = TimelineAgent {
+            capacity: status
+                .map(|it| scalars(&it.allocatable))
+                .unwrap_or_default(),
+            unschedulable: !is_ready || agent.spec.unschedulable || agent.spec.drain.is_some(),
+        };
+        self.agents.insert(name, known);
     }
 
     pub(crate) fn add_reservation(&mut self, reservation: &Reservation) {
-        let Some(status) = &reservation.status else {
-            return;
-        };
-        let span = |r#type| TimelineSpan {
-            r#type,
-            namespace: reservation.namespace().unwrap_or_default(),
-            kind: "reservation".to_owned(),
-            name: reservation.name_any(),
-            request: scalars(&reservation.spec.resources).to_list(),
-            start: reservation.spec.starts_at.clone(),
-            end: reservation.spec.expires_at.clone(),
-            ..TimelineSpan::default()
-        };
-        let bound: BTreeSet<&String> = status.agents.iter().collect();
-        for agent in &bound {
-            self.add(agent, span(TimelineSpanType::Reserved));
-        }
-        for planned in status.planned.iter().filter(|it| !bound.contains(&it.name)) {
-            self.add(&planned.name, span(TimelineSpanType::Planned));
+        self.reservation_namespaces.extend(reservation.namespace());
+        for (agent, span) in TimelineSpan::of_reservation(reservation) {
+            self.add(agent, span);
         }
     }
 
@@ -163,34 +170,49 @@ impl<'a> TimelineBuilder<'a> {
     }
 
     pub(crate) fn add_task(&mut self, task: &Task) {
-        let spec = &task.spec;
-        let status = task.status.as_ref().filter(|it| it.state.is_active());
-        let Some((status, agent)) = status.zip(spec.agent.as_ref()) else {
-            return;
-        };
-        let started = status.started_at.as_ref().or(status.bound_at.as_ref());
-        let start = started.map(|at| at.0);
-        let after = |length: Span| start?.checked_add(length.as_duration()).ok();
-        let limits = spec.own_time_limit().into_iter();
-        let limit = limits.chain(task.run_time_limit()).min();
-        let limit = limit.and_then(after);
-        let expected = spec.expected_duration.filter(|_| !spec.is_service());
-        // An estimate that the task has overrun says nothing about its end.
-        let expected = expected.and_then(after).filter(|at| *at >= self.now);
-        let run = status.process.as_ref();
-        let kind = if spec.pod.is_some() { "pod" } else { "task" };
-        let span = TimelineSpan {
-            r#type: TimelineSpanType::Running,
-            namespace: task.namespace().unwrap_or_default(),
-            kind: kind.to_owned(),
-            name: task.name_any(),
-            request: scalars(&spec.resources).to_list(),
-            start: start.map(Time),
-            end: expected.into_iter().chain(limit).min().map(Time),
-            limit: limit.map(Time),
-            backfill_until: run.and_then(|it| Some(Time(it.backfill_until.as_ref()?.0))),
-        };
-        self.add(agent, span);
+        self.task_namespaces.extend(task.namespace());
+        if let Some((agent, span)) = TimelineSpan::of_task(task, self.now) {
+            self.add(agent, span);
+        }
+    }
+
+    /// Adds the idle agents, and returns the names of all that are shown.
+    pub(crate) fn close_agents(&mut self) -> Vec<String> {
+        for agent in Vec::from_iter(self.agents.keys().cloned()) {
+            self.timeline(&agent, TimelineRank::Idle);
+        }
+        self.shown.keys().map(|(_, name)| name.clone()).collect()
+    }
+
+    pub(crate) fn has_agent(&self, name: &str) -> bool {
+        self.agents.contains_key(name)
+    }
+
+    /// Counts a task that the caller has not listed.
+    pub(crate) fn add_other_task(&mut self, task: &Task) {
+        if let Some((agent, span)) = TimelineSpan::of_task(task, self.now)
+            && !self.task_namespaces.contains(&span.namespace)
+        {
+            self.add_other(agent, span);
+        }
+    }
+
+    /// Counts a reservation that the caller has not listed.
+    pub(crate) fn add_other_reservation(&mut self, reservation: &Reservation) {
+        for (agent, span) in TimelineSpan::of_reservation(reservation) {
+            if !self.reservation_namespaces.contains(&span.namespace) {
+                self.add_other(agent, span);
+            }
+        }
+    }
+
+    /// Adds no timeline, because the caller may not know the agent's name.
+    fn add_other(&mut self, agent: &str, span: TimelineSpan) {
+        if let Some(rank) = self.ranks.get(agent)
+            && let Some(work) = self.shown.get_mut(&(*rank, agent.to_owned()))
+        {
+            work.others.add(span, self.now);
+        }
     }
 
     fn add(&mut self, agent: &str, span: TimelineSpan) {
@@ -198,6 +220,7 @@ impl<'a> TimelineBuilder<'a> {
             true => TimelineRank::Busy,
             false => TimelineRank::Booked,
         };
+        let now = self.now;
         let Some(timeline) = self.timeline(agent, rank) else {
             return;
         };
@@ -205,15 +228,12 @@ impl<'a> TimelineBuilder<'a> {
             |it: &TimelineSpan| (it.r#type, it.end.as_ref().map_or(Timestamp::MAX, |at| at.0));
         let index = timeline.spans.partition_point(|it| key(it) <= key(&span));
         timeline.spans.insert(index, span);
-        if timeline.spans.len() > SPANS_MAX {
-            timeline.spans.pop();
-            timeline.omitted += 1;
-        }
+        timeline.truncate(AGENT_SPANS_MAX, now);
     }
 
     /// Returns the agent's timeline if it is shown. An agent keeps the rank with which it came first,
     /// so one that was dropped never returns with a part of its spans.
-    fn timeline(&mut self, agent: &str, rank: TimelineRank) -> Option<&mut AgentTimeline> {
+    fn timeline(&mut self, agent: &str, rank: TimelineRank) -> Option<&mut TimelineWork> {
         if !agent.contains(self.search) {
             return None;
         }
@@ -227,12 +247,21 @@ impl<'a> TimelineBuilder<'a> {
     }
 
     pub(crate) fn finish(mut self) -> AgentTimelines {
-        for agent in std::mem::take(&mut self.listed) {
-            self.timeline(&agent, TimelineRank::Idle);
-        }
         let omitted = self.ranks.len() - self.shown.len();
-        let shown = self.shown.into_iter();
-        let agents = shown.map(|((_, name), timeline)| AgentTimeline { name, ..timeline });
+        let spans_max = SPANS_MAX / self.shown.len().max(1);
+        let agents = self.shown.into_iter().map(|((_, name), mut work)| {
+            let agent = self.agents.remove(&name).unwrap_or_default();
+            work.truncate(spans_max, self.now);
+            AgentTimeline {
+                name,
+                capacity: agent.capacity.to_list(),
+                unschedulable: agent.unschedulable,
+                spans: work.spans,
+                omitted: work.omitted,
+                omitted_sums: work.omitted_sums.finish(&agent.capacity),
+                others: work.others.finish(&agent.capacity),
+            }
+        });
         AgentTimelines {
             agents: agents.collect(),
             omitted,

@@ -1,12 +1,15 @@
-//! What the console's terminal, search, file browser and list of images request, with B's session.
+//! What the console's terminal, search, schedule, file browser and list of images request, with
+//! B's session.
 
 use harness::{TestResult, connect, error};
+use serde_json::{Value, json};
 
 use super::transport::{IsolationClient, IsolationRequest, IsolationTransport};
 use super::{A, B, MARKER_OF_B, check_no_marker};
 
 pub(super) async fn check(admin: &kube::Client, b: &IsolationClient) -> TestResult<()> {
     check_search(b).await?;
+    check_schedule(b).await?;
     check_files(admin, b).await?;
     check_terminal(b).await?;
     let images = IsolationRequest::get("/apis/stoa.dev/v1/agents/a1/images".to_owned());
@@ -57,6 +60,23 @@ async fn check_search(b: &IsolationClient) -> TestResult<()> {
         error::ensure(!response.contains(A), || format!("{query}: {response}"))?;
     }
     Ok(())
+}
+
+/// B sees that A's work occupies their agent, and no more than its amounts and times.
+async fn check_schedule(b: &IsolationClient) -> TestResult<()> {
+    let request = IsolationRequest::get("/apis/stoa.dev/v1/queue?timeline=true".to_owned());
+    let response = expect(b, request, (200, MARKER_OF_B)).await?;
+    error::ensure(!response.contains(A), || response.clone())?;
+    let (_headers, body) = response.split_once('}').unwrap();
+    let queue: Value = serde_json::from_str(body)?;
+    let others = queue["timeline"]["agents"][0]["others"].as_array().unwrap();
+    let has_only_amounts = |sum: &Value| {
+        let mut keys = sum.as_object().unwrap().keys().map(String::as_str);
+        keys.all(|key| matches!(key, "type" | "inReservation" | "start" | "end" | "request"))
+    };
+    let is_running = |sum: &Value| sum["type"] == "Running" && sum["request"] != json!({});
+    let is_right = others.iter().all(has_only_amounts) && others.iter().any(is_running);
+    error::ensure(is_right, || response.clone())
 }
 
 async fn check_files(admin: &kube::Client, b: &IsolationClient) -> TestResult<()> {
