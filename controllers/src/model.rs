@@ -26,7 +26,7 @@ use kube::Resource;
 use serde::de::DeserializeOwned;
 
 pub(crate) use amount::{sum_scalars, with_cpus};
-pub(crate) use dependant::{CachedJob, Dependant};
+pub(crate) use dependant::{CachedJob, Dependant, NextRunCause};
 pub use framework::CachedFramework;
 pub(crate) use framework::{DeclaredTasks, OfferRequirements};
 pub(crate) use interned_map::InternedMap;

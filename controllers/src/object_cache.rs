@@ -34,6 +34,8 @@ mod failures;
 
 mod pod_groups;
 
+mod dependant_members;
+
 mod reviewed_tasks;
 
 pub(crate) use agent_contact::AgentContact;
@@ -54,6 +56,7 @@ impl ObjectCache {
         let mut changes = self.stow(watched, now_ms);
         self.resolve_claims(&mut changes);
         self.mark_service_backends(&mut changes);
+        self.block_dependant_members(&mut changes);
         self.update_shape_labels(&mut changes);
         for change in &changes {
             if let CacheChange::Task(delta) = change {

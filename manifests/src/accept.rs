@@ -15,7 +15,7 @@ pub use self::gang::{GangId, GangMember};
 pub use self::review::{LaunchRefusal, LaunchReview, LaunchVerdict, OfferLaunch, ReviewedTask};
 pub use self::scores::{AgentScore, CostStep, PlacementScores, ScoredTask};
 pub use self::wait_reasons::WaitReasons;
-use crate::dependency::{WorkKind, first_unmet};
+use crate::dependency::{WorkKind, applies_to_next_run, first_unmet};
 use crate::duration::Span;
 use crate::feasibility::{AgentProperties, Infeasibility, TaskRequirements, maintenance_conflict};
 use crate::kinds::{AbilitySet, Maintenance, OfferSpec, TaskSpec, TaskStatus};
@@ -188,7 +188,8 @@ pub fn check_pending(
             "runs a Pod that has scheduling gates or waits for a binding",
         );
     }
-    if let Some(after) = spec.after.as_ref().filter(|_| status.process.is_none())
+    if let Some(after) = &spec.after
+        && applies_to_next_run(spec, status)
         && let Some(unmet) = first_unmet(&after.dependencies(WorkKind::Task), &status.conditions)
     {
         let text = format!("waits for {}", unmet.parent);

@@ -1,7 +1,7 @@
 //! Dependencies among the Tasks, TaskGroups and Jobs of one namespace.
 //!
-//! A *dependant* has one condition for each *parent*. The controllers make it true when the parent has
-//! ended as required, and it stays true. The dependant starts once all are true.
+//! A *dependant* has one condition for each *parent*. Until the dependant starts, the controllers keep
+//! it in step with the parent's current run. The dependant starts once all are true.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,6 +11,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::condition::Condition;
+use crate::kinds::{TaskSpec, TaskStatus};
+use crate::lifecycle::{TaskState, is_outdated};
 use crate::names;
 
 /// The maximum number of parents of one object. Each is a condition in its status.
@@ -33,7 +35,7 @@ pub struct After {
     /// These must fail permanently, or be killed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failure: Vec<String>,
-    /// These must end in either way.
+    /// These must end in either way, or be unable to start because of their own parents.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub end: Vec<String>,
 }
@@ -286,6 +288,14 @@ impl DependencyState {
         prefixes.find(|it| type_.starts_with(it.condition_prefix()))?;
         Self::ALL.into_iter().find(|it| it.reason() == reason)
     }
+}
+
+/// Whether the task is pending for a run that must wait for its parents. Every run must, except the
+/// restart of an unchanged service: a parent that runs again would otherwise keep it down.
+#[must_use]
+pub fn applies_to_next_run(spec: &TaskSpec, status: &TaskStatus) -> bool {
+    status.state == TaskState::Pending
+        && (!spec.is_service() || status.process.is_none() || is_outdated(spec, status))
 }
 
 /// Returns a Job's conditions in the form of Stoa's kinds.

@@ -2,37 +2,134 @@
 //! Job, which matters to them only as a parent or a dependant.
 
 use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::condition::Condition;
-use manifests::dependency::{self, Dependency, DependencyState};
+use manifests::dependency::{self, After, Dependency, DependencyState, WorkKind};
+use manifests::kinds::{TaskGroupStatus, TaskSpec, TaskStatus};
+use manifests::lifecycle::{self, TaskState};
 
-use super::{Cacheable, CachedMeta, HasMeta, ObjectKey, from};
+use super::{Cacheable, CachedGroup, CachedMeta, HasMeta, ObjectKey, from};
 
-/// A Task, TaskGroup or Job whose conditions do not say that all its dependencies are met.
-#[derive(Clone, Debug, PartialEq)]
+/// A Task, TaskGroup or Job that names parents, or has unmet conditions about former ones.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Dependant {
-    /// Its dependencies. Empty once it has started.
     pub(crate) dependencies: Vec<Dependency>,
-    /// All its conditions.
+    /// All its conditions. Empty for a task that is not pending.
     pub(crate) conditions: Vec<Condition>,
-    /// Whether it must wait. If not, it has conditions about dependencies that were removed.
+    /// `None` if it has no run ahead to which the dependencies apply.
+    pub(crate) next_run: Option<NextRunCause>,
+    /// Whether that run must wait.
     pub(crate) is_blocked: bool,
 }
 
+/// Why a dependant is to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NextRunCause {
+    Creation,
+    /// Its spec has changed to this generation.
+    Change(i64),
+    /// A run of the same spec has failed or was evicted.
+    Retry,
+}
+
+impl NextRunCause {
+    fn of_spec(metadata: &ObjectMeta) -> Self {
+        let changed = metadata.generation.filter(|generation| *generation > 1);
+        changed.map_or(Self::Creation, Self::Change)
+    }
+}
+
 impl Dependant {
-    /// Returns `None` if there is nothing to wait for or to record.
-    pub(super) fn new(
+    fn new(
         dependencies: Vec<Dependency>,
         conditions: &[Condition],
+        next_run: Option<NextRunCause>,
     ) -> Option<Box<Self>> {
-        let is_blocked = dependency::first_unmet(&dependencies, conditions).is_some();
+        let is_unmet = dependency::first_unmet(&dependencies, conditions).is_some();
         let mut states = conditions.iter().filter_map(DependencyState::of);
-        (is_blocked || states.any(|state| state != DependencyState::Met)).then(|| {
+        (!dependencies.is_empty() || states.any(|state| state != DependencyState::Met)).then(|| {
             Box::new(Self {
                 dependencies,
                 conditions: conditions.to_vec(),
-                is_blocked,
+                next_run,
+                is_blocked: is_unmet && next_run.is_some(),
             })
         })
+    }
+
+    pub(super) fn of_task(
+        metadata: &ObjectMeta,
+        spec: &TaskSpec,
+        status: &TaskStatus,
+    ) -> Option<Box<Self>> {
+        let mut dependencies = listed(spec.after.as_deref(), WorkKind::Task);
+        if status.state != TaskState::Pending {
+            return Self::new(dependencies, &[], None);
+        }
+        if dependencies.is_empty() || !dependency::applies_to_next_run(spec, status) {
+            return Self::new(dependencies, &status.conditions, None);
+        }
+        let last_run = status.process.as_ref();
+        let is_retry = last_run.is_some() && !lifecycle::is_outdated(spec, status);
+        let awaited = listed(last_run.and_then(|it| it.after.as_deref()), WorkKind::Task);
+        for one in &mut dependencies {
+            // A parent that was deleted after the last run has no newer result to wait for.
+            let was_met = is_retry || awaited.contains(one);
+            one.is_optional = was_met && one.recorded(&status.conditions).is_none();
+        }
+        let cause = match is_retry {
+            true => NextRunCause::Retry,
+            false => NextRunCause::of_spec(metadata),
+        };
+        Self::new(dependencies, &status.conditions, Some(cause))
+    }
+
+    /// Until a group has ended, any of its tasks may start again.
+    pub(super) fn of_group(
+        metadata: &ObjectMeta,
+        after: Option<&After>,
+        status: &TaskGroupStatus,
+    ) -> Option<Box<Self>> {
+        let is_open = group_result(status, metadata.generation).is_none();
+        let next_run = is_open.then(|| NextRunCause::of_spec(metadata));
+        Self::new(
+            listed(after, WorkKind::TaskGroup),
+            &status.conditions,
+            next_run,
+        )
+    }
+}
+
+fn listed(after: Option<&After>, own: WorkKind) -> Vec<Dependency> {
+    after.map(|it| it.dependencies(own)).unwrap_or_default()
+}
+
+/// Whether a group has succeeded with this generation of its spec, once that has ended.
+fn group_result(status: &TaskGroupStatus, generation: Option<i64>) -> Option<bool> {
+    if status.observed_generation.is_some() && status.observed_generation < generation {
+        return None;
+    }
+    let is_rejected = |it: &Condition| it.kind == "Created" && it.status != "True";
+    match status.phase.as_deref()? {
+        // If the change of its tasks was rejected, the phase is that of the earlier spec.
+        "Finished" if !status.conditions.iter().any(is_rejected) => Some(true),
+        "Failed" => Some(false),
+        _open => None,
+    }
+}
+
+impl CachedGroup {
+    /// Whether a dependency of the group is not met.
+    #[must_use]
+    pub fn awaits_parents(&self) -> bool {
+        self.dependant.as_ref().is_some_and(|it| it.is_blocked)
+    }
+
+    /// Whether its current spec has succeeded, once that has ended.
+    pub(crate) fn has_succeeded(&self) -> Option<bool> {
+        // A deletion raises the generation, and no status follows.
+        let generation = self.generation.filter(|_| !self.meta.deleting);
+        group_result(&self.status, generation)
     }
 }
 
@@ -68,15 +165,14 @@ impl Cacheable for CachedJob {
         let is = |kind: &str| (conditions.iter()).any(|it| it.kind == kind && it.status == "True");
         let has_succeeded = (is("Complete") || is("Failed")).then(|| is("Complete"));
         let has_started = dependency::has_job_started(job.status.as_ref());
-        let dependencies = match has_started || has_succeeded.is_some() {
-            true => Vec::new(),
-            false => dependency::of_job(job.metadata.annotations.as_ref()),
-        };
+        let is_ahead = !has_started && has_succeeded.is_none();
+        let next_run = is_ahead.then(|| NextRunCause::of_spec(&job.metadata));
+        let dependencies = dependency::of_job(job.metadata.annotations.as_ref());
         Self {
             key: from::key(&job.metadata),
             meta: from::meta(&job.metadata),
             has_succeeded,
-            dependant: Dependant::new(dependencies, &conditions),
+            dependant: Dependant::new(dependencies, &conditions, next_run),
         }
     }
 }

@@ -5,7 +5,6 @@ mod task;
 mod topology;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::dependency::WorkKind;
 use manifests::duration::Span;
 use manifests::kinds::{self, AbilitySet};
 use manifests::resources::{CPUS, ResourceList, Resources, canonical};
@@ -148,10 +147,8 @@ impl Cacheable for CachedGroup {
 
     fn parse(kind: kinds::TaskGroup, _now_ms: u64) -> Self {
         let status = kind.status.unwrap_or_default();
-        let after = (kind.spec.after.as_ref()).filter(|_| status.members.is_empty());
-        let dependencies = after.map(|after| after.dependencies(WorkKind::TaskGroup));
         Self {
-            dependant: Dependant::new(dependencies.unwrap_or_default(), &status.conditions),
+            dependant: Dependant::of_group(&kind.metadata, kind.spec.after.as_ref(), &status),
             key: key(&kind.metadata),
             meta: meta(&kind.metadata),
             placement: kind.spec.placement,

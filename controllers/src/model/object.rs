@@ -127,7 +127,7 @@ pub struct CachedGroup {
     pub generation: Option<i64>,
     /// Status as stored.
     pub status: TaskGroupStatus,
-    /// Set while it has dependencies that are not met.
+    /// Set if it has parents.
     pub dependant: Option<Box<Dependant>>,
 }
 

@@ -47,7 +47,7 @@ pub struct CachedTask {
     pub max_run_ms: Option<u64>,
     /// Set if the current run is in held capacity, has a price, or gets less time than its spec requests.
     pub terms: Option<Box<CachedRunTerms>>,
-    /// Set while it has dependencies that are not met.
+    /// Set if it has parents, or waits for those of its group.
     pub dependant: Option<Box<Dependant>>,
     /// When the current run started, or else when it was bound, in Unix milliseconds.
     pub started_ms: u64,

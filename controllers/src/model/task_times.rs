@@ -29,7 +29,7 @@ pub(crate) fn offer_stay_ms(is_unlimited: bool, pool: RunTime) -> u64 {
 impl CachedTask {
     /// Whether a dependency of the task is not met.
     #[must_use]
-    pub(crate) fn awaits_parents(&self) -> bool {
+    pub fn awaits_parents(&self) -> bool {
         self.dependant.as_ref().is_some_and(|it| it.is_blocked)
     }
 

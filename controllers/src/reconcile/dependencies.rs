@@ -1,17 +1,21 @@
-//! Records in the conditions of Tasks, TaskGroups and Jobs how their parents have ended
+//! Records in the conditions of Tasks, TaskGroups and Jobs how their parents' current runs have ended
 //! (`manifests::dependency`). The scheduler, the group reconciler and the Job controller wait for those.
 //!
 //! A parent has a finalizer while a dependant has yet to record its end, so that a deletion cannot hide
 //! it from the next leader. A change costs time for the object's own parents and dependants only.
 
+mod ancestors;
 mod conditions;
+mod debounce;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::dependency::{DependencyState, PARENT_FINALIZER, WorkKind};
+use manifests::dependency::{PARENT_FINALIZER, WorkKind};
 use serde_json::json;
 
+use self::ancestors::AncestorIndex;
+use self::debounce::DependantDebounce;
 use self::work::{Work, WorkKey, WorkProgress};
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::WriteOutcome;
@@ -22,8 +26,10 @@ use crate::txn;
 /// Reconciles dependants and their parents.
 #[derive(Debug, Default)]
 pub(super) struct DependencyReconciler {
-    /// The dependants whose dependency on a parent is not met, by parent.
+    /// The dependants that have a run ahead, by parent.
     dependants: BTreeMap<WorkKey, ParentEdges>,
+    ancestors: AncestorIndex,
+    debounce: DependantDebounce,
     work_queue: WorkQueue<WorkKey>,
 }
 
@@ -49,23 +55,31 @@ impl Reconciler for DependencyReconciler {
         if let Some(new) = new {
             self.link(new);
         }
-        let dependants = self.dependants.get(&key);
-        if let Some(dependants) = dependants
-            && WorkProgress::of(old) != WorkProgress::of(new)
-        {
-            (dependants.all.iter()).for_each(|it| self.work_queue.mark(it.clone()));
+        self.ancestors.observe(&key, old, new);
+        if old.and_then(Work::next_run) != new.and_then(Work::next_run) {
+            self.debounce.forget(&key);
+        }
+        let is_parent = self.dependants.contains_key(&key);
+        if is_parent && WorkProgress::of(old) != WorkProgress::of(new) {
+            self.mark_dependants(&key);
         }
         let is_involved = |it: Work<'_>| it.dependant().is_some() || has_finalizer(it);
-        if dependants.is_some() || new.is_some_and(is_involved) {
+        if is_parent || new.is_some_and(is_involved) {
             self.work_queue.mark(key);
         }
     }
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
         let mut result = ReconcileResult::default();
+        for parent in self.ancestors.update(cluster.cache) {
+            self.mark_dependants(&parent);
+        }
+        for key in self.debounce.take_due(now_ms) {
+            self.work_queue.mark(key);
+        }
         for key in self.work_queue.take_due(now_ms) {
             let write = Work::find(cluster.cache, &key).and_then(|work| {
-                let status = conditions::status_write(cluster.cache, work, now_ms);
+                let status = self.status_write(cluster.cache, work, now_ms);
                 status.or_else(|| self.finalizer_write(work))
             });
             if let Some(write) = write {
@@ -73,7 +87,8 @@ impl Reconciler for DependencyReconciler {
                 self.work_queue.write_started(key);
             }
         }
-        result.wake_ms = self.work_queue.next_ms();
+        let times = [self.work_queue.next_ms(), self.debounce.next_ms()];
+        result.wake_ms = times.into_iter().flatten().min();
         result
     }
 
@@ -89,11 +104,38 @@ impl Reconciler for DependencyReconciler {
 }
 
 impl DependencyReconciler {
+    fn mark_dependants(&mut self, parent: &WorkKey) {
+        let edges = self.dependants.get(parent);
+        for key in edges.into_iter().flat_map(|it| &it.all) {
+            self.work_queue.mark(key.clone());
+        }
+    }
+
+    /// Returns the write that brings a dependant's conditions up to date, if they are not.
+    fn status_write(
+        &mut self,
+        cache: &ObjectCache,
+        work: Work<'_>,
+        now_ms: u64,
+    ) -> Option<ReconcileWrite> {
+        let dependant = work.dependant()?;
+        let key = work.key();
+        let parents: Vec<WorkProgress> = (dependant.dependencies.iter())
+            .map(|it| self.ancestors.progress(cache, &work.parent_key(it)))
+            .collect();
+        if conditions::needs_debounce(dependant, &parents) {
+            self.debounce.ensure_started(&key, now_ms);
+        }
+        let is_delayed = self.debounce.is_delayed(&key);
+        let wanted = conditions::compute(dependant, &parents, is_delayed, now_ms);
+        conditions::status_write(work, &wanted)
+    }
+
     fn link(&mut self, work: Work<'_>) {
-        for (parent, state) in work.unmet_parents() {
+        for (parent, state) in work.awaited_parents() {
             let edges = self.dependants.entry(parent.clone()).or_default();
             edges.all.insert(work.key());
-            if state != Some(DependencyState::NeverMet) {
+            if !state.is_some_and(conditions::is_decided) {
                 edges.waiting.insert(work.key());
             }
             self.work_queue.mark(parent);
@@ -101,7 +143,7 @@ impl DependencyReconciler {
     }
 
     fn unlink(&mut self, work: Work<'_>) {
-        for (parent, _) in work.unmet_parents() {
+        for (parent, _) in work.awaited_parents() {
             if let Some(edges) = self.dependants.get_mut(&parent) {
                 edges.all.remove(&work.key());
                 edges.waiting.remove(&work.key());

@@ -131,7 +131,11 @@ impl GroupReconciler {
         now_ms: u64,
         result: &mut ReconcileResult,
     ) -> bool {
-        let is_due = |group: &&Arc<CachedGroup>| !group.meta.deleting && group.dependant.is_none();
+        // Tasks that exist follow the spec at once. The cache keeps them pending for the parents.
+        let is_due = |group: &&Arc<CachedGroup>| {
+            let is_early = group.awaits_parents() && group.status.members.is_empty();
+            !group.meta.deleting && !is_early
+        };
         let Some(group) = cache.groups.get(key).filter(is_due) else {
             return false;
         };

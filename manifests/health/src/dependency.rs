@@ -4,9 +4,10 @@ use std::cmp::Reverse;
 use std::fmt;
 
 use manifests::condition::Condition;
-use manifests::dependency::{Dependency, DependencyState, RequiredEnd, WorkKind, WorkRef};
+use manifests::dependency::{
+    Dependency, DependencyState, RequiredEnd, WorkKind, WorkRef, applies_to_next_run,
+};
 use manifests::kinds::{Task, TaskGroup};
-use manifests::lifecycle::TaskState;
 
 use crate::level::{Health, HealthLevel};
 
@@ -34,23 +35,26 @@ impl UnmetDependency {
         unmet
     }
 
-    /// Like [`Self::among`], for a task. There are none once it has run.
+    /// Like [`Self::among`], for a task. There are none unless it is pending.
     #[must_use]
     pub fn of_task(task: &Task) -> Vec<Self> {
         let status = task.status.as_ref();
-        let waits = status.is_none_or(|it| it.state == TaskState::Pending && it.process.is_none());
-        let Some(after) = task.spec.after.as_ref().filter(|_| waits) else {
+        let waits = || status.is_none_or(|it| applies_to_next_run(&task.spec, it));
+        let Some(after) = task.spec.after.as_ref().filter(|_| waits()) else {
             return Vec::new();
         };
         let conditions = status.map(|it| &it.conditions[..]).unwrap_or_default();
         Self::among(after.dependencies(WorkKind::Task), conditions)
     }
 
-    /// Like [`Self::among`], for a group. There are none once it has tasks.
+    /// Like [`Self::among`], for a group. There are none while all its tasks run or have ended.
     #[must_use]
     pub fn of_group(group: &TaskGroup) -> Vec<Self> {
         let status = group.status.as_ref();
-        let waits = status.is_none_or(|it| it.members.is_empty());
+        let waits = status.is_none_or(|it| {
+            let started = usize::try_from(it.running + it.finished + it.failed).unwrap_or_default();
+            it.members.is_empty() || started < it.members.len()
+        });
         let Some(after) = group.spec.after.as_ref().filter(|_| waits) else {
             return Vec::new();
         };

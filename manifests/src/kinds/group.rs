@@ -66,7 +66,7 @@ pub struct TaskGroupSpec {
     /// Keeps the tasks in one rack, zone or other domain. Only the built-in scheduler reads `preferred`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topology: Option<GroupTopology>,
-    /// The Tasks, TaskGroups and Jobs of this namespace that must end before the group's tasks are created.
+    /// The Tasks, TaskGroups and Jobs of this namespace that must end before the group's tasks start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<After>,
     /// The group's tasks. Each entry becomes a Task named `<group>-<name>` that the group owns.

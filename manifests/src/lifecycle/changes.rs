@@ -158,7 +158,7 @@ pub const CHANGES: &[SpecChangeRule] = &[
     next_run("bid"),
     next_run("expectedDuration"),
     next_run("revocable"),
-    future_only("Task", "after", ""),
+    next_run("after"),
     SpecChangeRule {
         ended: Effect::Reevaluated,
         ..task_field("restartPolicy")
@@ -232,7 +232,7 @@ pub const CHANGES: &[SpecChangeRule] = &[
         ..immutable("TaskGroup", "framework")
     },
     immutable("TaskGroup", "topology"),
-    future_only("TaskGroup", "after", ""),
+    future_only("TaskGroup", "after", "It applies to later runs."),
     future_only("ResourcePool", "weight", ""),
     future_only("ResourcePool", "weightRange", ""),
     future_only("ResourcePool", "priority", ""),

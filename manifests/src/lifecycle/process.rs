@@ -19,6 +19,7 @@ pub fn process_at_bind(spec: &TaskSpec, before: &TaskStatus) -> Process {
     Process {
         digest,
         resources: spec.resources.clone(),
+        after: spec.after.clone(),
         since,
         ..Process::default()
     }

@@ -1,4 +1,4 @@
-//! Rejects a Task, TaskGroup or Job whose dependencies form a cycle.
+//! Rejects a Task, TaskGroup or Job whose dependencies form a cycle, and makes a changed one wait again.
 //!
 //! Only an object that others already wait for can close a cycle. Those others record that a parent is
 //! missing, and so do their dependants. The search therefore follows every parent only at first, and
@@ -6,9 +6,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use manifests::codec;
 use manifests::condition::Condition;
 use manifests::dependency::{self, After, Dependency, DependencyState, WorkKind, WorkRef};
+use manifests::lifecycle;
 use manifests::validate::job_dependency_errors;
 use objects::status::{StatusCause, StatusError};
 use objects::{keys, metadata};
@@ -78,6 +80,37 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
     resource.reject_invalid(object, causes)
 }
 
+/// Removes what a Task or TaskGroup has recorded about its parents if it is to run something else, so
+/// that it cannot start before the controllers have looked again. The record of a deleted parent stays.
+pub(crate) fn reset_conditions(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let object: &Value = &request.object;
+    let Some(old) = request.old.filter(|old| !old["spec"]["after"].is_null()) else {
+        return Ok(());
+    };
+    let mut fields = lifecycle::restarting_fields().chain(["tasks"]);
+    if fields.all(|field| old["spec"][field] == object["spec"][field]) {
+        return Ok(());
+    }
+    let kind = match request.write.is_task() {
+        true => WorkKind::Task,
+        false => WorkKind::TaskGroup,
+    };
+    let namespace = request.write.namespace.as_deref();
+    let before = codec::from_value::<DependantJson>(old).unwrap_or_default();
+    let mut parents = before.dependencies(kind);
+    parents.retain(|it| request.staged.exists(&work_key(namespace, &it.parent)));
+    let types: Vec<String> = parents.iter().map(Dependency::condition_type).collect();
+    if let Some(Value::Array(all)) = request.object.json_mut().pointer_mut("/status/conditions") {
+        all.retain(|one| types.iter().all(|it| one["type"] != *it));
+    }
+    Ok(())
+}
+
+fn work_key(namespace: Option<&str>, work: &WorkRef) -> Bytes {
+    let (group, plural) = work.kind.resource();
+    keys::object(group, plural, namespace, &work.name)
+}
+
 const fn field(kind: WorkKind) -> &'static str {
     match kind {
         WorkKind::Task | WorkKind::TaskGroup => "spec.after",
@@ -121,8 +154,7 @@ impl DependantJson {
         let conditions = self.status.conditions.as_deref().unwrap_or_default();
         let mut all = self.dependencies(kind);
         all.retain(|one| match one.recorded(conditions) {
-            Some(DependencyState::Met) => false,
-            Some(DependencyState::Waiting) => !trusts_conditions,
+            Some(DependencyState::Met | DependencyState::Waiting) => !trusts_conditions,
             Some(
                 DependencyState::ParentMissing
                 | DependencyState::ParentIncomplete
@@ -141,10 +173,7 @@ fn find_cycle(
     own: &WorkRef,
     parents: Vec<Dependency>,
 ) -> Option<Vec<WorkRef>> {
-    let key = |work: &WorkRef| {
-        let (group, plural) = work.kind.resource();
-        keys::object(group, plural, namespace, &work.name)
-    };
+    let key = |work: &WorkRef| work_key(namespace, work);
     // Others may wait for an object that exists without recording anything.
     let is_new = !staged.exists(&key(own));
     let mut reached_from: BTreeMap<WorkRef, WorkRef> = BTreeMap::new();

@@ -62,6 +62,7 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[GROUPS], All, author::record),
     step(ANY, Object, update::settle_generation),
     step(&[TASKS, GROUPS], Object, spec_change::apply).reads(&[AGENTS, FRAMEWORKS, POOLS]),
+    step(&[TASKS, GROUPS], Object, dependencies::reset_conditions).reads_in_any_order(WORK),
     // The schema and the strategy. The plugins after this step get a valid object.
     step(ANY, All, validate),
     step(&[TASKS], All, decodable::check::<TaskSpec, TaskStatus>),

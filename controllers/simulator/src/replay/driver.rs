@@ -205,8 +205,8 @@ impl<'a> ReplayDriver<'a> {
     /// Returns a note if tasks or groups still wait for a parent. They count nowhere else.
     fn waiting_dependants(&self) -> Option<String> {
         let cache = &self.core.cache;
-        let tasks = cache.tasks.iter().filter(|it| it.dependant.is_some());
-        let groups = cache.groups.iter().filter(|it| it.dependant.is_some());
+        let tasks = cache.tasks.iter().filter(|it| it.awaits_parents());
+        let groups = cache.groups.iter().filter(|it| it.awaits_parents());
         let mut keys = tasks.map(|it| &it.key).chain(groups.map(|it| &it.key));
         let (first, count) = (keys.next()?, 1 + keys.count());
         Some(format!(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::dependency::{DependencyState, WorkKind};
+use manifests::dependency::DependencyState;
 use manifests::duration::Span;
 use manifests::explain::Explanation;
 use manifests::kinds::{self, AbilitySet, RestartPolicy};
@@ -146,14 +146,6 @@ fn run_terms(spec: &kinds::TaskSpec, status: &kinds::TaskStatus) -> Option<Box<C
     (terms != CachedRunTerms::default()).then(|| Box::new(terms))
 }
 
-/// Dependencies hold back only the first run.
-fn dependant(spec: &kinds::TaskSpec, status: &kinds::TaskStatus) -> Option<Box<Dependant>> {
-    let is_new = status.state == lifecycle::TaskState::Pending && status.process.is_none();
-    let after = spec.after.as_ref();
-    let dependencies = after.map(|after| after.dependencies(WorkKind::Task));
-    is_new.then(|| Dependant::new(dependencies.unwrap_or_default(), &status.conditions))?
-}
-
 /// Returns the end of the task's backoff, or else when its last dependency was met.
 fn not_before_ms(status: &kinds::TaskStatus, now_ms: u64) -> u64 {
     let conditions = status.conditions.iter();
@@ -226,7 +218,7 @@ impl Cacheable for CachedTask {
         Self {
             max_run_ms,
             terms: run_terms(&spec, &status),
-            dependant: dependant(&spec, &status),
+            dependant: Dependant::of_task(&kind.metadata, &spec, &status),
             not_before_ms: not_before_ms(&status, now_ms),
             started_ms: started_ms(&status, now_ms),
             mesos: spec.mesos.as_ref().map(|_| mesos_ack_state(&status)),

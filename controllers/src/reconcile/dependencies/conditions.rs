@@ -6,44 +6,80 @@ use manifests::explain::Explanation;
 use serde_json::json;
 
 use super::work::{Work, WorkProgress};
-use crate::object_cache::ObjectCache;
+use crate::model::{Dependant, NextRunCause};
 use crate::reconcile::ReconcileWrite;
 use crate::txn;
 
-/// Returns the write that brings a dependant's conditions up to date, if they are not.
-pub(super) fn status_write(
-    cache: &ObjectCache,
-    work: Work<'_>,
+/// Whether the dependant has just been written, and a parent's run from before could decide it.
+/// `parents` has the progress for each of its dependencies.
+pub(super) fn needs_debounce(dependant: &Dependant, parents: &[WorkProgress]) -> bool {
+    let all = dependant.dependencies.iter().zip(parents);
+    let mut unrecorded = all.filter(|(it, _)| it.recorded(&dependant.conditions).is_none());
+    match dependant.next_run {
+        None | Some(NextRunCause::Retry) => false,
+        Some(NextRunCause::Change(_)) => unrecorded.next().is_some(),
+        // The steps of a new pipeline are not delayed, because no parent has ended yet.
+        Some(NextRunCause::Creation) => unrecorded.any(|(it, progress)| {
+            next_state(it, None, *progress).is_some_and(|(state, _)| is_decided(state))
+        }),
+    }
+}
+
+pub(super) const fn is_decided(state: DependencyState) -> bool {
+    matches!(state, DependencyState::Met | DependencyState::NeverMet)
+}
+
+/// Returns the conditions that the dependant should have. While it `is_delayed`, no end is recorded.
+pub(super) fn compute(
+    dependant: &Dependant,
+    parents: &[WorkProgress],
+    is_delayed: bool,
     now_ms: u64,
-) -> Option<ReconcileWrite> {
-    let dependant = work.dependant()?;
+) -> Vec<Condition> {
+    let mut conditions = dependant.conditions.clone();
+    if dependant.next_run.is_none() {
+        conditions.retain(|it| DependencyState::of(it).is_none_or(|it| it == DependencyState::Met));
+        return conditions;
+    }
     let types: Vec<String> = (dependant.dependencies.iter())
         .map(Dependency::condition_type)
         .collect();
-    let mut conditions = dependant.conditions.clone();
     conditions.retain(|it| DependencyState::of(it).is_none() || types.contains(&it.kind));
-    for (dependency, kind) in dependant.dependencies.iter().zip(types) {
-        let progress = WorkProgress::of(Work::find(cache, &work.parent_key(dependency)));
+    for ((dependency, progress), kind) in dependant.dependencies.iter().zip(parents).zip(types) {
         let recorded = dependency.recorded(&dependant.conditions);
-        if let Some((state, message)) = next_state(dependency, recorded, progress) {
-            let is_met = state == DependencyState::Met;
-            let wanted = Condition {
-                kind,
-                status: if is_met { "True" } else { "False" }.to_owned(),
-                reason: Some(state.reason().to_owned()),
-                message: Some(message),
-                last_transition_time: Some(txn::condition_time(now_ms)),
-            };
-            condition::set(&mut conditions, wanted);
+        let Some((state, message)) = next_state(dependency, recorded, *progress) else {
+            continue;
+        };
+        if is_delayed && is_decided(state) && recorded != Some(state) {
+            // Without a condition, the next leader delays it too.
+            conditions.retain(|it| it.kind != kind);
+            continue;
         }
+        let is_met = state == DependencyState::Met;
+        let wanted = Condition {
+            kind,
+            status: if is_met { "True" } else { "False" }.to_owned(),
+            reason: Some(state.reason().to_owned()),
+            message: Some(message),
+            last_transition_time: Some(txn::condition_time(now_ms)),
+        };
+        condition::set(&mut conditions, wanted);
     }
-    if conditions == dependant.conditions {
+    conditions
+}
+
+/// Returns the write that gives a dependant these conditions, unless it has them.
+pub(super) fn status_write(work: Work<'_>, conditions: &[Condition]) -> Option<ReconcileWrite> {
+    // A group without a phase holds up the tasks that were submitted after it.
+    let lacks_phase =
+        matches!(work, Work::Group(it) if it.status.phase.is_none() && it.awaits_parents());
+    if work.dependant()?.conditions == conditions && !lacks_phase {
         return None;
     }
     let mut status = json!({ "conditions": conditions });
     match work {
-        Work::Task(_) => status["waiting"] = explanation_patch(&conditions),
-        Work::Group(group) if group.status.phase.is_none() => status["phase"] = "Pending".into(),
+        Work::Task(_) => status["waiting"] = explanation_patch(conditions),
+        Work::Group(_) if lacks_phase => status["phase"] = "Pending".into(),
         Work::Group(_) | Work::Job(_) => {}
     }
     let object = work.object_ref();
@@ -61,12 +97,13 @@ fn next_state(
     use DependencyState::{Met, NeverMet, ParentIncomplete, ParentMissing, Waiting};
     let required = dependency.required;
     let (state, phrase) = match progress {
-        _ if recorded == Some(Met) => return None,
-        WorkProgress::Missing if recorded == Some(NeverMet) => return None,
+        WorkProgress::Missing if recorded.is_some_and(is_decided) => return None,
         WorkProgress::Missing if dependency.is_optional => (Met, "does not exist"),
         WorkProgress::Missing => (ParentMissing, "does not exist"),
         WorkProgress::Open => (Waiting, "has not ended"),
         WorkProgress::Incomplete => (ParentIncomplete, "waits for something that does not exist"),
+        // A step that cleans up must also run if the one before it is skipped.
+        WorkProgress::Blocked if required == RequiredEnd::Any => (Met, "can no longer start"),
         WorkProgress::Blocked => (NeverMet, "has a dependency that can no longer be met"),
         WorkProgress::Succeeded if required == RequiredEnd::Failure => (NeverMet, "has succeeded"),
         WorkProgress::Succeeded => (Met, "has succeeded"),

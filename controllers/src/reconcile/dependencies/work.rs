@@ -1,10 +1,10 @@
 //! `Work`: a cached Task, TaskGroup or Job, as a parent or a dependant.
 
-use manifests::dependency::{Dependency, DependencyState, WorkKind};
+use manifests::dependency::{Dependency, DependencyState, RequiredEnd, WorkKind};
 use manifests::lifecycle::TaskState;
 
 use crate::model::{
-    CachedGroup, CachedJob, CachedMeta, CachedTask, Dependant, ObjectKey, ObjectRef,
+    CachedGroup, CachedJob, CachedMeta, CachedTask, Dependant, NextRunCause, ObjectKey, ObjectRef,
 };
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
 
@@ -93,31 +93,43 @@ impl<'a> Work<'a> {
         dependant.filter(|_| !self.meta().deleting)
     }
 
+    /// Identifies the run that it has ahead as a dependant, by its uid and the cause.
+    pub(super) fn next_run(self) -> Option<(&'a str, NextRunCause)> {
+        Some((self.meta().uid.as_str(), self.dependant()?.next_run?))
+    }
+
     /// Returns the key of one of its parents.
     pub(super) fn parent_key(self, dependency: &Dependency) -> WorkKey {
         let parent = &dependency.parent;
         (parent.kind, self.key().1.sibling(&parent.name))
     }
 
-    /// Returns the parents that it still waits for, each with the state that it has recorded.
-    pub(super) fn unmet_parents(self) -> impl Iterator<Item = (WorkKey, Option<DependencyState>)> {
-        self.dependant().into_iter().flat_map(move |own| {
-            let states = (own.dependencies.iter()).map(|it| (it, it.recorded(&own.conditions)));
-            states
-                .filter(|(_, state)| *state != Some(DependencyState::Met))
-                .map(move |(it, state)| (self.parent_key(it), state))
+    /// Returns the parents of its next run, each with the state that it has recorded.
+    pub(super) fn awaited_parents(
+        self,
+    ) -> impl Iterator<Item = (WorkKey, Option<DependencyState>)> {
+        let dependant = self.dependant().filter(|it| it.next_run.is_some());
+        dependant.into_iter().flat_map(move |own| {
+            let all = own.dependencies.iter();
+            all.map(move |it| (self.parent_key(it), it.recorded(&own.conditions)))
         })
     }
 
-    /// Whether it has succeeded, once it has ended permanently.
+    /// If it has succeeded, returns the parents whose success that has needed.
+    pub(super) fn used_parents(self) -> impl Iterator<Item = WorkKey> {
+        let dependant = self
+            .dependant()
+            .filter(|_| self.has_succeeded() == Some(true));
+        let all = dependant.into_iter().flat_map(|own| &own.dependencies);
+        all.filter(|it| it.required == RequiredEnd::Success)
+            .map(move |it| self.parent_key(it))
+    }
+
+    /// Whether its current spec has succeeded, once it has ended permanently.
     fn has_succeeded(self) -> Option<bool> {
         match self {
-            Self::Task(task) => Some(task.final_state()? == TaskState::Finished),
-            Self::Group(group) => match group.status.phase.as_deref()? {
-                "Finished" => Some(true),
-                "Failed" => Some(false),
-                _open => None,
-            },
+            Self::Task(task) => Some(task.final_state()? == TaskState::Finished && !task.outdated),
+            Self::Group(group) => group.has_succeeded(),
             Self::Job(job) => job.has_succeeded,
         }
     }
@@ -144,6 +156,9 @@ impl WorkProgress {
             } else {
                 Self::Failed
             };
+        }
+        if matches!(work, Work::Group(group) if group.status.running > 0) {
+            return Self::Open;
         }
         let conditions = work.dependant().into_iter().flat_map(|it| &it.conditions);
         let mut progress = Self::Open;

@@ -298,5 +298,9 @@ pub(super) fn write(group: &CachedGroup, status: &TaskGroupStatus) -> ReconcileW
         "members": status.members,
         "conditions": status.conditions,
     });
-    ReconcileWrite::status(group, &status)
+    match group.dependant {
+        // Others write the conditions about its parents, and a stale copy must not replace those.
+        Some(_) => ReconcileWrite::status_if_unchanged(group, &status),
+        None => ReconcileWrite::status(group, &status),
+    }
 }

@@ -35,6 +35,26 @@ fn each_dependant_starts_after_the_end_that_it_names() {
 }
 
 #[test]
+fn a_skipped_parent_has_ended_but_has_not_failed() {
+    check(
+        &format!(
+            "{CLUSTER}
+             task first framework=f cpus=1
+             task skipped framework=f cpus=1 success=first
+             task cleanup framework=f cpus=1 end=skipped
+             task handler framework=f cpus=1 failure=skipped
+             pass 1
+             fail first
+             show tasks"
+        ),
+        "cleanup Staging n1
+         first Failed n1
+         handler Pending -
+         skipped Pending -",
+    );
+}
+
+#[test]
 fn a_parent_that_will_restart_has_not_failed() {
     check(
         &format!(

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::condition::Condition;
+use crate::dependency::After;
 use crate::duration::Span;
 use crate::explain::Explanation;
 use crate::kinds::kubernetes;
@@ -176,6 +177,9 @@ pub struct Process {
     /// The volumes of the claims that the run mounts, by the name of the claim.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub claims: BTreeMap<String, crate::kinds::BoundClaim>,
+    /// The parents that the run has waited for. A later run does without those that have been deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after: Option<Box<After>>,
     /// The first attempt with this digest. `retry.maxAttempts` and the backoff count from it.
     #[serde(default)]
     pub since: u32,
