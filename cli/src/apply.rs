@@ -10,6 +10,8 @@ mod managed_fields;
 
 mod ordered;
 
+mod pipeline;
+
 mod single;
 
 mod server;
@@ -219,23 +221,16 @@ pub(crate) async fn apply_all(
         let applied = atomic::apply(cluster, &ready, options).await?;
         options.warn(&atomic::webhook_warnings(&applied));
         applied.iter().try_for_each(on_applied)?;
+        options.warn(&pipeline::warnings(&applied));
         return Ok(applied);
     }
     if needs_check {
         let failures = Box::pin(check::failures(cluster, &kinds, &stages, options)).await;
-        if let Some(first) = failures.first() {
-            let texts: Vec<_> = failures.iter().map(CliError::text).collect();
-            let text = format!(
-                "{}\nerror: the manifests have problems; nothing was applied",
-                texts.join("\nerror: ")
-            );
-            return Err(CliError::new(text)
-                .with_code(first.code())
-                .hint(FIX_OR_CONTINUE));
-        }
+        reject_all(&failures)?;
     }
     let mut applied = Vec::new();
     let mut failures = Vec::new();
+    let stages = Box::pin(pipeline::parents_first(cluster, &kinds, stages)).await;
     for stage in stages {
         if stage
             .iter()
@@ -265,7 +260,23 @@ pub(crate) async fn apply_all(
             }
         }
     }
+    options.warn(&pipeline::warnings(&applied));
     combine_errors(&failures).map_or(Ok(applied), Err)
+}
+
+/// Fails if the check of the manifests has found anything.
+fn reject_all(failures: &[CliError]) -> CliResult {
+    let Some(first) = failures.first() else {
+        return Ok(());
+    };
+    let texts: Vec<_> = failures.iter().map(CliError::text).collect();
+    let text = format!(
+        "{}\nerror: the manifests have problems; nothing was applied",
+        texts.join("\nerror: ")
+    );
+    Err(CliError::new(text)
+        .with_code(first.code())
+        .hint(FIX_OR_CONTINUE))
 }
 
 /// Combines several errors into one.

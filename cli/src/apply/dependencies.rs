@@ -19,7 +19,7 @@ use crate::wait::{self, WaitGoal};
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Returns the names of the workloads that an object depends on.
-fn dependencies(object: &Value) -> impl Iterator<Item = &str> {
+pub(super) fn dependencies(object: &Value) -> impl Iterator<Item = &str> {
     let names = object["metadata"]["annotations"][marathon::DEPENDS_ON].as_str();
     names
         .into_iter()

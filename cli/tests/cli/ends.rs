@@ -61,6 +61,7 @@ fn exit_code_reflects_the_workload_result() {
     check_groups(dir);
     check_run_command(dir);
     check_dependants(dir);
+    check_changed_pipeline(dir);
     assert_eq!(up.interrupt(), Some(0));
 }
 
@@ -187,6 +188,29 @@ fn check_dependants(dir: &Path) {
         "{queue}"
     );
     assert_eq!(run(dir, "queue --pool other").out, "");
+}
+
+/// The file has the last step first, and the middle one does not change.
+fn check_changed_pipeline(dir: &Path) {
+    let file = |command: &str| {
+        let steps = [
+            task("step-3", command, ", after: {success: [step-2]}"),
+            task("step-2", "true", ", after: {success: [step-1]}"),
+            task("step-1", command, ""),
+        ];
+        steps.join("---\n")
+    };
+    expect(dir, "apply -f - --wait", &file("true"), 0, "3 Finished");
+    let warning = "step-2 does not run again";
+    expect(dir, "apply -f - --wait", &file("exit 3"), 1, warning);
+    let never = "cannot start: task/step-2 can no longer succeed";
+    expect(
+        dir,
+        "wait task/step-3 --for=condition=Complete",
+        "",
+        1,
+        never,
+    );
 }
 
 fn check_groups(dir: &Path) {
