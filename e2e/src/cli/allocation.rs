@@ -35,6 +35,9 @@ pub(crate) struct Args {
     /// Run histories of AgentGroups, with provisioners and faults, instead.
     #[arg(long, conflicts_with_all = ["mutants", "promises"])]
     agent_groups: bool,
+    /// Check instead that no dependant runs on a parent's outdated result, while pipelines are edited.
+    #[arg(long, conflicts_with_all = ["mutants", "promises", "agent_groups"])]
+    pipelines: bool,
     /// Run only the seeds whose promise or pair contains this text, such as `guarantee` or
     /// `Mesos waits`.
     #[arg(long, value_name = "TEXT", requires = "promises")]
@@ -59,6 +62,7 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
     }
     let (flag, run_seed): (_, SeedRun) = match args.agent_groups {
         true => (" --agent-groups", run_history),
+        false if args.pipelines => (" --pipelines", run_pipeline),
         false => ("", audit_seed),
     };
     match first_failure(from, to, args.threads.max(1), run_seed) {
@@ -83,6 +87,10 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
             Ok(ExitCode::FAILURE)
         }
     }
+}
+
+fn run_pipeline(seed: u64) -> Option<String> {
+    simulation::allocator::promises::check_pipeline(seed).err()
 }
 
 /// The starts, stops and faults of all histories.

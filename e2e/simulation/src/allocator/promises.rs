@@ -14,6 +14,7 @@ mod generate;
 mod guarantees;
 mod offers;
 mod pairs;
+mod pipelines;
 mod placement;
 mod report;
 mod requests;
@@ -158,9 +159,25 @@ impl fmt::Display for PromiseCase {
 /// # Errors
 /// Returns the property, how it was violated, and the steps of the scenario.
 pub fn check(seed: u64) -> Result<(), String> {
-    let PromiseOutcome { violation, steps } = run_nth(&PROMISES, seed);
+    check_nth(&PROMISES, seed)
+}
+
+/// Checks a pipeline that is edited while it runs.
+///
+/// # Errors
+/// Like [`check`].
+pub fn check_pipeline(seed: u64) -> Result<(), String> {
+    let property: PromiseCheck = pipelines::runs_on_current_results;
+    check_nth(
+        &[("no dependant runs on a parent's outdated result", property)],
+        seed,
+    )
+}
+
+fn check_nth(promises: &[(&'static str, PromiseCheck)], seed: u64) -> Result<(), String> {
+    let PromiseOutcome { violation, steps } = run_nth(promises, seed);
     violation.map_or(Ok(()), |violation| {
-        let (promise, _) = nth(&PROMISES, seed);
+        let (promise, _) = nth(promises, seed);
         Err(format!("{promise}: {violation}\n{}", steps.join("\n")))
     })
 }

@@ -157,6 +157,21 @@ fn a_pending_task_runs_with_its_latest_spec() {
 }
 
 #[test]
+fn a_changed_task_does_without_a_deleted_parent_but_not_without_a_new_one() {
+    for (parent, expected) in [("old", TaskState::Staging), ("new", TaskState::Pending)] {
+        let mut stage = SpecChangeFixture::new(
+            "task old framework=f cpus=1
+             task t framework=f cpus=1 success=old
+             finish old
+             finish t
+             delete old",
+        );
+        stage.patch(&json!({ "spec": { "command": ["other"], "after": { "success": [parent] } } }));
+        assert_eq!(stage.settle().0, expected, "{parent}");
+    }
+}
+
+#[test]
 fn a_running_task_is_replaced_if_the_table_says_so() {
     for row in rows() {
         let mut stage = SpecChangeFixture::new("task t framework=f cpus=1\nrun t");

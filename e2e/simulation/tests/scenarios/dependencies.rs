@@ -151,3 +151,11 @@ fn a_dependant_that_has_started_restarts_without_its_parent() {
         "child Staging n1",
     );
 }
+
+#[test]
+fn no_dependant_runs_on_an_outdated_result() {
+    for seed in 0..4 {
+        let checked = simulation::allocator::promises::check_pipeline(seed);
+        checked.unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
+    }
+}
