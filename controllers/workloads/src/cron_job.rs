@@ -11,6 +11,7 @@ use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::bundle::TransactionVerb;
+use manifests::dependency::{self, DependencyState, WorkRef};
 use manifests::workload::{SCHEDULED_KEY, scheduled_job};
 
 use crate::cache::{ObjectChange, WorkloadCache};
@@ -206,11 +207,31 @@ impl<'a> CronJobSync<'a> {
         if self.cron_job.spec.concurrency_policy.as_deref() == Some("Replace") {
             self.active().into_iter().for_each(|job| self.delete(job));
             self.status.active = None;
+        } else if self.context.failure.is_none() && !self.context.recovery.is_held() {
+            self.delete_jobs_without_parent();
         }
         // The Job enters `status.active` in the next plan, when its uid is known.
         self.plan.create(job);
         let message = format!("Created job {name}");
         self.plan.event(self.cron_job, "SuccessfulCreate", message);
+    }
+
+    /// Deletes the earlier Jobs that still wait for a parent that does not exist. They would pile up,
+    /// and all start at once if it came. The new Job goes on reporting the problem.
+    fn delete_jobs_without_parent(&mut self) {
+        let active = self
+            .active()
+            .into_iter()
+            .filter(|job| !job.is_terminating());
+        let stuck = active.filter_map(|job| Some((job, missing_parent(job)?)));
+        for (job, parent) in stuck.take(BATCH_MAX) {
+            let message = format!(
+                "Job {} never started: its parent {parent} does not exist (a CronJob cannot be a parent)",
+                job.name()
+            );
+            self.warn("ParentMissing", message);
+            self.delete(job);
+        }
     }
 
     /// Records the runs between `last` and `due`, and what a change of the clocks does to `due`.
@@ -242,6 +263,13 @@ impl<'a> CronJobSync<'a> {
         };
         self.plan.event(self.cron_job, "ClockChange", message);
     }
+}
+
+fn missing_parent(job: &Job) -> Option<WorkRef> {
+    let conditions = dependency::job_conditions(job.status.as_ref());
+    let mut all = dependency::of_job(job.metadata.annotations.as_ref()).into_iter();
+    let missing = all.find(|it| it.recorded(&conditions) == Some(DependencyState::ParentMissing));
+    missing.map(|it| it.parent)
 }
 
 fn parse(cron_job: &CronJob) -> Result<(Schedule, TimeZone), ScheduleError> {

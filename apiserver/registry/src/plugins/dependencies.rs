@@ -106,6 +106,43 @@ pub(crate) fn reset_conditions(request: &mut AdmissionAttributes<'_>) -> Result<
     Ok(())
 }
 
+/// Warns of a parent that is a CronJob, and of a CronJob whose Jobs would be rejected for their parents.
+pub(crate) fn warn_of_cron_jobs(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let object: &Value = &request.object;
+    let (kind, dependant) = match request.write.resource.id().1 {
+        "tasks" => (WorkKind::Task, object),
+        "taskgroups" => (WorkKind::TaskGroup, object),
+        "jobs" => (WorkKind::Job, object),
+        _cron_jobs => {
+            let template = &object["spec"]["jobTemplate"];
+            for error in job_dependency_errors(template) {
+                let text = format!(
+                    "spec.jobTemplate.{}: {}; no Job can be created",
+                    error.path, error.message
+                );
+                request.warnings.push(text);
+            }
+            (WorkKind::Job, template)
+        }
+    };
+    if named_parents(kind, dependant).is_null() || request.context.user.is_system() {
+        return Ok(());
+    }
+    let namespace = request.write.namespace.as_deref();
+    let dependant = codec::from_value::<DependantJson>(dependant).unwrap_or_default();
+    for Dependency { parent, .. } in dependant.dependencies(kind) {
+        let cron_job = keys::object("batch", "cronjobs", namespace, &parent.name);
+        if request.staged.exists(&cron_job) && !request.staged.exists(&work_key(namespace, &parent))
+        {
+            request.warnings.push(format!(
+                "the parent {parent} does not exist, and the CronJob of that name cannot be a parent; \
+                 name one of its Jobs, or run both steps in one Job"
+            ));
+        }
+    }
+    Ok(())
+}
+
 fn work_key(namespace: Option<&str>, work: &WorkRef) -> Bytes {
     let (group, plural) = work.kind.resource();
     keys::object(group, plural, namespace, &work.name)

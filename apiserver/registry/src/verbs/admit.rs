@@ -118,6 +118,7 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[TASKS, GROUPS], Object, run_time::check_task).reads(&[FRAMEWORKS, POOLS]),
     step(&[PODS], Create, run_time::check_pod).reads(&[POOLS]),
     step(WORK, Object, dependencies::check).reads_in_any_order(WORK),
+    step(PARENT_USERS, Object, dependencies::warn_of_cron_jobs).reads_in_any_order(PARENT_USERS),
     step(&[AGENTS], Object, agent::check_agent),
     step(&[AGENTS], All, agent::check_cluster),
     step(&[AGENTS], Object, agent::check_group),
@@ -205,6 +206,7 @@ const RUNTIME_CLASSES: ResourceId = id_of::<RuntimeClass>();
 const STORAGE_CLASSES: ResourceId = id_of::<StorageClass>();
 const DEFINITIONS: ResourceId = (CRD_GROUP, CRD_PLURAL);
 const POOL_USERS: &[ResourceId] = &[FRAMEWORKS, RESERVATIONS, VOLUMES];
+const PARENT_USERS: &[ResourceId] = &[TASKS, GROUPS, ("batch", "jobs"), ("batch", "cronjobs")];
 const WORK: &[ResourceId] = &[TASKS, GROUPS, ("batch", "jobs")];
 const WITH_RULES: &[ResourceId] = DYNAMIC.split_at(1).1;
 /// The parameters of policies, and then the admission configuration.

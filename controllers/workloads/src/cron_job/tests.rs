@@ -153,3 +153,22 @@ fn a_change_of_the_clocks_is_reported() {
         assert_eq!(annotations[SCHEDULED_KEY], scheduled);
     }
 }
+
+#[test]
+fn jobs_whose_parent_is_missing_do_not_pile_up() {
+    for (reason, is_replaced) in [("ParentMissing", true), ("WaitingForParent", false)] {
+        let mut fixture = fixture(json!({ "schedule": "*/5 * * * *" }), &json!({}));
+        let owner = json!({ "kind": "CronJob", "name": "c", "uid": "uid-c", "controller": true });
+        let job = json!({
+            "metadata": {
+                "name": "old", "ownerReferences": [owner],
+                "annotations": { SCHEDULED_KEY: "2030-01-01T00:00:00Z", "stoa.dev/after-end": "load" },
+            },
+            "status": { "conditions": [{ "type": "AfterEnd:job/load", "status": "False", "reason": reason }] },
+        });
+        fixture.put("jobs", job);
+        let (_, summary) = plan_at(&mut fixture, "01-01T00:05:00");
+        let found = ["Create c-", "Delete old", "ParentMissing"].map(|it| summary.contains(it));
+        assert_eq!(found, [true, is_replaced, is_replaced], "{summary}");
+    }
+}
