@@ -19,7 +19,7 @@
 mod entry;
 mod import;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use controllers::model::ObjectKey;
 use manifests::codec;
@@ -56,6 +56,8 @@ pub struct ReplayPlan {
     /// The time at which the simulation stops. With `None`, it stops after the last event.
     pub(super) until_ms: Option<u64>,
     host_start: Option<Span>,
+    /// The group of each imported task that has one.
+    imported_members: BTreeMap<ObjectKey, ObjectKey>,
     /// Messages about input that was ignored.
     pub notes: Vec<String>,
 }
@@ -91,7 +93,7 @@ impl ReplayPlan {
         if self.import(&document.object).is_none() {
             let name = key_of(&document.object).name;
             self.notes.push(format!(
-                "{kind} {name} has nothing to do with allocation and is left out"
+                "{kind} {name} has ended or does not affect allocation, and is left out"
             ));
         }
         Ok(())
@@ -164,16 +166,20 @@ impl ReplayPlan {
         if self.agents().next().is_none() && self.keys("agentgroups").is_empty() {
             return Err(ReplayError::NoAgents);
         }
-        if self.jobs.is_empty() && self.keys("taskgroups").is_empty() {
+        // A group creates its tasks itself.
+        let groups = self.keys("taskgroups");
+        let members = &self.imported_members;
+        self.jobs
+            .retain(|job| members.get(&job.key).is_none_or(|it| !groups.contains(it)));
+        if self.jobs.is_empty() && groups.is_empty() {
             return Err(ReplayError::NoTasks);
         }
         self.jobs.sort_by_key(|job| job.at_ms);
         self.host_events.sort_by_key(|(at_ms, ..)| *at_ms);
         let known = self.keys("frameworks");
-        let named = self.jobs.iter().filter_map(|job| {
-            let framework = job.template.spec["framework"].as_str()?;
-            Some(job.key.sibling(framework))
-        });
+        let named = self
+            .specs()
+            .filter_map(|(key, spec)| Some(key.sibling(spec["framework"].as_str()?)));
         let missing: BTreeSet<ObjectKey> = named.filter(|key| !known.contains(key)).collect();
         for key in missing {
             let spec = json!({ "pool": &*key.name });
@@ -231,14 +237,18 @@ impl ReplayPlan {
         initial.map(|(_, agent)| agent).chain(later)
     }
 
-    /// Returns the tasks and groups that others depend on.
-    pub(super) fn parents(&self) -> BTreeSet<ObjectKey> {
+    /// Returns the spec of each task and group.
+    fn specs(&self) -> impl Iterator<Item = (ObjectKey, &Value)> {
         let groups = self.objects.iter().filter(|(of, _)| *of == "taskgroups");
         let groups = groups.map(|(_, group)| (key_of(group), &group["spec"]));
         let jobs = self.jobs.iter();
-        let all = groups.chain(jobs.map(|job| (job.key.clone(), &job.template.spec)));
+        groups.chain(jobs.map(|job| (job.key.clone(), &job.template.spec)))
+    }
+
+    /// Returns the tasks and groups that others depend on.
+    pub(super) fn parents(&self) -> BTreeSet<ObjectKey> {
         let mut parents = BTreeSet::new();
-        for (key, spec) in all {
+        for (key, spec) in self.specs() {
             let after = spec.get("after").and_then(|it| codec::from_value(it).ok());
             let named = After::dependencies(&after.unwrap_or_default(), WorkKind::Task);
             parents.extend(named.iter().map(|it| key.sibling(&it.parent.name)));

@@ -153,3 +153,28 @@ fn plan_errors_name_their_location() {
     let empty = run(ReplayPlan::default());
     assert_eq!(empty, Err(ReplayError::NoAgents));
 }
+
+#[test]
+fn an_exported_group_runs_its_unfinished_tasks_once() {
+    let spec = "command: [a], resources: {cpus: 1}, expectedDuration: 1m";
+    let export = format!(
+        "---
+{{apiVersion: stoa.dev/v1, kind: Task, metadata: {{name: g-a}}, spec: {{framework: f, group: g, {spec}}}}}
+---
+apiVersion: stoa.dev/v1
+kind: TaskGroup
+metadata: {{name: g}}
+spec:
+  framework: f
+  after: {{success: [ended]}}
+  tasks: [{{name: a, spec: {{{spec}}}}}, {{name: b, spec: {{{spec}}}}}]
+status:
+  members: [{{name: a}}, {{name: b, ended: Finished}}]
+  conditions: [{{type: 'AfterSuccess:taskgroup/ended', status: 'True', reason: Met}}]
+---
+{}",
+        simulation("  agents: [{name: n, resources: {cpus: 2}}]")
+    );
+    let tasks = run(plan(&export)).unwrap().tasks;
+    assert_eq!((tasks.arrived, tasks.finished), (1, 1));
+}

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use controllers::model::ObjectKey;
 use controllers::object_cache::RESOURCE_TYPES;
 use manifests::codec;
+use manifests::condition::Condition;
+use manifests::dependency::{After, DependencyState, RequiredEnd, WorkKind};
 use manifests::duration::Span;
-use manifests::kinds::{AgentPhase, TaskSpec};
+use manifests::kinds::{AgentPhase, TaskGroup, TaskSpec};
 use manifests::lifecycle::TaskState;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -39,6 +41,9 @@ struct ImportedStatus {
     /// Of a task.
     #[serde(default, skip_serializing)]
     state: Value,
+    /// Of a task or group.
+    #[serde(default, skip_serializing)]
+    conditions: Vec<Condition>,
     /// Of an agent.
     allocatable: Option<Map<String, Value>>,
     #[serde(skip_deserializing)]
@@ -49,7 +54,7 @@ struct ImportedStatus {
 
 impl ReplayPlan {
     /// Adds a manifest. Returns `None` if its kind does not affect allocation, or it is a
-    /// terminated task.
+    /// terminated task or group.
     pub(super) fn import(&mut self, manifest: &Value) -> Option<()> {
         let mut object: ImportedObject = codec::from_value(manifest).ok()?;
         let resource = RESOURCE_TYPES.iter().find(|it| it.kind == object.kind)?;
@@ -64,8 +69,38 @@ impl ReplayPlan {
                 return None;
             }
             "tasks" => {
-                self.jobs.push(object.into_job());
+                // A task loses its conditions when it starts.
+                if codec::from_value(&status.state).is_ok_and(TaskState::is_active) {
+                    object.remove_spec_fields(&["after"]);
+                }
+                object.remove_met_parents(WorkKind::Task, &status.conditions);
+                let job = object.into_job();
+                if let Some(group) = manifest["spec"]["group"].as_str() {
+                    self.imported_members
+                        .insert(job.key.clone(), job.key.sibling(group));
+                }
+                self.jobs.push(job);
                 return Some(());
+            }
+            "taskgroups" => {
+                object.remove_met_parents(WorkKind::TaskGroup, &status.conditions);
+                if let Ok(TaskGroup {
+                    mut spec,
+                    status: Some(own),
+                    ..
+                }) = codec::from_value(manifest)
+                {
+                    for ended in own.members.iter().filter(|it| it.ended.is_some()) {
+                        spec.tasks.retain(|it| it.name != ended.name);
+                    }
+                    if spec.tasks.is_empty() {
+                        return None;
+                    }
+                    object
+                        .spec
+                        .as_mut()?
+                        .insert("tasks".to_owned(), json!(spec.tasks));
+                }
             }
             "agents" => {
                 let phase = Some(AgentPhase::Ready);
@@ -77,11 +112,7 @@ impl ReplayPlan {
             }
             // External schedulers are not simulated; the built-in scheduler replaces them.
             "frameworks" => object.remove_spec_fields(&["scheduler", "mesos", "demand"]),
-            "agentgroups"
-            | "resourcepools"
-            | "taskgroups"
-            | "reservations"
-            | "poddisruptionbudgets" => {}
+            "agentgroups" | "resourcepools" | "reservations" | "poddisruptionbudgets" => {}
             _other => return None,
         }
         self.objects.push((&resource.plural, json!(object)));
@@ -93,6 +124,20 @@ impl ImportedObject {
     fn remove_spec_fields(&mut self, fields: &[&str]) {
         if let Some(spec) = &mut self.spec {
             spec.retain(|field, _| !fields.contains(&field.as_str()));
+        }
+    }
+
+    /// Parents that have ended are left out, so their dependants would wait for them forever.
+    fn remove_met_parents(&mut self, kind: WorkKind, conditions: &[Condition]) {
+        let Some(after) = self.spec.as_mut().and_then(|spec| spec.get_mut("after")) else {
+            return;
+        };
+        let named = codec::from_value::<After>(after).unwrap_or_default();
+        let mut unmet = named.dependencies(kind);
+        unmet.retain(|it| it.recorded(conditions) != Some(DependencyState::Met));
+        for required in RequiredEnd::ALL {
+            let listed = unmet.iter().filter(|it| it.required == required);
+            after[required.field()] = listed.map(|it| it.parent.to_string()).collect();
         }
     }
 
