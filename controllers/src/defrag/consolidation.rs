@@ -1,4 +1,4 @@
-//! Finds an under-used host of a group whose tasks all fit on agents that run anyway.
+//! Finds an under-used host of a group whose tasks may all move, and fit on agents that run anyway.
 
 use std::sync::Arc;
 
@@ -10,10 +10,11 @@ use crate::model::{CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::placement::is_better_than_idle_agent;
 
-/// Returns `consolidateAfter` of the agent's group.
+/// Returns `consolidateAfter` of the agent's group, unless the agent is exempt.
 fn consolidate_after_ms(cache: &ObjectCache, agent: &str) -> Option<u64> {
-    let group = &cache.agents.get(agent)?.member.as_ref()?.group;
-    let group = cache.agent_groups.get(&ObjectKey::new("", group))?;
+    let host = cache.agents.get(agent)?.member.as_ref();
+    let host = host.filter(|it| it.allows_consolidation)?;
+    let group = cache.agent_groups.get(&ObjectKey::new("", &host.group))?;
     Some(group.object.spec.consolidate_after?.ms())
 }
 
@@ -58,19 +59,24 @@ impl<'a> DefragSearch<'a> {
             .cache
             .recovery
             .deadline_ms(HoldScope::Cluster, since_ms, after_ms)?;
-        let may_move = |task: &&Arc<CachedTask>| {
-            (task.restarts || task.is_replica() || task.workload_kind() == Some("StatefulSet"))
-                && self.can_move(task)
-        };
         let stopped: Vec<&CachedTask> = tasks.iter().map(|task| &***task).collect();
         if self.now_ms < due_ms
-            || !tasks.iter().all(may_move)
+            || !tasks.iter().all(|task| self.may_consolidate(task))
             || self.budgets.may_stop_all(&stopped).is_err()
         {
             return None;
         }
         tasks.sort_by_key(|task| std::cmp::Reverse(self.share(task.charged_resources())));
         Some(tasks)
+    }
+
+    fn may_consolidate(&self, task: &CachedTask) -> bool {
+        // A batch run would start from the beginning, which can cost more than its host. It ends anyway.
+        let is_allowed = task.allows_consolidation.unwrap_or(task.is_service);
+        let comes_back =
+            task.restarts || task.is_replica() || task.workload_kind() == Some("StatefulSet");
+        let min_end_ms = self.cache.preemptible_ms(task).unwrap_or(0);
+        is_allowed && comes_back && min_end_ms <= self.now_ms && self.can_move(task)
     }
 
     /// Whether the task would not rather take an idle host, which would then have to stay.

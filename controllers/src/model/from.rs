@@ -1,14 +1,17 @@
 //! Converts API objects to their cached form. Admission has already validated them; a value that is
 //! still invalid affects only its own object.
 
+mod disruption;
 mod task;
 mod topology;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::duration::Span;
+use manifests::kinds::agent_group::CONSOLIDATING_ANNOTATION;
 use manifests::kinds::{self, AbilitySet};
 use manifests::resources::{CPUS, ResourceList, Resources, canonical};
 
+use self::disruption::allows_consolidation;
 use super::{
     Cacheable, CachedAgent, CachedGroup, CachedMeta, CachedOffer, CachedPool, CachedReservation,
     DeclaredTasks, Dependant, GroupHost, ObjectKey, ObjectName, ReservedParts,
@@ -39,6 +42,10 @@ fn version(from: &ObjectMeta) -> u64 {
         .as_deref()
         .and_then(|v| v.parse().ok())
         .unwrap_or(0)
+}
+
+fn is_consolidating(agent: &ObjectMeta) -> bool {
+    (agent.annotations.as_ref()).is_some_and(|all| all.contains_key(CONSOLIDATING_ANNOTATION))
 }
 
 fn unsigned_ms(since_1970: i64) -> u64 {
@@ -282,6 +289,8 @@ impl Cacheable for CachedAgent {
                 Box::new(GroupHost {
                     group: origin.name.into(),
                     is_held: manifests::restore::is_held(&kind.metadata),
+                    allows_consolidation: allows_consolidation(&kind.metadata) != Some(false),
+                    is_consolidating: is_consolidating(&kind.metadata),
                     resources: exact_resources(&origin.resources),
                     provisioning: status.provisioning,
                 })

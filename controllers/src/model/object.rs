@@ -251,6 +251,10 @@ pub struct GroupHost {
     pub group: ObjectName,
     /// Whether a restore has found something on it, about which no operator has decided.
     pub is_held: bool,
+    /// Whether no annotation forbids emptying it.
+    pub allows_consolidation: bool,
+    /// Whether it is marked so that its replicas are replaced on other agents.
+    pub is_consolidating: bool,
     /// The resources of the template that it was requested with.
     pub resources: Resources,
     /// What the provisioner reports. `None` until one has taken the request.
@@ -258,6 +262,12 @@ pub struct GroupHost {
 }
 
 impl CachedAgent {
+    /// Whether its replicas are being replaced on other agents.
+    #[must_use]
+    pub(crate) fn is_consolidating(&self) -> bool {
+        self.member.as_ref().is_some_and(|it| it.is_consolidating)
+    }
+
     /// Whether the agent runs in another cluster.
     #[must_use]
     pub(crate) fn is_borrowed(&self) -> bool {

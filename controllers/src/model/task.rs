@@ -53,6 +53,8 @@ pub struct CachedTask {
     pub started_ms: u64,
     /// Whether the restart policy is `Always`, so that the task never ends by itself.
     pub is_service: bool,
+    /// Whether consolidation may move it, if its annotations say so.
+    pub allows_consolidation: Option<bool>,
     /// Why the last run was evicted, if the task is pending for that reason.
     pub requeued_by: Option<RequeueCause>,
     /// Labels, matched by disruption budgets and inter-task affinity.

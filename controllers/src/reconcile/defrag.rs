@@ -4,15 +4,18 @@
 //! One plan runs at a time. The freed capacity is held until all moved tasks are placed elsewhere,
 //! and then released for the pending task.
 
+mod replacement;
+
 use std::collections::BTreeMap;
 
 use manifests::kinds::recovery::HoldScope;
 use manifests::resources::Resources;
 
+use self::replacement::{AVAILABILITY_TIMEOUT_MS, PLACEMENT_TIMEOUT_MS};
 use super::pending_evictions::PendingEvictions;
-use super::{ReconcileContext, ReconcileResult, Reconciler};
+use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue};
 use crate::defrag::{DefragMove, DefragSearch};
-use crate::effect::WriteOutcome;
+use crate::effect::{EventRecord, WriteOutcome};
 use crate::evict::EvictionCause;
 use crate::ledger::Ledger;
 use crate::model::{CachedTask, ObjectKey, ObjectName, ObjectRef, ReservationHold};
@@ -28,10 +31,15 @@ const PLAN_TIMEOUT_MS: u64 = 120_000;
 /// Minimum time between two defragmentation plans for the same pending task or host.
 const COOLDOWN_MS: u64 = 600_000;
 
+/// The same for a host whose replicas were not replaced. The cause usually lasts.
+const FAILURE_COOLDOWN_MS: u64 = 3_600_000;
+
 /// Executes defragmentation plans.
 #[derive(Debug, Default)]
 pub(super) struct DefragReconciler {
     evictions: PendingEvictions,
+    /// The agents that may have to be marked or unmarked for the replacement of their replicas.
+    marks: WorkQueue<ObjectName>,
     /// Whether any task, agent, pool or budget changed since the last search for a plan.
     dirty: bool,
     /// Earliest time of the next search for a plan. `None` until the first search is scheduled.
@@ -47,14 +55,27 @@ pub(super) struct DefragReconciler {
 struct ActiveDefragPlan {
     hold: ObjectKey,
     agent: ObjectName,
-    /// The tasks being moved, each with the number of the attempt that was evicted.
+    /// The tasks being moved, each with the number of the attempt that is to end.
     moved: Vec<(ObjectKey, u32)>,
+    stage: DefragStage,
+    /// When the stage times out.
     until_ms: u64,
 }
 
+/// What a plan waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DefragStage {
+    /// Evicted tasks stop, and are placed again.
+    Evicting,
+    /// The successors of replicas are created and placed.
+    Placing { since_ms: u64 },
+    /// They become available, and the replicas stop.
+    Starting,
+}
+
 impl ActiveDefragPlan {
-    /// Whether all moved tasks are placed again or finished, or the plan timed out.
-    fn is_finished(&self, cache: &ObjectCache, now_ms: u64) -> bool {
+    /// Whether all moved tasks are placed again or finished.
+    fn is_finished(&self, cache: &ObjectCache) -> bool {
         let moves = |(key, attempt): &(ObjectKey, u32)| {
             let task = cache.tasks.get(key);
             task.is_some_and(|task| {
@@ -62,7 +83,7 @@ impl ActiveDefragPlan {
                 blockers || task.is_pending() || task.retry_at_ms.is_some()
             })
         };
-        now_ms >= self.until_ms || !self.moved.iter().any(moves)
+        !self.moved.iter().any(moves)
     }
 }
 
@@ -70,6 +91,11 @@ impl Reconciler for DefragReconciler {
     fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
         if let CacheChange::Task(delta) = change {
             self.evictions.observe(delta);
+        }
+        if let CacheChange::Agent(delta) = change
+            && delta.versions().any(|agent| agent.is_consolidating())
+        {
+            self.marks.mark(delta.latest().name.clone());
         }
         self.dirty |= matches!(
             change,
@@ -80,20 +106,42 @@ impl Reconciler for DefragReconciler {
         );
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, mut cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let mut result = match self.active_plan.take() {
+            Some(plan) => ReconcileResult {
+                wake_ms: Some(self.follow_plan(plan, &mut cluster, now_ms)),
+                ..ReconcileResult::default()
+            },
+            None => self.search(&mut cluster, now_ms),
+        };
+        let replacing = self
+            .active_plan
+            .as_ref()
+            .filter(|it| it.stage != DefragStage::Evicting);
+        let wanted = replacing.map(|plan| &plan.agent);
+        replacement::write_marks(&mut self.marks, wanted, cluster.cache, &mut result, now_ms);
+        result
+    }
+
+    /// Aborts the active plan if an eviction was rejected.
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+        if about.resource_type.plural == "agents" {
+            self.marks
+                .write_completed(&about.key.name, outcome.is_ok(), now_ms);
+        } else if outcome.is_err() {
+            self.evictions.forget(&about.key);
+            if let Some(plan) = &mut self.active_plan {
+                plan.until_ms = 0;
+            }
+        }
+    }
+}
+
+impl DefragReconciler {
+    /// Starts a plan, if a search is due and finds one.
+    fn search(&mut self, cluster: &mut ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
         let mut result = ReconcileResult::default();
         let cache = cluster.cache;
-        if let Some(plan) = self.active_plan.take() {
-            if !plan.is_finished(cache, now_ms) {
-                result.wake_ms = Some(plan.until_ms);
-                self.active_plan = Some(plan);
-                return result;
-            }
-            cluster.ledger.set_hold(&plan.agent, &plan.hold, None);
-            // Wake immediately, so that the scheduler sees the released capacity.
-            result.wake_ms = Some(now_ms);
-            return result;
-        }
         let is_held = cache.recovery.held_by(HoldScope::Cluster).is_some();
         let defragments = self.dirty && cache.pools.iter().any(|pool| pool.defragments);
         if is_held || !defragments && !may_consolidate(cache, cluster.ledger) {
@@ -134,18 +182,36 @@ impl Reconciler for DefragReconciler {
         result
     }
 
-    /// Aborts the active plan if an eviction was rejected.
-    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, _now_ms: u64) {
-        if outcome.is_err() {
-            self.evictions.forget(&about.key);
-            if let Some(plan) = &mut self.active_plan {
-                plan.until_ms = 0;
-            }
+    /// Keeps the plan active, or ends it. Returns when to look again.
+    fn follow_plan(
+        &mut self,
+        mut plan: ActiveDefragPlan,
+        cluster: &mut ReconcileContext<'_>,
+        now_ms: u64,
+    ) -> u64 {
+        if let DefragStage::Placing { since_ms } = plan.stage
+            && now_ms >= plan.until_ms
+            && replacement::has_successors(cluster.cache, &plan.agent, since_ms)
+        {
+            plan.stage = DefragStage::Starting;
+            plan.until_ms = now_ms + AVAILABILITY_TIMEOUT_MS;
         }
+        let is_finished = plan.is_finished(cluster.cache);
+        if !is_finished && now_ms < plan.until_ms {
+            return self.active_plan.insert(plan).until_ms;
+        }
+        cluster.ledger.set_hold(&plan.agent, &plan.hold, None);
+        if plan.stage != DefragStage::Evicting {
+            // After a success, the next search may move the rest of the host's work.
+            let pause_ms = if is_finished { 0 } else { FAILURE_COOLDOWN_MS };
+            self.cooldowns
+                .insert(ObjectKey::new("", &plan.agent), now_ms + pause_ms);
+            self.marks.mark(plan.agent);
+        }
+        // Wake immediately, so that the scheduler sees the released capacity.
+        now_ms
     }
-}
 
-impl DefragReconciler {
     /// Moves tasks off the agent: for the `waiting` task, or else to empty it.
     fn start_plan(
         &mut self,
@@ -167,27 +233,42 @@ impl DefragReconciler {
             exclusive: waiting.is_none(),
         };
         ledger.set_hold(agent, &hold, Some(held));
-        for one in moves {
+        // Replicas go first. If they cannot be replaced, nothing else has been restarted in vain.
+        let replaces = waiting.is_none() && moves.iter().any(|one| one.task.is_replica());
+        let moved = moves
+            .iter()
+            .filter(|one| !replaces || one.task.is_replica());
+        for one in moved.clone() {
             let message = match waiting.map(|it| it.key.describe("task", &one.task.key.namespace)) {
                 Some(task) => format!("it moves so that {task} fits on agent {agent}"),
                 None => format!("it moves so that the under-used agent {agent} can be stopped"),
             };
-            self.evictions.request_eviction(
-                &[&one.task],
-                EvictionCause::Moved,
-                &message,
-                now_ms,
-                result,
-            );
+            let cause = EvictionCause::Moved;
+            if replaces {
+                result
+                    .records
+                    .push(EventRecord::for_task(&one.task, cause.as_str(), message));
+            } else {
+                self.evictions
+                    .request_eviction(&[&one.task], cause, &message, now_ms, result);
+            }
         }
-        let moved = moves.iter();
+        let (stage, timeout_ms) = match replaces {
+            true => (
+                DefragStage::Placing { since_ms: now_ms },
+                PLACEMENT_TIMEOUT_MS,
+            ),
+            false => (DefragStage::Evicting, PLAN_TIMEOUT_MS),
+        };
+        self.marks.mark(agent.clone());
         let active = ActiveDefragPlan {
             hold,
             agent: agent.clone(),
             moved: moved
                 .map(|one| (one.task.key.clone(), one.task.attempt))
                 .collect(),
-            until_ms: now_ms + PLAN_TIMEOUT_MS,
+            stage,
+            until_ms: now_ms + timeout_ms,
         };
         result.wake_ms = Some(active.until_ms);
         self.active_plan = Some(active);

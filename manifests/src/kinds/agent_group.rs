@@ -19,6 +19,9 @@ use crate::resources::ResourceList;
 /// The label of an Agent that names its group.
 pub const GROUP_LABEL: &str = "stoa.dev/agent-group";
 
+/// The annotation with which the controllers mark an Agent whose replicas are to be replaced elsewhere.
+pub const CONSOLIDATING_ANNOTATION: &str = "stoa.dev/consolidating";
+
 /// The key of the taint and of the label of an agent that runs in another cluster.
 pub const BORROWED: &str = "stoa.dev/borrowed";
 
@@ -81,7 +84,7 @@ pub struct AgentGroupSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<String>,
     /// If set, an agent that is at most half used, and has got no task for this long, is emptied if all
-    /// its tasks can restart on other agents. Disruption budgets are respected.
+    /// its tasks are services that fit on other agents. Disruption budgets and annotations are respected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consolidate_after: Option<Span>,
 }

@@ -11,7 +11,7 @@ use manifests::lifecycle;
 use manifests::ports::{HostPortRequest, HostSocket};
 use manifests::resources::{ResourceList, Resources};
 
-use super::{exact_resources, key, meta, reserved_parts, unsigned_ms};
+use super::{allows_consolidation, exact_resources, key, meta, reserved_parts, unsigned_ms};
 use crate::model::{
     Cacheable, CachedPodSettings, CachedRunTerms, CachedTask, Dependant, MesosAckState, ObjectKey,
     ObjectName, PlacementRules, RequeueCause, ShapeInterner, TaskShape,
@@ -226,6 +226,7 @@ impl Cacheable for CachedTask {
             pod: spec.pod.as_deref().map(|pod| pod_settings(pod, &status)),
             never_preempts: spec.pod.as_ref().is_some_and(|pod| pod.never_preempts),
             is_guess: false,
+            allows_consolidation: allows_consolidation(&kind.metadata),
             executor: executor(&key, &spec),
             requeued_by: requeue_cause(&status),
             retries_now: retry_at_ms.is_some_and(|at| at <= now_ms)

@@ -1,7 +1,8 @@
-//! A Pod whose host has been given notice gets its replacement first, and is deleted once that is
-//! available.
+//! A Pod whose host has been given notice, or is being consolidated, gets its replacement first, and
+//! is deleted once that is available.
 
 use manifests::kinds::Agent;
+use manifests::kinds::agent_group::CONSOLIDATING_ANNOTATION;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::cached_pod::CachedPod;
@@ -14,6 +15,7 @@ fn is_ending(agent: &Agent) -> bool {
         .as_ref()
         .and_then(|it| it.provisioning.as_ref());
     host.is_some_and(|host| host.ends_at.is_some())
+        || agent.annotation(CONSOLIDATING_ANNOTATION).is_some()
 }
 
 /// Queues the owners of this kind that have a Pod on an agent whose notice has changed.

@@ -170,15 +170,18 @@ fn a_pod_on_an_ending_host_stays_until_its_replacement_is_available() {
         (2, "a b:young c:n2", "+ -b"),
         (0, "a", "-a"),
     ] {
-        let mut fixture = fixture(&json!({"replicas": replicas}), pods);
-        let status = json!({"provisioning": {"endsAt": "2030-01-01T00:02:00Z"}});
-        let metadata = json!({"name": "n1", "namespace": ""});
-        fixture.put(
-            "agents",
-            json!({"metadata": metadata, "spec": {}, "status": status}),
-        );
-        let plan = fixture.reconcile("web");
-        assert_eq!(writes(&plan, "pods", |_| &Value::Null), expected, "{pods}");
+        let notice = json!({"provisioning": {"endsAt": "2030-01-01T00:02:00Z"}});
+        let mark = json!({"stoa.dev/consolidating": "true"});
+        for (annotations, status) in [(json!({}), notice), (mark, json!({}))] {
+            let mut fixture = fixture(&json!({"replicas": replicas}), pods);
+            let metadata = json!({"name": "n1", "namespace": "", "annotations": annotations});
+            fixture.put(
+                "agents",
+                json!({"metadata": metadata, "spec": {}, "status": status}),
+            );
+            let plan = fixture.reconcile("web");
+            assert_eq!(writes(&plan, "pods", |_| &Value::Null), expected, "{pods}");
+        }
     }
 }
 

@@ -1,0 +1,59 @@
+//! Moves the replicas of a host without evicting them. The host is marked, so each ReplicaSet starts
+//! a successor, and deletes its Pod on the host once that is available, as after a notice.
+
+use std::collections::BTreeSet;
+
+use manifests::kinds::agent_group::CONSOLIDATING_ANNOTATION;
+use serde_json::json;
+
+use crate::model::ObjectName;
+use crate::object_cache::{ObjectCache, object_ref};
+use crate::reconcile::{ReconcileResult, ReconcileWrite, WorkQueue};
+use crate::txn;
+
+/// The time in which the successors must be placed. A quota, a pool's limit or the strategy `Recreate`
+/// prevents that, and the host takes no work in the meantime.
+pub(super) const PLACEMENT_TIMEOUT_MS: u64 = 30_000;
+
+/// The time in which they must then become available: a Deployment's default progress deadline.
+pub(super) const AVAILABILITY_TIMEOUT_MS: u64 = 600_000;
+
+/// Whether each workload with a replica on the agent has placed another one since that time.
+pub(super) fn has_successors(cache: &ObjectCache, agent: &str, since_ms: u64) -> bool {
+    let replicas = cache.work_on(agent).filter(|task| task.is_replica());
+    let mut lacking: BTreeSet<_> = replicas.map(|task| task.workload()).collect();
+    for task in cache.tasks.iter() {
+        // A creation time has whole seconds.
+        if task.is_active() && task.meta.created_ms / 1_000 >= since_ms / 1_000 {
+            lacking.remove(&task.workload());
+        }
+    }
+    lacking.is_empty()
+}
+
+/// Marks the agent `wanted`, and unmarks the other queued ones, such as that of an earlier leader.
+pub(super) fn write_marks(
+    queue: &mut WorkQueue<ObjectName>,
+    wanted: Option<&ObjectName>,
+    cache: &ObjectCache,
+    result: &mut ReconcileResult,
+    now_ms: u64,
+) {
+    for name in queue.take_due(now_ms) {
+        let is_wanted = wanted == Some(&name);
+        let Some(agent) = cache
+            .agents
+            .get(&name)
+            .filter(|it| it.is_consolidating() != is_wanted)
+        else {
+            continue;
+        };
+        let annotations = json!({ CONSOLIDATING_ANNOTATION: is_wanted.then_some("true") });
+        let body = json!({ "metadata": { "uid": agent.meta.uid, "annotations": annotations } });
+        let object = object_ref(&**agent);
+        let operations = vec![txn::patch_object(&object, body)];
+        result.writes.push(ReconcileWrite { object, operations });
+        queue.write_started(name);
+    }
+    result.wake_ms = result.wake_ms.into_iter().chain(queue.next_ms()).min();
+}
