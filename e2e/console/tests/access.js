@@ -86,6 +86,24 @@ pageTest("a viewer signs in with a token, and is refused with the reason", async
   await heading(page, "Sign in to Stoa").waitFor();
 });
 
+pageTest("a tenant's schedule has other tenants' work without its names", async (page) => {
+  const metadata = { name: "batch", namespace: "lab" };
+  await cluster.apply(
+    { apiVersion: "v1", kind: "Namespace", metadata: { name: "lab" } },
+    { ...FRAMEWORK[1], metadata },
+    { ...task("mine", "exec sleep 1000"), metadata: { ...metadata, name: "mine" } },
+    task("neighbour", "exec sleep 1000"),
+  );
+  await signInWithToken(page, cluster.url, await cluster.newToken("member", "admin", "lab"));
+  await heading(page, "Overview").waitFor();
+  await open(page, "#/schedule", "Other tenants");
+  await button(page, /^a1/).click();
+  const work = page.getByRole("table", { name: "Work on a1" });
+  await link(work, "task/mine").waitFor();
+  await shows(work, /Other tenants\s*Running\s*0.1 cores/);
+  assert.doesNotMatch(await page.getByRole("main").innerHTML(), /neighbour/);
+});
+
 pageTest("a tenant sees its own namespace only", async (page) => {
   await cluster.stoa(["create", "tenant", "team-a", "--user", "jane"]);
   const own = task("own", "true", { ...unplaceable, framework: "missing" });

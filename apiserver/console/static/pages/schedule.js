@@ -5,9 +5,9 @@ import { get } from "../api.js";
 import { h, text, update } from "../dom.js";
 import { count, duration } from "../format.js";
 import { currentRoute, query, replaceParams } from "../router.js";
-import { card, errorState, loading, notice, select } from "../widgets.js";
-import { timeAxis, WINDOWS_S } from "./schedule/axis.js";
-import { agentTimelines } from "./schedule/timelines.js";
+import { card, emptyState, errorState, loading, notice, select } from "../widgets.js";
+import { WINDOWS_S } from "./schedule/axis.js";
+import { scheduleChart } from "./schedule/lanes.js";
 import { waitingWork } from "./schedule/waiting.js";
 
 /** `stoa queue --limit` lists more. */
@@ -18,23 +18,39 @@ const ITEMS_MAX = 100;
  * @param {AbortSignal} signal
  */
 export function schedulePage({ namespace }, signal) {
-  let { agent = "", window = "" } = currentRoute().params;
+  const { agent = "", window = "", resource = "cpus", opened = "" } = currentRoute().params;
+  const chosen = { agent, window, resource, opened };
   /** @type {import("../types/queue.js").Queue | undefined} */
   let queue;
   const problem = h("div", { class: "stack notices" });
+  const pickers = h("div", { class: "row" });
   const timelines = h("div", null, loading());
   const waiting = h("div", null, loading());
+
+  /** @param {Record<string, string>} params */
+  function choose(params) {
+    Object.assign(chosen, params);
+    replaceParams(params);
+    render();
+  }
 
   function render() {
     if (!queue?.timeline) return;
     const { agents, omitted } = queue.timeline;
-    const axis = timeAxis(Date.parse(queue.time), Number(window), agents);
+    const open = (/** @type {string} */ name) => choose({ opened: name });
+    const view = { ...chosen, seconds: Number(chosen.window), open };
+    const hint = chosen.agent
+      ? "No agent that you may see has such a name."
+      : "Agents appear here once your work runs or is planned on them.";
     const more = `${count(omitted, "more agent is", "more agents are")} not shown. Search by name.`;
     const notes = queue.notes.map((note) => notice("warn", text(note)));
     update(problem, notes);
+    update(pickers, chartPickers(agents, chosen, choose));
     update(
       timelines,
-      agentTimelines(agents, axis),
+      agents.length > 0
+        ? scheduleChart(agents, Date.parse(queue.time), view)
+        : emptyState("No agents to show", hint),
       omitted > 0 && h("p", { class: "muted" }, more),
     );
     update(waiting, waitingWork(queue, namespace));
@@ -42,7 +58,7 @@ export function schedulePage({ namespace }, signal) {
 
   const refresh = poll(signal, async () => {
     try {
-      const params = { namespace, limit: ITEMS_MAX, timeline: "true", agent };
+      const params = { namespace, limit: ITEMS_MAX, timeline: "true", agent: chosen.agent };
       queue = await get(`/apis/stoa.dev/v1/queue${query(params)}`, signal);
       render();
       return true;
@@ -60,23 +76,35 @@ export function schedulePage({ namespace }, signal) {
     placeholder: "Agent name",
     "aria-label": "Agent name",
     oninput: () => {
-      agent = search.value.trim();
-      replaceParams({ agent });
+      chosen.agent = search.value.trim();
+      replaceParams({ agent: chosen.agent });
       refresh();
     },
-  });
-  const windows = WINDOWS_S.map((seconds) => [String(seconds), duration(seconds)]);
-  const picker = select("Ahead", [["", "Fit"], ...windows], window, (chosen) => {
-    window = chosen;
-    replaceParams({ window });
-    render();
   });
   return h(
     "div",
     { class: "stack schedule" },
     h("h1", null, "Schedule"),
     problem,
-    card("Agents over time", h("div", { class: "row" }, search, picker), timelines),
+    card("Agents over time", h("div", { class: "row" }, search, pickers), timelines),
     card("Waiting work", waiting),
   );
+}
+
+/**
+ * @param {import("../types/queue.js").AgentTimeline[]} agents
+ * @param {{window: string, resource: string}} chosen
+ * @param {(params: Record<string, string>) => void} choose
+ */
+function chartPickers(agents, chosen, choose) {
+  const names = new Set([
+    chosen.resource,
+    ...agents.flatMap(({ capacity }) => Object.keys(capacity)),
+  ]);
+  const resources = [...names].sort().map((name) => [name]);
+  const windows = WINDOWS_S.map((seconds) => [String(seconds), duration(seconds)]);
+  return [
+    select("Height", resources, chosen.resource, (resource) => choose({ resource })),
+    select("Ahead", [["", "Fit"], ...windows], chosen.window, (window) => choose({ window })),
+  ];
 }

@@ -7,7 +7,7 @@
  * @property {QueueItem[]} items Those with a position first, and then the others, oldest first.
  * @property {number} omitted The number of further items.
  * @property {string[]} notes What was not read, and what the order therefore assumes.
- * @property {{agents: AgentTimeline[], omitted: number}} [timeline] At most 50 agents.
+ * @property {{agents: AgentTimeline[], omitted: number}} [timeline] At most 500 agents.
  */
 
 /**
@@ -31,17 +31,28 @@
 /**
  * @typedef {object} AgentTimeline
  * @property {string} name
- * @property {TimelineSpan[]} spans At most 20, by type and then by end.
+ * @property {Record<string, string | number>} capacity What is allocatable.
+ * @property {boolean} unschedulable It is not ready, or is cordoned or draining.
+ * @property {TimelineSpan[]} spans By type and then by end. At most 128, and 4,000 of all agents.
  * @property {number} omitted The number of further spans.
+ * @property {TimelineSum[]} omittedSums What those request.
+ * @property {TimelineSum[]} others The work of the namespaces that were not listed.
+ */
+
+/**
+ * The spans of one type and period, added up. `start` is null once they have started.
+ * @typedef {Pick<TimelineSpan, "type" | "request" | "inReservation" | "start" | "end">} TimelineSum
  */
 
 /**
  * @typedef {object} TimelineSpan
- * @property {"Maintenance" | "Reserved" | "Planned" | "Held" | "Running"} type
+ * @property {"Maintenance" | "Reserved" | "Planned" | "Held" | "Expected" | "Running"} type
+ *   `Planned` is a reservation that has not started, and `Expected` the planned run of a task.
  * @property {string} namespace
  * @property {string} kind As in a QueueItem. Empty for what the agent's own spec sets.
  * @property {string} name
  * @property {Record<string, string | number>} request
+ * @property {boolean} inReservation Its request is a part of a `Reserved` span's.
  * @property {string | null} start Null if it has started at an unknown time.
  * @property {string | null} end Null if nothing declares it.
  * @property {string | null} limit When a task is stopped at the latest.

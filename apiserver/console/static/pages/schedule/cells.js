@@ -4,15 +4,25 @@ import { h, text } from "../../dom.js";
 import { dateTime, duration, quantity } from "../../format.js";
 import { objectLink } from "../../router.js";
 
+/** @typedef {{kind: string, namespace: string, name: string, firstTask?: string}} NamedWork */
+
 /**
- * `KIND/NAME` as a link. A gang of Pods is no object, so it links to its first Pod, if that is known.
- * @param {{kind: string, namespace: string, name: string, firstTask?: string}} work
+ * A gang of Pods is no object, so it links to its first Pod, if that is known.
+ * @param {NamedWork} work
  */
-export function workLink({ kind, namespace, name, firstTask }) {
-  const label = text(`${kind}/${name}`);
+export function workHref({ kind, namespace, name, firstTask }) {
   const [type, target] = kind === "gang" ? ["pods", firstTask] : [`${kind}s`, name];
-  const props = { href: objectLink(type, namespace, target ?? ""), title: `${namespace}/${name}` };
-  return target ? h("a", props, label) : label;
+  return target ? objectLink(type, namespace, target) : undefined;
+}
+
+/**
+ * `KIND/NAME` as a link.
+ * @param {NamedWork} work
+ */
+export function workLink(work) {
+  const label = text(`${work.kind}/${work.name}`);
+  const href = workHref(work);
+  return href ? h("a", { href, title: `${work.namespace}/${work.name}` }, label) : label;
 }
 
 /**
