@@ -119,6 +119,12 @@ impl DependencyReconciler {
         now_ms: u64,
     ) -> Option<ReconcileWrite> {
         let dependant = work.dependant()?;
+        if let Work::Task(task) = work
+            && dependant.is_blocked
+            && dependant.dependencies.is_empty()
+        {
+            return conditions::member_write(task);
+        }
         let key = work.key();
         let parents: Vec<WorkProgress> = (dependant.dependencies.iter())
             .map(|it| self.ancestors.progress(cache, &work.parent_key(it)))

@@ -165,6 +165,9 @@ impl QueueListingBuilder {
 
     pub(crate) fn add_group(&mut self, group: &TaskGroup) {
         if let Some(item) = QueueItem::of_dependant_group(group) {
+            // A group that is to run again has pending tasks, but they are in no queue.
+            let label = format!("{}/{}", item.kind, item.name);
+            self.gangs.remove(&(item.namespace.clone(), label));
             self.add(None, item);
         }
     }

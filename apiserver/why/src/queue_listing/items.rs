@@ -56,7 +56,7 @@ impl QueueItem {
         item
     }
 
-    /// Returns the item of a group that waits for a parent, and so has no tasks.
+    /// Returns the item of a group that waits for a parent.
     pub(super) fn of_dependant_group(group: &TaskGroup) -> Option<Self> {
         let unmet = UnmetDependency::of_group(group).into_iter().next()?;
         let mut item = Self::new("taskgroup", &group.metadata, &ResourceList::default(), 0);

@@ -6,7 +6,7 @@ use manifests::explain::Explanation;
 use serde_json::json;
 
 use super::work::{Work, WorkProgress};
-use crate::model::{Dependant, NextRunCause};
+use crate::model::{CachedTask, Dependant, NextRunCause};
 use crate::reconcile::ReconcileWrite;
 use crate::txn;
 
@@ -86,6 +86,20 @@ pub(super) fn status_write(work: Work<'_>, conditions: &[Condition]) -> Option<R
     let body = json!({ "metadata": txn::preconditions(work.meta()), "status": status });
     let operations = vec![txn::patch_object_status(&object, body)];
     Some(ReconcileWrite { object, operations })
+}
+
+/// Returns the write that explains a task that waits only because its group does, unless it says so.
+pub(super) fn member_write(task: &CachedTask) -> Option<ReconcileWrite> {
+    let group = &task.group.as_ref()?.name;
+    let explanation = Explanation {
+        summary: format!("it waits for the parents of taskgroup/{group}"),
+        waits_for: Some("those to end as the group's `spec.after` requires".to_owned()),
+        ..Explanation::default()
+    };
+    (task.explanation_hash != Some(explanation.fingerprint())).then(|| {
+        let status = json!({ "waiting": txn::explanation_patch(&explanation) });
+        ReconcileWrite::status_if_unchanged(task, &status)
+    })
 }
 
 /// Returns the state of a dependency and its message, or `None` if what is recorded stays.
