@@ -299,7 +299,7 @@ impl<'a> DefragSearch<'a> {
         task.state == TaskState::Running
             && task.mesos.is_none()
             && task.group.is_none()
-            && task.reservation.is_none()
+            && !task.is_reserved()
             && !task.is_stopping()
             && self.can_be_rescheduled(task)
     }

@@ -27,7 +27,7 @@ use manifests::resources::{Milli, Resources};
 
 pub(crate) use history::OfferHistory;
 pub(crate) use placeholders::DemandContext;
-pub(crate) use reservable::{leaves_guarantees, reserved_during, reserved_on};
+pub(crate) use reservable::{GuaranteeHeadroom, ReservedPeaks, reserved_during, reserved_on};
 pub(crate) use reservation::{lacks_agents, next_agent, reservation_hold, reservation_owner};
 
 use self::reservation::ReservationWait;

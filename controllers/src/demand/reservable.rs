@@ -1,10 +1,12 @@
 //! How much a pool may reserve. A reservation is never preempted, so it must not borrow what other
 //! pools are guaranteed, even if they lend it.
 
+use std::collections::BTreeMap;
+
 use manifests::resources::Resources;
 
 use crate::ledger::{Ledger, is_within, self_and_ancestors};
-use crate::model::{CachedReservation, Period, sum_scalars};
+use crate::model::{CachedReservation, Period};
 use crate::object_cache::ObjectCache;
 
 /// Returns what the reservation takes of an agent.
@@ -40,47 +42,115 @@ pub(crate) fn reserved_during(
     period.peak(totals.iter().map(|(period, total)| (*period, total)))
 }
 
-/// Whether the unreserved rest of the cluster still covers the guarantees of other pools if `pool`
-/// reserves `more` for a period.
-#[must_use]
-pub(crate) fn leaves_guarantees(
-    cache: &ObjectCache,
-    ledger: &Ledger,
-    (pool, period): (&str, Period),
-    more: &Resources,
-) -> bool {
-    let reserved = |level: Option<&str>| {
-        let is_inside = |own: &CachedReservation| level.is_none_or(|it| is_within(&own.pool, it));
-        reserved_during(cache, ledger, period, is_inside)
-    };
-    let is_guaranteed_to_others = |level: &str| {
-        !is_within(pool, level)
-            && cache
-                .pools
-                .get(level)
-                .is_some_and(|own| !own.guarantees.is_zero())
-    };
-    // The guarantee of a pool includes those of its descendants.
-    let others = cache.pools.iter().filter(|other| {
-        self_and_ancestors(&other.name)
-            .filter(|level| is_guaranteed_to_others(level))
-            .eq([&*other.name])
-    });
-    let owed: Vec<Resources> = others
-        .map(|other| {
-            other
-                .guarantees
-                .saturating_sub(&reserved(Some(&other.name)))
-        })
-        .collect();
-    let owed = sum_scalars(&owed);
-    if owed.is_zero() {
-        return true;
+/// What some reservations keep from other work: on each agent, the most that they hold at any time.
+/// Those on different agents add up even if they do not overlap, because a long task must avoid them all.
+#[derive(Debug, Default)]
+pub(crate) struct ReservedPeaks<'a> {
+    by_agent: BTreeMap<&'a str, Vec<(&'a CachedReservation, Resources)>>,
+}
+
+impl<'a> ReservedPeaks<'a> {
+    pub(crate) fn new(
+        cache: &'a ObjectCache,
+        ledger: &Ledger,
+        selects: impl Fn(&CachedReservation) -> bool,
+    ) -> Self {
+        let mut peaks = Self::default();
+        let all = cache.reservations.iter().map(|it| &**it);
+        for reservation in all.filter(|it| it.parent.is_none() && selects(it)) {
+            for agent in reservation.all_agents() {
+                let parts = peaks.by_agent.entry(agent).or_default();
+                parts.push((reservation, reserved_on(ledger, reservation, agent)));
+            }
+        }
+        peaks
     }
-    let is_owed = |name| !owed.get(name).is_zero();
-    let spare = ledger
-        .total()
-        .saturating_sub(&sum_scalars([&owed, &reserved(None)]));
-    more.scalars()
-        .all(|(name, amount)| !is_owed(name) || amount <= spare.get(name))
+
+    pub(crate) fn total(&self) -> Resources {
+        let peaks = self.by_agent.keys().map(|agent| self.peak_on(agent));
+        peaks.fold(Resources::default(), |sum, peak| sum.saturating_add(&peak))
+    }
+
+    /// Returns by how much the total grows if the reservation has the agent for this period.
+    pub(crate) fn growth(
+        &self,
+        ledger: &Ledger,
+        (reservation, period): (&CachedReservation, Period),
+        agent: &str,
+    ) -> Resources {
+        let all = self.by_agent.get(agent).into_iter().flatten();
+        let others = all.filter(|(it, _)| it.key != reservation.key);
+        let beside = period.peak(others.map(|(it, amount)| (it.period(), amount)));
+        let peak = beside.saturating_add(&reserved_on(ledger, reservation, agent));
+        peak.saturating_sub(&self.peak_on(agent))
+    }
+
+    fn peak_on(&self, agent: &str) -> Resources {
+        let all = self.by_agent.get(agent).into_iter().flatten();
+        Period::ALWAYS.peak(all.map(|(it, amount)| (it.period(), amount)))
+    }
+}
+
+/// Admits agents for one reservation, one at a time, while the unreserved rest of the cluster covers the
+/// guarantees of other pools.
+pub(crate) struct GuaranteeHeadroom<'a> {
+    ledger: &'a Ledger,
+    claim: (&'a CachedReservation, Period),
+    /// The sum of those guarantees.
+    owed: Resources,
+    /// The reservations outside those pools.
+    peaks: ReservedPeaks<'a>,
+    spare: Resources,
+}
+
+impl<'a> GuaranteeHeadroom<'a> {
+    pub(crate) fn new(
+        cache: &'a ObjectCache,
+        ledger: &'a Ledger,
+        reservation: &'a CachedReservation,
+        period: Period,
+    ) -> Self {
+        let is_guaranteed = |level: &str| {
+            let pool = cache.pools.get(level);
+            !is_within(&reservation.pool, level) && pool.is_some_and(|it| !it.guarantees.is_zero())
+        };
+        // The guarantee of a pool includes those of its descendants.
+        let others = cache.pools.iter().filter(|other| {
+            self_and_ancestors(&other.name)
+                .filter(|level| is_guaranteed(level))
+                .eq([&*other.name])
+        });
+        let mut owed = Resources::default();
+        let mut spare = ledger.total().without_ports();
+        for other in others {
+            let is_inside = |it: &CachedReservation| is_within(&it.pool, &other.name);
+            let reserved = reserved_during(cache, ledger, period, is_inside);
+            owed = owed.saturating_add(&other.guarantees);
+            spare = spare.saturating_sub(&Resources::max(&other.guarantees, &reserved));
+        }
+        let is_outside = |it: &CachedReservation| !self_and_ancestors(&it.pool).any(is_guaranteed);
+        let peaks = match owed.is_zero() {
+            true => ReservedPeaks::default(),
+            false => ReservedPeaks::new(cache, ledger, is_outside),
+        };
+        Self {
+            ledger,
+            claim: (reservation, period),
+            owed,
+            spare: spare.saturating_sub(&peaks.total()),
+            peaks,
+        }
+    }
+
+    /// Counts the agent, unless a guarantee needs it. Returns whether it was counted.
+    pub(crate) fn admit(&mut self, agent: &str) -> bool {
+        let more = self.peaks.growth(self.ledger, self.claim, agent);
+        let fits = more
+            .scalars()
+            .all(|(name, amount)| self.owed.get(name).is_zero() || amount <= self.spare.get(name));
+        if fits {
+            self.spare = self.spare.saturating_sub(&more);
+        }
+        fits
+    }
 }

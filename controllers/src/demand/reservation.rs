@@ -11,7 +11,7 @@ use manifests::kinds::{self, Constraint, ConstraintOperator};
 use manifests::resources::Resources;
 
 use super::placeholders::{DemandView, Wanted, template};
-use super::{Demands, leaves_guarantees, reserved_on};
+use super::{Demands, GuaranteeHeadroom};
 use crate::ledger::{Ledger, is_within, self_and_ancestors};
 use crate::model::{
     Cacheable, CachedFramework, CachedReservation, CachedTask, ObjectKey, ObjectName,
@@ -183,12 +183,9 @@ impl ReservationWait {
         let mut task = template(size);
         let shape = Arc::make_mut(&mut task.shape);
         shape.constraints = constraints;
-        let more = reserved_on(
-            view.ledger,
-            reservation,
-            self.target.as_deref().unwrap_or_default(),
-        );
-        if !leaves_guarantees(view.cache, view.ledger, (pool, reservation.period()), &more) {
+        let mut guarantees =
+            GuaranteeHeadroom::new(view.cache, view.ledger, reservation, reservation.period());
+        if !guarantees.admit(self.target.as_deref().unwrap_or_default()) {
             shape.rules.get_or_insert_default().takes_guarantees = true;
         }
         task.meta.created_ms = reservation.meta.created_ms;

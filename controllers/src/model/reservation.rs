@@ -81,6 +81,12 @@ impl CachedReservation {
             && conditions.any(|it| it.reason.as_deref() == Some(Self::WAITING_FOR_HOSTS))
     }
 
+    /// Whether a framework may use it for this pool.
+    pub(crate) fn serves(&self, pool: &str, framework: Option<&ObjectKey>) -> bool {
+        is_within(pool, &self.pool)
+            && (self.framework.is_none() || self.framework.as_ref() == framework)
+    }
+
     /// Whether the agent was chosen for this reservation.
     #[must_use]
     pub(crate) fn is_on(&self, agent: &str) -> bool {

@@ -218,6 +218,12 @@ impl CachedTask {
             .unwrap_or(&self.shape.resources)
     }
 
+    /// Whether the run takes resources from a reservation.
+    #[must_use]
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.reservation.is_some() || !self.reserved.is_empty()
+    }
+
     /// Whether the task is the Pod of a DaemonSet.
     #[must_use]
     pub(crate) fn is_daemon(&self) -> bool {

@@ -47,7 +47,7 @@ impl Preemptor {
         };
         let is_taken =
             old.is_evicting() || self.nominations.values().any(|other| other.is_on(agent));
-        if is_taken || old.reservation.is_some() || !context.ledger.account(agent).is_open() {
+        if is_taken || old.is_reserved() || !context.ledger.account(agent).is_open() {
             return;
         }
         self.sequence += 1;

@@ -38,7 +38,9 @@ use crate::budgets::DisruptionBudgets;
 use crate::effect::WriteOutcome;
 use crate::evict::{EvictionCause, evicted_together};
 use crate::ledger::{Booking, Ledger};
-use crate::model::{CachedReservation, CachedTask, ObjectKey, ObjectName, ObjectRef};
+use crate::model::{
+    BOOKING_LEAD_MS, CachedReservation, CachedTask, ObjectKey, ObjectName, ObjectRef,
+};
 use crate::object_cache::{CacheChange, ObjectCache};
 
 /// Maximum passes per second while a reservation waits for capacity. Each pass checks every agent,
@@ -167,7 +169,9 @@ impl Reconciler for ReservationReconciler {
 
     fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
         if about.resource_type.plural == "tasks" {
-            if outcome.is_err() && self.evictions.forget(&about.key).is_some() {
+            // An eviction or a handover.
+            if outcome.is_err() {
+                self.evictions.forget(&about.key);
                 let delay_ms = if self.has_advance {
                     ADVANCE_DELAY_MS
                 } else {
@@ -238,7 +242,12 @@ impl ReservationReconciler {
         let all = cluster.cache.reservations.iter();
         for own in all.filter(|it| it.starts_ms.is_some() && !it.meta.deleting) {
             self.has_advance |= own.starts_ms > Some(now_ms) || !own.status.planned.is_empty();
-            let times = [own.starts_ms, advance::growth_ms(cluster.cache, own)];
+            let lead_ms = own.starts_ms.map(|ms| ms.saturating_sub(BOOKING_LEAD_MS));
+            let times = [
+                own.starts_ms,
+                lead_ms,
+                advance::growth_ms(cluster.cache, own),
+            ];
             self.wake_by(times.into_iter().flatten().filter(|ms| *ms > now_ms).min());
             let outputs = (&mut self.evictions, &mut *result);
             let due_ms = advance::eviction::clear_planned_agents(cluster, own, outputs, now_ms);

@@ -5,22 +5,25 @@
 //! that true, because it lets only tasks that will be gone into booked capacity. So the planned agents
 //! stay unless they fail. At the start, `choice.rs` takes them over.
 //!
-//! `fit.rs` checks one agent, `earliest.rs` looks for a later time that fits, and `eviction.rs` says
-//! which tasks must go.
+//! `fit.rs` checks one agent and `quota.rs` the pool. `earliest.rs` looks for a later time that fits.
+//! `handover.rs` says which tasks move into the reservation, and `eviction.rs` which must go.
 
 mod earliest;
 pub(super) mod eviction;
 mod fit;
+mod handover;
+mod quota;
 
 use manifests::kinds::{AgentPhase, PlannedAgent, ReservationStatus};
 
+use self::fit::BookingFit;
 pub(super) use self::fit::displacing_booking;
-use self::fit::{BookingFit, BookingQuota};
+use self::quota::{BookingQuota, beyond_limits};
 use super::agent_fit::ReservationShortfall;
 use super::choice::{ReservationChoice, candidates};
 use super::obstacle::ReservationObstacle;
 use super::report::{AdvanceReport, build_advance_status};
-use crate::model::{CachedReservation, ObjectName};
+use crate::model::{BOOKING_LEAD_MS, CachedReservation, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::reconcile::ReconcileContext;
 use crate::txn;
@@ -51,7 +54,12 @@ pub(super) fn compute_status(
     if choice.error.is_none() {
         choose(&fit, &mut choice);
     }
-    let is_whole = choice.agents.len() >= reservation.count && choice.lacking.is_empty();
+    let has_agents = choice.agents.len() >= reservation.count && choice.lacking.is_empty();
+    // The owner learns in time that its tasks must end. It keeps the agents meanwhile.
+    if has_agents && fit.period.start_ms <= now_ms.saturating_add(BOOKING_LEAD_MS) {
+        choice.lacking = beyond_limits(&fit, &choice.agents);
+    }
+    let is_whole = has_agents && choice.lacking.is_empty();
     let known = &reservation.status.planned;
     // A part would keep others from capacity for nothing, unless the rest is likely to come.
     let keeps_agents = is_whole || fit.may_grow || !known.is_empty();
@@ -62,7 +70,7 @@ pub(super) fn compute_status(
             since: txn::condition_time(now_ms),
         })
     });
-    let may_fit_later = !is_whole && choice.error.is_none();
+    let may_fit_later = !has_agents && choice.error.is_none();
     let report = AdvanceReport {
         is_whole,
         planned: planned.collect(),
@@ -70,6 +78,24 @@ pub(super) fn compute_status(
         growth_ms: growth_ms.filter(|_| may_fit_later),
     };
     build_advance_status(reservation, &choice, report, now_ms)
+}
+
+/// Rejects the new agents of a reservation that has started, as far as its namespace's tasks use the limit.
+pub(super) fn yield_to_own_tasks(
+    cluster: &ReconcileContext<'_>,
+    reservation: &CachedReservation,
+    choice: &mut ReservationChoice,
+    now_ms: u64,
+) {
+    if reservation.starts_ms.is_none() || choice.agents == reservation.status.agents {
+        return;
+    }
+    let fit = BookingFit::at_start(cluster, reservation, now_ms);
+    for (agent, limit) in beyond_limits(&fit, &choice.agents) {
+        choice.agents.retain(|name| **name != *agent);
+        choice.lacking.retain(|(name, _)| *name != agent);
+        choice.rejected.push((agent, limit));
+    }
 }
 
 /// Keeps the planned agents that still suit, and adds others: ready ones first, then hosts that are
@@ -99,7 +125,11 @@ fn choose(fit: &BookingFit<'_>, choice: &mut ReservationChoice) {
     }
     let is_starting = |(_, obstacle): &(_, _)| *obstacle == ReservationObstacle::Starting;
     let mut starting: Vec<_> = spare.extract_if(.., |it| is_starting(it)).collect();
-    for agent in candidates(cache, reservation) {
+    // Only on the same agents can adjacent reservations hand their tasks over.
+    let adjacent = fit.adjacent_agents();
+    let others = candidates(cache, reservation).filter(|it| !adjacent.contains(&*it.name));
+    let preferred = adjacent.iter().filter_map(|name| cache.agents.get(*name));
+    for agent in preferred.chain(others) {
         if choice.agents.len() >= count {
             return;
         }

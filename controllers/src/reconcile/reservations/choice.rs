@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use manifests::explain::Explanation;
 use manifests::kinds::{AgentPhase, ReservationStatus};
-use manifests::resources::Resources;
 
 use super::advance::{self, displacing_booking};
 use super::agent_fit::{self, ReservationShortfall};
@@ -12,7 +11,7 @@ use super::headroom::ReservationHeadroom;
 use super::nested::ReservationOrigin;
 use super::obstacle::ReservationObstacle;
 use super::report::build_status;
-use crate::demand::{leaves_guarantees, reservation_owner, reserved_on};
+use crate::demand::{GuaranteeHeadroom, reservation_owner};
 use crate::ledger::{Ledger, is_within};
 use crate::model::{CachedAgent, CachedReservation, ObjectName};
 use crate::object_cache::ObjectCache;
@@ -56,6 +55,7 @@ pub(super) fn compute_status(
     }
     if let Ok(origin) = origin {
         choose(cluster, (reservation, &origin), &mut choice, now_ms);
+        advance::yield_to_own_tasks(cluster, reservation, &mut choice, now_ms);
     }
     build_status(reservation, &choice, now_ms)
 }
@@ -81,15 +81,12 @@ fn choose(
     choice.enforce_limits(&mut headroom);
     // Nested reservations and those of the Mesos API take resources that their pool has already.
     let is_new = reservation.parent.is_none() && reservation.mesos.is_empty();
-    let mut added = Resources::default();
+    // Most passes add no agent, and need not read all reservations.
+    let mut guarantees = None;
     let mut check_guarantees = |agent: &str| {
-        let more = added.saturating_add(&reserved_on(ledger, reservation, agent));
-        let claim = (&*reservation.pool, reservation.period());
-        if is_new && !leaves_guarantees(cache, ledger, claim, &more) {
-            return Err(ReservationObstacle::Guaranteed);
-        }
-        added = more;
-        Ok(())
+        let read = || GuaranteeHeadroom::new(cache, ledger, reservation, reservation.period());
+        let fits = !is_new || guarantees.get_or_insert_with(read).admit(agent);
+        fits.then_some(()).ok_or(ReservationObstacle::Guaranteed)
     };
     for agent in candidates(cache, reservation) {
         if choice.agents.len() >= reservation.count {

@@ -29,7 +29,7 @@ impl<'a> ReservationHeadroom<'a> {
         let pools =
             self_and_ancestors(&reservation.pool).filter_map(|name| cluster.cache.pools.get(name));
         let levels = pools.filter(|pool| !pool.limits.is_empty()).map(|pool| {
-            // It was promised its resources whatever would run in the pool at its start.
+            // It was promised its resources whatever others would run in the pool at its start.
             if let Some(start_ms) = reservation.starts_ms {
                 let counts = |it: &CachedReservation| {
                     it.key != reservation.key

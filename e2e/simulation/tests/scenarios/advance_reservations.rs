@@ -206,3 +206,84 @@ fn a_start_in_two_days_admits_a_task_without_a_limit_and_evicts_it_then() {
          \"Preempted\"",
     );
 }
+
+#[test]
+fn bookings_on_different_agents_add_up_whenever_they_are() {
+    for pools in [
+        "pool a limits=cpus:4",
+        "pool a\npool b guarantees=cpus:4 lend",
+    ] {
+        check(
+            &format!(
+                "agent n1 cpus=4
+                 agent n2 cpus=4
+                 {pools}
+                 reservation one pool=a cpus=4 starts=1100 expires=1200 select=agent:n2
+                 pass 1
+                 reservation other pool=a cpus=4 starts=1300 expires=1400 select=agent:n1
+                 reservation same pool=a cpus=4 starts=1500 expires=1600
+                 show status kind=reservations name=other fields=phase
+                 show status kind=reservations name=same fields=phase"
+            ),
+            "\"Unconfirmed\"
+             \"Confirmed\"",
+        );
+    }
+}
+
+#[test]
+fn a_namespace_does_not_get_its_limit_twice() {
+    check(
+        "pool a limits=cpus:4
+         agent n1 cpus=4
+         agent n2 cpus=4
+         framework f pool=a
+         reservation r pool=a cpus=4 starts=1100 expires=1200
+         pass 1
+         task t framework=f cpus=4
+         pass 1000
+         show status kind=reservations name=r fields=phase,message
+         pass 100000
+         show status kind=reservations name=r fields=phase,agents
+         finish t
+         pass 2000
+         show status kind=reservations name=r fields=phase",
+        "\"Unconfirmed\" \"0 of 1 agents: agent n1 would add 4 cpus to pool a, which uses or reserves 4 of its limit of 4\"
+         \"Pending\" []
+         \"Bound\"",
+    );
+}
+
+/// A task without a limit fills the reservation `first`, which ends at 1100 s.
+const IN_USE: &str = "
+    pool a limits=cpus:4
+    pool b
+    agent n2 cpus=4
+    framework f pool=a
+    reservation first pool=a cpus=4 starts=1010 expires=1100
+    pass 11000
+    task t framework=f cpus=4
+    pass 1
+    run t
+    pass 20000";
+
+#[test]
+fn adjacent_reservations_hand_their_task_over() {
+    check(
+        &format!(
+            "{IN_USE}
+             agent n1 cpus=4
+             reservation second pool=a cpus=4 starts=1100 expires=1200
+             reservation third pool=a cpus=4 starts=1200 expires=1300
+             pass 70000
+             show status kind=reservations name=second fields=phase,agents
+             leader 2
+             pass 100000
+             show status kind=reservations name=third fields=phase,agents
+             show status kind=tasks name=t fields=state,eviction,process.reserved"
+        ),
+        r#""Bound" ["n2"]
+           "Bound" ["n2"]
+           "Running" null {"default/third":{"cpus":"4"}}"#,
+    );
+}

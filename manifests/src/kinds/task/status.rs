@@ -154,8 +154,8 @@ pub struct Process {
     /// The resources that the run is charged for.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub resources: ResourceList,
-    /// For a run that uses several sources: the part of `resources` that each reservation
-    /// (`namespace/name`) provides. The rest is unreserved.
+    /// For a run that uses several sources, or was handed to another reservation: the part of `resources`
+    /// that each reservation (`namespace/name`) provides. The rest is unreserved.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reserved: BTreeMap<String, ResourceList>,
     /// True if the run's CPUs are revocable: other tasks have requested them, and go first.

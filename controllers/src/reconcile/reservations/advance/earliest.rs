@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use manifests::kinds::AgentPhase;
 use manifests::resources::Resources;
 
-use super::fit::{BookingFit, BookingQuota, maintenance_periods};
+use super::fit::{BookingFit, maintenance_periods};
+use super::quota::BookingQuota;
 use crate::model::CachedAgent;
 use crate::reconcile::reservations::choice::candidates;
 

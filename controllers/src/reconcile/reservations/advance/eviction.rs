@@ -9,15 +9,18 @@ use std::sync::Arc;
 use manifests::kinds::{AgentPhase, PlannedAgent, Scheduler};
 use manifests::resources::Resources;
 
-use super::fit::{BookingFit, holds_and_bookings};
+use super::fit::BookingFit;
+use super::handover::StayingTask;
 use crate::evict::{EvictionCause, evicted_together};
-use crate::model::{CachedAgent, CachedReservation, CachedTask, OFFER_LEAD_MS, Period};
+use crate::model::{
+    CachedAgent, CachedReservation, CachedTask, OFFER_LEAD_MS, Period, sum_scalars,
+};
 use crate::reconcile::pending_evictions::PendingEvictions;
 use crate::reconcile::reservations::agent_fit::is_foreign;
 use crate::reconcile::{ReconcileContext, ReconcileResult};
 use crate::txn;
 
-/// Evicts and rescinds what is due on the reservation's planned agents. Returns when more is due.
+/// Hands over, evicts and rescinds what is due on the reservation's agents. Returns when more is due.
 pub(in crate::reconcile::reservations) fn clear_planned_agents(
     cluster: &ReconcileContext<'_>,
     reservation: &CachedReservation,
@@ -25,13 +28,10 @@ pub(in crate::reconcile::reservations) fn clear_planned_agents(
     now_ms: u64,
 ) -> Option<u64> {
     let (cache, start_ms) = (cluster.cache, reservation.starts_ms?);
-    let fit = BookingFit {
-        cluster,
-        reservation,
-        period: Period::instant(start_ms.max(now_ms)),
-        may_grow: false,
-        now_ms,
-    };
+    let fit = BookingFit::at_start(cluster, reservation, now_ms);
+    if reservation.period().overlaps(Period::instant(now_ms)) {
+        result.writes.extend(fit.handovers());
+    }
     let last_offer_ms = start_ms.saturating_sub(OFFER_LEAD_MS);
     let mut due = vec![last_offer_ms];
     for planned in &reservation.status.planned {
@@ -74,52 +74,43 @@ fn in_the_way<'a>(
     planned: &PlannedAgent,
 ) -> Vec<&'a Arc<CachedTask>> {
     let (cache, reservation) = (fit.cluster.cache, fit.reservation);
-    let ends_in_time = |task: &CachedTask| {
-        let is_ahead = task.deadline_ms().is_some_and(|ms| fit.now_ms < ms) && !task.is_service;
-        let gone_ms = task
-            .deadline_ms()
-            .map(|ms| ms.saturating_add(task.stop_ms()));
-        is_ahead && gone_ms <= Some(fit.period.start_ms)
-    };
-    let tasks = fit
-        .staying(agent)
-        .filter(|it| it.is_active() && !it.is_stopping_promptly());
-    let mut tasks: Vec<_> = tasks.filter(|it| !ends_in_time(it)).collect();
-    let mut reserved = holds_and_bookings(cache, fit.cluster.ledger.account(&agent.name));
-    reserved.retain(|it| it.reservation != reservation.key);
-    let others = fit
-        .period
-        .peak(reserved.iter().map(|it| (it.period, &it.resources)));
-    let mut needed = others.saturating_add(&reservation.resources);
-    for task in &tasks {
-        needed = needed.saturating_add(task.charged_resources());
-    }
+    let mut tasks = fit.staying(agent);
+    tasks.retain(|StayingTask { task, .. }| {
+        task.is_active() && !task.is_stopping_promptly() && !fit.ends_in_time(task)
+    });
+    let reserved = fit.reserved_at_start(agent);
+    let reserved = reserved.iter().map(|it| &it.resources);
+    let needed = sum_scalars(reserved.chain(tasks.iter().map(|it| &it.unreserved)));
     let mut shortage = needed.saturating_sub(&fit.capacity(agent));
-    let taken_ports = |task: &CachedTask| {
-        let ports = task.charged_resources().ports();
-        !ports.intersection(reservation.resources.ports()).is_empty()
-    };
-    tasks.sort_by_key(|task| {
+    tasks.sort_by_key(|StayingTask { task, .. }| {
         let framework = cache.frameworks.get(&task.framework);
         let is_external = framework.is_some_and(|it| it.scheduler == Scheduler::External);
         let was_warned = task.is_backfill() || is_external;
         (
+            !task.is_stopping(),
             !task.is_revocable(),
             !was_warned,
             !task.is_movable_service(),
             Reverse(task.started_ms),
         )
     });
-    tasks.retain(|task| {
-        let less = shortage.saturating_sub(&task.charged_resources().without_ports());
-        let is_victim = fit.may_evict(task, planned)
-            && (less.without_ports() != shortage.without_ports()
-                || taken_ports(task)
-                || reservation.exclusive && is_foreign(cache, reservation, task));
-        if is_victim {
-            shortage = less;
-        }
-        is_victim
-    });
-    tasks
+    tasks.retain(
+        |StayingTask {
+             task, unreserved, ..
+         }| {
+            let less = shortage.saturating_sub(unreserved);
+            let taken_ports = unreserved
+                .ports()
+                .intersection(reservation.resources.ports());
+            let is_victim = fit.may_evict(task, planned)
+                && (less != shortage
+                    || !taken_ports.is_empty()
+                    || reservation.exclusive && is_foreign(cache, reservation, task));
+            if is_victim {
+                shortage = less;
+            }
+            is_victim
+        },
+    );
+    tasks.into_iter().map(|it| it.task).collect()
 }

@@ -1,24 +1,18 @@
-//! Checks whether an agent will have a reservation's resources free for a period, and whether the
-//! reservation's pool may have them then.
-
-use std::sync::Arc;
+//! Checks whether an agent will have a reservation's resources free for a period.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::kinds::{AgentPhase, PlannedAgent};
 use manifests::resources::Resources;
 
-use crate::demand::{leaves_guarantees, reserved_during, reserved_on};
-use crate::ledger::{AgentAccount, Booking, is_within, self_and_ancestors};
-use crate::model::{
-    CachedAgent, CachedPool, CachedReservation, CachedTask, ObjectKey, Period, sum_scalars,
-};
+use super::handover::StayingTask;
+use crate::ledger::{AgentAccount, Booking};
+use crate::model::{CachedAgent, CachedReservation, CachedTask, ObjectKey, Period};
 use crate::object_cache::ObjectCache;
 use crate::reconcile::ReconcileContext;
 use crate::reconcile::pending_evictions::restarts_elsewhere;
 use crate::reconcile::reservations::agent_fit::{
     ReservationShortfall, check_attributes, check_usable, fits, is_foreign,
 };
-use crate::reconcile::reservations::headroom::check_limits;
 use crate::reconcile::reservations::obstacle::ReservationObstacle;
 use crate::select::is_critical_daemon;
 
@@ -38,9 +32,32 @@ pub(super) struct BookingFit<'a> {
 }
 
 impl<'a> BookingFit<'a> {
+    /// Returns the fit for the instant at which the reservation starts, or for the present if it has.
+    pub(super) fn at_start(
+        cluster: &'a ReconcileContext<'a>,
+        reservation: &'a CachedReservation,
+        now_ms: u64,
+    ) -> Self {
+        Self {
+            cluster,
+            reservation,
+            period: Period::instant(reservation.period().start_ms.max(now_ms)),
+            may_grow: false,
+            now_ms,
+        }
+    }
+
     /// Checks an agent that is not planned yet.
     pub(super) fn check_new(&self, agent: &CachedAgent) -> Result<(), ReservationObstacle> {
         self.check_suitable(agent)?;
+        self.check_tasks(agent, &self.check_schedule(agent)?)
+    }
+
+    /// Checks the maintenance windows and other reservations of the period. Returns the most that those take.
+    pub(super) fn check_schedule(
+        &self,
+        agent: &CachedAgent,
+    ) -> Result<Resources, ReservationObstacle> {
         self.check_maintenance(agent)?;
         let account = self.cluster.ledger.account(&agent.name);
         let mut others = holds_and_bookings(self.cluster.cache, account);
@@ -60,7 +77,7 @@ impl<'a> BookingFit<'a> {
                 other.period,
             ));
         }
-        self.check_tasks(agent, &taken)
+        Ok(taken)
     }
 
     /// Checks an agent that is planned. Later reservations and tasks give way to it.
@@ -80,7 +97,8 @@ impl<'a> BookingFit<'a> {
         self.check_size(agent).map_err(Permanent)?;
         let staying = self
             .staying(agent)
-            .filter(|it| !self.may_evict(it, planned));
+            .into_iter()
+            .filter(|it| !self.may_evict(it.task, planned));
         self.check_beside(agent, &Resources::default(), staying)
             .map_err(Permanent)
     }
@@ -135,7 +153,10 @@ impl<'a> BookingFit<'a> {
             let gone_ms = self.gone_ms(task);
             gone_ms.is_some_and(|at_ms| at_ms <= self.period.start_ms)
         };
-        let staying = self.staying(agent).filter(|task| !is_gone(task));
+        let staying = self
+            .staying(agent)
+            .into_iter()
+            .filter(|it| !is_gone(it.task));
         self.check_beside(agent, taken, staying)
     }
 
@@ -143,12 +164,15 @@ impl<'a> BookingFit<'a> {
         &self,
         agent: &CachedAgent,
         taken: &Resources,
-        staying: impl Iterator<Item = &'a Arc<CachedTask>>,
+        staying: impl Iterator<Item = StayingTask<'a>>,
     ) -> Result<(), ReservationObstacle> {
         let (cache, reservation) = (self.cluster.cache, self.reservation);
         let mut left = self.capacity(agent).saturating_sub(taken);
-        for task in staying {
-            left = left.saturating_sub(task.charged_resources());
+        for StayingTask {
+            task, unreserved, ..
+        } in staying
+        {
+            left = left.saturating_sub(&unreserved);
             if !left.contains(&reservation.resources)
                 || reservation.exclusive && is_foreign(cache, reservation, task)
             {
@@ -172,39 +196,32 @@ impl<'a> BookingFit<'a> {
         }
     }
 
-    /// Returns the tasks that run on the agent or are being bound to it, except those in a reservation
-    /// that lasts into the period. Its hold counts instead.
-    pub(super) fn staying(
-        &self,
-        agent: &CachedAgent,
-    ) -> impl Iterator<Item = &'a Arc<CachedTask>> + use<'a> {
-        let (cache, start_ms) = (self.cluster.cache, self.period.start_ms);
-        let binding = self.cluster.pending_bindings.tasks_on(&agent.name);
-        let binding = binding.filter_map(|key| cache.tasks.get(key));
-        let lasts = |key: &ObjectKey| {
-            let reservation = cache.reservations.get(key);
-            key.namespace.is_empty() || reservation.is_some_and(|it| start_ms < it.period().end_ms)
-        };
-        let all = cache.tasks_on(&agent.name).chain(binding);
-        let own: Vec<_> = all
-            .filter(|it| !it.reservation.as_ref().is_some_and(lasts))
-            .collect();
-        own.into_iter()
-    }
-
-    /// Returns by when the task is gone for certain. An estimate is no certainty.
+    /// Returns by when the task is gone for certain. An estimate is no certainty, and neither is
+    /// `spec.killed`, which its owner can unset.
     pub(super) fn gone_ms(&self, task: &CachedTask) -> Option<u64> {
-        let stops_ms = if task.is_stopping() || self.may_evict_any_time(task) {
+        let stops_ms = if task.meta.deleting || task.is_evicting() || self.may_evict_any_time(task)
+        {
             self.now_ms
-        } else if task.is_active() {
-            self.cluster
-                .ledger
-                .deadline_ms(task)
-                .filter(|_| !task.is_service)?
+        } else if task.is_active() && !task.is_service {
+            self.cluster.ledger.deadline_ms(task)?
         } else {
             return None;
         };
         Some(stops_ms.saturating_add(task.stop_ms()))
+    }
+
+    /// Whether the run reaches its time limit by the start.
+    pub(super) fn reaches_limit(&self, task: &CachedTask) -> bool {
+        task.deadline_ms()
+            .is_some_and(|ms| ms <= self.period.start_ms)
+    }
+
+    /// Whether its time limit is still ahead, and ends the task with its grace period by the start.
+    pub(super) fn ends_in_time(&self, task: &CachedTask) -> bool {
+        let deadline_ms = task
+            .deadline_ms()
+            .filter(|ms| self.now_ms < *ms && !task.is_service);
+        deadline_ms.is_some_and(|ms| ms.saturating_add(task.stop_ms()) <= self.period.start_ms)
     }
 
     fn may_evict_any_time(&self, task: &CachedTask) -> bool {
@@ -215,14 +232,11 @@ impl<'a> BookingFit<'a> {
     /// planned, or was counted on to be gone.
     pub(super) fn may_evict(&self, task: &CachedTask, planned: &PlannedAgent) -> bool {
         let is_later = time_ms(&planned.since) <= task.started_ms.saturating_add(SKEW_MS);
-        let ends_before = task
-            .deadline_ms()
-            .is_some_and(|ms| ms <= self.period.start_ms);
         !is_critical_daemon(&task.shape)
             && (is_later
                 || !task.is_active()
                 || task.is_stopping()
-                || ends_before && !task.is_service
+                || self.reaches_limit(task)
                 || self.may_evict_any_time(task))
     }
 }
@@ -273,64 +287,4 @@ pub(in crate::reconcile::reservations) fn displacing_booking<'a>(
     let taken = now.peak(all.map(|it| (it.period, &it.resources)));
     let is_excess = booking.exclusive || reservation.exclusive || !account.total().contains(&taken);
     (is_excess && reservation.period().overlaps(now)).then_some(booking)
-}
-
-/// Admits agents for one reservation, one at a time, within its pools' limits and the guarantees of
-/// others. Only reservations count against the limits, since nobody knows what will run then.
-pub(super) struct BookingQuota<'a> {
-    fit: &'a BookingFit<'a>,
-    /// Each enclosing pool that has limits, with the most that its other reservations hold.
-    levels: Vec<(&'a CachedPool, Resources)>,
-    /// What the agents so far take, and the part of that which is not planned yet.
-    admitted: Resources,
-    added: Resources,
-}
-
-impl<'a> BookingQuota<'a> {
-    pub(super) fn new(fit: &'a BookingFit<'a>) -> Self {
-        let (cache, own) = (fit.cluster.cache, fit.reservation);
-        let pools = self_and_ancestors(&own.pool).filter_map(|name| cache.pools.get(name));
-        let levels = pools.filter(|pool| !pool.limits.is_empty()).map(|pool| {
-            let counts =
-                |it: &CachedReservation| it.key != own.key && is_within(&it.pool, &pool.name);
-            (
-                &**pool,
-                reserved_during(cache, fit.cluster.ledger, fit.period, counts),
-            )
-        });
-        Self {
-            fit,
-            levels: levels.collect(),
-            admitted: Resources::default(),
-            added: Resources::default(),
-        }
-    }
-
-    /// Admits an agent that is planned already, unless a limit has been lowered below the reservation.
-    pub(super) fn keep(&mut self, agent: &str) -> Result<(), ReservationObstacle> {
-        let more = reserved_on(self.fit.cluster.ledger, self.fit.reservation, agent);
-        for (pool, _) in &self.levels {
-            check_limits(pool, &self.admitted, &more).map_err(ReservationObstacle::Limit)?;
-        }
-        self.admitted = self.admitted.saturating_add(&more);
-        Ok(())
-    }
-
-    /// Admits a further agent.
-    pub(super) fn add(&mut self, agent: &str) -> Result<(), ReservationObstacle> {
-        let (cluster, reservation) = (self.fit.cluster, self.fit.reservation);
-        let more = reserved_on(cluster.ledger, reservation, agent);
-        for (pool, others) in &self.levels {
-            let used = sum_scalars([others, &self.admitted]);
-            check_limits(pool, &used, &more).map_err(ReservationObstacle::Limit)?;
-        }
-        let added = self.added.saturating_add(&more);
-        let claim = (&*reservation.pool, self.fit.period);
-        if !leaves_guarantees(cluster.cache, cluster.ledger, claim, &added) {
-            return Err(ReservationObstacle::Guaranteed);
-        }
-        self.admitted = self.admitted.saturating_add(&more);
-        self.added = added;
-        Ok(())
-    }
 }
