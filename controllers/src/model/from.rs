@@ -171,6 +171,7 @@ impl Cacheable for CachedReservation {
 
     fn parse(kind: kinds::Reservation, _now_ms: u64) -> Self {
         Self {
+            expires_ms: kind.ends_at().map(|t| unsigned_ms(t.0.as_millisecond())),
             key: key(&kind.metadata),
             meta: meta(&kind.metadata),
             pool: kind.spec.pool.as_str().into(),
@@ -183,7 +184,7 @@ impl Cacheable for CachedReservation {
                 ObjectKey::parse(&from).unwrap_or_else(sibling)
             }),
             starts_ms: (kind.spec.starts_at).map(|t| unsigned_ms(t.0.as_millisecond())),
-            expires_ms: kind
+            requested_end_ms: kind
                 .spec
                 .expires_at
                 .map(|t| unsigned_ms(t.0.as_millisecond())),

@@ -28,8 +28,10 @@ pub struct CachedReservation {
     pub parent: Option<ObjectKey>,
     /// Start time in Unix milliseconds.
     pub starts_ms: Option<u64>,
-    /// Expiry time in Unix milliseconds.
+    /// Expiry time in Unix milliseconds, without an extension that has not been granted.
     pub expires_ms: Option<u64>,
+    /// `spec.expiresAt`.
+    pub requested_end_ms: Option<u64>,
     /// Attributes an agent must have.
     pub attributes: BTreeMap<String, String>,
     /// Resources held on each agent.

@@ -322,7 +322,7 @@ impl ReservationReconciler {
 }
 
 /// Writes outdated reservation statuses, and deletes expired reservations. Returns the reservation whose
-/// agents change, if any, with its new status.
+/// agents or end change, if any, with its new status.
 fn reconcile_all<'a>(
     cluster: &ReconcileContext<'a>,
     scope: &PassScope,
@@ -360,10 +360,11 @@ fn reconcile_all<'a>(
         }
         result.records.extend(report::events(reservation, &status));
         result.writes.push(report::write(reservation, &status));
-        // The ledger does not know the newly chosen agents yet, so the next reservation must wait
+        // The ledger does not know the new agents or end yet, so the next reservation must wait
         // for a later pass.
         if status.agents != reservation.status.agents
             || status.planned != reservation.status.planned
+            || status.ends_at != reservation.status.ends_at
         {
             return Some((reservation, status));
         }

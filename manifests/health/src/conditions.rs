@@ -90,6 +90,7 @@ const RESERVATION: KindConditions = &[
     ("Bound", Informs),
     ("Confirmed", Informs),
     ("Expiring", Informs),
+    ("Extended", ProblemIfFalse(Degraded)),
     ("PoolMissing", StuckIfTrue),
 ];
 

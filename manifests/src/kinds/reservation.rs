@@ -68,7 +68,8 @@ pub struct ReservationSpec {
     /// in time or can be evicted. If unset, it starts at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starts_at: Option<Time>,
-    /// When the reservation is deleted. Tasks that use it keep running.
+    /// When the reservation is deleted. Tasks that use it keep running. With `startsAt`, a later time
+    /// applies once nothing conflicts: see `status.endsAt`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Time>,
     /// Which agents may be chosen. If empty, any agent may.
@@ -81,6 +82,15 @@ pub struct ReservationSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "crate::schema::any_objects")]
     pub mesos: Vec<serde_json::Value>,
+}
+
+impl Reservation {
+    /// Returns when it ends, without an extension that has not been granted.
+    #[must_use]
+    pub fn ends_at(&self) -> Option<&Time> {
+        let granted = self.status.as_ref().and_then(|it| it.ends_at.as_ref());
+        granted.or(self.spec.expires_at.as_ref())
+    }
 }
 
 fn one() -> u32 {
@@ -122,6 +132,9 @@ pub struct ReservationStatus {
     /// With `spec.startsAt`: the agents that keep the resources free for that time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub planned: Vec<PlannedAgent>,
+    /// With `spec.startsAt`: when it ends. That is before `spec.expiresAt` while an extension conflicts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ends_at: Option<Time>,
     /// While it is Unconfirmed: the earliest start at which it would fit, for as long, if one is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earliest_start: Option<Time>,
@@ -131,7 +144,8 @@ pub struct ReservationStatus {
     /// While the reservation waits for capacity: why, in the terms of a pending task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Explanation>,
-    /// `Bound`, and with `spec.startsAt` also `Confirmed`, for `kubectl wait`.
+    /// `Bound`, and with `spec.startsAt` also `Confirmed`, for `kubectl wait`. `Extended` says whether a
+    /// later `spec.expiresAt` was granted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

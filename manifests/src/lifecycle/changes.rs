@@ -316,11 +316,15 @@ pub const CHANGES: &[SpecChangeRule] = &[
     ),
     future_only("Reservation", "from", ""),
     SpecChangeRule {
-        note: "Create another reservation. With `startsAt`, the same holds for `resources`, \
-             `exclusive` and a later `expiresAt`.",
+        note: "Create another reservation. With `startsAt`, the same holds for `resources` and \
+             `exclusive`.",
         ..immutable("Reservation", "startsAt")
     },
-    future_only("Reservation", "expiresAt", ""),
+    future_only(
+        "Reservation",
+        "expiresAt",
+        "With `startsAt`, a later time applies once nothing conflicts.",
+    ),
     future_only(
         "Reservation",
         "agentSelector",

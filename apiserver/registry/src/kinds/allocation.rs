@@ -1,7 +1,9 @@
 //! Agent, Offer, Reservation, Volume and ResourcePool. Their schemas have most of their rules.
 
 use manifests::codec;
-use manifests::kinds::{GROUP, ReservationSpec, ResourcePoolSpec, VOLUME_FINALIZER, VolumePhase};
+use manifests::kinds::{
+    GROUP, ReservationSpec, ReservationStatus, ResourcePoolSpec, VOLUME_FINALIZER, VolumePhase,
+};
 use manifests::restore::CLAIM_ANNOTATION;
 use manifests::storage::VOLUME_NAMESPACE;
 use objects::registry::ResourceDescriptor;
@@ -94,8 +96,11 @@ fn is_copy_of_claims_volume(volume: &Value) -> bool {
 }
 
 /// Rejects the changes by which a reservation with a start would take more than it was confirmed for.
-/// Tasks and other reservations have been placed around that.
+/// Tasks and other reservations have been placed around that. The controllers decide on an extension.
 fn check_period(object: &Value, old: &Value) -> Vec<StatusCause> {
+    // A leader of 0.3.0 records no end, and would apply an extension unchecked.
+    let status = codec::from_value::<ReservationStatus>(&old["status"]).ok();
+    let is_unchecked = status.is_some_and(|it| it.phase.is_some() && it.ends_at.is_none());
     let [new, old] = [object, old].map(|it| codec::from_value::<ReservationSpec>(&it["spec"]).ok());
     let Some((new, old)) = new.zip(old) else {
         return Vec::new();
@@ -106,19 +111,18 @@ fn check_period(object: &Value, old: &Value) -> Vec<StatusCause> {
     let is_extended = (old.expires_at.as_ref())
         .is_some_and(|old| new.expires_at.as_ref().is_none_or(|new| new > old));
     let is_resized = new.resources.exact().ok() != old.resources.exact().ok();
+    let fixed = "may not be changed in a reservation with a start; create another instead";
+    let early = "may not be extended before the leader has set status.endsAt; try again";
     let changes = [
-        ("spec.startsAt", new.starts_at != old.starts_at, "changed"),
-        ("spec.resources", is_resized, "changed"),
-        ("spec.exclusive", new.exclusive != old.exclusive, "changed"),
-        ("spec.expiresAt", is_extended, "extended"),
+        ("spec.startsAt", new.starts_at != old.starts_at, fixed),
+        ("spec.resources", is_resized, fixed),
+        ("spec.exclusive", new.exclusive != old.exclusive, fixed),
+        ("spec.expiresAt", is_extended && is_unchecked, early),
     ];
     let causes = changes.into_iter().filter(|(_, is_changed, _)| *is_changed);
-    let cause = |(field, _, verb): (&str, bool, &str)| {
-        let text =
-            format!("may not be {verb} in a reservation with a start; create another instead");
-        StatusCause::forbidden(field, &text)
-    };
-    causes.map(cause).collect()
+    causes
+        .map(|(field, _, text)| StatusCause::forbidden(field, text))
+        .collect()
 }
 
 /// Rejects a change to `spec.mesos`. A CEL rule cannot do this, because it does not see fields that

@@ -20,9 +20,8 @@ pub(crate) fn describe(reservation: &Reservation) -> Vec<String> {
     let owner = spec.framework.iter();
     lines.extend(owner.map(|name| format!("only framework/{name} may use it")));
     if let Some(start) = spec.starts_at.as_ref().filter(|_| status.is_ahead()) {
-        let end = spec
-            .expires_at
-            .as_ref()
+        let end = reservation
+            .ends_at()
             .map(|at| format!(" and ends at {}", at.0));
         lines.push(format!(
             "it starts at {}{}",

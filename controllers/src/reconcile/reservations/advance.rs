@@ -7,9 +7,11 @@
 //!
 //! `fit.rs` checks one agent and `quota.rs` the pool. `earliest.rs` looks for a later time that fits.
 //! `handover.rs` says which tasks move into the reservation, and `eviction.rs` which must go.
+//! `extension.rs` grants a later end.
 
 mod earliest;
 pub(super) mod eviction;
+pub(super) mod extension;
 mod fit;
 mod handover;
 mod quota;

@@ -42,6 +42,16 @@ pub(super) fn compute_status(
     reservation: &CachedReservation,
     now_ms: u64,
 ) -> ReservationStatus {
+    let mut status = choose_and_report(cluster, reservation, now_ms);
+    advance::extension::set_end(cluster, reservation, &mut status, now_ms);
+    status
+}
+
+fn choose_and_report(
+    cluster: &ReconcileContext<'_>,
+    reservation: &CachedReservation,
+    now_ms: u64,
+) -> ReservationStatus {
     let origin = ReservationOrigin::resolve(cluster.cache, reservation);
     let mut choice = ReservationChoice {
         error: origin.as_ref().err().cloned(),

@@ -54,6 +54,7 @@ pub(super) fn build_status(
         bound,
         agents: choice.agents.clone(),
         planned,
+        ends_at: None,
         earliest_start: None,
         message,
         waiting: choice.waiting.clone().filter(|_| phase != "Bound"),
@@ -127,7 +128,7 @@ pub(super) fn build_advance_status(
     with_conditions(status, reservation, choice, now_ms)
 }
 
-fn new_condition(kind: &str, is_true: bool, reason: &str, now_ms: u64) -> Condition {
+pub(super) fn new_condition(kind: &str, is_true: bool, reason: &str, now_ms: u64) -> Condition {
     Condition {
         kind: kind.to_owned(),
         status: if is_true { "True" } else { "False" }.to_owned(),
@@ -285,6 +286,7 @@ pub(super) fn write(reservation: &CachedReservation, status: &ReservationStatus)
         "bound": status.bound,
         "agents": status.agents,
         "planned": Some(&status.planned).filter(|all| !all.is_empty()),
+        "endsAt": status.ends_at,
         "earliestStart": status.earliest_start,
         "message": status.message,
         "waiting": txn::merge_patch(&reservation.status.waiting, &status.waiting),

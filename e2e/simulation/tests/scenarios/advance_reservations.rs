@@ -287,3 +287,37 @@ fn adjacent_reservations_hand_their_task_over() {
            "Running" null {"default/third":{"cpus":"4"}}"#,
     );
 }
+
+#[test]
+fn a_reservation_in_use_is_extended_by_an_edit() {
+    check(
+        &format!(
+            "{IN_USE}
+             reservation first pool=a cpus=4 starts=1010 expires=1200
+             pass 100000
+             show status kind=reservations name=first fields=phase,endsAt,message"
+        ),
+        "\"Bound\" \"1970-01-01T00:20:00Z\" null",
+    );
+}
+
+#[test]
+fn an_extension_waits_until_nothing_conflicts() {
+    check(
+        &format!(
+            "{BOOKED}
+             reservation next pool=b cpus=1 starts=1250 expires=1300
+             pass 1
+             reservation r pool=a cpus=4 starts=1100 expires=1260
+             leader 2
+             show status kind=reservations name=r fields=phase,message
+             show status kind=reservations name=next fields=phase
+             delete next kind=reservations
+             show status kind=reservations name=r fields=endsAt,message"
+        ),
+        "\"Confirmed\" \"it still ends at 1970-01-01T00:20:00Z: agent n1 is held by reservation default/next \
+           from 1970-01-01T00:20:50Z until 1970-01-01T00:21:40Z; set an earlier spec.expiresAt\"
+         \"Confirmed\"
+         \"1970-01-01T00:21:00Z\" null",
+    );
+}

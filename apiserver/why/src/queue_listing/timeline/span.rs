@@ -59,7 +59,7 @@ impl TimelineSpan {
             name: reservation.name_any(),
             request: scalars(&reservation.spec.resources).to_list(),
             start: reservation.spec.starts_at.clone(),
-            end: reservation.spec.expires_at.clone(),
+            end: reservation.ends_at().cloned(),
             ..Self::default()
         };
         let bound: BTreeSet<&str> = status.agents.iter().map(String::as_str).collect();
