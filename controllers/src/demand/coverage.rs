@@ -64,6 +64,7 @@ impl OfferedSlot {
                 .collect(),
             ends_ms: unit.ends_ms(run_time, now_ms),
             leaves_ms: unit.leaves_ms(run_time, true, now_ms),
+            stops_ms: unit.stops_ms(run_time, now_ms),
         };
         let mut request = member.placement(cache, pool, &bypass);
         request.offered = Some(&self.capacity);

@@ -63,6 +63,10 @@ impl CachedReservation {
         }
     }
 
+    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
+        self.period().end_ms <= now_ms
+    }
+
     /// Returns the agents that keep resources free for it, and that it does not hold yet.
     pub(crate) fn booked_agents(&self) -> impl Iterator<Item = &str> {
         let planned = self.status.planned.iter().map(|agent| &*agent.name);

@@ -18,6 +18,8 @@ pub(crate) struct HoldBypass {
     pub ends_ms: Option<u64>,
     /// When it would be gone for a reservation that starts, if that is known.
     pub leaves_ms: Option<u64>,
+    /// When it would be gone if it were evicted at once.
+    pub stops_ms: Option<u64>,
 }
 
 impl HoldBypass {
@@ -28,6 +30,7 @@ impl HoldBypass {
         starved: Vec::new(),
         ends_ms: None,
         leaves_ms: None,
+        stops_ms: None,
     };
 
     /// Whether the hold applies to a request of this pool.

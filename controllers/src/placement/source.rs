@@ -5,7 +5,9 @@ use std::borrow::Cow;
 use manifests::resources::Resources;
 
 use super::{PlacementObstacle, PlacementRequest};
-use crate::ledger::{AgentAccount, ResourceSource, SoftHoldOwner, is_within};
+use crate::ledger::{AgentAccount, Booking, ResourceSource, SoftHoldOwner, is_within};
+use crate::model::{CachedReservation, sum_scalars};
+use crate::object_cache::ObjectCache;
 
 /// Returns the reservation whose resources the request takes, or `None` for the unreserved ones.
 pub(super) fn find(
@@ -68,6 +70,61 @@ fn fits_with_unreserved(
         .available_for(source, request.ports)
         .saturating_add(&beyond);
     request.fits(&free) && check_holds(account, request, source, &free).is_ok()
+}
+
+/// Checks that a request which uses a reservation could be evicted in time for the booking that needs its
+/// resources next. Until that last grace period the reservation admits any task.
+pub(super) fn check_next_booking(
+    cache: &ObjectCache,
+    account: &AgentAccount,
+    request: &PlacementRequest<'_>,
+    source: &ResourceSource,
+) -> Result<(), PlacementObstacle> {
+    let Some(stops_ms) = request
+        .bypass
+        .stops_ms
+        .filter(|_| !account.bookings().is_empty())
+    else {
+        return Ok(());
+    };
+    // A task that starts just in time would be evicted at once.
+    let until_ms = Some(stops_ms.saturating_add(1));
+    let booked = account.booked(until_ms);
+    if Resources::min(
+        &booked.saturating_sub(&account.free(&None)),
+        request.resources,
+    )
+    .is_zero()
+    {
+        return Ok(());
+    }
+    let held = sum_scalars(account.holds().values().map(|it| &it.resources));
+    let all_fit = account.total().contains(&held.saturating_add(&booked));
+    let framework = request.framework.map(|it| &it.key);
+    let loses_to = |own: &CachedReservation, booking: &Booking| {
+        let is_displaced = own.starts_ms.is_none() && (!all_fit || own.exclusive);
+        let next = cache.reservations.get(&booking.reservation);
+        let hands_over = next.is_some_and(|it| {
+            it.serves(request.pool, framework) && it.resources.contains(&own.resources)
+        });
+        (own.has_expired(booking.period.start_ms) || is_displaced) && !hands_over
+    };
+    // An offer may have resources of any reservation that its framework can use.
+    let used = account.holds().iter().filter(|(key, held)| {
+        source.as_ref() == Some(*key) || request.offered.is_some() && request.may_use_hold(held)
+    });
+    for own in used.filter_map(|(key, _)| cache.reservations.get(key)) {
+        if let Some(next) = account
+            .bookings_before(until_ms)
+            .find(|it| loses_to(own, it))
+        {
+            return Err(PlacementObstacle::Booked(
+                next.reservation.clone(),
+                next.period.start_ms,
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that soft holds and bookings leave enough of the source's `free` resources for the request.

@@ -103,6 +103,12 @@ impl SchedulingUnit {
         self.latest_ms(now_ms, |task| task.stay_ms(pool, by_eviction))
     }
 
+    /// Likewise, returns when all would be gone if they were evicted at once.
+    #[must_use]
+    pub(crate) fn stops_ms(&self, pool: RunTime, now_ms: u64) -> Option<u64> {
+        self.latest_ms(now_ms, |task| Some(task.stop_ms_in(pool)))
+    }
+
     fn latest_ms(&self, now_ms: u64, length: impl Fn(&CachedTask) -> Option<u64>) -> Option<u64> {
         let mut tasks = self.tasks.iter();
         tasks.try_fold(now_ms, |latest, task| {

@@ -339,7 +339,9 @@ fn reconcile_all<'a>(
         .filter(|reservation| choice::holds_too_much(cluster, reservation, now_ms));
     if let Some(reservation) = excessive.max_by_key(|reservation| reservation.meta.version) {
         let status = choice::compute_status(cluster, reservation, now_ms);
-        if status.agents != reservation.status.agents {
+        if status.agents != reservation.status.agents
+            || status.planned != reservation.status.planned
+        {
             result.records.extend(report::events(reservation, &status));
             result.writes.push(report::write(reservation, &status));
             return Some((reservation, status));

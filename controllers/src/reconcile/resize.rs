@@ -138,7 +138,17 @@ fn assume(
     let pool = cluster.cache.charged_pool(task)?;
     let (offers, offered) = blocking_offers(cluster, &agent, &source, &growth, may_rescind)?;
     let free = cluster.ledger.free().saturating_add(&offered);
-    let fits = cluster.shares.within_limits(pool, &growth).is_ok()
+    let account = cluster.ledger.account(&agent);
+    // A reservation was confirmed beside the task's present size, unless it can evict the task.
+    let leaves_ms = task
+        .deadline_ms()
+        .map(|ms| ms.saturating_add(task.stop_ms()));
+    let unbooked = account
+        .free(&None)
+        .saturating_add(&offered)
+        .saturating_sub(&account.booked(leaves_ms));
+    let fits = (source.is_some() || task.is_backfill() || unbooked.contains(&growth))
+        && cluster.shares.within_limits(pool, &growth).is_ok()
         && cluster
             .shares
             .withheld_excess(pool, &free, &growth)

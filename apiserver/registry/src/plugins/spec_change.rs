@@ -26,6 +26,7 @@ pub(crate) fn apply(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
     let (resource, object) = (&request.write.resource, request.object.json_mut());
     let needs = if request.write.is_task() {
         let need = on_task_change(request.staged, object, old);
+        keep_revocable(object, old);
         progress::on_spec_change(object);
         need.into_iter().collect()
     } else {
@@ -77,6 +78,16 @@ fn on_task_change(staged: &StagedTxn, object: &mut Value, old: &Value) -> Option
     }
     runs.then(|| UpdatedRequest::new("spec", &before, now))
         .flatten()
+}
+
+/// Keeps a revocable run revocable. A reservation may have been confirmed because it is.
+fn keep_revocable(object: &mut Value, old: &Value) {
+    if old["spec"]["revocable"] == true
+        && object["spec"]["revocable"] != true
+        && object["status"]["process"].is_object()
+    {
+        object["status"]["process"]["wasRevocable"] = true.into();
+    }
 }
 
 /// Returns true if the run ended because it was killed. Many servers then exit with 0, which counts

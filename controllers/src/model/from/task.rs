@@ -91,6 +91,11 @@ fn bound_resources(spec: &kinds::TaskSpec, status: &kinds::TaskStatus) -> Option
     }
 }
 
+fn runs_revocably(status: &kinds::TaskStatus) -> bool {
+    let was_revocable = status.process.as_ref().is_some_and(|run| run.was_revocable);
+    status.state.is_active() && (was_revocable || status.has_revocable_cpus())
+}
+
 fn requeue_cause(status: &kinds::TaskStatus) -> Option<RequeueCause> {
     let is_pending = status.state == lifecycle::TaskState::Pending;
     match status.reason.as_deref().filter(|_| is_pending)? {
@@ -206,7 +211,7 @@ impl Cacheable for CachedTask {
         let (resources, request_error) = request(&spec.resources);
         // For an active task, the agent decides whether the run is outdated.
         let idle = !status.state.is_active() && status.process.is_some();
-        spec.revocable |= status.has_revocable_cpus() && status.state.is_active();
+        spec.revocable |= runs_revocably(&status);
         let bound_resources = bound_resources(&spec, &status);
         let retry_at_ms = lifecycle::should_retry(&spec, &status, now_ms);
         let group = join_group(&key, &mut kind.metadata, &mut spec);

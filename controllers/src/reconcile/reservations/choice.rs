@@ -52,7 +52,11 @@ fn choose_and_report(
     reservation: &CachedReservation,
     now_ms: u64,
 ) -> ReservationStatus {
-    let origin = ReservationOrigin::resolve(cluster.cache, reservation);
+    // A finalizer can keep the object, but others have been promised the resources.
+    let origin = match reservation.has_expired(now_ms) {
+        true => Err("it has expired".to_owned()),
+        false => ReservationOrigin::resolve(cluster.cache, reservation),
+    };
     let mut choice = ReservationChoice {
         error: origin.as_ref().err().cloned(),
         is_pool_missing: is_pool_missing(cluster.cache, reservation),
@@ -154,13 +158,16 @@ fn is_pool_missing(cache: &ObjectCache, reservation: &CachedReservation) -> bool
             .is_none()
 }
 
-/// Whether the reservation holds agents although it may not use its pool, or holds more than a
+/// Whether the reservation holds agents although it has expired or may not use its pool, or holds more than a
 /// pool's limit allows, or what another reservation has booked.
 pub(super) fn holds_too_much(
     cluster: &ReconcileContext<'_>,
     reservation: &CachedReservation,
     now_ms: u64,
 ) -> bool {
+    if reservation.meta.deleting && reservation.has_expired(now_ms) {
+        return reservation.all_agents().next().is_some();
+    }
     if reservation.status.agents.is_empty() {
         return false;
     }

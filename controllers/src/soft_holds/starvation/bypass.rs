@@ -36,6 +36,7 @@ impl StarvationHolds {
                 .collect(),
             ends_ms: unit.ends_ms(pool, now_ms),
             leaves_ms: unit.leaves_ms(pool, false, now_ms),
+            stops_ms: unit.stops_ms(pool, now_ms),
         }
     }
 
@@ -109,6 +110,7 @@ impl StarvationHolds {
     ) -> HoldBypass {
         HoldBypass {
             leaves_ms: unit.leaves_ms(pool, true, now_ms),
+            stops_ms: unit.stops_ms(pool, now_ms),
             daemons: true,
             starved: self
                 .units

@@ -321,3 +321,20 @@ fn an_extension_waits_until_nothing_conflicts() {
          \"1970-01-01T00:21:00Z\" null",
     );
 }
+
+#[test]
+fn no_task_enters_a_reservation_in_the_last_grace_period_before_another() {
+    check(
+        &format!(
+            "{BOOKED}
+             reservation before pool=b cpus=4 starts=1010 expires=1100
+             pass 80000
+             task quick framework=f cpus=1 grace=5s
+             pass 1
+             task slow framework=f cpus=1 grace=30s
+             show tasks"
+        ),
+        "quick Staging n1
+         slow Pending -",
+    );
+}

@@ -161,6 +161,9 @@ pub struct Process {
     /// True if the run's CPUs are revocable: other tasks have requested them, and go first.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub revocable: bool,
+    /// True if `spec.revocable` was unset during the run, which can still be preempted as before.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_revocable: bool,
     /// The run's time limit: the task's `maxRunTime`, or what its pool imposes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_run_time: Option<Span>,
