@@ -217,6 +217,15 @@ impl<'a> VictimPolicy<'a> {
         !self.covering.is_empty() || self.is_critical
     }
 
+    /// Whether the group's disruption budgets give way if the unit fits in no other way. For a guarantee,
+    /// those of the unit's own namespace hold, since its users can change them.
+    pub(super) fn overrides_budgets(&self, unit: &SchedulingUnit, group: &VictimGroup<'_>) -> bool {
+        let own = unit.tasks.first().map(|task| &task.key.namespace);
+        let is_foreign = group.tasks.iter().all(|it| Some(&it.key.namespace) != own);
+        let mut owed = self.covering.iter();
+        self.is_critical || is_foreign && owed.any(|it| !is_within(group.pool, &it.name))
+    }
+
     /// Whether tasks of this rank can be victims at all.
     pub(super) fn is_eligible_rank(&self, rank: VictimRank) -> bool {
         !rank.non_revocable || self.is_owed() || self.for_share || self.outranks(rank)

@@ -177,8 +177,10 @@ impl<'a> VictimSearch<'a> {
             self.bypass.guarantees = true;
             found = self.cheapest_draft(&start, &members);
         }
-        // As in Kubernetes, budgets hold for a critical Pod only if there is another way.
-        if found.is_none() && self.policy.is_critical {
+        // As in Kubernetes, budgets hold for a critical Pod only if there is another way. The same goes
+        // for a guarantee, or a borrower could keep it for ever.
+        let is_blocked = matches!(*self.obstacle.borrow(), NoVictims::Budget(_));
+        if found.is_none() && (self.policy.is_critical || is_blocked && self.policy.is_owed()) {
             self.ignores_budgets = true;
             found = self.cheapest_draft(&start, &members);
         }
@@ -406,13 +408,15 @@ impl<'a> VictimSearch<'a> {
             let earlier = draft.victims.iter().map(|(group, _)| group);
             let groups = earlier.chain(set.iter().copied());
             let protected = groups.filter(|group| !self.policy.has_overrun(group));
+            let protected = protected.filter(|group| {
+                !(self.ignores_budgets && self.policy.overrides_budgets(self.unit, group))
+            });
             let tasks = protected.flat_map(|group| &group.tasks);
             let tasks: Vec<&CachedTask> = tasks.map(|task| &***task).collect();
             let refuse = |budget| *self.obstacle.borrow_mut() = NoVictims::Budget(budget);
             self.policy.causes(set, shortage, &draft.lost).is_some()
                 && self
                     .budgets
-                    .filter(|_| !self.ignores_budgets)
                     .is_none_or(|budgets| budgets.may_stop_all(&tasks).map_err(refuse).is_ok())
         };
         let selector = VictimSelector {

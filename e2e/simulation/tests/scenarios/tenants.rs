@@ -252,3 +252,22 @@ fn anti_affinity_does_not_repel_tasks_of_other_namespaces() {
          other Staging n1",
     );
 }
+
+#[test]
+fn a_disruption_budget_does_not_keep_the_guarantee_of_another_namespace() {
+    check(
+        "agent n1 cpus=2
+         pool a guarantees=cpus:2 lend
+         pool b
+         framework owner/f pool=a
+         framework f pool=b
+         budget all min=1
+         task borrower framework=f cpus=2
+         pass 1
+         run borrower
+         task owner/t framework=f cpus=2
+         pass 3000
+         show status kind=tasks name=borrower fields=eviction.reason",
+        "\"Reclaimed\"",
+    );
+}
