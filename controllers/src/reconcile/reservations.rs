@@ -31,6 +31,7 @@ use std::sync::Arc;
 
 use manifests::kinds::ReservationStatus;
 
+pub(super) use self::advance::displaced_start_ms;
 use self::pass_scope::PassScope;
 use super::pending_evictions::{PendingEvictions, restarts_elsewhere};
 use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue};

@@ -8,6 +8,7 @@ use manifests::duration::Span;
 use manifests::kinds::Ability;
 use serde_json::json;
 
+use super::reservations::displaced_start_ms;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
 use crate::effect::EventRecord;
 use crate::ledger::SoftHoldOwner;
@@ -90,7 +91,7 @@ impl Reconciler for RunExtensionReconciler {
         }
     }
 
-    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+    fn reconcile(&mut self, mut cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
         let mut result = ReconcileResult::default();
         result.records.append(&mut self.extended);
         if self.retry_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
@@ -103,16 +104,13 @@ impl Reconciler for RunExtensionReconciler {
                 self.refused.remove(&key);
                 continue;
             };
-            let decision = extension.decide(&cluster, now_ms);
+            let decision = extension.decide(&mut cluster, now_ms);
             match decision {
                 Ok(limit) => {
                     let status = json!({ "process": { "maxRunTime": limit } });
                     result
                         .writes
                         .push(ReconcileWrite::status_if_unchanged(extension.task, &status));
-                    cluster
-                        .ledger
-                        .assume_extension(extension.task, extension.deadline_ms(limit));
                 }
                 Err(conflict) => result.records.extend(self.report(&extension, conflict)),
             }
@@ -163,10 +161,10 @@ impl<'a> RunExtension<'a> {
         self.task.started_ms.saturating_add(limit.ms())
     }
 
-    /// Returns the new limit of the run.
+    /// Returns the new limit of the run, which the ledger then assumes.
     fn decide(
         &self,
-        cluster: &ReconcileContext<'_>,
+        cluster: &mut ReconcileContext<'_>,
         now_ms: u64,
     ) -> Result<Span, ExtensionConflict> {
         let cache = cluster.cache;
@@ -181,28 +179,21 @@ impl<'a> RunExtension<'a> {
             return Err(ExtensionConflict::TooLate);
         }
         let agent = cache.agents.get(self.agent);
-        if !agent.is_some_and(|it| it.abilities.contains(Ability::RunTimeExtension)) {
-            return Err(ExtensionConflict::OldAgent);
-        }
+        let agent = agent.filter(|it| it.abilities.contains(Ability::RunTimeExtension));
+        let agent = agent.ok_or(ExtensionConflict::OldAgent)?;
         let deadline_ms = self.deadline_ms(limit);
-        let leaves_ms = deadline_ms.saturating_add(self.task.stop_ms());
-        let reservation = self
-            .task
-            .reservation
-            .as_ref()
-            .and_then(|key| cache.reservations.get(key));
-        // Nobody waits for a task that can be evicted at any time, or that stays within its reservation.
-        if self.task.is_revocable() || reservation.is_some_and(|it| leaves_ms <= it.period().end_ms)
-        {
-            return Ok(limit);
-        }
-        if self.delays_hold(cluster, deadline_ms) {
+        // Holds concern unreserved capacity, and do not wait for a task that is evicted at any time.
+        let is_awaited = self.task.reservation.is_none() && !self.task.is_revocable();
+        if is_awaited && self.delays_hold(cluster, deadline_ms) {
             return Err(ExtensionConflict::Hold);
         }
-        match self.displaced_booking_ms(cluster, leaves_ms) {
-            Some(start_ms) => Err(ExtensionConflict::Booking(start_ms)),
-            None => Ok(limit),
-        }
+        let before_ms = cluster.ledger.deadline_ms(self.task).unwrap_or(deadline_ms);
+        cluster.ledger.assume_extension(self.task, deadline_ms);
+        let Some(start_ms) = displaced_start_ms(cluster, agent, self.task, now_ms) else {
+            return Ok(limit);
+        };
+        cluster.ledger.assume_extension(self.task, before_ms);
+        Err(ExtensionConflict::Booking(start_ms))
     }
 
     /// Whether a waiting task may need the agent before the new deadline.
@@ -210,29 +201,5 @@ impl<'a> RunExtension<'a> {
         let holds = cluster.ledger.account(self.agent).soft_holds().iter();
         let mut starved = holds.filter(|it| matches!(it.owner, SoftHoldOwner::Starved(_)));
         starved.any(|it| it.backfill_until_ms.is_none_or(|ms| ms < deadline_ms))
-    }
-
-    /// Returns the start of the first booking that would not fit if the task stayed until `leaves_ms`.
-    fn displaced_booking_ms(&self, cluster: &ReconcileContext<'_>, leaves_ms: u64) -> Option<u64> {
-        let account = cluster.ledger.account(self.agent);
-        let stays = |task: &CachedTask, until_ms: u64| {
-            let deadline_ms = cluster
-                .ledger
-                .deadline_ms(task)
-                .filter(|_| !task.is_service);
-            let is_gone =
-                deadline_ms.is_some_and(|ms| ms.saturating_add(task.stop_ms()) <= until_ms);
-            task.key == self.task.key || !(is_gone || task.is_revocable())
-        };
-        let mut starts = account
-            .bookings_before(Some(leaves_ms))
-            .map(|it| it.period.start_ms);
-        starts.find(|start_ms| {
-            let tasks = cluster.cache.tasks_on(self.agent).map(|it| &**it);
-            let then = account.with_only(tasks.filter(|it| stays(it, *start_ms)));
-            !then
-                .free(&None)
-                .contains(&account.booked(Some(start_ms + 1)))
-        })
     }
 }

@@ -19,6 +19,7 @@ mod quota;
 use manifests::kinds::{AgentPhase, PlannedAgent, ReservationStatus};
 
 use self::fit::BookingFit;
+pub(in crate::reconcile) use self::fit::displaced_start_ms;
 pub(super) use self::fit::displacing_booking;
 use self::quota::{BookingQuota, beyond_limits};
 use super::agent_fit::ReservationShortfall;

@@ -218,9 +218,8 @@ impl<'a> BookingFit<'a> {
 
     /// Whether its time limit is still ahead, and ends the task with its grace period by the start.
     pub(super) fn ends_in_time(&self, task: &CachedTask) -> bool {
-        let deadline_ms = task
-            .deadline_ms()
-            .filter(|ms| self.now_ms < *ms && !task.is_service);
+        let deadline_ms = self.cluster.ledger.deadline_ms(task);
+        let deadline_ms = deadline_ms.filter(|ms| self.now_ms < *ms && !task.is_service);
         deadline_ms.is_some_and(|ms| ms.saturating_add(task.stop_ms()) <= self.period.start_ms)
     }
 
@@ -239,6 +238,26 @@ impl<'a> BookingFit<'a> {
                 || self.reaches_limit(task)
                 || self.may_evict_any_time(task))
     }
+}
+
+/// Returns the start of the first booking that does not fit because the running task is still there.
+pub(in crate::reconcile) fn displaced_start_ms(
+    cluster: &ReconcileContext<'_>,
+    agent: &CachedAgent,
+    task: &CachedTask,
+    now_ms: u64,
+) -> Option<u64> {
+    let bookings = cluster.ledger.account(&agent.name).bookings().iter();
+    let mut booked = bookings.filter_map(|it| cluster.cache.reservations.get(&it.reservation));
+    let displaced = booked.find(|reservation| {
+        let fit = BookingFit::at_start(cluster, reservation, now_ms);
+        let competes = |it: &StayingTask<'_>| {
+            it.task.key == task.key && (reservation.exclusive || !it.unreserved.is_zero())
+        };
+        let check = || fit.check_tasks(agent, &fit.check_schedule(agent)?);
+        !fit.ends_in_time(task) && fit.staying(agent).iter().any(competes) && check().is_err()
+    });
+    displaced?.starts_ms
 }
 
 /// Returns the agent's maintenance windows.
