@@ -14,6 +14,11 @@ const NAME: &str = "tenant";
 /// Removes a default.
 const NONE: &str = "none";
 
+const DEFAULT_OBJECTS_MAX: u32 = 1_000;
+
+/// Ended Tasks count too, and a sweep leaves hundreds. The entry `pods` bounds the others.
+const DEFAULT_TASKS_MAX: &str = "10000";
+
 const RESERVATIONS: &str = "count/reservations.stoa.dev";
 
 /// The resources that the role `admin` can create, except Events, which expire.
@@ -65,9 +70,9 @@ pub(super) struct TenantBounds {
     /// Default limits of containers and tasks, or none
     #[arg(long, default_value = "memory=1Gi,ephemeral-storage=2Gi", value_parser = parse_defaults, value_name = "RESOURCES")]
     default_limits: ResourceList,
-    /// Maximum number of objects of each kind
-    #[arg(long, default_value_t = 1000, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
-    max_objects: u32,
+    /// Maximum number of objects of each kind [default: 1000, and 10000 Tasks]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    max_objects: Option<u32>,
     /// Entries of the ResourceQuota to set or remove, e.g. requests.storage=1Ti,pods=none
     #[arg(long, value_delimiter = ',', value_parser = key_value, value_name = "ENTRY=AMOUNT")]
     quota: Vec<(String, String)>,
@@ -101,7 +106,7 @@ impl TenantBounds {
 
     /// Returns the title and the value of each setting.
     pub(super) fn summary(&self, pool_limits: &ResourceList) -> [(&'static str, String); 4] {
-        let (entries, most) = (self.entries(pool_limits), self.max_objects.to_string());
+        let (entries, most) = (self.entries(pool_limits), self.objects_max());
         let others = entries
             .iter()
             .filter(|(name, amount)| !name.starts_with("count/") || amount.to_string() != most);
@@ -114,9 +119,16 @@ impl TenantBounds {
         ]
     }
 
+    fn objects_max(&self) -> String {
+        self.max_objects.unwrap_or(DEFAULT_OBJECTS_MAX).to_string()
+    }
+
     fn entries(&self, pool_limits: &ResourceList) -> ResourceList {
-        let counts = COUNTED.map(|name| (format!("count/{name}"), self.max_objects.to_string()));
+        let counts = COUNTED.map(|name| (format!("count/{name}"), self.objects_max()));
         let mut all: ResourceList = counts.into_iter().collect();
+        if self.max_objects.is_none() {
+            all.insert("count/tasks.stoa.dev", DEFAULT_TASKS_MAX);
+        }
         for (name, amount) in SHARED {
             all.insert(name, amount);
         }
