@@ -1,5 +1,6 @@
 //! `Span`: a human-readable duration such as `30s`, `1h30m`, `1.5h`, `500ms` or `1w2d`.
 
+mod flag;
 mod go;
 
 use std::borrow::Cow;
@@ -27,7 +28,7 @@ const UNITS: [(&str, u64); 6] = [
     ("ms", 1),
 ];
 
-/// The pattern in the schema. `FromStr` also checks the order and size of the parts.
+/// The pattern in the schema. The parser also checks the order and size of the parts.
 const PATTERN: &str = r"^([0-9]+([.][0-9]+)?(ms|w|d|h|m|s))+$";
 
 impl Span {
@@ -41,6 +42,18 @@ impl Span {
     #[must_use]
     pub const fn from_secs(seconds: u64) -> Self {
         Self(seconds.saturating_mul(1_000))
+    }
+
+    /// Parses the value of a field or an annotation. Earlier releases must be able to read what is
+    /// stored, so it has fewer notations than a flag.
+    ///
+    /// # Errors
+    /// The text is not numbers with the units `w`, `d`, `h`, `m`, `s` and `ms`, in this order.
+    pub fn parse_field(text: &str) -> Result<Self, SpanError> {
+        parse(text).map(Self).map_err(|reason| SpanError {
+            text: text.to_owned(),
+            reason,
+        })
     }
 
     /// Returns the span in milliseconds.
@@ -64,11 +77,13 @@ pub struct SpanError {
     reason: &'static str,
 }
 
+/// Parses the value of a flag, which may also be `01:30:00`, `2-00:00:00`, `90min` or `1h 30m`.
 impl FromStr for Span {
     type Err = SpanError;
 
     fn from_str(text: &str) -> Result<Self, SpanError> {
-        parse(text).map(Self).map_err(|reason| SpanError {
+        let ms = flag::to_field_notation(text).and_then(|text| parse(&text));
+        ms.map(Self).map_err(|reason| SpanError {
             text: text.to_owned(),
             reason,
         })
@@ -174,7 +189,7 @@ impl Visitor<'_> for SpanVisitor {
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Span, E> {
-        text.parse().map_err(E::custom)
+        Span::parse_field(text).map_err(E::custom)
     }
 
     fn visit_u64<E: de::Error>(self, seconds: u64) -> Result<Span, E> {
@@ -263,7 +278,7 @@ mod tests {
             ("9999999999999999999w", "it is too long"),
         ];
         for (text, reason) in table {
-            let error = text.parse::<Span>().unwrap_err();
+            let error = Span::parse_field(text).unwrap_err();
             assert_eq!(error.reason, reason, "{text}");
         }
     }

@@ -47,7 +47,7 @@ pub(crate) struct Args {
     #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i64).range(-1..), value_name = "N")]
     tail: Option<i64>,
     /// Show only logs newer than this duration, e.g. 10m
-    #[arg(long, value_name = "TIME", conflicts_with = "since_time")]
+    #[arg(long, value_parser = parse_since, value_name = "TIME", conflicts_with = "since_time")]
     since: Option<Span>,
     /// Show only logs after this time, e.g. 2027-01-15T08:00:00Z
     #[arg(long, value_name = "TIME")]
@@ -102,6 +102,16 @@ impl LogStreamArg {
             Self::Stderr => "Stderr",
         }
     }
+}
+
+fn parse_since(text: &str) -> Result<Span, String> {
+    if text.contains(':') {
+        let examples = "write for example 8h, or --since-time 2027-01-05T08:00:00Z";
+        return Err(format!(
+            "it could be a duration or a time of day; {examples}"
+        ));
+    }
+    text.parse::<Span>().map_err(|error| error.to_string())
 }
 
 /// Runs `logs`. A log that cannot be read does not hide the others.

@@ -119,7 +119,11 @@ fn validate_string(
     if let Some(name) = schema.format
         && !format::string_has_format(name, text)
     {
-        let rule = format!("must be of type {name}: {value}");
+        let examples = match name {
+            "date-time" => "; write for example 2027-01-05T08:00:00Z or 2027-01-05T08:00:00+01:00",
+            _ => "",
+        };
+        let rule = format!("must be of type {name}: {value}{examples}");
         errors.push(FieldError::violates(path, value, &rule));
     }
 }

@@ -20,7 +20,30 @@ pub fn warnings(kind: &str, object: &Value) -> Vec<String> {
     if kind == "Framework" {
         all.extend(ignored_framework_fields(&root.field("spec")));
     }
+    let spec = root.field("spec");
+    all.extend(limits_without_unit(&spec));
+    for member in spec.field("tasks").items() {
+        all.extend(limits_without_unit(&member.field("spec")));
+    }
     all
+}
+
+/// Warns of time limits that are bare numbers, which are minutes in Slurm.
+fn limits_without_unit(spec: &ValueAtPath<'_>) -> Vec<String> {
+    let of_pool = spec.field("runTime");
+    let limits = [
+        spec.field("maxRunTime"),
+        of_pool.field("default"),
+        of_pool.field("max"),
+    ];
+    let warnings = limits.iter().filter_map(|limit| {
+        let number = limit.value.as_u64()?;
+        let path = &limit.path;
+        Some(format!(
+            "{path}: {number} means seconds; write {number}s, or {number}m for minutes"
+        ))
+    });
+    warnings.collect()
 }
 
 /// Returns a warning for each field that is set, and has no effect with the framework's scheduler.

@@ -82,7 +82,7 @@ fn each_keyword_has_its_error_message() {
         (
             json!({"type": "string", "format": "date-time"}),
             json!("today"),
-            r#"spec.x: Invalid value: "today": spec.x in body must be of type date-time: "today""#,
+            r#"spec.x: Invalid value: "today": spec.x in body must be of type date-time: "today"; write for example 2027-01-05T08:00:00Z or 2027-01-05T08:00:00+01:00"#,
         ),
         (
             json!({"type": "array", "minItems": 1}),
@@ -317,7 +317,7 @@ fn formats() {
             let expected = format!("spec.x in body must be of type {format}: {text:?}");
             let found = texts(&schema, &json!(text));
             assert!(
-                found.len() == 1 && found[0].ends_with(&expected),
+                found.len() == 1 && found[0].contains(&expected),
                 "{format} {text:?} {found:?}"
             );
         }

@@ -94,7 +94,7 @@ impl PodAnnotations {
             }
             Self::EXPECTED_DURATION => {
                 self.expected_duration =
-                    Some(text.parse::<Span>().map_err(|error| error.to_string())?)
+                    Some(Span::parse_field(text).map_err(|error| error.to_string())?)
             }
             PodSettings::JOB_DEADLINE_ANNOTATION => {
                 self.job_deadline = Some(text.parse::<Span>().map_err(|error| error.to_string())?)
