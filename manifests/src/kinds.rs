@@ -89,7 +89,7 @@ pub use revocation::{Revocation, RevocationSpec};
 pub use run_time::{DEFAULT_GRACE, RunTerms, RunTime};
 pub use task::{
     DebugContainer, Eviction, KillPolicy, PodGang, PodSettings, Process, RestartPolicy, Retry,
-    Task, TaskSpec, TaskStatus, Unreachable, Uri,
+    RunSummary, Task, TaskSpec, TaskStatus, Unreachable, Uri,
 };
 pub use throttle::{Throttle, ThrottleSpec};
 pub use volume::{

@@ -27,6 +27,9 @@ pub struct RunExit {
     pub started_us: Option<i64>,
     /// The time at which the run ended, in Unix microseconds.
     pub finished_us: i64,
+    /// The most memory that the run's cgroup has used, if the kernel records that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peak_memory_bytes: Option<i64>,
 }
 
 /// What ended a run.
@@ -134,6 +137,7 @@ impl RunExit {
             host_out_of_memory: false,
             started_us,
             finished_us: now_us,
+            peak_memory_bytes: None,
         }
     }
 

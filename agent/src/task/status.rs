@@ -20,6 +20,8 @@ use super::run::RunState;
 /// throughput.
 pub(super) const STARTING_AFTER_MS: u64 = 200;
 
+const PEAK_MEMORY_FIELD: &str = "peakMemoryBytes";
+
 /// A status detail of a run that does not change its state.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RunNote {
@@ -111,6 +113,7 @@ pub(super) struct ObservedStatus {
     summary: TerminalStatus,
     started_us: Option<i64>,
     finished_us: Option<i64>,
+    peak_memory_bytes: Option<i64>,
     not_enforced: Vec<String>,
     conditions: Vec<Condition>,
     containers: Option<Arc<ContainersReport>>,
@@ -125,11 +128,11 @@ impl ObservedStatus {
         stored: StoredTaskState,
         now_ms: u64,
     ) -> Option<Self> {
-        let (started_us, finished_us) = match run {
+        let (started_us, end) = match run {
             RunState::Running { started } | RunState::Killing { started, .. } => {
                 (Some(started.at_us), None)
             }
-            RunState::Ended { end, .. } => (end.started_us, Some(end.finished_us)),
+            RunState::Ended { end, .. } => (end.started_us, Some(end)),
             RunState::Waiting { .. }
             | RunState::Accepted { .. }
             | RunState::Held
@@ -141,7 +144,8 @@ impl ObservedStatus {
         Some(Self {
             summary: summarize(run, notes, stored, now_ms)?,
             started_us,
-            finished_us,
+            finished_us: end.map(|end| end.finished_us),
+            peak_memory_bytes: end.and_then(|end| end.peak_memory_bytes),
             not_enforced: notes.not_enforced.clone(),
             conditions: notes.conditions.clone(),
             containers: match (&notes.containers, &notes.paused) {
@@ -241,6 +245,9 @@ impl ObservedStatus {
         if let Some(count) = self.checks.health_failures {
             (patch["healthy"], patch["healthFailures"]) = (json!(count == 0), json!(count));
         }
+        if let Some(bytes) = self.peak_memory_bytes {
+            patch[PEAK_MEMORY_FIELD] = json!(bytes);
+        }
         if let Some(result) = self.checks.result {
             patch["checkResult"] = json!(result);
         }
@@ -267,7 +274,10 @@ impl ObservedStatus {
     pub(super) fn is_reflected_in(&self, status: &TaskStatus, agent: &str) -> bool {
         let patch = self.patch(agent, &status.conditions);
         let stored = serde_json::to_value(status).unwrap_or_default();
-        let is_stored = |(field, value)| stored.get(field).unwrap_or(&Value::Null) == value;
+        // A server of release 0.3.0 drops the peak.
+        let is_stored = |(field, value): (&String, &Value)| {
+            field == PEAK_MEMORY_FIELD || stored.get(field).unwrap_or(&Value::Null) == value
+        };
         patch
             .as_object()
             .is_some_and(|patch| patch.iter().all(is_stored))

@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::pod::{DebugContainer, PodGang, PodSettings};
-pub use self::status::{Eviction, Process, TaskStatus};
+pub use self::status::{Eviction, Process, RunSummary, TaskStatus};
 use super::constraint::Constraint;
 use super::container::{Network, Security, Volume};
 use super::kubernetes;

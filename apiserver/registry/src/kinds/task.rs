@@ -12,6 +12,8 @@ pub(crate) mod process;
 
 pub(crate) mod queue_time;
 
+mod earlier_runs;
+
 use manifests::kinds::GROUP;
 use manifests::lifecycle::{TaskEvent, TaskState, next_state};
 use objects::registry::ResourceDescriptor;
@@ -104,6 +106,7 @@ fn guard_binding(
 fn prepare_status(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), StatusError> {
     let (object, old) = (object.json_mut(), change.old.unwrap_or_default());
     queue_time::restore(object, old);
+    earlier_runs::record(object, old, change.now);
     if !change.user.is_system() && !change.user.is_in(MASTERS) {
         change
             .resource

@@ -58,6 +58,13 @@ pub struct TaskStatus {
     /// When the last run ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finished_at: Option<MicroTime>,
+    /// The most memory that the last run used, including its page cache. The agent reports it at the
+    /// end of a run that had a memory cgroup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peak_memory_bytes: Option<i64>,
+    /// Up to five runs before the current one, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_runs: Vec<RunSummary>,
     /// For a task of a Mesos framework: the time of its last status update. Only the server sets
     /// this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -125,6 +132,63 @@ pub struct TaskStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+}
+
+/// The times, the memory and the result of one run.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RunSummary {
+    /// Its `status.attempt`.
+    #[serde(default)]
+    pub attempt: u32,
+    /// Its last state.
+    #[serde(default)]
+    pub state: TaskState,
+    /// The reason for that state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// Its exit code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exit_code: Option<i32>,
+    /// When it began to wait, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queued_at: Option<MicroTime>,
+    /// When its command was started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<MicroTime>,
+    /// When it ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finished_at: Option<MicroTime>,
+    /// When the next run began to wait.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requeued_at: Option<MicroTime>,
+    /// The most memory that it used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peak_memory_bytes: Option<i64>,
+}
+
+impl TaskStatus {
+    /// Describes the current run, which may still wait.
+    #[must_use]
+    pub fn run_summary(&self) -> RunSummary {
+        // A pending task still has the results of its previous run.
+        let has_ended = self.state.is_terminal();
+        let queued_at = match self.earlier_runs.last() {
+            Some(previous) => previous.requeued_at.clone(),
+            None => self.queued_at.clone().filter(|_| self.attempt == 0),
+        };
+        RunSummary {
+            attempt: self.attempt,
+            state: self.state,
+            reason: self.reason.clone().filter(|_| has_ended),
+            exit_code: self.exit_code.filter(|_| has_ended),
+            queued_at,
+            started_at: self.started_at.clone(),
+            finished_at: self.finished_at.clone(),
+            requeued_at: None,
+            peak_memory_bytes: self.peak_memory_bytes.filter(|_| has_ended),
+        }
+    }
 }
 
 /// Why a healthy run is evicted.

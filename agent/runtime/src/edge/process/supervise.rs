@@ -171,6 +171,7 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
     let all: Vec<PathBuf> = own.chain(groups.iter().cloned()).collect();
     kill_descendants(&all);
     let oom = groups.iter().find_map(|group| cgroup::oom_cause(group));
+    let peak_memory_bytes = groups.iter().find_map(|it| cgroup::peak_memory_bytes(it));
     cgroup::destroy(&all);
     // Handle pending signals once more. During a host shutdown, SIGTERM may reach the supervisor
     // slightly later than it reaches the command.
@@ -193,6 +194,7 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
             .is_interrupted()
             .then_some(StopReason::AgentStopped),
         host_out_of_memory: oom == Some(OomScope::Host),
+        peak_memory_bytes,
         ..RunExit::new(cause, started_us, clock::now_us())
     };
     process_set.pump.finish();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use manifests::condition::Condition;
-use manifests::kinds::{Process, RunTerms, TaskSpec, TaskStatus};
+use manifests::kinds::{Process, RunSummary, RunTerms, TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
 use manifests::ports::TaskAllocation;
 use manifests::resources::ResourceList;
@@ -50,6 +50,7 @@ pub(crate) fn status_before(task: &Value, spec: &TaskSpec) -> serde_json::Result
         queued_at: Option<MicroTime>,
         not_before: Option<Time>,
         process: Option<Process>,
+        earlier_runs: Vec<RunSummary>,
     }
     let status: Option<StatusBefore> = manifests::codec::from_value(&task["status"])?;
     let status = status.unwrap_or_default();
@@ -64,6 +65,7 @@ pub(crate) fn status_before(task: &Value, spec: &TaskSpec) -> serde_json::Result
         queued_at: status.queued_at,
         not_before: status.not_before,
         process: status.process,
+        earlier_runs: status.earlier_runs,
         ..TaskStatus::default()
     })
 }
@@ -107,6 +109,7 @@ impl TaskPlacement<'_> {
             attempt: before.attempt,
             queued_at: before.queued_at.clone(),
             bound_at: Some(MicroTime(now)),
+            earlier_runs: before.earlier_runs.clone(),
             ports: self.allocation.ports.clone(),
             process: Some(process),
             conditions: vec![scheduled],

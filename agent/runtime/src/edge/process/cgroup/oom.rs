@@ -1,4 +1,4 @@
-//! Reads whether the OOM killer has acted in a cgroup, and why.
+//! Reads how much memory a cgroup has needed, whether the OOM killer has acted in it, and why.
 
 use std::fs;
 use std::path::Path;
@@ -26,6 +26,13 @@ pub(crate) fn oom_cause(cgroup: &Path) -> Option<OomScope> {
     let is_reached = limit > 0 && number("memory.max_usage_in_bytes") + batch_bytes >= limit;
     let hits = number("memory.failcnt") + number("memory.memsw.failcnt") + u64::from(is_reached);
     oom_scope(&text("memory.events"), 0).or_else(|| oom_scope(&text("memory.oom_control"), hits))
+}
+
+/// Returns the most memory that the cgroup has used. cgroup v2 records it since Linux 5.19.
+pub(crate) fn peak_memory_bytes(cgroup: &Path) -> Option<i64> {
+    let read = |file: &str| fs::read_to_string(cgroup.join(file)).ok();
+    let text = read("memory.peak").or_else(|| read("memory.max_usage_in_bytes"))?;
+    text.trim().parse().ok().filter(|bytes| *bytes > 0)
 }
 
 /// Returns the number of OOM kills in the cgroup.
