@@ -1,6 +1,8 @@
 //! How a workload's template becomes its Pods, ReplicaSets and Jobs. The controllers create them so,
 //! and the server recreates those that a restore has lost.
 
+mod indexes;
+
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec, StatefulSetSpec};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{
@@ -10,7 +12,11 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::{Resource, ResourceExt};
 
+pub use self::indexes::{INDEXES_ANNOTATION, IndexSet, required_completions};
 use crate::selector::{matches_node, node_label, required_node_terms};
+
+/// The annotation whose every new value makes a Job run again what has failed.
+pub const RERUN_ANNOTATION: &str = "stoa.dev/rerun";
 
 /// The label with the hash of a Deployment's template.
 pub const HASH_LABEL: &str = "pod-template-hash";

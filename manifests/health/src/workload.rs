@@ -10,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, 
 use manifests::codec;
 use manifests::condition::Condition;
 use manifests::selector::{format_selector, selector_of};
+use manifests::workload::required_completions;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -354,7 +355,8 @@ impl WorkloadView {
     fn counts(&self) -> String {
         let status = &self.status;
         let (first, others) = if self.kind == PodOwnerKind::Job {
-            let of = self.spec.completions.map(|all| format!(" of {all}"));
+            let required = required_completions(&self.metadata, self.spec.completions);
+            let of = required.map(|all| format!(" of {all}"));
             let first = format!("{}{} succeeded", status.succeeded, of.unwrap_or_default());
             (
                 first,

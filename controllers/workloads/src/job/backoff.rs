@@ -20,14 +20,19 @@ pub(super) const IGNORED_KEY: &str = "batch.kubernetes.io/job-index-ignored-fail
 const FIRST_S: i64 = 10;
 const MAX_S: i64 = 600;
 
-/// Returns when the Job may create Pods again. A Pod that was deleted causes no delay.
-pub(super) fn job_backoff_end(progress: &JobProgress<'_>) -> Option<Timestamp> {
+/// Returns when the Job may create Pods again. A Pod that was deleted causes no delay, and
+/// neither does one that failed before the Job was rerun.
+pub(super) fn job_backoff_end(
+    progress: &JobProgress<'_>,
+    rerun_at: Option<Timestamp>,
+) -> Option<Timestamp> {
     let ended = |phase: &'static str| {
         let kept = progress.all.iter().filter(|pod| !pod.is_terminating());
         kept.filter(move |pod| pods::phase(pod) == phase)
     };
     let last_success = ended("Succeeded").map(|pod| finished_at(pod)).max();
-    let failed = || ended("Failed").filter(|pod| Some(finished_at(pod)) > last_success);
+    let since = last_success.max(rerun_at);
+    let failed = || ended("Failed").filter(|pod| Some(finished_at(pod)) > since);
     let last_failure = failed().map(|pod| finished_at(pod)).max()?;
     let failures = match progress.fails_as_gang() {
         // One transaction creates a gang, so its Pods have one creation time.

@@ -2,9 +2,9 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
+use manifests::workload::IndexSet;
 
 use super::failure_policy::FailureAction;
-use super::indexes::IndexSet;
 use super::progress::JobProgress;
 use super::true_condition;
 use crate::pods;
@@ -94,7 +94,7 @@ fn failure(progress: &JobProgress<'_>, is_late: bool) -> Option<JobOutcome> {
     } else if failed_indexes > spec.max_failed_indexes.unwrap_or(i32::MAX) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
         ("MaxFailedIndexesExceeded", message)
-    } else if failed_indexes > 0 && progress.succeeded >= spec.completions? - failed_indexes {
+    } else if failed_indexes > 0 && progress.succeeded >= progress.required? - failed_indexes {
         ("FailedIndexes", "Job has failed indexes")
     } else {
         return None;
@@ -142,7 +142,7 @@ fn match_success_policy(progress: &JobProgress<'_>) -> Option<JobOutcome> {
 }
 
 fn reached_completions(progress: &JobProgress<'_>) -> Option<JobOutcome> {
-    let is_reached = match progress.spec.completions {
+    let is_reached = match progress.required {
         Some(completions) => progress.succeeded >= completions,
         None => progress.succeeded > 0 && progress.active.is_empty(),
     };

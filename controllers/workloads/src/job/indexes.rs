@@ -1,6 +1,4 @@
-//! Completion indexes: the index of a Pod, and sets of indexes such as `1,3-5,7`.
-
-use std::fmt;
+//! The completion index of a Pod, and the other numbers in its annotations.
 
 use crate::cached_pod::CachedPod;
 use crate::object::ApiObject;
@@ -12,91 +10,4 @@ pub(super) const INDEX_KEY: &str = manifests::workload::COMPLETION_INDEX_KEY;
 pub(super) fn annotated_number(pod: &CachedPod, key: &str) -> Option<i32> {
     let number = pod.annotation(key)?.parse().ok();
     number.filter(|number| *number >= 0)
-}
-
-/// Indexes as sorted ranges that neither overlap nor touch. The end of a range is exclusive.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct IndexSet(Vec<(i32, i32)>);
-
-impl IndexSet {
-    /// Parses a set, leaving out what is invalid or not below `completions`.
-    pub(super) fn parse(text: Option<&str>, completions: i32) -> Self {
-        let ranges = text.unwrap_or_default().split(',').filter_map(|range| {
-            let (first, last) = range.split_once('-').unwrap_or((range, range));
-            let end = last.parse::<i32>().ok()?.saturating_add(1);
-            Some((first.parse().ok()?, end.min(completions)))
-        });
-        Self::from_ranges(ranges.collect())
-    }
-
-    fn from_ranges(mut ranges: Vec<(i32, i32)>) -> Self {
-        ranges.retain(|(start, end)| start < end);
-        ranges.sort_unstable();
-        ranges.dedup_by(|next, kept| {
-            let touches = next.0 <= kept.1;
-            if touches {
-                kept.1 = kept.1.max(next.1);
-            }
-            touches
-        });
-        Self(ranges)
-    }
-
-    /// Adds indexes, which must be less than `i32::MAX`.
-    pub(super) fn with(&self, indexes: impl Iterator<Item = i32>) -> Self {
-        let added = indexes.map(|index| (index, index + 1));
-        Self::from_ranges(self.0.iter().copied().chain(added).collect())
-    }
-
-    pub(super) fn union(&self, other: &Self) -> Self {
-        Self::from_ranges([&self.0[..], &other.0[..]].concat())
-    }
-
-    pub(super) fn count(&self) -> i32 {
-        self.0.iter().map(|(start, end)| end - start).sum()
-    }
-
-    /// Returns the number of indexes that both sets have.
-    pub(super) fn count_shared(&self, other: &Self) -> i32 {
-        self.count() - (self.union(other).count() - other.count())
-    }
-
-    pub(super) fn contains(&self, index: i32) -> bool {
-        let at = self.0.partition_point(|(_, end)| *end <= index);
-        self.0.get(at).is_some_and(|(start, _)| *start <= index)
-    }
-
-    /// Returns the indexes below `completions` that the set lacks, in order.
-    pub(super) fn missing(&self, completions: i32) -> impl Iterator<Item = i32> {
-        let starts = [0].into_iter().chain(self.0.iter().map(|range| range.1));
-        let ends = self.0.iter().map(|range| range.0).chain([completions]);
-        starts.zip(ends).flat_map(|(start, end)| start..end)
-    }
-}
-
-impl fmt::Display for IndexSet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ranges = self.0.iter().map(|(start, end)| match end - start {
-            1 => start.to_string(),
-            2 => format!("{start},{}", end - 1),
-            _ => format!("{start}-{}", end - 1),
-        });
-        f.write_str(&ranges.collect::<Vec<_>>().join(","))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sets_are_merged_and_cut_at_the_completions() {
-        let set = IndexSet::parse(Some("7,1,3-4,x,9-2147483647"), 11);
-        assert_eq!(set.to_string(), "1,3,4,7,9,10");
-        assert_eq!(set.missing(12).collect::<Vec<_>>(), [0, 2, 5, 6, 8, 11]);
-        let more = set.with([2, 8, 8].into_iter());
-        assert_eq!((more.to_string(), more.count()), ("1-4,7-10".into(), 8));
-        assert!(more.contains(4) && !more.contains(5));
-        assert_eq!(more.count_shared(&IndexSet::parse(Some("4-7"), 11)), 2);
-    }
 }

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 use manifests::kinds::PodGang;
+use manifests::workload::{IndexSet, required_completions};
 
 use super::backoff::{FAILURES_KEY, earlier_failures};
 use super::failure_policy::{FailureAction, is_ignored_disruption, matching_action};
-use super::indexes::{INDEX_KEY, IndexSet, annotated_number};
+use super::indexes::{INDEX_KEY, annotated_number};
 use super::tracking::is_tracked;
 use crate::cache::WorkloadCache;
 use crate::cached_pod::CachedPod;
@@ -28,6 +29,9 @@ pub(super) struct JobProgress<'a> {
     pub failed: i32,
     pub succeeded_indexes: IndexSet,
     pub failed_indexes: IndexSet,
+    skipped_indexes: IndexSet,
+    /// How many Pods must succeed.
+    pub required: Option<i32>,
     /// With `backoffLimitPerIndex`, the last failed Pod of each index that waits for another Pod.
     /// It keeps its finalizer, because its annotations are the only record of the index's failures.
     pub retried: BTreeMap<i32, &'a CachedPod>,
@@ -74,6 +78,8 @@ impl<'a> JobProgress<'a> {
             failed: status.failed.unwrap_or(0),
             succeeded_indexes: IndexSet::parse(status.completed_indexes.as_deref(), completions),
             failed_indexes: IndexSet::parse(status.failed_indexes.as_deref(), completions),
+            skipped_indexes: IndexSet::skipped_by(&job.metadata, completions),
+            required: required_completions(&job.metadata, spec.completions),
             retried: BTreeMap::new(),
         };
         progress.add_uncounted(&tracked);
@@ -151,7 +157,8 @@ impl<'a> JobProgress<'a> {
 
     /// Returns the Pod's index, if the Job has that index.
     pub(super) fn index(&self, pod: &CachedPod) -> Option<i32> {
-        let index = annotated_number(pod, INDEX_KEY)?;
+        let index =
+            annotated_number(pod, INDEX_KEY).filter(|it| !self.skipped_indexes.contains(*it))?;
         (self.is_indexed() && index < self.spec.completions?).then_some(index)
     }
 
@@ -160,9 +167,10 @@ impl<'a> JobProgress<'a> {
         !self.is_indexed() || self.index(pod).is_some()
     }
 
-    /// Returns the indexes that have succeeded or failed, or that one of these Pods has.
+    /// Returns the indexes that have succeeded, failed or are skipped, or that one of these Pods has.
     pub(super) fn ended_or_used_by(&self, pods: &[&CachedPod]) -> IndexSet {
         let ended = self.succeeded_indexes.union(&self.failed_indexes);
+        let ended = ended.union(&self.skipped_indexes);
         ended.with(pods.iter().filter_map(|pod| self.index(pod)))
     }
 
@@ -180,7 +188,7 @@ impl<'a> JobProgress<'a> {
     /// Returns how many Pods should be active.
     pub(super) fn wanted(&self) -> usize {
         let parallelism = self.spec.parallelism.unwrap_or(1);
-        let wanted = match self.spec.completions {
+        let wanted = match self.required {
             _ if self.spec.suspend == Some(true) => 0,
             Some(all) => parallelism.min(all - self.succeeded - self.failed_indexes.count()),
             // In a work queue, the first success means that no work is left for new Pods.

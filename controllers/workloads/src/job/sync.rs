@@ -9,6 +9,7 @@ use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::bundle::TransactionVerb;
 use manifests::kinds::PodSettings;
+use manifests::workload::RERUN_ANNOTATION;
 use serde_json::json;
 
 use super::backoff::{index_backoff_end, job_backoff_end};
@@ -252,7 +253,9 @@ impl<'a> JobSync<'a> {
     fn due_indexes(&mut self, present: &[&CachedPod], count: usize) -> Vec<Option<i32>> {
         let progress = self.progress;
         let is_per_index = progress.spec.backoff_limit_per_index.is_some();
-        if !is_per_index && !self.is_due(job_backoff_end(progress)) {
+        let started = self.status.start_time.as_ref().map(|at| at.0);
+        let rerun_at = self.job.annotation(RERUN_ANNOTATION).and(started);
+        if !is_per_index && !self.is_due(job_backoff_end(progress, rerun_at)) {
             return Vec::new();
         }
         if !progress.is_indexed() {

@@ -1,5 +1,6 @@
 //! Runs the Job controller against a cache to which its plans are applied.
 
+mod arrays;
 mod gangs;
 
 use std::collections::BTreeMap;

@@ -1,5 +1,7 @@
 //! Job. The rules for its failure and success policies are in `job_policies.rs`.
 
+mod rerun;
+
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -7,6 +9,7 @@ use manifests::dependency;
 use manifests::kinds::PodGang;
 use manifests::names;
 use manifests::selector::matches_labels;
+use manifests::workload::{INDEXES_ANNOTATION, required_completions};
 use serde_json::Value;
 
 use super::{
@@ -55,13 +58,24 @@ impl KindStrategy for Job {
         default_labels(&mut self.metadata, &spec.template);
     }
 
-    fn prepare_update(&mut self, old: &Self, _subresource: &str, causes: &mut FieldCauses) {
+    fn prepare_update(&mut self, old: &Self, subresource: &str, causes: &mut FieldCauses) {
+        let reopened = subresource
+            .is_empty()
+            .then(|| rerun::reopen(self, old, causes))
+            .flatten();
+        let old = reopened.as_ref().unwrap_or(old);
         let (Some(spec), Some(before), Some(status)) = (&self.spec, &old.spec, &old.status) else {
             return;
         };
         default_labels(&mut self.metadata, &spec.template);
-        let path = format!("metadata.annotations[{GANG}]");
-        causes.immutable(path, &gang(&self.metadata), &gang(&old.metadata));
+        for key in [GANG, INDEXES_ANNOTATION] {
+            let path = format!("metadata.annotations[{key}]");
+            causes.immutable(
+                path,
+                &annotation(&self.metadata, key),
+                &annotation(&old.metadata, key),
+            );
+        }
         causes.below("spec", |causes| check_changes(causes, spec, before, status));
         for type_ in ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"] {
             if is_true(status, type_) && !self.status.iter().any(|new| is_true(new, type_)) {
@@ -111,7 +125,8 @@ impl KindStrategy for Job {
                 .map(|_| "Terminating"))
             .or(first(&["Suspended", "FailureTarget", "SuccessCriteriaMet"]))
             .or(dependency::job_awaits_parents(self).then_some("Waiting"));
-        let completions = match (spec.completions, spec.parallelism) {
+        let required = required_completions(&self.metadata, spec.completions);
+        let completions = match (required, spec.parallelism) {
             (None, Some(count @ 2..)) => {
                 format!("{}/1 of {count}", status.succeeded.unwrap_or(0)).into()
             }
@@ -194,6 +209,7 @@ pub(super) fn validate_spec(causes: &mut FieldCauses, metadata: &ObjectMeta, spe
             0..=PodGang::SIZE_MAX.into(),
         );
     }
+    validate_named_indexes(causes, metadata, spec);
     job_policies::validate(causes, spec);
     template::validate(causes, "spec.template", &spec.template);
     const RESTART: &str = "spec.template.spec.restartPolicy";
@@ -209,6 +225,20 @@ pub(super) fn validate_spec(causes: &mut FieldCauses, metadata: &ObjectMeta, spe
             causes.invalid(RESTART, policy, text);
         }
         Some(_) | None => {}
+    }
+}
+
+fn validate_named_indexes(causes: &mut FieldCauses, metadata: &ObjectMeta, spec: &JobSpec) {
+    let Some(text) = annotation(metadata, INDEXES_ANNOTATION) else {
+        return;
+    };
+    let path = format!("metadata.annotations[{INDEXES_ANNOTATION}]");
+    let Some(completions) = spec.completions.filter(|_| is_indexed(spec)) else {
+        return causes.forbidden(path, "requires indexed completion mode");
+    };
+    if job_policies::count_indexes(text, completions.into()).is_none() {
+        let problem = "must be increasing indexes below spec.completions, e.g. 1,3-5";
+        causes.invalid(path, text, problem);
     }
 }
 
@@ -332,7 +362,11 @@ fn with_placement_of(old: &PodTemplateSpec, new: &PodTemplateSpec) -> PodTemplat
 }
 
 fn gang(metadata: &ObjectMeta) -> Option<&str> {
-    metadata.annotations.as_ref()?.get(GANG).map(String::as_str)
+    annotation(metadata, GANG)
+}
+
+fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+    metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
 fn is_indexed(spec: &JobSpec) -> bool {

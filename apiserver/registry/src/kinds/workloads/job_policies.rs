@@ -138,7 +138,7 @@ fn success_rule(causes: &mut FieldCauses, path: &str, rule: &SuccessPolicyRule, 
 }
 
 /// Returns how many indexes a text such as `1,3-5` lists, or `None` if it is invalid.
-fn count_indexes(text: &str, completions: i64) -> Option<i64> {
+pub(super) fn count_indexes(text: &str, completions: i64) -> Option<i64> {
     let (mut count, mut previous) = (0, -1);
     for interval in text.split(',') {
         let (first, last) = interval.split_once('-').unwrap_or((interval, interval));
