@@ -6,8 +6,8 @@ use crate::command::{
     apply, attach, auth, cluster_info, completion, console, contexts, convert, cordon, cp, create,
     defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward, get,
     hello_server, label, logs, man, member, offer, patch, provision, proxy, queue, recovery,
-    replace, resources, rollout, run, scale, secrets, set, simulate, snapshot, taint, token, top,
-    version, wait, why,
+    replace, rerun, resources, rollout, run, runs, scale, secrets, set, simulate, snapshot, taint,
+    token, top, version, wait, why,
 };
 use crate::connect::ConnectionFlags;
 use crate::{agent, doctor, server, up};
@@ -41,8 +41,10 @@ pub(crate) enum CliCommand {
     Down(up::down::Args),
     /// Show the cluster of `stoa up` (exit code 0 if it is healthy, 1 if not, 3 if it is not running)
     Status(up::status::Args),
-    /// Run a command as a task, optionally in an image, and print its output
+    /// Run a command or a script as a task, optionally in an image, and print its output
     Run(Box<run::Args>),
+    /// Run again what has failed: a task, a group, or the failed indexes of an array
+    Rerun(Box<rerun::Args>),
     /// Create or update objects from manifests
     Apply(Box<apply::Args>),
     /// Show what applying manifests would change (exit code 1 if there are differences)
@@ -73,6 +75,8 @@ pub(crate) enum CliCommand {
     Why(why::Args),
     /// List the work that waits, in order, with its cause and expected start
     Queue(queue::Args),
+    /// List each run's wait, time, peak memory and result
+    Runs(runs::Args),
     /// Show the usage of agents, tasks, pools, clients or namespaces
     Top(top::Args),
     /// Show events, oldest first

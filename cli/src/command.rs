@@ -4,6 +4,14 @@ pub(crate) mod apply;
 
 pub(crate) mod run;
 
+pub(crate) mod rerun;
+
+pub(crate) mod runs;
+
+mod job_script;
+
+mod work;
+
 pub(crate) mod create;
 
 mod write;

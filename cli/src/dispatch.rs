@@ -8,12 +8,13 @@ use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, Parser};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::args::{Cli, CliCommand};
+use crate::command::label::MetadataField;
 use crate::command::{
     apply, attach, auth, cluster_info, completion, console, contexts, convert, cordon, cp, create,
     defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward, get,
     hello_server, label, logs, man, member, offer, patch, provision, proxy, queue, recovery,
-    replace, resources, rollout, run, scale, secrets, set, simulate, snapshot, taint, token, top,
-    version, wait, why,
+    replace, rerun, resources, rollout, run, runs, scale, secrets, set, simulate, snapshot, taint,
+    token, top, version, wait, why,
 };
 use crate::exit::{CliError, CliResult};
 use crate::{agent, config, doctor, help, kubectl, server, up};
@@ -106,6 +107,8 @@ fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
         | CliCommand::Down(_)
         | CliCommand::Status(_)
         | CliCommand::Run(_)
+        | CliCommand::Rerun(_)
+        | CliCommand::Runs(_)
         | CliCommand::Apply(_)
         | CliCommand::Create(_)
         | CliCommand::Expose(_)
@@ -178,6 +181,8 @@ async fn run_command(cli: Cli) -> CliResult {
         CliCommand::Status(args) => Box::pin(up::status::run(args, &outer)).await,
         CliCommand::Apply(args) => Box::pin(apply::run(*args, &outer)).await,
         CliCommand::Run(args) => Box::pin(run::run(*args, &outer)).await,
+        CliCommand::Rerun(args) => Box::pin(rerun::run(*args, &outer)).await,
+        CliCommand::Runs(args) => Box::pin(runs::run(args, &outer)).await,
         CliCommand::Create(args) => Box::pin(create::run(*args, &outer)).await,
         CliCommand::Expose(args) => Box::pin(expose::run(*args, &outer)).await,
         CliCommand::Set(args) => Box::pin(set::run(*args, &outer)).await,
@@ -203,11 +208,9 @@ async fn run_command(cli: Cli) -> CliResult {
         CliCommand::Explain(args) => Box::pin(explain::run(args, &outer)).await,
         CliCommand::Edit(args) => Box::pin(edit::run(args, &outer)).await,
         CliCommand::Replace(args) => Box::pin(replace::run(args, &outer)).await,
-        CliCommand::Label(args) => {
-            Box::pin(label::run(args, &outer, label::MetadataField::Label)).await
-        }
+        CliCommand::Label(args) => Box::pin(label::run(args, &outer, MetadataField::Label)).await,
         CliCommand::Annotate(args) => {
-            Box::pin(label::run(args, &outer, label::MetadataField::Annotation)).await
+            Box::pin(label::run(args, &outer, MetadataField::Annotation)).await
         }
         CliCommand::Scale(args) => Box::pin(scale::run(args, &outer)).await,
         CliCommand::Offer(args) => Box::pin(offer::run(*args, &outer)).await,

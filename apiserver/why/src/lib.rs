@@ -35,7 +35,7 @@ pub use edge::diagnose::Diagnosis;
 pub use edge::object::explain_object;
 pub use edge::problems::list_problems;
 pub use edge::queue::list_queue;
-pub use edge::read::get;
+pub use edge::read::{for_each, get};
 pub use edge::restore::restore_differences;
 pub use problems::{Problem, ProblemList};
 pub use queue_listing::{

@@ -1,24 +1,43 @@
-//! `stoa run`: creates a task from flags and follows it until it finishes.
+//! `stoa run`: creates a task or an array from flags, and follows it until it finishes.
+
+mod array;
+
+mod array_job;
 
 mod follow;
 
 mod manifest;
 
+mod parents;
+
+mod references;
+
 mod terminal;
 
+use std::path::PathBuf;
+
 use client::ApiRequestError;
+use manifests::dependency::{After, WorkKind, WorkRef};
 use manifests::kinds::{API_VERSION, Task};
 use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 use why::explain;
 
+pub(super) use self::array::check_template;
+use self::array_job::ArrayRequest;
 use self::follow::TaskFollower;
 use self::manifest::TaskFlags;
+pub(super) use self::manifest::docker_size_to_quantity;
+use self::parents::ParentFlags;
+pub(super) use self::references::escaped;
 use self::terminal::InteractiveFlags;
+use super::job_script::JobScript;
+use super::work;
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::final_state::{FinalResult, task_result};
 use crate::header::ObjectIdentity;
 use crate::name::TargetName;
 use crate::output::OutputFormat;
@@ -34,9 +53,17 @@ pub(crate) struct Args {
     /// Name of the task [default: run- plus a random suffix]
     #[arg(value_name = "NAME")]
     name: Option<TargetName>,
-    /// Command and arguments; with --image, arguments for the image's entrypoint
-    #[arg(last = true, value_name = "COMMAND", required_unless_present = "image")]
+    /// Command and arguments; with --image or --script, arguments for the entrypoint or the script
+    #[arg(last = true, value_name = "COMMAND", required_unless_present_any = ["image", "script"])]
     command: Vec<String>,
+    /// Run a copy of this local script, in the current directory if the agent has it; reads its #SBATCH lines
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["entrypoint", "is_command", "stdin", "tty"])]
+    script: Option<PathBuf>,
+    /// Run once for each index, in $JOB_COMPLETION_INDEX, as a Job; 1-200%10 runs ten at a time instead of 100
+    #[arg(long, value_name = "INDEXES", conflicts_with_all = ["stdin", "tty"])]
+    array: Option<ArrayRequest>,
+    #[command(flatten)]
+    parents: ParentFlags,
     #[command(flatten)]
     shape: TaskFlags,
     /// Create the task, print its name and return immediately
@@ -57,32 +84,94 @@ pub(crate) struct Args {
     connect: ConnectionFlags,
 }
 
+impl Args {
+    /// Returns the Task that the flags and the script describe, and the indexes if it is an array.
+    async fn task(&self, connect: &ConnectionFlags) -> CliResult<(Value, Option<ArrayRequest>)> {
+        let name = self.name.as_deref();
+        let script = self.script.as_deref().map(JobScript::read).transpose()?;
+        let mut task = match &script {
+            Some(script) => {
+                manifest::script_manifest(self.shape.clone(), name, script, &self.command)?
+            }
+            None => manifest::task_manifest(&self.shape, name, &self.command)?,
+        };
+        let after = self.parents.clone().resolve(connect).await?;
+        if after != After::default() {
+            task["spec"]["after"] = json!(after);
+        }
+        let of_script = script
+            .and_then(|it| it.options.array)
+            .map(|it| it.parse::<ArrayRequest>());
+        let array = self.array.clone().map(Ok).or(of_script).transpose();
+        let array = array.map_err(|problem| CliError::usage(problem).at("#SBATCH --array"))?;
+        Ok((task, array))
+    }
+
+    fn print_manifest(&self, object: &Value, label: &str) -> CliResult {
+        let yaml = OutputFormat::Yaml(ManagedFieldsVisibility::Shown);
+        self.output.as_ref().unwrap_or(&yaml).print(object, label)
+    }
+}
+
 /// Runs `run`. Exits with the task's exit code.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    let connect = args.connect.clone().or(outer);
+    match Box::pin(args.task(&connect)).await? {
+        (task, Some(array)) => Box::pin(run_array(&args, task, &array, &connect)).await,
+        (task, None) => Box::pin(run_task(&args, task, &connect)).await,
+    }
+}
+
+async fn run_array(
+    args: &Args,
+    mut task: Value,
+    request: &ArrayRequest,
+    connect: &ConnectionFlags,
+) -> CliResult {
+    if args.rm {
+        return Err(array_job::unsupported("--rm").hint("it is deleted a week after its end"));
+    }
+    references::escape_all(&mut task);
+    let job = array::manifest(&task, request, connect).await?;
+    if args.dry_run.is_some() {
+        return args.print_manifest(&job, "job.batch");
+    }
+    let cluster = connect.cluster().await?;
+    check_template(&cluster, &job["spec"]["template"]).await?;
+    let created = create(&cluster, WorkKind::Job, &job).await?;
+    match args.detach {
+        true => output::line(&created.to_string()),
+        false => array::follow(&cluster, &created).await,
+    }
+}
+
+async fn create(cluster: &ClusterConnection, kind: WorkKind, object: &Value) -> CliResult<WorkRef> {
+    let params = [("fieldManager", "stoa-run"), ("fieldValidation", "Strict")];
+    let path = with_query(&work::collection_path(cluster, kind), &params);
+    let created = cluster.write(CliRequest::post(path, object)).await?;
+    let name = ObjectIdentity::of(&created).name.to_owned();
+    Ok(WorkRef { kind, name })
+}
+
+async fn run_task(args: &Args, mut task: Value, connect: &ConnectionFlags) -> CliResult {
     let streams = args.typing.streams();
-    let mut task = manifest::task_manifest(&args.shape, args.name.as_deref(), &args.command)?;
     let is_interactive = streams.stdin || streams.tty;
     let spec = task["spec"].as_object_mut().filter(|_| is_interactive);
     let inner = spec.map(terminal::install_placeholder).transpose()?;
-    manifest::escape_references(&mut task);
+    references::escape_if_expanded(&mut task);
     if args.dry_run.is_some() {
-        let yaml = OutputFormat::Yaml(ManagedFieldsVisibility::Shown);
-        return args.output.unwrap_or(yaml).print(&task, "task.stoa.dev");
+        return args.print_manifest(&task, "task.stoa.dev");
     }
     let streams = streams.available();
-    let cluster = args.connect.or(outer).cluster().await?;
+    let cluster = connect.cluster().await?;
     if task["spec"]["framework"] == DEFAULT_FRAMEWORK {
         ensure_default_framework(&cluster).await?;
     }
-    let params = [("fieldManager", "stoa-run"), ("fieldValidation", "Strict")];
-    let path = with_query(&collection_path(&cluster, "tasks"), &params);
-    let response = cluster.send(CliRequest::post(path, &task)).await;
-    let response = response.map_err(|e| cluster.to_cli_error(e))?;
-    output::warn(&response.warnings);
-    let name = ObjectIdentity::of(&response.value).name;
+    let created = create(&cluster, WorkKind::Task, &task).await?;
     if args.detach {
-        return output::line(&format!("task/{name}"));
+        return output::line(&created.to_string());
     }
+    let name = created.name.as_str();
     if let Some(words) = inner {
         let outcome = terminal::run_interactive(&cluster, name, &words, streams).await;
         if args.rm {
@@ -137,6 +226,9 @@ fn exit_with_task_status(name: &str, task: &Task) -> CliResult {
     let Some(status) = &task.status else {
         return Ok(());
     };
+    if let Some(FinalResult::Blocked(unmet)) = task_result(task) {
+        return Err(CliError::new(format!("task/{name} {unmet}")));
+    }
     let reason = explain::reason_suffix(status);
     match status.exit_code {
         // A task that was stopped because of a fault has failed, even if it exited with 0.

@@ -82,7 +82,10 @@ pub(super) async fn list<K: DeserializeOwned>(client: &Client, path: &str) -> Re
 }
 
 /// Passes each item of a list to `visit`, with one page in memory at a time.
-pub(super) async fn for_each<K: DeserializeOwned>(
+///
+/// # Errors
+/// A page cannot be read.
+pub async fn for_each<K: DeserializeOwned>(
     client: &Client,
     path: &str,
     visit: impl FnMut(K),

@@ -2,12 +2,12 @@
 
 use std::net::IpAddr;
 
-use agent::task::container_spec::RunContainers;
-use manifests::codec;
+use manifests::duration::Span;
 use manifests::kinds::API_VERSION;
 use serde_json::{Map, Value, json};
 
 use super::DEFAULT_FRAMEWORK;
+use crate::command::job_script::{JobScript, SbatchOptions};
 use crate::exit::{CliError, CliResult};
 
 /// Flags that define the task's command and environment.
@@ -29,15 +29,18 @@ pub(super) struct TaskFlags {
     /// Framework that schedules the task; `default` is created if it does not exist
     #[arg(long, value_name = "NAME", default_value = DEFAULT_FRAMEWORK)]
     framework: String,
-    /// CPU cores, e.g. 0.5
-    #[arg(long, value_name = "N", default_value = "0.1")]
-    cpus: String,
+    /// CPU cores, e.g. 0.5 [default: 0.1]
+    #[arg(long, value_name = "N")]
+    cpus: Option<String>,
     /// Memory request and limit, e.g. 512m or 2Gi
     #[arg(short, long, visible_alias = "memory", value_name = "SIZE")]
     mem: Option<String>,
     /// Number of whole GPUs
     #[arg(long, value_name = "N")]
     gpus: Option<String>,
+    /// Time limit of each run, e.g. 90min, 01:30:00 or 2-00:00:00
+    #[arg(long, value_name = "TIME")]
+    time: Option<Span>,
     /// Set an environment variable: KEY=VALUE, or KEY to copy its local value; may be repeated
     #[arg(short, long, value_name = "KEY=VALUE")]
     env: Vec<String>,
@@ -140,6 +143,12 @@ pub(super) fn task_manifest(
         "retry",
         runs.map_or(Value::Null, |runs| json!({ "maxAttempts": runs })),
     );
+    set("maxRunTime", json!(flags.time));
+    let metadata = metadata(flags, name)?;
+    Ok(json!({"apiVersion": API_VERSION, "kind": "Task", "metadata": metadata, "spec": spec}))
+}
+
+fn metadata(flags: &TaskFlags, name: Option<&str>) -> CliResult<Value> {
     let mut metadata = match name {
         Some(name) => json!({ "name": name }),
         None => json!({"generateName": "run-"}),
@@ -148,33 +157,55 @@ pub(super) fn task_manifest(
     if !labels.is_empty() {
         metadata["labels"] = Value::Object(labels.into_iter().collect());
     }
-    Ok(json!({"apiVersion": API_VERSION, "kind": "Task", "metadata": metadata, "spec": spec}))
+    Ok(metadata)
 }
 
-/// Escapes `$$` and `$(NAME)` in the command and environment, so that they arrive as typed. The
-/// agent expands them in every task that is more than a plain command.
-pub(super) fn escape_references(task: &mut Value) {
-    let typed = codec::from_value(task).ok();
-    if typed.as_ref().and_then(RunContainers::from_task).is_none() {
-        return;
+/// Like [`task_manifest`], for a script and its arguments. Flags override its `#SBATCH` lines.
+pub(super) fn script_manifest(
+    mut flags: TaskFlags,
+    name: Option<&str>,
+    script: &JobScript,
+    arguments: &[String],
+) -> CliResult<Value> {
+    let options = &script.options;
+    flags.time = flags.time.or(options.time);
+    flags.cpus = flags.cpus.or_else(|| options.cpus.clone());
+    flags.gpus = flags.gpus.or_else(|| options.gpus.clone());
+    flags.mem = flags.mem.or_else(|| options.mem(flags.cpus.as_deref()));
+    let cpus = SbatchOptions::whole_cpus(flags.cpus.as_deref());
+    flags
+        .env
+        .insert(0, format!("{}={cpus}", SbatchOptions::CPUS_VARIABLE));
+    // As in Slurm, a script starts where it was submitted. An image has other directories.
+    let requested = options.workdir.as_deref().unwrap_or(".");
+    let directory = match (&flags.workdir, &flags.image) {
+        (Some(_), _) => ".".to_owned(),
+        (None, Some(_)) => requested.to_owned(),
+        (None, None) => std::path::absolute(requested)?.display().to_string(),
+    };
+    let mut task = task_manifest(&flags, name, &[])?;
+    task["spec"]["command"] = json!(script.command);
+    task["spec"]["args"] = std::iter::once(&directory)
+        .chain(arguments)
+        .cloned()
+        .collect();
+    // Unlike Slurm's names, ours are unique.
+    if let Some(prefix) = options
+        .name
+        .as_deref()
+        .filter(|_| name.is_none())
+        .and_then(name_prefix)
+    {
+        task["metadata"]["generateName"] = json!(prefix);
     }
-    // An interactive task has its environment in its only container.
-    for path in ["command", "args", "env", "containers/0/env"] {
-        task.pointer_mut(&format!("/spec/{path}"))
-            .into_iter()
-            .for_each(escape);
-    }
+    Ok(task)
 }
 
-fn escape(value: &mut Value) {
-    match value {
-        Value::String(text) if text.contains("$$") || text.contains("$(") => {
-            *text = text.replace('$', "$$");
-        }
-        Value::Array(items) => items.iter_mut().for_each(escape),
-        Value::Object(fields) => fields.values_mut().for_each(escape),
-        Value::String(_) | Value::Null | Value::Bool(_) | Value::Number(_) => {}
-    }
+/// Returns the start of a valid name, which is short enough for an array's hostnames.
+fn name_prefix(text: &str) -> Option<String> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric());
+    let name = Vec::from_iter(words.filter(|it| !it.is_empty())).join("-");
+    (!name.is_empty()).then(|| format!("{:.40}-", name.to_lowercase()))
 }
 
 /// Parses every value of a repeated flag.
@@ -194,7 +225,10 @@ fn invalid_flag(flag: &str, value: &str, reason: &str) -> CliError {
 fn resources(flags: &TaskFlags) -> Value {
     let mem = flags.mem.as_deref().map(docker_size_to_quantity);
     let all = [
-        ("cpus", Some(flags.cpus.clone())),
+        (
+            "cpus",
+            flags.cpus.clone().or_else(|| Some("0.1".to_owned())),
+        ),
         ("mem", mem),
         ("gpus", flags.gpus.clone()),
     ];
@@ -206,7 +240,7 @@ fn resources(flags: &TaskFlags) -> Value {
 
 /// Converts Docker's size suffixes. `512m` means 512 MiB to Docker, but 0.512 bytes as a Kubernetes
 /// quantity.
-fn docker_size_to_quantity(size: &str) -> String {
+pub(crate) fn docker_size_to_quantity(size: &str) -> String {
     let (number, unit) = size.split_at(
         size.trim_end_matches(|c: char| c.is_ascii_lowercase())
             .len(),
@@ -340,6 +374,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
+    use crate::command::run::references::escape_if_expanded;
 
     #[derive(Parser)]
     struct TaskFlagsParser {
@@ -354,7 +389,7 @@ mod tests {
         let line = TaskFlagsParser::try_parse_from(words).unwrap();
         let task = task_manifest(&line.shape, Some("x"), &line.command);
         let mut task = task.map_err(|failure| failure.text())?;
-        escape_references(&mut task);
+        escape_if_expanded(&mut task);
         let found = manifests::validate::validate("Task", &task);
         assert_eq!(found, [], "{task}");
         let mut spec = task["spec"].take();
@@ -429,6 +464,7 @@ mod tests {
     #[test]
     fn dollar_signs_are_escaped_only_where_the_agent_expands_them() {
         for (line, expected) in [
+            ("-- echo $$", json!({"command": ["echo"], "args": ["$$$$"]})),
             (
                 "-e A=$$ -- $$",
                 json!({"command": ["$$"], "env": {"A": "$$"}}),

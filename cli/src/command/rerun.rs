@@ -1,0 +1,130 @@
+//! `stoa rerun`: runs again what has failed. It changes the object in place, so the dependants that
+//! wait for it go on when it succeeds.
+
+mod changes;
+
+use k8s_openapi::api::batch::v1::Job;
+use manifests::dependency::{WorkKind, WorkRef};
+use manifests::kinds::{Task, TaskGroup};
+use manifests::workload::RERUN_ANNOTATION;
+use serde_json::{Value, json};
+
+use self::changes::{RerunChanges, RerunFlags};
+use super::run::check_template;
+use super::work;
+use crate::apply::MERGE_PATCH;
+use crate::cluster::{CliRequest, ClusterConnection, decode, with_query};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult, PartialFailure};
+use crate::final_state::{FinalResult, StatusFinality, finality};
+use crate::header::ObjectIdentity;
+use crate::{ambient, output};
+
+/// Flags of `rerun`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Tasks, groups, arrays or other Jobs: NAME or KIND/NAME
+    #[arg(value_name = "NAME", required = true)]
+    names: Vec<String>,
+    #[command(flatten)]
+    changes: RerunFlags,
+    #[command(flatten)]
+    connect: ConnectionFlags,
+}
+
+/// Runs `rerun`.
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    let changes = RerunChanges::new(args.changes, ambient::now())?;
+    let cluster = args.connect.or(outer).cluster().await?;
+    let mut failure = PartialFailure::default();
+    for name in &args.names {
+        failure.check(rerun(&cluster, name, &changes).await);
+    }
+    failure.result()
+}
+
+async fn rerun(cluster: &ClusterConnection, name: &str, changes: &RerunChanges) -> CliResult {
+    let (work, object) = work::find(cluster, name).await?;
+    let indexes = failed_indexes(&object);
+    // The failed indexes of a Job need not wait for the others.
+    if indexes.is_none() {
+        require_failure(&work, &object)?;
+    }
+    let patch = match work.kind {
+        WorkKind::Task => task_patch(decode(&object)?, changes),
+        WorkKind::TaskGroup => group_patch(decode(&object)?, changes),
+        WorkKind::Job => job_patch(decode(&object)?, changes),
+    };
+    let mut patch = patch.map_err(|problem| CliError::new(problem).at(&work.to_string()))?;
+    patch["metadata"]["uid"] = json!(ObjectIdentity::of(&object).uid);
+    if work.kind == WorkKind::Job && changes.has_any() {
+        check_template(cluster, &patch["spec"]["template"]).await?;
+    }
+    let path = with_query(
+        &work::object_path(cluster, &work),
+        &[("fieldManager", "stoa-run")],
+    );
+    let written = cluster
+        .write(CliRequest::patch(path, MERGE_PATCH, &patch))
+        .await?;
+    if work.kind == WorkKind::Job
+        && (failed_indexes(&written).is_some() || require_failure(&work, &written).is_ok())
+    {
+        let error = CliError::new(format!("the server cannot rerun {work}"));
+        return Err(error.hint("upgrade all servers to this release"));
+    }
+    let which = indexes.map(|list| format!(": indexes {list}"));
+    output::line(&format!("{work} runs again{}", which.unwrap_or_default()))
+}
+
+fn failed_indexes(object: &Value) -> Option<&str> {
+    object["status"]["failedIndexes"]
+        .as_str()
+        .filter(|list| !list.is_empty())
+}
+
+fn require_failure(work: &WorkRef, object: &Value) -> CliResult {
+    let error = |state: &str| CliError::new(format!("{work} {state}"));
+    match finality(object["kind"].as_str().unwrap_or_default(), object) {
+        StatusFinality::Final(FinalResult::Failed(_), _) => Ok(()),
+        StatusFinality::Final(FinalResult::Succeeded, _) => {
+            Err(error("has succeeded").hint("to run it again, delete it and submit it again"))
+        }
+        StatusFinality::Final(FinalResult::Blocked(unmet), _) => {
+            Err(error(&unmet.to_string())
+                .hint("rerun the step that has failed; this one then follows"))
+        }
+        StatusFinality::Open | StatusFinality::Stale => {
+            Err(error("has not failed: it waits or runs"))
+        }
+    }
+}
+
+fn task_patch(mut task: Task, changes: &RerunChanges) -> Result<Value, &'static str> {
+    if task.spec.pod.is_some() {
+        return Err("it is a Pod, which runs only once; rerun its Job");
+    }
+    if task.spec.mesos.is_some() {
+        return Err("only its Mesos framework can launch it again");
+    }
+    changes.apply_to_task(&mut task.spec)?;
+    let mut patch = json!({"spec": task.spec});
+    patch["spec"]["killed"] = Value::Null;
+    Ok(patch)
+}
+
+/// The members of a group need each other, so all run again.
+fn group_patch(mut group: TaskGroup, changes: &RerunChanges) -> Result<Value, &'static str> {
+    for member in &mut group.spec.tasks {
+        member.spec.killed = false;
+        changes.apply_to_task(&mut member.spec)?;
+    }
+    Ok(json!({"spec": {"tasks": group.spec.tasks}}))
+}
+
+fn job_patch(job: Job, changes: &RerunChanges) -> Result<Value, &'static str> {
+    let mut template = job.spec.unwrap_or_default().template;
+    changes.apply_to_pod(template.spec.get_or_insert_default())?;
+    let annotations = json!({RERUN_ANNOTATION: changes.requested_at});
+    Ok(json!({"metadata": {"annotations": annotations}, "spec": {"template": template}}))
+}

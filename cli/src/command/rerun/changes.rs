@@ -1,0 +1,168 @@
+//! What `stoa rerun` changes in a Task's spec or a Job's template.
+
+use std::path::PathBuf;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Container, EnvVar, PodSpec};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use manifests::duration::Span;
+use manifests::kinds::TaskSpec;
+use manifests::resources::{MEM, ResourceList, canonical};
+
+use crate::command::job_script::JobScript;
+use crate::command::run::{docker_size_to_quantity, escaped};
+use crate::exit::CliResult;
+use crate::output;
+
+/// A Task runs again when its environment changes. This variable has the time of the request.
+const RERUN_VARIABLE: &str = "STOA_RERUN";
+
+/// The remedies for the usual failures: a bug, too little time, and too little memory.
+#[derive(Debug, clap::Args)]
+pub(super) struct RerunFlags {
+    /// Replace the copy of the script that `stoa run --script` has made
+    #[arg(long, value_name = "FILE")]
+    script: Option<PathBuf>,
+    /// New time limit of each run, e.g. 90min, 01:30:00 or 2-00:00:00
+    #[arg(long, value_name = "TIME")]
+    time: Option<Span>,
+    /// New memory request and limit, e.g. 512m or 2Gi
+    #[arg(short, long, visible_alias = "memory", value_name = "SIZE")]
+    mem: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RerunChanges {
+    pub(super) requested_at: String,
+    command: Option<Vec<String>>,
+    time: Option<Span>,
+    mem: Option<String>,
+}
+
+impl RerunChanges {
+    pub(super) fn new(flags: RerunFlags, now: Timestamp) -> CliResult<Self> {
+        let script = flags.script.as_deref().map(JobScript::read).transpose()?;
+        // The flags of the submission may have overridden those lines.
+        if script.as_ref().is_some_and(|it| it.options.has_any) {
+            let text =
+                "a rerun does not apply #SBATCH lines again; --time and --mem change the limits";
+            output::warn(&[text.to_owned()]);
+        }
+        Ok(Self {
+            requested_at: now.to_string(),
+            command: script.map(|it| it.command.iter().map(|word| escaped(word)).collect()),
+            time: flags.time,
+            mem: flags.mem.map(|size| docker_size_to_quantity(&size)),
+        })
+    }
+
+    pub(super) const fn has_any(&self) -> bool {
+        self.command.is_some() || self.time.is_some() || self.mem.is_some()
+    }
+
+    pub(super) fn apply_to_task(&self, spec: &mut TaskSpec) -> Result<(), &'static str> {
+        spec.max_run_time = self.time.or(spec.max_run_time);
+        if let Some(first) = spec.containers.first_mut() {
+            let env = first.env.get_or_insert_default();
+            env.retain(|it| it.name != RERUN_VARIABLE);
+            env.push(EnvVar {
+                name: RERUN_VARIABLE.to_owned(),
+                value: Some(self.requested_at.clone()),
+                value_from: None,
+            });
+            return self.apply_to_containers(&mut spec.containers);
+        }
+        spec.env
+            .insert(RERUN_VARIABLE.to_owned(), self.requested_at.clone());
+        if let Some(size) = &self.mem {
+            set_memory(&mut spec.resources, size);
+            set_memory(&mut spec.limits, size);
+        }
+        self.replace_script(&mut spec.command)
+    }
+
+    pub(super) fn apply_to_pod(&self, spec: &mut PodSpec) -> Result<(), &'static str> {
+        if let Some(time) = self.time {
+            spec.active_deadline_seconds = time.ms().div_ceil(1_000).try_into().ok();
+        }
+        self.apply_to_containers(&mut spec.containers)
+    }
+
+    fn apply_to_containers(&self, containers: &mut [Container]) -> Result<(), &'static str> {
+        if self.mem.is_none() && self.command.is_none() {
+            return Ok(());
+        }
+        let [only] = containers else {
+            return Err("it has several containers, so --mem and --script do not apply");
+        };
+        if let Some(size) = &self.mem {
+            let resources = only.resources.get_or_insert_default();
+            for list in [&mut resources.requests, &mut resources.limits] {
+                list.get_or_insert_default()
+                    .insert("memory".to_owned(), Quantity(size.clone()));
+            }
+        }
+        self.replace_script(only.command.as_mut().unwrap_or(&mut Vec::new()))
+    }
+
+    fn replace_script(&self, command: &mut Vec<String>) -> Result<(), &'static str> {
+        match &self.command {
+            Some(new) if JobScript::is_command(command) => command.clone_from(new),
+            Some(_) => {
+                return Err("it was not submitted with --script, so it has no script to replace");
+            }
+            None => {}
+        }
+        Ok(())
+    }
+}
+
+/// Keeps the list's own name for memory, because a list may have only one.
+fn set_memory(list: &mut ResourceList, size: &str) {
+    let name = list
+        .iter()
+        .map(|(name, _)| name)
+        .find(|name| canonical(name) == MEM);
+    let name = name.unwrap_or(MEM).to_owned();
+    list.insert(&name, size);
+}
+
+#[cfg(test)]
+mod tests {
+    use manifests::kinds::TaskStatus;
+    use manifests::lifecycle::{is_outdated, process_at_bind};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn every_form_of_task_runs_again() {
+        for spec in [
+            json!({"command": ["a"]}),
+            json!({"containers": [{"name": "a"}, {"name": "b"}]}),
+        ] {
+            let mut spec: TaskSpec = serde_json::from_value(spec).unwrap();
+            let status = TaskStatus {
+                process: Some(process_at_bind(&spec, &TaskStatus::default())),
+                ..TaskStatus::default()
+            };
+            RerunChanges::default().apply_to_task(&mut spec).unwrap();
+            assert!(is_outdated(&spec, &status));
+        }
+    }
+
+    #[test]
+    fn more_memory_also_raises_the_default_limit() {
+        let spec = json!({"resources": {"memory": "32Mi"}, "limits": {"mem": "1Gi"}});
+        let mut spec: TaskSpec = serde_json::from_value(spec).unwrap();
+        let changes = RerunChanges {
+            mem: Some("4Gi".to_owned()),
+            ..RerunChanges::default()
+        };
+        changes.apply_to_task(&mut spec).unwrap();
+        assert_eq!(
+            json!([spec.resources, spec.limits]),
+            json!([{"memory": "4Gi"}, {"mem": "4Gi"}])
+        );
+    }
+}

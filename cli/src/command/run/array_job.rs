@@ -1,0 +1,231 @@
+//! Parses `--array`, and turns the Task that the other flags describe into an Indexed Job.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+use k8s_openapi::api::batch::v1::Job;
+use manifests::accept::POOL_ANNOTATION;
+use manifests::dependency::RequiredEnd;
+use manifests::kinds::{FrameworkSpec, RestartPolicy, Scheduler, Task, TaskSpec};
+use manifests::resources::{CPUS, GPUS, MEM};
+use manifests::workload::{COMPLETION_INDEX_KEY, INDEXES_ANNOTATION, IndexSet};
+use serde_json::{Value, json};
+
+use crate::command::job_script::SbatchOptions;
+use crate::exit::{CliError, CliResult};
+
+/// The last index of the largest Job that may record each failed index.
+const INDEX_MAX: i32 = 99_999;
+
+/// Pending Pods count against a tenant's quota of 250, which must also admit its other work.
+const DEFAULT_THROTTLE: i32 = 100;
+
+/// How long an ended array is kept. Its Pods count against the quota until then.
+const KEPT_S: i32 = 7 * 86_400;
+
+/// The value of `--array`, in Slurm's notation.
+#[derive(Clone, Debug)]
+pub(super) struct ArrayRequest {
+    indexes: IndexSet,
+    completions: i32,
+    throttle: i32,
+}
+
+impl FromStr for ArrayRequest {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Self::parse(text).ok_or_else(|| {
+            format!("expected indexes up to {INDEX_MAX}, e.g. 1-200, 3,17 or 0-90:10; 1-200%10 runs ten at a time")
+        })
+    }
+}
+
+impl ArrayRequest {
+    fn parse(text: &str) -> Option<Self> {
+        let number = |text: &str, least: i32| {
+            text.parse::<i32>()
+                .ok()
+                .filter(|it| (least..=INDEX_MAX).contains(it))
+        };
+        let (ranges, throttle) = match text.split_once('%') {
+            Some((ranges, throttle)) => (ranges, number(throttle, 1)?),
+            None => (text, DEFAULT_THROTTLE),
+        };
+        let mut all: Vec<i32> = Vec::new();
+        for range in ranges.split(',') {
+            let (first, rest) = range.split_once('-').unwrap_or((range, range));
+            let (last, step) = rest.split_once(':').unwrap_or((rest, "1"));
+            let first = number(first, 0)?;
+            let step = usize::try_from(number(step, 1)?).ok()?;
+            all.extend((first..=number(last, first)?).step_by(step));
+        }
+        Some(Self {
+            completions: all.iter().max()? + 1,
+            indexes: IndexSet::default().with(all.into_iter()),
+            throttle,
+        })
+    }
+}
+
+/// Returns the Job. `framework` is the task's, unless that is the default.
+///
+/// # Errors
+/// A flag has no counterpart in a Job.
+pub(super) fn job_manifest(
+    task: &Task,
+    array: &ArrayRequest,
+    framework: Option<&FrameworkSpec>,
+) -> CliResult<Value> {
+    let spec = &task.spec;
+    if spec.network.is_some() {
+        return Err(unsupported("--network, --publish or --port"));
+    }
+    let attempts = spec.retry.as_ref().and_then(|it| it.max_attempts);
+    let retries = match (spec.restart_policy, attempts) {
+        (RestartPolicy::Never, _) => 0,
+        (RestartPolicy::OnFailure, Some(attempts)) => attempts - 1,
+        (RestartPolicy::OnFailure, None) | (RestartPolicy::Always, _) => {
+            return Err(unsupported("this --restart").hint("use e.g. --restart on-failure:3"));
+        }
+    };
+    let mut metadata = task.metadata.clone();
+    metadata.annotations = Some(annotations(spec, array));
+    let is_external = framework.is_some_and(|it| it.scheduler == Scheduler::External);
+    let pool = framework
+        .filter(|_| !is_external)
+        .map(|it| json!({POOL_ANNOTATION: it.pool}));
+    let pod = json!({
+        "restartPolicy": "Never",
+        "runtimeClassName": spec.image.is_none().then_some("process"),
+        "schedulerName": is_external.then_some(&spec.framework),
+        "automountServiceAccountToken": false,
+        "activeDeadlineSeconds": spec.max_run_time.map(|it| it.ms().div_ceil(1_000)),
+        "containers": [container(spec)?],
+        "volumes": spec.volumes,
+    });
+    let job = json!({"metadata": metadata, "spec": {
+        "completionMode": "Indexed",
+        "completions": array.completions,
+        "parallelism": array.throttle.min(array.indexes.count()),
+        "backoffLimitPerIndex": retries,
+        // An index that is still stopping counts against the throttle.
+        "podReplacementPolicy": "Failed",
+        "ttlSecondsAfterFinished": KEPT_S,
+        "template": {"metadata": {"labels": metadata.labels, "annotations": pool}, "spec": pod},
+    }});
+    // Decoding drops the fields that are null.
+    let job = serde_json::from_value::<Job>(job);
+    let job =
+        job.map_err(|error| CliError::usage("the flags describe no valid Job").with_cause(error))?;
+    Ok(json!(job))
+}
+
+pub(super) fn unsupported(flags: &str) -> CliError {
+    CliError::usage(format!("an array cannot have {flags}"))
+}
+
+fn annotations(spec: &TaskSpec, array: &ArrayRequest) -> BTreeMap<String, String> {
+    let mut all = BTreeMap::new();
+    if array.indexes.count() < array.completions {
+        all.insert(INDEXES_ANNOTATION.to_owned(), array.indexes.to_string());
+    }
+    let lists = spec
+        .after
+        .iter()
+        .flat_map(|it| [&it.success, &it.failure, &it.end]);
+    for (required, parents) in RequiredEnd::ALL.into_iter().zip(lists) {
+        if !parents.is_empty() {
+            all.insert(required.annotation().to_owned(), parents.join(","));
+        }
+    }
+    all
+}
+
+fn container(spec: &TaskSpec) -> CliResult<Value> {
+    let mut env = Vec::from_iter(
+        spec.env
+            .iter()
+            .map(|(name, value)| json!({"name": name, "value": value})),
+    );
+    let index = json!({"fieldPath": format!("metadata.labels['{COMPLETION_INDEX_KEY}']")});
+    env.push(json!({"name": SbatchOptions::INDEX_VARIABLE, "valueFrom": {"fieldRef": index}}));
+    let mut resources = json!({});
+    for (name, amount) in spec.resources.iter() {
+        let amount = json!(amount.to_string());
+        // As in a Task, only CPUs may be used beyond the request.
+        if name != CPUS {
+            resources["limits"][pod_resource_name(name)] = amount.clone();
+        }
+        resources["requests"][pod_resource_name(name)] = amount;
+    }
+    let mut security = json!(spec.security_context);
+    let ids = spec.user.iter().flat_map(|user| user.splitn(2, ':'));
+    for (field, id) in ["runAsUser", "runAsGroup"].into_iter().zip(ids) {
+        let id = id.parse::<u32>().ok();
+        security[field] = id
+            .ok_or_else(|| unsupported("a name in --user").hint("use UID or UID:GID"))?
+            .into();
+    }
+    Ok(json!({
+        "name": "main",
+        "image": spec.image.as_deref().unwrap_or("none"),
+        "imagePullPolicy": spec.image_pull_policy,
+        "command": spec.command,
+        "args": spec.args,
+        "workingDir": spec.working_dir,
+        "env": env,
+        "resources": resources,
+        "volumeMounts": spec.volume_mounts,
+        "securityContext": security,
+    }))
+}
+
+/// Returns Kubernetes' name for a resource.
+fn pod_resource_name(name: &str) -> &str {
+    match name {
+        CPUS => "cpu",
+        MEM => "memory",
+        GPUS => "nvidia.com/gpu",
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arrays_are_written_as_in_slurm() {
+        for (text, indexes, completions, throttle) in [
+            ("1-200%10", "1-200", 201, 10),
+            ("17,3,3", "3,17", 18, 100),
+            ("0-25:10", "0,10,20", 21, 100),
+        ] {
+            let array = ArrayRequest::parse(text).unwrap();
+            assert_eq!(array.indexes.to_string(), indexes);
+            assert_eq!((array.completions, array.throttle), (completions, throttle));
+        }
+        for text in ["", "5-1", "1-5%0", "1-5:0", "1:200", "1,", "-1", "0-100000"] {
+            assert!(ArrayRequest::parse(text).is_none(), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_job_has_the_limits_and_the_parents_of_the_task() {
+        let spec = json!({
+            "command": ["a"], "maxRunTime": "90m", "user": "7:8", "after": {"end": ["task/p"]},
+            "resources": {"cpus": "2", "mem": "1Gi"},
+        });
+        let task = Task::new("t", serde_json::from_value(spec).unwrap());
+        let job = job_manifest(&task, &"1-3".parse().unwrap(), None).unwrap();
+        let expected = json!({"stoa.dev/after-end": "task/p", "stoa.dev/indexes": "1-3"});
+        assert_eq!(job["metadata"]["annotations"], expected);
+        let pod = &job["spec"]["template"]["spec"];
+        assert_eq!(pod["activeDeadlineSeconds"], 5_400);
+        let expected =
+            json!({"requests": {"cpu": "2", "memory": "1Gi"}, "limits": {"memory": "1Gi"}});
+        assert_eq!(pod["containers"][0]["resources"], expected);
+        assert_eq!(pod["containers"][0]["securityContext"]["runAsGroup"], 8);
+    }
+}
