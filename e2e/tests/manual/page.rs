@@ -60,6 +60,7 @@ fn commands(block: &str) -> Vec<TutorialCommand> {
         let (text, comment) = line.split_once(" # ").unwrap_or((line, ""));
         let mut text = text.trim().to_owned();
         if let Some((_, end)) = line.split_once("<<") {
+            let end = end.trim_matches('\'');
             let input: Vec<_> = lines.by_ref().take_while(|line| *line != end).collect();
             text += &format!("\n{}\n{end}", input.join("\n"));
         }

@@ -1,4 +1,4 @@
-//! Runs the commands of the README, the guide and three more tutorials in the order of their pages.
+//! Runs the commands of the README, the guide and four more tutorials in the order of their pages.
 //!
 //! As root, each test runs in namespaces of its own, so that its bridge and nftables rules stay off
 //! the host. Otherwise `stoa up` picks free ports, and a random loopback range for Services.
@@ -27,10 +27,26 @@ const PYTHON_PAGE: &str = "docs/use/frameworks.md";
 /// The page that needs images in every step.
 const DEVELOP_PAGE: &str = "docs/use/develop.md";
 
+/// The page that needs root, for a tenant's user and network.
+const SLURM_PAGE: &str = "docs/use/slurm.md";
+
+/// Checks the numbers of that page, which the comparison of output skips, that a command's dollar
+/// signs arrive as typed, and that a short peak of memory is measured.
+const SLURM_CHECKS: &str = r#"set -x
+test "$(cat report.txt) $(stat -c %u report.txt)" = "report on 1 2 0 4 0 20001"
+test "$(stoa get job sweep -o 'jsonpath={.status.completedIndexes} {.spec.parallelism}')" = "1-5 2"
+test "$(stoa run big -- sh -c 'dd if=/dev/zero of=/dev/null bs=50M count=1; echo "$0"' '$$ $(HOME)')" = '$$ $(HOME)'
+stoa runs big | grep -E ' [5-9][0-9]Mi ' || stoa get task big -o yaml | grep notEnforced"#;
+
 /// The tutorial that runs as an ordinary user without images, even if root runs the tests.
 const UNPRIVILEGED: &str = "tutorials::the_tour_works_without_root";
 
-const TUTORIALS: [Tutorial; 6] = [
+const TUTORIALS: [Tutorial; 7] = [
+    Tutorial {
+        name: "tutorials::a_researchers_day_works_for_a_default_tenant",
+        cluster: Some("stoa up --agents 2 --data-dir hosts"),
+        pages: &[SLURM_PAGE],
+    },
     Tutorial {
         name: UNPRIVILEGED,
         cluster: None,
@@ -73,7 +89,17 @@ const NOT_RUN: [&str; 5] = [
 ];
 
 /// What the test has in place of a build, a package, a registry and other hosts.
-const REPLACEMENTS: [(&str, &str); 12] = [
+const REPLACEMENTS: [(&str, &str); 15] = [
+    ("/shared/lab", "~/lab"),
+    (
+        "stoa create tenant lab",
+        "stoa --kubeconfig hosts/kubeconfig create tenant lab",
+    ),
+    (
+        "export KUBECONFIG=~/ann.kubeconfig",
+        r#"mkdir ann; echo 'exec ~/bin/stoa --as ann -n lab "$@"' > ann/stoa; chmod +x ann/stoa
+        export KUBECONFIG=~/hosts/kubeconfig PATH=~/ann:$PATH"#,
+    ),
     ("scp root@10.0.0.1:", "cp "),
     (
         "ssh root@10.0.0.1 systemctl stop stoa-server",
@@ -124,7 +150,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         let client = match tutorial.needs_python() {
             true => Prerequisite::pypi(),
             false
-                if tutorial.pages == [DEVELOP_PAGE]
+                if matches!(tutorial.pages, [DEVELOP_PAGE | SLURM_PAGE])
                     && matches!(images, Prerequisite::Missing(_)) =>
             {
                 images.clone()
@@ -184,6 +210,12 @@ impl Tutorial {
             let text = fs::read_to_string(root.join(path))?;
             let followed = follow_page(&mut shell, text, has_images).await;
             followed.map_err(|error| error.context(path))?;
+        }
+        if self.pages == [SLURM_PAGE] {
+            let text = SLURM_CHECKS.to_owned();
+            shell
+                .run_block(&[TutorialCommand { text, exit_code: 0 }], "")
+                .await?;
         }
         shell.stop_cluster().await
     }
