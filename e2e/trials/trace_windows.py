@@ -3,7 +3,8 @@
 
     e2e/trials/trace_windows.py SWF STOA...
 
-Prints the mean bounded slowdown and the longest wait of each window, for each binary.
+Prints the mean bounded slowdown and the longest wait of each window, for each binary. Then replays the
+windows on an AgentGroup, and fails if consolidation raises the agent-hours of one.
 """
 import json
 import re
@@ -12,7 +13,17 @@ import subprocess
 import sys
 
 from local_cluster import Json
-from slurm import BOUND_S, HOST_CPUS, HOSTS, JOBS, SKIPPED_JOBS, TraceJob, manifest, read_trace, task
+from slurm import (
+    BOUND_S,
+    HOST_CPUS,
+    HOSTS,
+    JOBS,
+    SKIPPED_JOBS,
+    TraceJob,
+    manifest,
+    read_trace,
+    task,
+)
 
 # The number of jobs before each window. One of the windows is that of slurm.py.
 WINDOWS = [SKIPPED_JOBS % JOBS + JOBS * at for at in range(10)]
@@ -55,6 +66,37 @@ def measure_waits(stoa: str, jobs: list[TraceJob]) -> tuple[float, float]:
     return statistics.mean(slowdowns), max(waits.values())
 
 
+def measure_agent_hours(stoa: str, jobs: list[TraceJob], settings: Json) -> float:
+    """Returns what a group with these settings costs. Every task may be retried."""
+    # Consolidation never moves a gang, so a job on one host is a plain task here.
+    tasks: list[Json] = [entry(job) | {"gang": job.hosts if job.hosts > 1 else 0} for job in jobs]
+    for one in tasks:
+        one["spec"]["restartPolicy"] = "OnFailure"
+    group = {"max": 2 * HOSTS, "idleAfter": "10s", "template": {"resources": {"cpus": HOST_CPUS, "mem": "64Gi"}}}
+    report = simulate(
+        stoa,
+        manifest("AgentGroup", "hosts", group | settings),
+        manifest("Simulation", "window", {"hostStart": "1s", "tasks": tasks}),
+    )
+    if report["tasks"]["finished"] != sum(job.hosts for job in jobs):
+        sys.exit(f"not all tasks have finished: {report['tasks']}")
+    return float(report["agentGroups"][0]["agentHours"])
+
+
+def compare_consolidation(trace: str, stoa: str) -> bool:
+    """Prints the agent-hours of each window. Returns whether consolidation raises none."""
+    print(f"{stoa}\n{'first job':>9} {'agent-hours':>12} {'consolidated':>13}")
+    holds = True
+    for skipped in WINDOWS:
+        jobs = read_trace(trace, skipped)
+        plain = measure_agent_hours(stoa, jobs, {})
+        consolidated = measure_agent_hours(stoa, jobs, {"consolidateAfter": "10s"})
+        print(f"{skipped + 1:9} {plain:12.3f} {consolidated:13.3f}")
+        # The report adds up floats, so equal costs can differ in the last digits.
+        holds &= consolidated <= plain + 1e-9
+    return holds
+
+
 def main(trace: str, *binaries: str) -> None:
     for stoa in binaries:
         print(f"{stoa}\n{'first job':>9} {'slowdown':>9} {'longest wait':>13}")
@@ -63,6 +105,8 @@ def main(trace: str, *binaries: str) -> None:
         rows["mean"] = statistics.mean(slowdowns), statistics.mean(waits)
         for name, (slowdown, wait_s) in rows.items():
             print(f"{name:>9} {slowdown:9.2f} {wait_s:11.0f} s")
+    if costlier := [stoa for stoa in binaries if not compare_consolidation(trace, stoa)]:
+        sys.exit(f"consolidation raises the agent-hours: {', '.join(costlier)}")
 
 
 if __name__ == "__main__":
