@@ -32,6 +32,9 @@ pub(crate) struct Args {
     /// Check the promises about offers and accepts instead.
     #[arg(long, requires = "promises", conflicts_with = "time")]
     offers: bool,
+    /// Check instead what a tenant can rely on while another sets its fields to extremes.
+    #[arg(long, requires = "promises", conflicts_with_all = ["time", "offers"])]
+    tenants: bool,
     /// Run histories of AgentGroups, with provisioners and faults, instead.
     #[arg(long, conflicts_with_all = ["mutants", "promises"])]
     agent_groups: bool,
@@ -153,6 +156,7 @@ fn check_promises(args: &Args, from: u64, to: u64) -> ExitCode {
     let (flag, case_of): (_, fn(u64) -> PromiseCase) = match args.time {
         true => (" --time", PromiseCase::in_time),
         false if args.offers => (" --offers", PromiseCase::of_offers),
+        false if args.tenants => (" --tenants", PromiseCase::of_tenants),
         false => ("", PromiseCase::new),
     };
     if to - from == 1 {

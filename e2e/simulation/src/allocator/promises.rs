@@ -5,7 +5,8 @@
 //!
 //! `pairs.rs` checks each promise for every pair of kinds of workload, on small clusters. The
 //! properties listed here check Tasks and TaskGroups alone, in deep pool trees and against
-//! exhaustive searches. `offers.rs` checks what external schedulers can and cannot do.
+//! exhaustive searches. `offers.rs` checks what external schedulers can and cannot do, and `tenants.rs`
+//! what a tenant cannot do to another.
 
 mod cluster;
 mod fairness;
@@ -18,6 +19,7 @@ mod pipelines;
 mod placement;
 mod report;
 mod requests;
+mod tenants;
 mod topology;
 mod why;
 
@@ -28,6 +30,7 @@ use cluster::{PromiseCluster, PromiseResult};
 use offers::OFFER_PROMISES;
 use pairs::PairCase;
 pub use report::PromiseReport;
+use tenants::TENANT_PROMISES;
 
 type PromiseCheck = fn(&mut PromiseCluster, &mut ScenarioRng) -> PromiseResult;
 
@@ -77,9 +80,10 @@ const TREE_INTERVAL: u64 = 20;
 #[derive(Clone, Copy, Debug)]
 pub struct PromiseCase {
     seed: u64,
-    /// `None` for Tasks in a pool tree, and for offers.
+    /// `None` for Tasks in a pool tree, and with a `list`.
     pair: Option<PairCase>,
-    is_about_offers: bool,
+    /// The promises that take turns, in a campaign without pairs.
+    list: Option<&'static [(&'static str, PromiseCheck)]>,
 }
 
 /// The result of a [`PromiseCase`].
@@ -100,7 +104,7 @@ impl PromiseCase {
         Self {
             seed,
             pair,
-            is_about_offers: false,
+            list: None,
         }
     }
 
@@ -111,7 +115,7 @@ impl PromiseCase {
         Self {
             seed,
             pair,
-            is_about_offers: false,
+            list: None,
         }
     }
 
@@ -121,25 +125,35 @@ impl PromiseCase {
         Self {
             seed,
             pair: None,
-            is_about_offers: true,
+            list: Some(&OFFER_PROMISES),
+        }
+    }
+
+    /// Returns the case of a seed among the promises to the neighbour of an extreme tenant, which take turns.
+    #[must_use]
+    pub fn of_tenants(seed: u64) -> Self {
+        Self {
+            seed,
+            pair: None,
+            list: Some(&TENANT_PROMISES),
         }
     }
 
     /// Runs the scenario.
     #[must_use]
     pub fn run(self) -> PromiseOutcome {
-        match self.pair {
-            Some((promise, pair)) => promise.run(pair, self.seed),
-            None if self.is_about_offers => run_nth(&OFFER_PROMISES, self.seed),
-            None => run_nth(&PROMISES, self.seed / TREE_INTERVAL),
+        match (self.pair, self.list) {
+            (Some((promise, pair)), _) => promise.run(pair, self.seed),
+            (None, Some(list)) => run_nth(list, self.seed),
+            (None, None) => run_nth(&PROMISES, self.seed / TREE_INTERVAL),
         }
     }
 
     fn promise(self) -> &'static str {
-        match self.pair {
-            Some((promise, _)) => promise.name,
-            None if self.is_about_offers => nth(&OFFER_PROMISES, self.seed).0,
-            None => nth(&PROMISES, self.seed / TREE_INTERVAL).0,
+        match (self.pair, self.list) {
+            (Some((promise, _)), _) => promise.name,
+            (None, Some(list)) => nth(list, self.seed).0,
+            (None, None) => nth(&PROMISES, self.seed / TREE_INTERVAL).0,
         }
     }
 }
@@ -148,7 +162,7 @@ impl fmt::Display for PromiseCase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.pair {
             Some((promise, pair)) => write!(f, "{} ({pair})", promise.name),
-            None if self.is_about_offers => f.write_str(self.promise()),
+            None if self.list.is_some() => f.write_str(self.promise()),
             None => write!(f, "{} (pool tree)", self.promise()),
         }
     }

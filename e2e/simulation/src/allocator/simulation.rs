@@ -92,6 +92,11 @@ impl ControllerSimulation {
         self.now_ms
     }
 
+    /// Returns when the core's next timer fires.
+    pub(super) fn wake_ms(&self) -> Option<u64> {
+        self.wake_ms
+    }
+
     /// Returns the number of controller transactions that the server has processed.
     #[must_use]
     pub fn served(&self) -> usize {

@@ -75,11 +75,11 @@ fn promises_about_time_hold() {
 const QUICK_OFFER_SEEDS: u64 = 12;
 
 /// Returns the steps of all seeds.
-fn check_offers(seeds: std::ops::Range<u64>) -> String {
+fn check_cases(case_of: fn(u64) -> PromiseCase, seeds: std::ops::Range<u64>) -> String {
     let mut report = PromiseReport::default();
     let mut steps = std::collections::BTreeMap::new();
     for seed in seeds {
-        let case = PromiseCase::of_offers(seed);
+        let case = case_of(seed);
         let outcome = case.run();
         report.record(case, outcome.violation);
         steps.insert(seed, outcome.steps.join("\n"));
@@ -92,7 +92,7 @@ fn check_offers(seeds: std::ops::Range<u64>) -> String {
 
 #[test]
 fn promises_about_offers_hold() {
-    let steps = check_offers(0..QUICK_OFFER_SEEDS);
+    let steps = check_cases(PromiseCase::of_offers, 0..QUICK_OFFER_SEEDS);
     for step in ["launched", "refused", "the leader changes"] {
         assert!(steps.contains(step), "no seed has the step `{step}`");
     }
@@ -102,11 +102,24 @@ fn promises_about_offers_hold() {
 #[ignore = "system tier: large input"]
 fn promises_about_offers_hold_on_more_seeds() {
     let seeds = std::env::var("STOA_SEEDS").map(|text| simulation::parse_seeds(&text).unwrap());
-    check_offers(seeds.unwrap_or(QUICK_OFFER_SEEDS..600));
+    check_cases(
+        PromiseCase::of_offers,
+        seeds.unwrap_or(QUICK_OFFER_SEEDS..600),
+    );
 }
 
 /// An offer is rescinded for a task whose fixed port is outside the agent's range.
 #[test]
 fn a_nomination_does_not_wait_for_a_port_that_the_agent_never_has_free() {
-    check_offers(7338..7339);
+    check_cases(PromiseCase::of_offers, 7338..7339);
+}
+
+#[test]
+#[ignore = "system tier: large input"]
+fn promises_hold_beside_an_extreme_tenant() {
+    let seeds = std::env::var("STOA_SEEDS").map(|text| simulation::parse_seeds(&text).unwrap());
+    let steps = check_cases(PromiseCase::of_tenants, seeds.unwrap_or(0..12));
+    for step in ["it is confirmed", "stopped for", "Failed"] {
+        assert!(steps.contains(step), "no seed has the step `{step}`");
+    }
 }

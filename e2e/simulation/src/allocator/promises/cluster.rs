@@ -138,8 +138,7 @@ impl PromiseCluster {
     ) -> PromiseResult {
         self.log(&format!("agent {name} {size:?} {spec}"));
         self.agents.insert(name.to_owned(), size);
-        let status =
-            json!({ "phase": "Ready", "allocatable": resource_list(size), "abilities": ["Pods"] });
+        let status = json!({ "phase": "Ready", "allocatable": resource_list(size), "abilities": ["Pods", "Images", "Mounts", "Seccomp", "PoolRunTime", "RunTimeExtension"] });
         self.put(
             "Agent",
             json!({ "metadata": { "name": name }, "spec": spec, "status": status }),

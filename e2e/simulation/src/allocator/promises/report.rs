@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::PromiseCase;
-use super::offers::OFFER_PROMISES;
 use super::pairs::{PAIR_PROMISES, PairKind, TIME_PROMISES, WorkloadPair};
 
 /// The most kinds of violation that are listed for one promise.
@@ -110,10 +109,8 @@ impl PromiseReport {
 
 impl fmt::Display for PromiseReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.count(|case| case.is_about_offers).1 == 0 {
-            self.write_tables(f)?;
-        } else {
-            for (promise, _) in OFFER_PROMISES {
+        if let Some(list) = self.results.values().find_map(|(case, _)| case.list) {
+            for &(promise, _) in list {
                 writeln!(
                     f,
                     "{promise:<56}{}",
@@ -121,6 +118,8 @@ impl fmt::Display for PromiseReport {
                 )?;
                 self.write_violations(f, promise)?;
             }
+        } else {
+            self.write_tables(f)?;
         }
         let (failed, runs) = self.count(|_| true);
         write!(f, "\n{failed} of {runs} scenarios failed")
