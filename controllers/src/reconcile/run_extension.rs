@@ -183,7 +183,7 @@ impl<'a> RunExtension<'a> {
         let agent = agent.ok_or(ExtensionConflict::OldAgent)?;
         let deadline_ms = self.deadline_ms(limit);
         // Holds concern unreserved capacity, and do not wait for a task that is evicted at any time.
-        let is_awaited = self.task.reservation.is_none() && !self.task.is_revocable();
+        let is_awaited = !self.task.is_reserved() && !self.task.is_revocable();
         if is_awaited && self.delays_hold(cluster, deadline_ms) {
             return Err(ExtensionConflict::Hold);
         }
