@@ -51,6 +51,11 @@ def wait(condition: Callable[[], object]) -> None:
         time.sleep(0.1)
 
 
+def kubeconfig_field(kubeconfig: Path, name: str) -> str:
+    found = re.search(rf'\b{name}"?: *"?([^\s",}}]+)', kubeconfig.read_text())
+    return found[1] if found else sys.exit(f"{kubeconfig} has no {name}")
+
+
 def cpu_ticks() -> tuple[int, int]:
     """Returns the host's busy time and all its time."""
     ticks = [int(word) for word in Path("/proc/stat").read_text().split()[1:9]]

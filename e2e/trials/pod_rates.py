@@ -21,7 +21,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from local_cluster import anonymous_kb, container, cpu_ticks, job, local_cluster, wait
+from local_cluster import (
+    anonymous_kb,
+    container,
+    cpu_ticks,
+    job,
+    kubeconfig_field,
+    local_cluster,
+    wait,
+)
 
 RUNS, CREATE_S, COMPLETIONS, PARALLELISM = 3, 5, 400, 20
 PENDING_JOBS, PENDING_PODS, PENDING_TIMEOUT_S = 100, 1_000, 1_800
@@ -39,11 +47,6 @@ def timed(operations: Callable[[], int]) -> tuple[float, float]:
     count = operations()
     busy_ms = (cpu_ticks()[0] - busy) * 1e3 / os.sysconf("SC_CLK_TCK")
     return count / (time.monotonic() - began), busy_ms / count
-
-
-def kubeconfig_field(kubeconfig: Path, name: str) -> str:
-    found = re.search(rf'\b{name}"?: *"?([^\s",}}]+)', kubeconfig.read_text())
-    return found[1] if found else sys.exit(f"{kubeconfig} has no {name}")
 
 
 def create_pods(server: str, token: str) -> int:

@@ -7,12 +7,9 @@ and rates in the last period must be within 10 % of those in the third. With --o
 is not, and 1 if a workload has failed.
 """
 import argparse
-import http.client
 import itertools
-import json
 import math
 import os
-import re
 import statistics
 import subprocess
 import sys
@@ -23,7 +20,8 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_EXCEPTION, Future, ThreadPoolExecutor, wait
 from dataclasses import dataclass
 
-from local_cluster import Cluster, Json, anonymous_kb, container, job, local_cluster
+from local_cluster import Cluster, anonymous_kb, container, job, local_cluster
+from mesos_client import MesosClient, scalars
 
 SAMPLE_S = 20
 JOB_PODS, REPLICAS, MESOS_TASKS = 20, 4, 4
@@ -87,37 +85,19 @@ def claims(cluster: Cluster, image: str) -> Iterator[int]:
 
 def mesos_tasks(cluster: Cluster, _image: str) -> Iterator[int]:
     """A framework that keeps a few short tasks running. Its stream must outlast the changes of leader."""
-    master = re.findall(r"mesos +([\d.]+:\d+)", cluster.up_output)[0]
-    headers, identity = {"Content-Type": "application/json"}, Json()
-
-    def call(kind: str, body: Json) -> http.client.HTTPResponse:
-        connection = http.client.HTTPConnection(master, timeout=300)
-        connection.request("POST", "/api/v1/scheduler", json.dumps({"type": kind, kind.lower(): body, **identity}), headers)
-        return connection.getresponse()
-
-    stream = call("SUBSCRIBE", {"framework_info": {"user": "root", "name": "soak"}})
-    headers["Mesos-Stream-Id"] = stream.headers["Mesos-Stream-Id"]
-    resources = [{"name": name, "type": "SCALAR", "scalar": {"value": n}} for name, n in MESOS_TASK_SIZE.items()]
+    client = MesosClient(cluster, "soak")
     numbers, running = itertools.count(), set[str]()
-    while True:
-        event = json.loads(stream.read(int(stream.readline())))
-        if event["type"] == "SUBSCRIBED":
-            identity["framework_id"] = event["subscribed"]["framework_id"]
+    for event in client.events():
         # A launch may be lost in a change of leader.
         if event["type"] == "HEARTBEAT" and running:
-            call("RECONCILE", {"tasks": [{"task_id": {"value": name}} for name in running]})
+            client.call("RECONCILE", {"tasks": [{"task_id": {"value": name}} for name in running]})
         for offer in event.get("offers", {}).get("offers", []):
-            offered = {one["name"]: one["scalar"]["value"] for one in offer["resources"] if "scalar" in one}
+            offered = scalars(offer)
             fitting = min(int(offered.get(name, 0) / size) for name, size in MESOS_TASK_SIZE.items())
             names = [f"task-{next(numbers)}" for _ in range(min(fitting, MESOS_TASKS - len(running)))]
             running.update(names)
-            task = {"agent_id": offer["agent_id"], "resources": resources, "command": {"value": "echo done"}}
-            tasks = [{"name": name, "task_id": {"value": name}, **task} for name in names]
-            operations = [{"type": "LAUNCH", "launch": {"task_infos": tasks}}] if tasks else []
-            call("ACCEPT", {"offer_ids": [offer["id"]], "operations": operations, "filters": {"refuse_seconds": 0.2}})
+            client.launch(offer, names, "echo done", MESOS_TASK_SIZE, refuse_s=0.2)
         status = event.get("update", {}).get("status", {"state": "TASK_RUNNING"})
-        if "uuid" in status:
-            call("ACKNOWLEDGE", {field: status[field] for field in ("agent_id", "task_id", "uuid")})
         if status["state"] not in ("TASK_STAGING", "TASK_STARTING", "TASK_RUNNING", "TASK_FINISHED", "TASK_LOST"):
             raise RuntimeError(status)
         if status["state"] in ("TASK_FINISHED", "TASK_LOST"):
