@@ -30,7 +30,10 @@ pub(crate) fn error(message: &str) -> Value {
 /// `UPDATE`.
 #[must_use]
 pub(crate) fn update(status: MesosTaskStatus) -> Value {
-    json!({"type": "UPDATE", "update": {"status": Value::from(status)}})
+    // `json!` would copy the status.
+    let mut event = json!({"type": "UPDATE"});
+    event["update"]["status"] = status.into();
+    event
 }
 
 /// Builds an `OFFERS` event. It carries a single offer, because some clients cannot read large
