@@ -6,7 +6,7 @@ use ::mesos::wire::MesosWireFormat;
 use harness::mesos::client::MesosEndpoint;
 use harness::mesos::http;
 use harness::mesos::scheduler::{self, TestScheduler};
-use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects};
+use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
 use serde_json::{Value, json};
 
 /// Starts one server and one agent with ample capacity.
@@ -145,9 +145,28 @@ pub(crate) fn acknowledged_updates_are_not_resent() {
     host::run_test(async || {
         let (cluster, address) = start_small_cluster().await?;
         resubscribe_after_a_burst(&address, &address).await?;
+        check_updates_trimmed(&cluster, &address).await?;
         cluster.finish();
         Ok(())
     });
+}
+
+/// The last update leaves its task although nothing else writes the task, and the stream stays open.
+async fn check_updates_trimmed(cluster: &TestCluster, address: &str) -> TestResult<()> {
+    let info = scheduler::framework_info("trimmed", 600.0);
+    let mut framework = TestScheduler::start(address, MesosWireFormat::Json, info).await?;
+    let offer = crate::executor::large_offer(&mut framework).await?;
+    let task = scheduler::command_task("last", &offer, "true");
+    framework.launch(&offer, &[task]).await?;
+    framework.wait_for_state("last", "TASK_FINISHED").await?;
+    let client = cluster.client("s1").await?;
+    wait::until("the trim", Duration::from_secs(120), async || {
+        let mut tasks = objects::list_tasks(&client).await?.into_iter();
+        let task = tasks.find(|task| task.spec.framework.starts_with("trimmed"));
+        let updates = task.and_then(|task| task.status).map(|it| it.updates);
+        error::ensure(updates == Some(Vec::new()), || format!("{updates:?}"))
+    })
+    .await
 }
 
 /// A server waits this long for another one to store acknowledgements, and may then resend updates.

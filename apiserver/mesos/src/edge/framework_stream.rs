@@ -264,6 +264,7 @@ impl FrameworkStream {
     /// Called once per second.
     fn tick(&self, windows: &MaintenanceWindowsByAgent) {
         self.update_session(|session| session.tick(now_ms()));
+        self.queue_due_trims();
         let framework = json!({"value": self.id});
         self.update_session(|session| session.update_inverse_offers(&framework, windows, now_ms()));
     }

@@ -172,13 +172,8 @@ async fn wait_for_teardown(up: &UpCluster) -> TestResult<String> {
         let active = tasks.iter().filter(|t| !objects::state(t).is_terminal());
         let active = active.count();
         error::ensure(active == 0, || format!("{active} tasks are still running"))?;
-        let acknowledged = status.acknowledged_revision.unwrap_or_default();
-        let open = tasks.iter().filter_map(|task| {
-            let revision: u64 = task.metadata.resource_version.as_ref()?.parse().ok()?;
-            let stored = task.status.as_ref()?.updates.len();
-            (revision > acknowledged).then_some(stored)
-        });
-        let waiting: usize = open.sum();
+        let statuses = tasks.iter().filter_map(|task| task.status.as_ref());
+        let waiting: usize = statuses.map(|status| status.updates.len()).sum();
         error::ensure(waiting == 0, || {
             format!("{waiting} updates are not acknowledged")
         })?;

@@ -51,6 +51,14 @@ impl FrameworkStream {
         });
         self.pending_removals.close();
         _ = tokio::time::timeout(FLUSH_TIMEOUT, self.pending_removals.wait()).await;
+        // The next stream need not wait for these.
+        let trims = self.lock_session().take_final_trims();
+        self.queue_removals(trims);
+    }
+
+    pub(super) fn queue_due_trims(&self) {
+        let trims = self.lock_session().take_trims(now_ms());
+        self.queue_removals(trims);
     }
 
     fn queue_removals(&self, removals: Vec<(String, String)>) {

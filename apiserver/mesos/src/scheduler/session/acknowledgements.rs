@@ -4,6 +4,9 @@
 //! in the Framework stands for most acknowledgements. An update that has a successor is removed from its
 //! task before the successor is sent. So no server repeats an update after a later one, even if it does
 //! not know that revision.
+//!
+//! An update that the revision stands for is trimmed from its task later, for clients that wait until
+//! `status.updates` is empty. Often the task's next write or its deletion comes first, and saves that write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +21,15 @@ const REMOVAL_DELAY_MS: u64 = 1_000;
 
 /// The delay before a removal is repeated. Repeating one that is only slow fails its batch.
 const REMOVAL_RETRY_MS: u64 = 5_000;
+
+/// The delay before a trim, once the framework has acknowledged nothing for this long.
+const IDLE_TRIM_DELAY_MS: u64 = 2_000;
+
+/// The delay before a trim otherwise. From 50 tasks a second on, a completed task is deleted sooner.
+const BUSY_TRIM_DELAY_MS: u64 = 20_000;
+
+/// Maximum trims at a time. They share a bounded queue with the removals that updates wait for.
+const TRIMS_MAX: usize = 2_048;
 
 /// What the session knows about the acknowledgements of all tasks.
 #[derive(Debug, Default)]
@@ -35,6 +47,15 @@ pub(super) struct AcknowledgementState {
     with_sent_update: BTreeSet<u64>,
     /// The tasks with an acknowledgement that is not stored.
     unstored: BTreeMap<String, UnstoredAcknowledgement>,
+    /// The tasks that still have an acknowledged update, whether or not the acknowledgement is stored.
+    untrimmed: BTreeMap<String, UntrimmedUpdate>,
+}
+
+#[derive(Debug)]
+struct UntrimmedUpdate {
+    uuid: String,
+    /// When the delay of its trim starts.
+    since_ms: u64,
 }
 
 #[derive(Debug)]
@@ -68,6 +89,7 @@ impl AcknowledgementState {
         self.with_open_updates.remove(&task.revision);
         self.with_sent_update.remove(&task.revision);
         self.unstored.remove(name);
+        self.untrimmed.remove(name);
     }
 
     /// Records the state of a task. Returns the effect that has its acknowledgement stored.
@@ -99,6 +121,11 @@ impl AcknowledgementState {
             removal_ms: now_ms + delay_ms,
             is_removal_sent: false,
         };
+        let untrimmed = UntrimmedUpdate {
+            uuid: unstored.uuid.clone(),
+            since_ms: now_ms,
+        };
+        self.untrimmed.insert(name.to_owned(), untrimmed);
         if unstored.is_covered_by(self.stored) {
             return None;
         }
@@ -173,8 +200,36 @@ impl SchedulerSession {
     /// Returns the removals of all that is not stored, when the stream has ended. The Framework may belong to
     /// another stream by then.
     pub(crate) fn take_final_removals(&mut self) -> Vec<(String, String)> {
-        let unstored = std::mem::take(&mut self.acknowledgements.unstored).into_iter();
-        unstored.map(|(name, it)| (name, it.uuid)).collect()
+        let state = &mut self.acknowledgements;
+        let unstored = std::mem::take(&mut state.unstored);
+        state
+            .untrimmed
+            .retain(|name, _| !unstored.contains_key(name));
+        Vec::from_iter(unstored.into_iter().map(|(name, it)| (name, it.uuid)))
+    }
+
+    /// Returns the removals that are due of updates whose acknowledgement is stored already.
+    pub(crate) fn take_trims(&mut self, now_ms: u64) -> Vec<(String, String)> {
+        let delay_ms = match self.last_acknowledged {
+            Some((_, at_ms)) if now_ms < at_ms + IDLE_TRIM_DELAY_MS => BUSY_TRIM_DELAY_MS,
+            Some(_) | None => IDLE_TRIM_DELAY_MS,
+        };
+        let state = &mut self.acknowledgements;
+        let due = state.untrimmed.iter_mut().filter(|(name, update)| {
+            update.since_ms + delay_ms <= now_ms && !state.unstored.contains_key(*name)
+        });
+        let mut trims = Vec::new();
+        for (name, update) in due.take(TRIMS_MAX) {
+            update.since_ms = now_ms + REMOVAL_RETRY_MS;
+            trims.push((name.clone(), update.uuid.clone()));
+        }
+        trims
+    }
+
+    /// Returns the trims that are left after [`Self::take_final_removals`]. The framework may never return.
+    pub(crate) fn take_final_trims(&mut self) -> Vec<(String, String)> {
+        let untrimmed = std::mem::take(&mut self.acknowledgements.untrimmed).into_iter();
+        Vec::from_iter(untrimmed.take(TRIMS_MAX).map(|(name, it)| (name, it.uuid)))
     }
 
     /// Takes the revision that the Framework has after a write, or `None` if it was not stored.

@@ -140,6 +140,8 @@ impl AcknowledgementModel {
         let writes = self.session.take_acknowledgement_writes(self.now_ms);
         let writes = writes.unwrap_or_default();
         self.remove(writes.removals);
+        let trims = self.session.take_trims(self.now_ms);
+        self.remove(trims);
         if let Some(revision) = writes.revision {
             let stored = is_kept.then_some(revision);
             self.recorded = stored.unwrap_or(self.recorded);
@@ -159,6 +161,10 @@ impl AcknowledgementModel {
                 self.publish(&name);
             }
         }
+    }
+
+    fn is_trimmed(&self) -> bool {
+        self.tasks.values().all(|(_, queued, _)| queued.is_empty())
     }
 
     /// Lets the framework acknowledge everything in order, and checks that it has got every update.
@@ -181,16 +187,56 @@ impl AcknowledgementModel {
 }
 
 #[test]
-fn acknowledgements_in_order_rewrite_no_task() {
+fn acknowledgements_in_order_rewrite_each_task_once_and_late() {
     let mut model = AcknowledgementModel::new();
     for name in ["a", "b", "c"] {
         model.report(name, 1, false);
     }
-    model.finish(true, 50);
+    model.finish(true, 10);
     model.report("a", 1, true);
-    model.finish(true, 50);
+    model.finish(true, 5);
     assert_eq!(model.removal_count, 0);
     assert_eq!(model.tasks["a"].1, [2]);
+    model.finish(true, 50);
+    assert_eq!(model.removal_count, 3);
+    assert!(model.is_trimmed());
+}
+
+#[test]
+fn a_busy_framework_delays_a_trim_only_up_to_a_limit() {
+    let mut model = AcknowledgementModel::new();
+    model.report("a", 1, true);
+    while model.now_ms <= BUSY_TRIM_DELAY_MS {
+        assert_eq!(model.removal_count, 0);
+        model.report("busy", 1, false);
+        model.finish(true, 10);
+    }
+    assert!(model.tasks["a"].1.is_empty());
+}
+
+#[test]
+fn a_lost_trim_is_repeated() {
+    let mut model = AcknowledgementModel::new();
+    model.report("a", 1, true);
+    model.finish(true, 1);
+    model.now_ms += IDLE_TRIM_DELAY_MS;
+    assert_eq!(model.session.take_trims(model.now_ms).len(), 1);
+    assert!(model.session.take_trims(model.now_ms).is_empty());
+    model.finish(true, 100);
+    assert!(model.is_trimmed());
+}
+
+#[test]
+fn the_end_of_a_stream_removes_each_acknowledged_update_once() {
+    let mut model = AcknowledgementModel::new();
+    model.report("stored", 1, true);
+    model.finish(true, 1);
+    model.report("unstored", 1, true);
+    model.deliver();
+    model.acknowledge(0);
+    let removal = |name: &str| (name.to_owned(), format!("{name}:1"));
+    assert_eq!(model.session.take_final_removals(), [removal("unstored")]);
+    assert_eq!(model.session.take_final_trims(), [removal("stored")]);
 }
 
 #[test]
@@ -254,5 +300,6 @@ fn no_update_is_lost_or_reordered_at_a_change_of_server() {
             }
         }
         model.finish(true, 500);
+        assert!(model.is_trimmed(), "seed {seed}");
     }
 }
