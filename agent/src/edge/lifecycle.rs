@@ -129,7 +129,7 @@ pub(crate) fn status_notes(dir: &RunDir) -> io::Result<Vec<RunNote>> {
     if !dir.has_directives() && !dir.has_plans() {
         return Ok(Vec::new());
     }
-    let mut stored = records::load(dir)?;
+    let mut stored = records::load_without_plans(dir)?;
     if stored.spec.container_spec.is_none() {
         // The checkpoint is lost. An empty list would erase the reported status.
         return Ok(Vec::new());

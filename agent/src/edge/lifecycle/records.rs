@@ -12,9 +12,17 @@ use crate::lifecycle::state::{LifecycleRecords, LifecycleState};
 /// Reads the agent's own records. One that a power loss has corrupted counts as missing.
 pub(super) fn load(dir: &RunDir) -> io::Result<LifecycleRecords> {
     Ok(LifecycleRecords {
+        plans: or_default(dir.plans())?,
+        ..load_without_plans(dir)?
+    })
+}
+
+/// Reads the records that a status depends on. The plans are the largest, and are not among them.
+pub(super) fn load_without_plans(dir: &RunDir) -> io::Result<LifecycleRecords> {
+    Ok(LifecycleRecords {
         spec: follow::spec_or_default(dir)?,
         prepared: unless_corrupt(dir.prepared())?.flatten(),
-        plans: or_default(dir.plans())?,
+        plans: Vec::new(),
         directives: or_default(dir.directives())?,
         probes: or_default(dir.probe_state())?,
     })

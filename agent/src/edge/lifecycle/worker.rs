@@ -143,7 +143,8 @@ impl LifecycleWorker {
         let dir = services.data_dir.run(id);
         dir.ensure_process_dir()?;
         let changes = FileWatcher::new();
-        changes.add_dir(dir.path())?;
+        // `reconcile` reads no other record here, and a start writes a dozen.
+        changes.add_entries(dir.path(), &["pid", "killing"])?;
         changes.add_dir(&dir.path().join("members"))?;
         let mut stored = records::load(&dir)?;
         let is_claimed = dir.read_claim()?.is_some();

@@ -5,6 +5,7 @@
 //! times a second.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::CStr;
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
@@ -22,6 +23,11 @@ use tokio::time::timeout;
 /// Polling interval when inotify is unavailable.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+const DIR_EVENTS: WatchFlags = WatchFlags::CREATE
+    .union(WatchFlags::MOVED_TO)
+    .union(WatchFlags::CLOSE_WRITE)
+    .union(WatchFlags::DELETE_SELF);
+
 /// Watches a set of files and directories for changes.
 #[derive(Debug)]
 pub struct FileWatcher {
@@ -37,7 +43,22 @@ pub struct FileWatcher {
 #[derive(Debug)]
 struct InotifyInstance {
     descriptor: OwnedFd,
-    waiters: Mutex<BTreeMap<i32, Vec<Arc<Notify>>>>,
+    waiters: Mutex<BTreeMap<i32, Vec<InotifyWaiter>>>,
+}
+
+#[derive(Debug)]
+struct InotifyWaiter {
+    notify: Arc<Notify>,
+    /// The entries of a directory that it waits for. `None` stands for all.
+    names: Option<&'static [&'static str]>,
+}
+
+impl InotifyWaiter {
+    /// An event without a name concerns the watched path itself.
+    fn wants(&self, name: Option<&CStr>) -> bool {
+        let both = self.names.zip(name);
+        both.is_none_or(|(names, name)| names.iter().any(|it| it.as_bytes() == name.to_bytes()))
+    }
 }
 
 static INSTANCE: Mutex<Option<Arc<InotifyInstance>>> = Mutex::new(None);
@@ -59,20 +80,26 @@ impl FileWatcher {
 
     /// Watches a file's content and metadata, including its link count.
     pub fn add_file(&self, path: &Path) -> io::Result<()> {
-        self.add(path, WatchFlags::MODIFY | WatchFlags::ATTRIB)
+        self.add(path, WatchFlags::MODIFY | WatchFlags::ATTRIB, None)
     }
 
     /// Watches for new entries in a directory, and for its deletion. Also notices a file that is
     /// overwritten, as a record is on a full disk.
     pub fn add_dir(&self, path: &Path) -> io::Result<()> {
-        let flags = WatchFlags::CREATE
-            | WatchFlags::MOVED_TO
-            | WatchFlags::CLOSE_WRITE
-            | WatchFlags::DELETE_SELF;
-        self.add(path, flags)
+        self.add(path, DIR_EVENTS, None)
     }
 
-    fn add(&self, path: &Path, flags: WatchFlags) -> io::Result<()> {
+    /// Like [`Self::add_dir`], but ignores the entries that have other names.
+    pub fn add_entries(&self, dir: &Path, names: &'static [&'static str]) -> io::Result<()> {
+        self.add(dir, DIR_EVENTS, Some(names))
+    }
+
+    fn add(
+        &self,
+        path: &Path,
+        flags: WatchFlags,
+        names: Option<&'static [&'static str]>,
+    ) -> io::Result<()> {
         let Some(instance) = &self.instance else {
             return Ok(());
         };
@@ -82,10 +109,9 @@ impl FileWatcher {
         match inotify::add_watch(&instance.descriptor, path, flags) {
             Ok(watch) => {
                 if lock(&self.watches).insert(watch) {
-                    waiters
-                        .entry(watch)
-                        .or_default()
-                        .push(Arc::clone(&self.notify));
+                    let notify = Arc::clone(&self.notify);
+                    let waiter = InotifyWaiter { notify, names };
+                    waiters.entry(watch).or_default().push(waiter);
                 }
                 Ok(())
             }
@@ -123,7 +149,7 @@ impl Drop for FileWatcher {
             let Some(sharing) = waiters.get_mut(watch) else {
                 continue;
             };
-            sharing.retain(|waiter| !Arc::ptr_eq(waiter, &self.notify));
+            sharing.retain(|waiter| !Arc::ptr_eq(&waiter.notify, &self.notify));
             if sharing.is_empty() {
                 waiters.remove(watch);
                 // The kernel has already removed the watch if the file was deleted.
@@ -162,7 +188,7 @@ impl InotifyInstance {
                     if event
                         .file_name()
                         .is_some_and(|it| it.to_bytes().ends_with(b".draft")) => {}
-                Ok(event) => self.wake(event.wd(), event.events()),
+                Ok(event) => self.wake(event.wd(), event.events(), event.file_name()),
                 Err(Errno::INTR) => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot read inotify events");
@@ -172,16 +198,17 @@ impl InotifyInstance {
         }
     }
 
-    fn wake(&self, watch: i32, events: ReadFlags) {
+    fn wake(&self, watch: i32, events: ReadFlags, name: Option<&CStr>) {
         let mut waiters = lock(&self.waiters);
         if events.contains(ReadFlags::QUEUE_OVERFLOW) {
             waiters
                 .values()
                 .flatten()
-                .for_each(|waiter| waiter.notify_one());
+                .for_each(|waiter| waiter.notify.notify_one());
         }
-        for waiter in waiters.get(&watch).into_iter().flatten() {
-            waiter.notify_one();
+        let sharing = waiters.get(&watch).into_iter().flatten();
+        for waiter in sharing.filter(|waiter| waiter.wants(name)) {
+            waiter.notify.notify_one();
         }
         // The file was deleted, and the kernel may reuse its watch descriptor.
         if events.contains(ReadFlags::IGNORED) {
@@ -242,6 +269,21 @@ mod tests {
         changes.add_dir(root.path()).unwrap();
         fs::write(root.path().join("record"), "new").unwrap();
         timeout(TEST_TIMEOUT, changes.wait()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_watcher_of_named_entries_ignores_the_others() {
+        let root = tempfile::tempdir().unwrap();
+        let named = FileWatcher::new();
+        named.add_entries(root.path(), &["pid"]).unwrap();
+        // Waiters are woken in the order of their registration.
+        let all = FileWatcher::new();
+        all.add_dir(root.path()).unwrap();
+        fs::write(root.path().join("other"), "").unwrap();
+        timeout(TEST_TIMEOUT, all.wait()).await.unwrap();
+        assert!(timeout(Duration::ZERO, named.wait()).await.is_err());
+        fs::write(root.path().join("pid"), "").unwrap();
+        timeout(TEST_TIMEOUT, named.wait()).await.unwrap();
     }
 
     #[tokio::test]

@@ -134,7 +134,7 @@ pub async fn wait_until_started(dir: &RunDir, claim: &RunClaim) -> io::Result<Op
         return Ok(Some(started));
     }
     let changes = FileWatcher::new();
-    changes.add_dir(dir.path())?;
+    changes.add_entries(dir.path(), &["pid"])?;
     let Some(descriptor) = claimant_pidfd(claim)? else {
         return dir.started();
     };
