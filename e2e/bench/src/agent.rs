@@ -36,7 +36,8 @@ impl Default for Options {
             replicas: 3,
             launches: 1_000,
             singles: 200,
-            containers: 200,
+            // A sample of a second or two varies by half on a shared host.
+            containers: 1_000,
         }
     }
 }
