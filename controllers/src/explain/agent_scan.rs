@@ -204,6 +204,22 @@ struct ResourceShortage {
     varies: bool,
 }
 
+/// Placement checks affinity last, but free capacity does not help on an agent that lacks a topology key.
+fn missing_topology_key(
+    cache: &ObjectCache,
+    agent: &CachedAgent,
+    account: &AgentAccount,
+    request: &PlacementRequest<'_>,
+) -> Option<PlacementObstacle> {
+    use AffinityViolation::{MissingKey, UnknownKey};
+    let shapes = request.shapes.iter();
+    let checks = shapes
+        .filter_map(|shape| account.with_topology_counts(cache, shape, |it| it.admits(agent)));
+    let mut violations = checks.filter_map(Result::err);
+    let missing = violations.find(|it| matches!(it, MissingKey(_) | UnknownKey(_)));
+    missing.map(PlacementObstacle::InterTaskAffinity)
+}
+
 impl AgentScan {
     pub(super) fn new(request: ScanRequest) -> Self {
         Self {
@@ -248,6 +264,8 @@ impl AgentScan {
             // Opening an agent does not help if it is unsuitable. One that has not reported its
             // resources yet may still turn out to be suitable.
             let unsuitable = check_suitability(agent, account, &request).err();
+            let unsuitable =
+                unsuitable.or_else(|| missing_topology_key(cache, agent, account, &request));
             let obstacle = unsuitable
                 .filter(|_| !account.total().is_zero())
                 .unwrap_or(obstacle);

@@ -159,6 +159,8 @@ fn the_label_keys_of_a_running_task_apply_to_new_tasks() {
 fn a_topology_key_that_no_agent_has_is_named() {
     check_in_pool(
         "agent n1 cpus=9 rack=r1
+         task full framework=f cpus=9
+         pass 1000
          task a framework=f cpus=1 label=app:db spread=zone:1
          pass 1000
          show why",
