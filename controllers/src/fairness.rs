@@ -52,7 +52,7 @@ use sum::ExactSum;
 use usage::DecayedUsage;
 
 /// The allocation of each framework and pool, and the DRF order. Tracks scalar resources only.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Shares {
     frameworks: HashMap<ObjectKey, FrameworkShare>,
     /// The nodes of the pool tree, by pool name. The root's name is empty. Every ancestor name has
@@ -77,7 +77,7 @@ pub struct Shares {
 }
 
 /// The allocation and demand of one framework.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct FrameworkShare {
     /// The framework's default pool, or `None` if the framework does not exist.
     default_pool: Option<ObjectName>,

@@ -12,7 +12,7 @@ use super::usage::DecayedUsage;
 use crate::model::{CachedPool, ObjectKey, ObjectName};
 
 /// A pool, or an ancestor name for which no pool object exists.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct PoolNode {
     pub(super) name: ObjectName,
     /// `None`: no such pool exists.
@@ -49,7 +49,7 @@ pub(super) struct PoolNode {
 }
 
 /// Totals over a node's child pools.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ChildTotals {
     pub(super) withheld: ExactSum,
     /// For each resource, the child pools that withhold some of it.
@@ -57,7 +57,7 @@ pub(super) struct ChildTotals {
 }
 
 /// Who is served next within a pool.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum NextInPool {
     Framework(ObjectKey),
     Child(ObjectName),

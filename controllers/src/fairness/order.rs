@@ -29,7 +29,7 @@ use crate::model::ObjectName;
 const NEAR_MAX: usize = 8;
 
 /// The cluster total that shares are relative to.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ShareBasis {
     /// Total resources of all agents.
     pub(super) all: Resources,
@@ -110,7 +110,7 @@ fn may_be_overtaken(rank: &DrfRank, claim: &DrfClaim) -> bool {
 type ResourceBucket = Option<ObjectName>;
 
 /// The clients (frameworks or pools) that have demand, in DRF order.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct DrfOrder<K> {
     claims: HashMap<K, (DrfClaim, ResourceBucket)>,
     /// Built when there are more than `NEAR_MAX` clients; fewer are compared directly. Empty buckets

@@ -57,7 +57,7 @@ struct AffinityIndexState {
 }
 
 /// The tasks that share a profile, counted per agent.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct ProfileEntry {
     profile: Arc<AffinityProfile>,
     by_agent: BTreeMap<ObjectName, i32>,
@@ -80,6 +80,19 @@ struct CachedCounts {
 impl AffinityIndex {
     fn state(&self) -> MutexGuard<'_, AffinityIndexState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a copy without the cached counts.
+    pub(super) fn copy(&self) -> Self {
+        let state = self.state();
+        Self(Mutex::new(AffinityIndexState {
+            tasks: state.tasks.clone(),
+            profiles: state.profiles.clone(),
+            generation: state.generation + 1,
+            namespaces: Arc::clone(&state.namespaces),
+            topology_version: state.topology_version,
+            ..AffinityIndexState::default()
+        }))
     }
 
     /// Records a task on an agent. Returns whether that affects any cached counts.

@@ -10,7 +10,7 @@ use crate::model::ObjectName;
 const ENTRIES_MAX: usize = 4_096;
 
 /// The agents that may have gained free capacity. Only the latest entry per agent is kept.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct CapacityJournal {
     /// Stamp of the latest entry. Stamps start at 1.
     stamp: u64,

@@ -53,7 +53,7 @@ pub(crate) fn has_gpus(resources: &Resources) -> bool {
 }
 
 /// The open agents whose load rounds down to the same percentage.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct LoadBucket {
     ranks: BTreeSet<LoadRank>,
     /// `ranks` split by `AgentTier`. `None` until an agent of a later tier enters the bucket.
@@ -65,7 +65,7 @@ pub(crate) struct LoadBucket {
 }
 
 /// The open agents by load.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct LoadIndex {
     /// The buckets, keyed by load in whole percent.
     buckets: BTreeMap<usize, LoadBucket>,

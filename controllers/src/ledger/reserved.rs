@@ -11,7 +11,7 @@ use super::{AgentAccount, Ledger, ResourceSource, is_within, self_and_ancestors}
 use crate::model::{ObjectKey, ObjectName};
 
 /// The unused reserved resources of each pool, including its descendants.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct UnusedReservations(BTreeMap<ObjectName, ClusterTotal>);
 
 impl UnusedReservations {

@@ -3,7 +3,7 @@
 use manifests::resources::{Milli, REVOCABLE_CPUS, Resources, ScalarMap};
 
 /// The sum of scalar resources over many agents.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ClusterTotal {
     /// The exact sum per resource. It uses a wider type than `Milli`, because a large cluster's
     /// total in bytes would saturate `Milli` and make later subtractions wrong.

@@ -34,6 +34,30 @@ impl Drop for AffinityTrial<'_> {
 }
 
 impl Ledger {
+    /// Returns a copy whose changes do not reach this ledger.
+    pub(crate) fn copy(&self) -> Self {
+        let affinity = Arc::new(self.affinity.copy());
+        let mut accounts = self.accounts.clone();
+        for account in accounts.values_mut() {
+            account.affinity = Arc::clone(&affinity);
+        }
+        Self {
+            accounts,
+            booking_count: self.booking_count,
+            total: self.total.clone(),
+            free: self.free.clone(),
+            offered: self.offered.clone(),
+            oversubscribed: self.oversubscribed,
+            removable: self.removable.clone(),
+            reserved: self.reserved.clone(),
+            load_index: self.load_index.clone(),
+            journal: self.journal.clone(),
+            affinity,
+            node_ports: Arc::clone(&self.node_ports),
+            ..Self::default()
+        }
+    }
+
     pub(crate) const fn affinity_trial(&self) -> AffinityTrial<'_> {
         AffinityTrial {
             ledger: self,

@@ -10,7 +10,7 @@ use foldhash::HashMap;
 
 /// Gives each key a numeric id, which indexes a vector of values. A lookup finds the id by hash.
 /// Iteration is in key order, so no result depends on the hash seed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct InternedMap<K, V> {
     ids: HashMap<K, usize>,
     ordered: BTreeMap<K, usize>,
@@ -88,6 +88,11 @@ impl<K: Ord + Hash + Clone, V> InternedMap<K, V> {
 
     pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
         self.iter().map(|(_, value)| value)
+    }
+
+    /// Unlike the other iterators, this one is not in key order.
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.values.iter_mut().flatten()
     }
 
     /// Iterates over the values whose keys are not less than `first`.
