@@ -18,6 +18,7 @@ mod dropped;
 
 mod externals;
 mod filters;
+mod forecast;
 mod gang;
 mod grant;
 mod launch_check;
@@ -42,12 +43,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use manifests::resources::Resources;
 
 pub(crate) use filters::DeclineFilters;
+pub(crate) use forecast::{PlannedStart, StartForecast};
 pub(crate) use launch_check::{CheckedLaunch, LaunchObstacle};
 
 pub(crate) use pending_bindings::PendingBindings;
 
 use self::assumed_launches::AssumedLaunches;
 use self::externals::ExternalOfferState;
+use self::forecast::ForecastRecord;
 use crate::demand::Demands;
 use crate::fairness::Shares;
 use crate::ledger::{ChargeOwner, ChargeTarget, Ledger, split_by_source};
@@ -106,6 +109,8 @@ pub struct Allocator {
     free: Resources,
     /// Whether another round is needed.
     pub dirty: bool,
+    /// Set in the copy that a forecast runs. It makes no writes and no offers.
+    forecast: Option<ForecastRecord>,
     offer_name_prefix: String,
     sequence: u64,
     offer_timeout_ms: u64,

@@ -18,7 +18,7 @@ use crate::agent_groups::AgentGroupController;
 use crate::allocator::Allocator;
 use crate::effect::{Effect, EventRecord, QueuedWrite, WriteLane, WriteTag};
 use crate::event::Event;
-use crate::explain::Explainer;
+use crate::explain::{ExpectedStarts, Explainer};
 use crate::object_cache::{ListWatchEvent, ObjectCache, WatchedEvent};
 use crate::outbox::WriteOutbox;
 use crate::preempt::Preemptor;
@@ -66,6 +66,7 @@ pub struct ControllerCore {
     agent_groups: AgentGroupController,
     explainer: Explainer,
     placeholder_explainer: Explainer,
+    starts: ExpectedStarts,
     heartbeats: HeartbeatInbox,
     recovery: RecoveryTracker,
     restore_gate: RestoreGate,
@@ -103,6 +104,7 @@ impl ControllerCore {
             ),
             explainer: Explainer::default(),
             placeholder_explainer: Explainer::for_placeholders(),
+            starts: ExpectedStarts::default(),
             heartbeats: HeartbeatInbox::default(),
             recovery: RecoveryTracker::new(settings.epoch, settings.agent_timeout_ms),
             restore_gate: RestoreGate::new(settings.agent_timeout_ms),
@@ -111,6 +113,11 @@ impl ControllerCore {
             recorder: EventBatcher::new(settings.run),
             synced: false,
         }
+    }
+
+    /// Makes no forecast of expected starts. No decision depends on it, and it would be most of a simulation's work.
+    pub const fn disable_forecast(&mut self) {
+        self.starts.is_disabled = true;
     }
 
     /// Applies an event. [`ControllerCore::step`] then decides what to do about it.
@@ -229,13 +236,17 @@ impl ControllerCore {
     }
 
     fn explain(&mut self, now_ms: u64) {
+        let moved = self
+            .starts
+            .update(&self.cache, &self.allocator, &self.queue, now_ms);
         let [(writes, records), _] =
             [&mut self.explainer, &mut self.placeholder_explainer].map(|explainer| {
                 explainer.set_suspended(self.restore_gate.obstacle());
+                explainer.on_new_starts(&moved, now_ms);
                 explainer.run_pass(
                     &self.cache,
                     &self.allocator,
-                    (&self.preemptor, self.agent_groups.notes()),
+                    (&self.preemptor, self.agent_groups.notes(), &self.starts),
                     &self.queue,
                     now_ms,
                 )
@@ -310,6 +321,7 @@ impl ControllerCore {
             self.allocator.next_ms(),
             self.explainer.next_ms(&self.queue),
             self.placeholder_explainer.next_ms(&self.queue),
+            self.starts.next_ms(&self.queue),
             self.recorder.next_ms(),
             RecoveryTracker::next_ms(&self.cache),
             self.restore_gate.until_ms(),

@@ -5,10 +5,11 @@
 //! explanation (`class_explanations.rs`). An explanation combines the obstacles for the whole class
 //! (`reasons.rs`) with the obstacles on each agent (`agent_scan.rs`), and adds how the
 //! class fares in sharing (`notes.rs`). `explainer.rs` decides which
-//! tasks are examined, and when.
+//! tasks are examined, and when. The first waiters also get a start of their own (`expected_starts.rs`).
 
 mod agent_scan;
 mod class_explanations;
+mod expected_starts;
 mod explainer;
 mod external;
 mod gangs;
@@ -22,6 +23,7 @@ mod revocable;
 mod summary;
 mod volumes;
 
+pub(crate) use expected_starts::ExpectedStarts;
 pub(crate) use explainer::Explainer;
 pub(crate) use obstacle_text::describe_obstacle;
 pub(crate) use offered::offered_condition;

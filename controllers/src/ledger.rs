@@ -27,7 +27,7 @@ pub use affinity_violation::AffinityViolation;
 pub(crate) use booking::Booking;
 pub(crate) use load_index::{AgentTier, LoadBucket, has_gpus};
 pub(crate) use soft_hold::SoftHold;
-pub use soft_hold::SoftHoldOwner;
+pub use soft_hold::{SoftHoldOwner, StarvedId};
 pub(crate) use topology_counts::TopologyCounts;
 pub(crate) use topology_counts::peers::PeerEffect;
 pub(crate) use topology_counts::planned::PlannedCounts;

@@ -49,7 +49,7 @@ pub(crate) use shape::{
 };
 pub use task::{CachedPodSettings, CachedTask};
 pub(crate) use task::{CachedRunTerms, MesosAckState, RequeueCause};
-pub(crate) use task_times::{BOOKING_LEAD_MS, OFFER_LEAD_MS, offer_stay_ms};
+pub(crate) use task_times::{BOOKING_LEAD_MS, OFFER_LEAD_MS, offer_limit_ms, offer_stay_ms};
 
 /// Finalizer on a task that is bound to an agent. The task is not deleted until that agent has
 /// reported on it.

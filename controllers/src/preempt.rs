@@ -236,12 +236,12 @@ impl Preemptor {
         framework: &'a CachedFramework,
     ) -> bool {
         let (cache, queue, now_ms) = (context.cache, context.queue, context.now_ms);
-        let holder = context.starvation.unit_of(&framework.key);
-        let holder = holder.filter(|_| context.has_overruns());
+        let has_overruns = context.has_overruns();
         for class in queue.blocked_classes(&framework.key) {
             let id = (framework.key.clone(), class.clone());
             let fingerprint = context.fingerprint(self.policy_changes);
-            let is_urgent = holder.is_some_and(|starved| starved.unit.class == *class);
+            let is_urgent =
+                has_overruns && context.starvation.unit_in(&framework.key, class).is_some();
             if !self.should_search(&id, fingerprint, is_urgent, now_ms) {
                 continue;
             }

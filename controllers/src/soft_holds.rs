@@ -6,11 +6,13 @@
 //! leader has them before it places its first task.
 
 mod daemons;
-mod forecast;
+mod earliest_fit;
 mod guarantees;
+mod runs;
 mod starvation;
 
 pub(crate) use daemons::{DaemonHolds, daemon_requests};
-pub(crate) use forecast::{ForecastInput, StartEstimate, can_ever_fit};
+pub(crate) use earliest_fit::{EarliestFitInput, can_ever_fit};
 pub(crate) use guarantees::GuaranteeHolds;
+pub(crate) use runs::{ExpectedRun, ExpectedRuns, LATE_END_MS, StartEstimate};
 pub(crate) use starvation::{StarvationHolds, StarvedUnit};

@@ -22,13 +22,26 @@ pub struct Explanation {
     /// and why no task is preempted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
-    /// When running tasks are expected to have freed enough capacity, in RFC 3339. Tasks that are
-    /// served first may take that capacity.
+    /// When the task is expected to start, after the work ahead of it, in RFC 3339. Only the first
+    /// waiters have one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earliest_start: Option<String>,
+    /// Where it is then expected to run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planned: Option<PlannedRun>,
     /// The capacity that is held for this task, or for the first of the tasks like it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<HeldCapacity>,
+}
+
+/// The run that a waiting task is expected to get.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+pub struct PlannedRun {
+    /// The agent.
+    pub agent: String,
+    /// When the run would end, in RFC 3339, if the task has a duration or a time limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end: Option<String>,
 }
 
 /// Capacity that is held for a task or gang as it frees up.

@@ -324,7 +324,7 @@ pub(crate) fn details(waiting: &Explanation) -> Vec<String> {
         .iter()
         .map(|end| format!("waits for: {end}"));
     let start = waiting.earliest_start.iter().map(|start| {
-        format!("expected to start at {start}, or later if tasks that are served first take the capacity")
+        format!("expected to start at {start}, if tasks run as long as they declare and none arrives that is served first")
     });
     refusals
         .chain(end)

@@ -66,24 +66,29 @@ impl ScalingNotes {
     }
 
     /// Adds the class's note to its explanation.
-    pub(crate) fn add_to(
-        &self,
-        (framework, class): &(ObjectKey, TaskClass),
-        explanation: &mut Explanation,
-    ) {
-        let class = framework
-            .placeholder_owner()
-            .is_none()
-            .then(|| class.clone());
-        match self.0.get(&(framework.clone(), class)) {
+    pub(crate) fn add_to(&self, class: &(ObjectKey, TaskClass), explanation: &mut Explanation) {
+        match self.get(class) {
             Some((text, true)) => {
                 explanation.summary.clone_from(text);
                 explanation.waits_for = Some("those agents to become ready".to_owned());
-                (explanation.earliest_start, explanation.notes) = (None, Vec::new());
+                explanation.notes.clear();
             }
             Some((text, false)) => explanation.summary = format!("{}; {text}", explanation.summary),
             None => {}
         }
+    }
+
+    /// Whether hosts are being started for the class.
+    pub(crate) fn awaits_hosts(&self, class: &(ObjectKey, TaskClass)) -> bool {
+        matches!(self.get(class), Some((_, true)))
+    }
+
+    fn get(&self, (framework, class): &(ObjectKey, TaskClass)) -> Option<&(String, bool)> {
+        let class = framework
+            .placeholder_owner()
+            .is_none()
+            .then(|| class.clone());
+        self.0.get(&(framework.clone(), class))
     }
 }
 

@@ -6,24 +6,75 @@ use std::collections::BTreeSet;
 use super::Allocator;
 use super::binding::{BindContext, PlacementCause};
 use super::round::AllocationRound;
-use crate::ledger::SoftHoldOwner;
-use crate::model::{CachedFramework, CachedTask, ObjectName, sum_scalars};
+use crate::ledger::{SoftHold, SoftHoldOwner};
+use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, sum_scalars};
+use crate::object_cache::ObjectCache;
 use crate::placement::HoldBypass;
-use crate::queue::SchedulingUnit;
+use crate::queue::{SchedulingQueue, SchedulingUnit};
+use crate::soft_holds::ExpectedRuns;
 
 /// The number of tasks behind the first of a class that are considered for backfill.
 const DEPTH_MAX: usize = 100;
+
+/// The number of times that one round plans the holds again. A plan costs as much as many placements.
+const REPLANS_MAX: usize = 4;
 
 impl Allocator {
     /// Whether a task that does not fit may have a shorter one in its class that does.
     #[must_use]
     pub(crate) fn allows_backfill(&self) -> bool {
-        let mut starved = self.starvation.units().iter();
-        self.ledger.has_bookings() || starved.any(|unit| unit.start_ms.is_some())
+        self.ledger.has_bookings() || !self.starvation.units().is_empty()
+    }
+
+    /// Plans the holds of starved units. Returns whether earlier holds were replaced.
+    pub(super) fn plan_holds(
+        &mut self,
+        cache: &ObjectCache,
+        queue: &SchedulingQueue,
+        now_ms: u64,
+    ) -> bool {
+        let mut runs = ExpectedRuns::cached(cache, now_ms);
+        runs.superseded = self.forecast.as_ref().map(|it| &it.superseded);
+        for (task, binding) in self.pending_bindings.iter() {
+            let on_agent = runs.bound.entry(&binding.target.agent).or_default();
+            on_agent.extend(binding.expected_run(cache, task, now_ms));
+        }
+        self.starvation
+            .plan(&runs, &self.shares, queue, &mut self.ledger)
     }
 }
 
 impl AllocationRound<'_> {
+    /// Returns the framework's next unit. Behind a unit with a known start, the shortest goes first
+    /// (Tsafrir, Etsion and Feitelson, 2007). The others cannot starve, since each becomes the first in turn.
+    pub(super) fn next_unit_of(&mut self, framework: &ObjectKey) -> Option<SchedulingUnit> {
+        let next = self.queue.next_unit(self.cache, framework)?;
+        let holder = self.allocator.starvation.unit_of(framework);
+        let ahead = holder.filter(|it| {
+            it.start_ms.is_some() && self.queue.is_ahead(framework, &it.unit.class, &next.class)
+        });
+        let shortest = ahead.and_then(|_| self.queue.shortest_unit(self.cache, framework));
+        Some(shortest.unwrap_or(next))
+    }
+
+    /// Passes the holds of a unit that was placed on to the next, before the units behind that one take
+    /// what is left. Returns whether it did.
+    pub(super) fn pass_holds_on(&mut self) -> bool {
+        if self.replans == REPLANS_MAX || !self.allocator.starvation.has_vacancy(self.now_ms) {
+            return false;
+        }
+        self.replans += 1;
+        if self
+            .allocator
+            .plan_holds(self.cache, self.queue, self.now_ms)
+        {
+            self.queue.unblock(false);
+            self.allocator.external_state.retry_withheld();
+            self.allocator.dirty = true;
+        }
+        true
+    }
+
     /// Tries the tasks of the same class that would be gone sooner than `first`, which did not fit.
     /// Returns whether one was placed.
     pub(super) fn place_shorter(
@@ -70,12 +121,13 @@ impl AllocationRound<'_> {
             }
             PlacementCause::Nomination | PlacementCause::Preemption => context.bypass.clone(),
         };
-        let for_ever = HoldBypass {
+        let bypass = HoldBypass {
+            delays_ms: context.bypass.delays_ms,
             starved: [by_right.starved, context.bypass.starved.clone()].concat(),
             ..HoldBypass::default()
         };
         let tasks = unit.tasks.iter();
-        let on_agents = tasks.filter_map(|task| self.needed_on_agent_ms(task, &for_ever));
+        let on_agents = tasks.filter_map(|task| self.needed_on_agent_ms(task, &bypass));
         on_agents.chain(context.limit_needed_ms).min()
     }
 
@@ -89,11 +141,14 @@ impl AllocationRound<'_> {
         let bookings = account.bookings().iter();
         let bookings = bookings.filter(|_| binding.target.source.is_none());
         let booked = bookings.clone().next().map(|_| account.booked(None));
-        let needed = sum_scalars(holds.clone().map(|hold| &hold.resources).chain(&booked));
+        let held = Vec::from_iter(holds.clone().map(SoftHold::needed_now));
+        let needed = sum_scalars(held.iter().chain(&booked));
         let lacking = needed.saturating_sub(&account.free(&binding.target.source));
         let mut taken = binding.amount.scalars();
         let is_in_the_way = taken.any(|(name, _)| !lacking.get(name).is_zero());
-        let times = holds.filter_map(|hold| hold.backfill_until_ms);
+        let times = holds.filter_map(|hold| {
+            bypass.may_stay_until_ms(hold.backfill_until_ms, hold.backfill_run_ms, self.now_ms)
+        });
         let times = times.chain(bookings.map(|booking| booking.period.start_ms));
         times.min().filter(|_| is_in_the_way)
     }

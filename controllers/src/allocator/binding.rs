@@ -63,7 +63,7 @@ impl AllocationRound<'_> {
     /// Tries the framework's next scheduling unit, and blocks its class if it does not fit. Returns
     /// the number of tasks placed, or `None` if all classes are blocked.
     pub(super) fn place_next(&mut self, framework: &CachedFramework) -> Option<usize> {
-        let unit = self.queue.next_unit(self.cache, &framework.key)?;
+        let unit = self.next_unit_of(&framework.key)?;
         let tried = self.queue.failed_at_stamp(&framework.key, &unit.class);
         // For a gang that spans agents, recheck all agents: capacity freed on one agent may let the
         // whole gang fit, using other agents too.
@@ -73,6 +73,9 @@ impl AllocationRound<'_> {
         let Err(failure) = self.place_in_any_pool(framework, &unit, among.as_ref()) else {
             return Some(unit.tasks.len());
         };
+        if self.pass_holds_on() {
+            return Some(0);
+        }
         if self.place_shorter(framework, &unit, among.as_ref()) {
             return Some(1);
         }
@@ -195,7 +198,9 @@ impl AllocationRound<'_> {
                     .is_zero(),
         };
         place(self, &mut context)?;
-        if framework.is_reservation() {
+        if let Some(forecast) = &mut self.allocator.forecast {
+            forecast.placed.extend(unit.tasks.iter().cloned());
+        } else if framework.is_reservation() {
             self.hold_for_reservation(&context);
         } else if framework.scheduler == Scheduler::External {
             self.offer_for_unit(&context)?;
@@ -203,7 +208,7 @@ impl AllocationRound<'_> {
             self.record_terms(&context);
             self.send_bindings(&context);
         }
-        if framework.scheduler == Scheduler::External && !unit.is_placeholder() {
+        if self.gets_offers(framework) && !unit.is_placeholder() {
             self.queue.record_offer(&framework.key, &unit.class);
         } else {
             unit.tasks.iter().for_each(|task| self.queue.claim(task));
@@ -271,12 +276,15 @@ impl AllocationRound<'_> {
         if holder(&context.bypass).is_some() {
             return Err(BindFailure::Quota);
         }
-        if context.bypass.ends_ms.is_some() && !starvation.units().is_empty() {
+        if !starvation.units().is_empty() {
             let for_ever = HoldBypass {
                 ends_ms: None,
+                delays_ms: None,
                 ..context.bypass.clone()
             };
-            context.limit_needed_ms = holder(&for_ever).and_then(|starved| starved.start_ms);
+            context.limit_needed_ms = holder(&for_ever).and_then(|it| {
+                (context.bypass).may_stay_until_ms(it.start_ms, it.backfill_run_ms, self.now_ms)
+            });
         }
         self.place_gang(context)
     }

@@ -11,7 +11,8 @@ use super::round::{AllocationRound, OfferRecipient};
 use crate::fairness::{Contender, Shares};
 use crate::ledger::{ChargeTarget, ResourceSource, self_and_ancestors};
 use crate::model::{
-    CachedAgent, CachedFramework, ObjectKey, ObjectName, ReservedParts, is_offerable, offer_stay_ms,
+    CachedAgent, CachedFramework, ObjectKey, ObjectName, ReservedParts, is_offerable,
+    offer_limit_ms, offer_stay_ms,
 };
 use crate::placement::may_offer;
 use crate::tracked_offers::size::{cap_to_demand, remaining_demand};
@@ -296,7 +297,9 @@ impl AllocationRound<'_> {
                         .overruns_bookings(&to.framework.key);
                 let stay_ms = offer_stay_ms(is_unlimited, self.cache.run_time_of(&to.pool));
                 let leaves_ms = Some(self.now_ms.saturating_add(stay_ms));
-                let bypass = starvation.offer_bypass(shares, &contender, leaves_ms);
+                let limit_ms =
+                    offer_limit_ms(to.framework.is_mesos, self.cache.run_time_of(&to.pool));
+                let bypass = starvation.offer_bypass(shares, &contender, leaves_ms, limit_ms);
                 Resources::min(&amount, &bypass.leave(account, &to.pool, &free))
             });
             let spare = shares.clamp_to_guarantees(

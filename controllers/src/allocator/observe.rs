@@ -65,6 +65,7 @@ impl Allocator {
         if replaced || before != after || reserved_before != reserved {
             if let (Some((target, amount)), Some(old)) = (&before, &delta.old) {
                 self.count_running(old, old.pool.as_ref(), false);
+                self.ledger.record_task_end(&target.agent, amount);
                 self.release(
                     target,
                     &old.reserved,

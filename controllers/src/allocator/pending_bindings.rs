@@ -16,6 +16,7 @@ use crate::effect::{QueuedWrite, WriteLane, WriteTag};
 use crate::ledger::{ChargeOwner, ChargeTarget};
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
+use crate::soft_holds::{ExpectedRun, StartEstimate};
 use crate::write_operation::{BindingBody, WriteOperation};
 
 /// How often a binding is sent again after a conflict, before its capacity goes to other tasks.
@@ -32,6 +33,8 @@ pub struct PendingBinding {
     pub target: ChargeTarget,
     /// The charged resources, with concrete port numbers.
     pub amount: Resources,
+    /// When the task was placed.
+    placed_ms: u64,
     /// The terms of the run, if there are any.
     terms: Option<Box<RunTerms>>,
     /// The offers that must be gone before it is sent.
@@ -58,6 +61,7 @@ impl PendingBinding {
             target,
             amount,
             uid: task.meta.uid.clone(),
+            placed_ms: 0,
             terms: None,
             displaced: Vec::new(),
             attempt: task.attempt,
@@ -67,6 +71,27 @@ impl PendingBinding {
             sent_version: task.meta.version,
             version: None,
         }
+    }
+
+    /// Returns the run that the binding of this task starts.
+    pub(super) fn expected_run(
+        &self,
+        cache: &ObjectCache,
+        task: &ObjectKey,
+        now_ms: u64,
+    ) -> Option<ExpectedRun<'_>> {
+        let task = cache.queued_task(task)?;
+        let charge = (&self.target, &self.amount);
+        let mut run = ExpectedRun::of_binding(cache, task, charge, self.placed_ms, now_ms);
+        let until = self
+            .terms
+            .as_ref()
+            .and_then(|it| it.backfill_until.as_ref());
+        // It can be evicted at once.
+        if until.is_some_and(|at| at.0.as_millisecond().unsigned_abs() <= self.placed_ms) {
+            run.end = StartEstimate::At(now_ms);
+        }
+        Some(run)
     }
 
     /// Whether the cached task shows that the binding took effect, or never will.
@@ -81,7 +106,7 @@ impl PendingBinding {
 }
 
 /// The pending bindings, by task.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct PendingBindings {
     entries: BTreeMap<ObjectKey, PendingBinding>,
     /// The tasks of each write that has conflicted, and when to send it again at the latest.
@@ -95,6 +120,11 @@ impl PendingBindings {
     #[must_use]
     pub fn get(&self, task: &ObjectKey) -> Option<&PendingBinding> {
         self.entries.get(task)
+    }
+
+    /// Returns all pending bindings, by task.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&ObjectKey, &PendingBinding)> {
+        self.entries.iter()
     }
 
     /// Sets the terms of the task's pending binding.
@@ -195,6 +225,7 @@ impl Allocator {
         }
         let pending_binding = PendingBinding {
             displaced,
+            placed_ms: self.now_ms,
             ..PendingBinding::new(task, target, amount)
         };
         self.pending_bindings

@@ -36,6 +36,8 @@ pub(super) struct AllocationRound<'a> {
     pub(super) now_ms: u64,
     /// Number of tasks that may still be placed.
     budget: usize,
+    /// Number of times that the holds were planned again.
+    pub(super) replans: usize,
     /// All offers of the round, in creation order.
     pub(super) created_offers: Vec<ObjectKey>,
     /// The writes that bind the tasks of built-in frameworks to agents.
@@ -103,6 +105,7 @@ impl Allocator {
             allocator: self,
             now_ms,
             budget,
+            replans: 0,
             created_offers: Vec::new(),
             writes: Vec::new(),
             last_granted: HashMap::default(),
@@ -148,9 +151,9 @@ impl Allocator {
         self.guarantee_holds
             .update(cache, &self.shares, &mut self.ledger, now_ms);
         // A starved task also holds a part of its pool's limit, which no agent's journal reflects.
-        self.freed |= self
-            .starvation
-            .update(cache, &self.shares, queue, &mut self.ledger, now_ms);
+        if self.starvation.needs_plan(queue, now_ms) {
+            self.freed |= self.plan_holds(cache, queue, now_ms);
+        }
         // So does a nomination.
         self.freed |= self.shares.take_released_nomination();
         // More free capacity on any agent may satisfy the guarantees that blocked other pools.
@@ -198,9 +201,9 @@ impl AllocationRound<'_> {
                         placing.remove(&key);
                     }
                     // An external framework goes on to get offers for tasks that are not known.
-                    wants_more || framework.scheduler == Scheduler::External
+                    wants_more || self.gets_offers(&framework)
                 }
-                Some(framework) if framework.scheduler == Scheduler::Builtin => false,
+                Some(framework) if !self.gets_offers(&framework) => false,
                 Some(_)
                     if placing.is_empty() && self.allocator.external_state.offerable.is_empty() =>
                 {
@@ -239,6 +242,11 @@ impl AllocationRound<'_> {
         }
     }
 
+    /// A forecast assumes that a scheduler launches what it waits for, and nothing else.
+    pub(super) fn gets_offers(&self, framework: &CachedFramework) -> bool {
+        framework.scheduler == Scheduler::External && self.allocator.forecast.is_none()
+    }
+
     /// Whether the external framework gets only what nothing else waits for. With their empty
     /// shares, frameworks that let offers expire would pass the free capacity around forever.
     fn is_served_last(&self, key: &ObjectKey) -> bool {
@@ -271,7 +279,7 @@ impl AllocationRound<'_> {
     /// Enters the framework in the DRF order with its next unit. Returns false if it has none that
     /// is not blocked.
     fn activate_queue(&mut self, key: &ObjectKey, pool: &ObjectName) -> bool {
-        let Some(unit) = self.queue.next_unit(self.cache, key) else {
+        let Some(unit) = self.next_unit_of(key) else {
             return false;
         };
         let next = self.queue.next_request(&self.allocator.shares, &unit);

@@ -30,6 +30,7 @@ impl ControllerCore {
         let due = has_changes || self.queue.active_frameworks().next().is_some();
         if due && self.may_place() {
             self.run_round(now_ms);
+            self.starts.invalidate(now_ms);
             self.allocator.update_daemon_holds(&self.cache);
             // Nothing must be preempted for a task or placeholder that has just got an offer.
             self.update_demands(now_ms);

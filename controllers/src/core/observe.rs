@@ -23,6 +23,7 @@ impl ControllerCore {
         self.spending.observe(change, &self.cache, now_ms);
         self.preemptor.observe(change);
         self.agent_groups.observe(change, &self.cache, now_ms);
+        self.starts.observe(change, now_ms);
         self.explainer.observe(change, now_ms);
         if matches!(change, CacheChange::Task(_)) {
             self.placeholder_explainer.invalidate();

@@ -2,7 +2,7 @@
 
 use manifests::resources::Resources;
 
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, StarvedId};
 use crate::model::ObjectName;
 use crate::object_cache::ObjectCache;
 use crate::placement::{
@@ -60,8 +60,12 @@ impl OfferedSlot {
                 .tasks
                 .iter()
                 .take(1)
-                .map(|it| it.framework.clone())
+                .map(|it| StarvedId {
+                    framework: it.framework.clone(),
+                    rank: 0,
+                })
                 .collect(),
+            delays_ms: unit.run_ms(run_time),
             ends_ms: unit.ends_ms(run_time, now_ms),
             leaves_ms: unit.leaves_ms(run_time, true, now_ms),
             stops_ms: unit.stops_ms(run_time, now_ms),

@@ -12,6 +12,7 @@ use manifests::explain::Explanation;
 
 use super::agent_scan::AgentScan;
 use super::class_explanations::{ClassExplanations, ClassKey, matches_class};
+use super::expected_starts::ExpectedStarts;
 use super::reasons::{self, Precheck};
 use crate::agent_groups::ScalingNotes;
 use crate::allocator::Allocator;
@@ -96,6 +97,7 @@ pub(super) struct ExplainContext<'a> {
     pub(super) allocator: &'a Allocator,
     pub(super) preemptor: &'a Preemptor,
     pub(super) scaling: &'a ScalingNotes,
+    pub(super) starts: &'a ExpectedStarts,
     pub(super) queue: &'a SchedulingQueue,
     pub(super) now_ms: u64,
 }
@@ -235,7 +237,7 @@ impl Explainer {
         &mut self,
         cache: &ObjectCache,
         allocator: &Allocator,
-        (preemptor, scaling): (&Preemptor, &ScalingNotes),
+        (preemptor, scaling, starts): (&Preemptor, &ScalingNotes, &ExpectedStarts),
         queue: &SchedulingQueue,
         now_ms: u64,
     ) -> (Vec<QueuedWrite>, Vec<EventRecord>) {
@@ -248,6 +250,7 @@ impl Explainer {
             allocator,
             preemptor,
             scaling,
+            starts,
             queue,
             now_ms,
         };
@@ -305,8 +308,9 @@ impl Explainer {
             .take_if(|known| matches_class(known, framework, class));
         let class_key = same.unwrap_or_else(|| Arc::new((framework.clone(), class.clone())));
         self.leave_class(key);
-        self.classes
-            .add_task(&class_key, key, task.explanation_hash, now_ms);
+        // The explanation of its class is not enough for a task with a start.
+        let has = task.explanation_hash.filter(|_| !view.starts.contains(key));
+        self.classes.add_task(&class_key, key, has, now_ms);
         let wait = self.tasks.get_mut(key)?;
         wait.class_key = Some(Arc::clone(&class_key));
         if wait.event_recorded {
@@ -381,7 +385,7 @@ impl Explainer {
         match reasons::precheck(view, &class_key) {
             Precheck::NeedsScan(scan) => Some((class_key, *scan)),
             Precheck::Explained(explanation) => {
-                self.store_explanation(view, &class_key, explanation);
+                self.store_explanation(view, &class_key, *explanation);
                 None
             }
         }
@@ -403,14 +407,13 @@ impl Explainer {
             .update(class_key, explanation, self.changes, view.now_ms, next_ms);
         let (framework, class) = &**class_key;
         if (self.for_placeholders || view.allocator.externals.contains(framework))
-            && view
-                .queue
-                .first_unit(view.cache, framework)
-                .is_some_and(|unit| unit.class == *class)
+            && let Some(unit) = view.queue.first_unit(view.cache, framework)
+            && let Some(task) = unit.tasks.first().filter(|_| unit.class == *class)
             && let Some(shared) = self.classes.explanation(class_key)
         {
-            self.of_owners
-                .push((framework.clone(), Arc::clone(&shared.text)));
+            let own = self.with_start(view, class_key, &task.key, &shared.text);
+            let text = own.map_or_else(|| Arc::clone(&shared.text), Arc::new);
+            self.of_owners.push((framework.clone(), text));
         }
     }
 }

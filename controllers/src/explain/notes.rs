@@ -1,5 +1,5 @@
 //! Adds to an explanation how a waiting unit fares in sharing: who borrowed its guarantee, who is
-//! served first, why no task is preempted for it, and when it can start.
+//! served first, why no task is preempted for it, and why its start is unknown.
 //!
 //! All tasks of a class get the same notes, so the notes contain nothing that differs among them.
 
@@ -20,7 +20,7 @@ use crate::model::ObjectKey;
 use crate::object_cache::VictimRank;
 use crate::preempt::{NoVictims, borrowed_by, may_preempt};
 use crate::queue::TaskClass;
-use crate::soft_holds::{ForecastInput, StartEstimate};
+use crate::soft_holds::{EarliestFitInput, ExpectedRuns, StartEstimate};
 use crate::txn;
 
 /// Maximum number of names in a list.
@@ -29,7 +29,7 @@ const NAMES_MAX: usize = 3;
 /// Maximum number of other waiting frameworks that a unit is compared with.
 const FRAMEWORKS_MAX: usize = 64;
 
-/// Adds the notes and the earliest start. `work` is increased by the number of objects examined.
+/// Adds the notes. `work` is increased by the number of objects examined.
 pub(super) fn add(
     view: ExplainContext<'_>,
     class: &(ObjectKey, TaskClass),
@@ -45,7 +45,7 @@ pub(super) fn add(
     explanation.notes.extend(preemption(view, class, request));
     explanation.notes.extend(spent_budget(view, request));
     add_own_hold(view, class, explanation);
-    add_start(view, request, explanation, work);
+    add_unknown_start(view, request, explanation, work);
 }
 
 /// Formats a list as `a, b, c and 2 more`.
@@ -266,8 +266,7 @@ fn add_own_hold(
     (framework, class): &(ObjectKey, TaskClass),
     explanation: &mut Explanation,
 ) {
-    let starved = view.allocator.starvation.unit_of(framework);
-    let starved = starved.filter(|starved| starved.unit.class == *class);
+    let starved = view.allocator.starvation.unit_in(framework, class);
     let Some((starved, task)) = starved.and_then(|it| Some((it, it.task()?))) else {
         return;
     };
@@ -287,8 +286,8 @@ fn add_own_hold(
     });
 }
 
-/// Adds when running tasks will have freed enough, or why that is not known.
-fn add_start(
+/// Names the running task that keeps the start unknown, or says that no end of a task would help.
+fn add_unknown_start(
     view: ExplainContext<'_>,
     request: &ScanRequest,
     explanation: &mut Explanation,
@@ -304,11 +303,14 @@ fn add_start(
         return;
     };
     let (pool, unit) = (&request.pool.name, &request.unit);
-    // The forecast does not count tasks.
-    if shares.exceeded_cap(pool, unit.running_count()).is_some() {
+    let is_planned = unit.tasks.iter().any(|it| view.starts.contains(&it.key));
+    // The search does not count tasks.
+    if is_planned || shares.exceeded_cap(pool, unit.running_count()).is_some() {
         return;
     }
-    let input = ForecastInput {
+    let input = EarliestFitInput {
+        runs: &ExpectedRuns::cached(view.cache, view.now_ms),
+        trusts_guesses: true,
         cache: view.cache,
         ledger,
         shares,
@@ -319,10 +321,7 @@ fn add_start(
         now_ms: view.now_ms,
     };
     let describe = |task: &ObjectKey| task.describe("task", request.namespace());
-    match input.earliest(work).map(|forecast| forecast.start) {
-        Some(StartEstimate::At(at_ms)) => {
-            explanation.earliest_start = (at_ms > view.now_ms).then(|| txn::format_time(at_ms));
-        }
+    match input.earliest(work).map(|fit| fit.start) {
         Some(StartEstimate::After(_, task)) => explanation.notes.push(format!(
             "its start time is unknown: {} has no `expectedDuration` or `maxRunTime`, or has overrun",
             describe(&task)
@@ -339,6 +338,6 @@ fn add_start(
             let limit = waits_for.and_then(|all| all.split("; then ").next());
             explanation.waits_for = Some(limit.map_or(remedy.to_owned(), |limit| format!("{limit}; then {remedy}")));
         }
-        None => {}
+        Some(StartEstimate::At(_)) | None => {}
     }
 }

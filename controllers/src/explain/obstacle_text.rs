@@ -64,8 +64,9 @@ pub(crate) fn describe_obstacle(
             Cause::Reserved,
             "holds capacity for the Pods of DaemonSets".to_owned(),
         ),
-        PlacementObstacle::Held(SoftHoldOwner::Starved(framework)) => {
-            let starved = describe_starved(allocator.starvation.unit_of(framework), namespace);
+        PlacementObstacle::Held(SoftHoldOwner::Starved(id)) => {
+            let mut units = allocator.starvation.units().iter();
+            let starved = describe_starved(units.find(|it| it.id() == *id), namespace);
             (Cause::FairShare, format!("holds capacity {starved}"))
         }
         PlacementObstacle::Booked(reservation, start_ms) => (
@@ -106,12 +107,15 @@ pub(super) fn describe_guarantee(cache: &ObjectCache, namespace: &str, pool: &st
 pub(super) fn describe_starved(starved: Option<&StarvedUnit>, namespace: &str) -> String {
     let task = starved.and_then(StarvedUnit::task);
     let task = task.map_or("a task".to_owned(), |task| task.describe("task", namespace));
-    let start = starved.and_then(|starved| starved.start_ms);
-    let backfill = start.map(|ms| {
-        format!(
+    let backfill = starved.map(|starved| match starved.start_ms {
+        Some(ms) => format!(
             "; only tasks that end by {} may use it",
             txn::format_time(ms)
-        )
+        ),
+        None => format!(
+            "; tasks with a time limit of up to {}h may use it",
+            starved.backfill_run_ms / 3_600_000
+        ),
     });
     format!(
         "for {task}, which has waited long{}",

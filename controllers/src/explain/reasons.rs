@@ -28,9 +28,15 @@ const EXAMPLES_MAX: usize = 3;
 #[derive(Debug)]
 pub(super) enum Precheck {
     /// The class is already explained.
-    Explained(Explanation),
+    Explained(Box<Explanation>),
     /// The agents must be scanned.
     NeedsScan(Box<AgentScan>),
+}
+
+impl Precheck {
+    fn explained(explanation: Explanation) -> Self {
+        Self::Explained(Box::new(explanation))
+    }
 }
 
 /// Whether the class has no known obstacle and is about to be tried by the scheduler.
@@ -99,7 +105,7 @@ pub(super) fn precheck(
         if let Some(denied) = pools.find_map(|pool| cache.pool_denied(&framework.namespace, pool)) {
             let text = format!("framework {} is not ready: {denied}", framework.name);
             let remedy = "an administrator to allow the pool, or a framework in another pool";
-            return Precheck::Explained(single_cause(
+            return Precheck::explained(single_cause(
                 Cause::NoFramework,
                 text,
                 Some(remedy.to_owned()),
@@ -113,7 +119,7 @@ pub(super) fn precheck(
     }
     let Some(unit) = queue.all_units(cache, framework, class).next() else {
         let text = super::gangs::describe_incomplete(cache, class);
-        return Precheck::Explained(single_cause(Cause::Group, text, None));
+        return Precheck::explained(single_cause(Cause::Group, text, None));
     };
     if let Some(error) = unit
         .tasks
@@ -121,14 +127,14 @@ pub(super) fn precheck(
         .find_map(|task| task.request_error.as_ref())
     {
         let text = format!("its resource request is invalid: {error}");
-        return Precheck::Explained(single_cause(Cause::TooLarge, text, None));
+        return Precheck::explained(single_cause(Cause::TooLarge, text, None));
     }
     let mut tasks = unit.tasks.iter();
     if let Some(explanation) = tasks.find_map(|task| explain_volumes(cache, &task.shape)) {
-        return Precheck::Explained(explanation);
+        return Precheck::explained(explanation);
     }
     match super::external::explain_scheduler(cached, queue.demand(framework, class)) {
-        Some(explanation) => Precheck::Explained(explanation),
+        Some(explanation) => Precheck::explained(explanation),
         None => prepare_scan(view, cached, unit),
     }
 }
@@ -155,11 +161,11 @@ fn prepare_scan(
         )
     });
     let Some(pool) = pool else {
-        return Precheck::Explained(bid_too_low(cache, framework));
+        return Precheck::explained(bid_too_low(cache, framework));
     };
     let Some(members) = unit.members(ledger.total()) else {
         let text = "tasks of its group must share an agent, but need the same port";
-        return Precheck::Explained(never(
+        return Precheck::explained(never(
             Cause::Group,
             text,
             "other ports, or `placement: Spread`".to_owned(),
@@ -195,7 +201,7 @@ fn prepare_scan(
 
 fn not_found(text: String) -> Precheck {
     let remedy = Some("it to be created".to_owned());
-    Precheck::Explained(single_cause(Cause::NoFramework, text, remedy))
+    Precheck::explained(single_cause(Cause::NoFramework, text, remedy))
 }
 
 /// Explains a bid that is below the reserve price of every pool.

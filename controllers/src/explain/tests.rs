@@ -3,12 +3,14 @@
 use manifests::explain::Explanation;
 use serde_json::{Value, json};
 
-use super::Explainer;
 use super::summary::summarise;
+use super::{ExpectedStarts, Explainer};
 use crate::allocator::Allocator;
 use crate::effect::{EventRecord, QueuedWrite};
 use crate::model::ObjectKey;
-use crate::object_cache::{CacheChange, ListWatchEvent, ObjectCache, RESOURCE_TYPES, WatchedEvent};
+use crate::object_cache::{
+    CacheChange, ListWatchEvent, ObjectCache, ObjectDelta, RESOURCE_TYPES, WatchedEvent,
+};
 use crate::preempt::Preemptor;
 use crate::queue::SchedulingQueue;
 
@@ -72,11 +74,56 @@ impl ExplainerFixture {
         }
     }
 
+    /// Adds agents of one CPU. Each runs a task, and these end a second apart.
+    fn add_busy_agents(&mut self, count: usize) {
+        for n in 0..count {
+            let name = format!("n{n}");
+            let mut agent = manifest("Agent", &json!({}));
+            agent["status"] = json!({ "phase": "Ready", "allocatable": { "cpus": "1" } });
+            self.observe("agents", &name, agent);
+            let new = self.cache.agents.get(name.as_str()).cloned();
+            self.allocator
+                .observe_agent(&self.cache, &ObjectDelta { old: None, new });
+            let spec = json!({
+                "framework": "f", "resources": { "cpus": "1" }, "agent": name, "pool": "p",
+                "maxRunTime": format!("{}s", 3_600 + n),
+            });
+            let mut task = manifest("Task", &spec);
+            task["metadata"]["uid"] = name.as_str().into();
+            task["status"] = json!({ "state": "Running" });
+            self.observe("tasks", &name, task);
+            let new = self
+                .cache
+                .tasks
+                .get(&ObjectKey::new("default", &name))
+                .cloned();
+            self.allocator
+                .observe_task(&self.cache, &ObjectDelta { old: None, new });
+        }
+        let shares = &mut self.allocator.shares;
+        shares.set_pool(&"p".into(), self.cache.pools.get("p"));
+        shares.set_default_pool(&ObjectKey::new("default", "f"), Some(&"p".into()));
+    }
+
+    /// Runs one forecast. Returns the number of tasks whose status must be written.
+    fn forecast(&mut self, starts: &mut ExpectedStarts) -> usize {
+        starts.invalidate(self.now_ms);
+        let until_ms = self.now_ms + 60_000;
+        let mut changed = 0;
+        while let Some(at_ms) = starts.next_ms(&self.queue).filter(|ms| *ms < until_ms) {
+            self.now_ms = at_ms;
+            changed += starts
+                .update(&self.cache, &self.allocator, &self.queue, at_ms)
+                .len();
+        }
+        changed
+    }
+
     fn run_pass(&mut self) -> (Vec<QueuedWrite>, Vec<EventRecord>) {
         self.waits.run_pass(
             &self.cache,
             &self.allocator,
-            (&self.preemptor, &Default::default()),
+            (&self.preemptor, &Default::default(), &Default::default()),
             &self.queue,
             self.now_ms,
         )
@@ -137,6 +184,11 @@ fn many_pending_tasks_cost_nothing_while_idle() {
     fixture.observe("resourcepools", "q", manifest("ResourcePool", &json!({})));
     assert_eq!(fixture.run_until_idle(), 0);
     assert!(fixture.waits.steps() < steps + 10);
+    // Only the first get an expected start, and the same forecast is not written twice.
+    fixture.add_busy_agents(10_000);
+    let mut starts = ExpectedStarts::default();
+    assert_eq!(fixture.forecast(&mut starts), 256);
+    assert_eq!(fixture.forecast(&mut starts), 0);
 }
 
 #[test]

@@ -11,10 +11,19 @@ use crate::model::{ObjectKey, ObjectName};
 pub enum SoftHoldOwner {
     /// The guarantee of this pool, which does not lend it.
     Guarantee(ObjectName),
-    /// The starved task or gang of this framework.
-    Starved(ObjectKey),
+    /// A starved task or gang.
+    Starved(StarvedId),
     /// The DaemonSets whose Pods a new agent of a group has yet to get.
     Daemons,
+}
+
+/// Identifies a starved task or gang.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StarvedId {
+    /// Its framework.
+    pub framework: ObjectKey,
+    /// The number of the framework's starved units that are ahead of it.
+    pub rank: usize,
 }
 
 /// Capacity that is kept free on one agent.
@@ -28,6 +37,29 @@ pub(crate) struct SoftHold {
     pub resources: Resources,
     /// Tasks that end by this time may use the capacity meanwhile.
     pub backfill_until_ms: Option<u64>,
+    /// Without such a time, tasks that give way within this long may use it.
+    pub backfill_run_ms: u64,
+    /// What time limits will free before the capacity is needed.
+    pub ending: Resources,
+}
+
+impl SoftHold {
+    /// Returns a hold that nothing may backfill.
+    pub(crate) fn new(owner: SoftHoldOwner, pool: ObjectName, resources: Resources) -> Self {
+        Self {
+            owner,
+            pool,
+            resources,
+            backfill_until_ms: None,
+            backfill_run_ms: 0,
+            ending: Resources::default(),
+        }
+    }
+
+    /// Returns the part that must be free already.
+    pub(crate) fn needed_now(&self) -> Resources {
+        self.resources.saturating_sub(&self.ending)
+    }
 }
 
 impl AgentAccount {
@@ -39,6 +71,14 @@ impl AgentAccount {
 }
 
 impl Ledger {
+    /// Notes that a task has freed `amount`, which the agent's holds must no longer count on as well.
+    pub(crate) fn record_task_end(&mut self, agent: &ObjectName, amount: &Resources) {
+        let account = self.accounts.get_mut(agent).into_iter();
+        for hold in account.flat_map(|it| &mut it.soft_holds) {
+            hold.ending = hold.ending.saturating_sub(amount);
+        }
+    }
+
     /// Sets or clears the owner's soft hold on an agent.
     pub(crate) fn set_soft_hold(
         &mut self,

@@ -8,6 +8,9 @@ use super::CachedTask;
 /// The time that a stop takes besides the grace period: the eviction's write, and the agent's report.
 const STOP_LATENCY_MS: u64 = 1_000;
 
+/// How far an agent's clock may be behind the leader's when it reports a start.
+const CLOCK_SKEW_MS: u64 = 60_000;
+
 /// How long before a reservation starts its resources are no longer offered.
 pub(crate) const OFFER_LEAD_MS: u64 = 30_000;
 
@@ -24,6 +27,12 @@ pub(crate) fn offer_stay_ms(is_unlimited: bool, pool: RunTime) -> u64 {
     let run_ms = pool.default.map_or(BOOKING_LEAD_MS, Span::ms);
     let run_ms = run_ms.min(pool.max.map_or(u64::MAX, Span::ms));
     run_ms.saturating_add(2 * OFFER_LEAD_MS)
+}
+
+/// Returns the time limit of every task in an offer, if there is one. A Mesos task sets none of its own.
+pub(crate) fn offer_limit_ms(is_mesos: bool, pool: RunTime) -> Option<u64> {
+    let limits = pool.default.into_iter().chain(pool.max);
+    limits.min().map(Span::ms).filter(|_| is_mesos)
 }
 
 impl CachedTask {
@@ -43,12 +52,20 @@ impl CachedTask {
     /// tasks that may set a longer limit than the default, and for a reservation, which has none.
     #[must_use]
     pub(crate) fn run_ms_in(&self, pool: RunTime) -> Option<u64> {
+        let ends = self.expected_ms.into_iter().chain(self.limit_ms_in(pool));
+        ends.min().filter(|_| !self.is_service)
+    }
+
+    /// Returns the time limit that the pending task would get in such a pool.
+    #[must_use]
+    pub(crate) fn limit_ms_in(&self, pool: RunTime) -> Option<u64> {
         let pool = pool.for_job(self.pod.as_ref().and_then(|it| it.job_deadline));
         let imposed = pool.imposed(self.max_run_ms.map(Span::from_ms), self.is_service);
         let imposed = imposed.filter(|_| self.key.placeholder_owner().is_none());
-        let limits = [self.expected_ms, self.max_run_ms, imposed.map(Span::ms)];
-        let shortest = limits.into_iter().flatten().min();
-        shortest.filter(|_| !self.is_service)
+        self.max_run_ms
+            .into_iter()
+            .chain(imposed.map(Span::ms))
+            .min()
     }
 
     /// Returns the time from a preemption or the time limit until the running task's resources are free.
@@ -139,8 +156,12 @@ impl CachedTask {
     #[must_use]
     pub(crate) fn overrun_ms(&self) -> Option<u64> {
         let until_ms = self.terms.as_ref()?.backfill_until_ms?;
+        if self.is_service {
+            // A later time is the start of a reservation, which evicts the service itself.
+            return (until_ms <= self.started_ms + CLOCK_SKEW_MS).then_some(until_ms);
+        }
         let own_ms = self.run_ms().map(|ms| self.started_ms.saturating_add(ms));
-        (!self.is_service).then(|| own_ms.map_or(until_ms, |ms| ms.min(until_ms)))
+        Some(own_ms.map_or(until_ms, |ms| ms.min(until_ms)))
     }
 
     /// Whether such a run has not ended in time.

@@ -2,8 +2,7 @@
 
 use manifests::resources::Resources;
 
-use crate::ledger::{AgentAccount, SoftHold, SoftHoldOwner, is_within};
-use crate::model::ObjectKey;
+use crate::ledger::{AgentAccount, SoftHold, SoftHoldOwner, StarvedId, is_within};
 
 /// The soft holds that do not apply to a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -12,10 +11,12 @@ pub(crate) struct HoldBypass {
     pub guarantees: bool,
     /// Whether it may take what a new agent keeps free for its daemons.
     pub daemons: bool,
-    /// The frameworks whose starved tasks it goes before.
-    pub starved: Vec<ObjectKey>,
+    /// The starved units that it goes before.
+    pub starved: Vec<StarvedId>,
     /// When it would end if it started now, if that is known.
     pub ends_ms: Option<u64>,
+    /// How long it could delay a starved unit whose start is unknown. Zero if it can be evicted for one.
+    pub delays_ms: Option<u64>,
     /// When it would be gone for a reservation that starts, if that is known.
     pub leaves_ms: Option<u64>,
     /// When it would be gone if it were evicted at once.
@@ -29,6 +30,7 @@ impl HoldBypass {
         daemons: false,
         starved: Vec::new(),
         ends_ms: None,
+        delays_ms: None,
         leaves_ms: None,
         stops_ms: None,
     };
@@ -39,19 +41,36 @@ impl HoldBypass {
         match &hold.owner {
             SoftHoldOwner::Guarantee(owner) => !self.guarantees && !is_within(pool, owner),
             SoftHoldOwner::Daemons => !self.daemons,
-            SoftHoldOwner::Starved(framework) => self.waits_for(framework, hold.backfill_until_ms),
+            SoftHoldOwner::Starved(id) => {
+                self.waits_for(id, hold.backfill_until_ms, hold.backfill_run_ms)
+            }
         }
     }
 
-    /// Whether the request must leave capacity for the framework's starved task, which is expected
-    /// to start at `start_ms`.
+    /// Whether the request must leave capacity for a starved unit. The times are those of its [`SoftHold`].
     #[must_use]
-    pub(crate) fn waits_for(&self, framework: &ObjectKey, start_ms: Option<u64>) -> bool {
-        let backfills = self
-            .ends_ms
-            .zip(start_ms)
-            .is_some_and(|(ends, start)| ends <= start);
-        !backfills && !self.starved.contains(framework)
+    pub(crate) fn waits_for(&self, id: &StarvedId, start_ms: Option<u64>, run_ms: u64) -> bool {
+        let backfills = match start_ms {
+            Some(start_ms) => self.ends_ms.is_some_and(|ms| ms <= start_ms),
+            // The capacity could stay idle for ever. What enters it has a known end, so the start
+            // becomes known once the tasks without one are gone.
+            None => self.delays_ms.is_some_and(|ms| ms <= run_ms),
+        };
+        !backfills && !self.starved.contains(id)
+    }
+
+    /// Returns until when a request that backfills such a hold may stay.
+    #[must_use]
+    pub(crate) fn may_stay_until_ms(
+        &self,
+        start_ms: Option<u64>,
+        run_ms: u64,
+        now_ms: u64,
+    ) -> Option<u64> {
+        let unknown = self
+            .delays_ms
+            .map(|ms| if ms == 0 { now_ms } else { now_ms + run_ms });
+        start_ms.or(unknown)
     }
 
     /// Returns the part of `free` that the account's soft holds and bookings leave for a request of

@@ -156,7 +156,7 @@ pub(super) fn check_holds(
             && reservation.is_none_or(|held| is_starved && is_within(&hold.pool, &held.pool))
     });
     for hold in holds {
-        left = Cow::Owned(left.saturating_sub(&hold.resources));
+        left = Cow::Owned(left.saturating_sub(&hold.needed_now()));
         if !request.fits(&left) {
             return Err(PlacementObstacle::Held(hold.owner.clone()));
         }

@@ -144,12 +144,16 @@ impl<'a> VictimSearch<'a> {
             budgets,
             policy,
             unit,
-            bypass: context.starvation.bypass(
-                (context.cache, context.shares, context.queue),
-                policy.pool,
-                unit,
-                context.now_ms,
-            ),
+            // A nominated task is not recorded as backfill, so nothing would evict it for the holder.
+            bypass: HoldBypass {
+                delays_ms: None,
+                ..context.starvation.bypass(
+                    (context.cache, context.shares, context.queue),
+                    policy.pool,
+                    unit,
+                    context.now_ms,
+                )
+            },
             ignores_budgets: false,
             leaving,
             offers,

@@ -42,6 +42,19 @@ impl SchedulingQueue {
         None
     }
 
+    /// Returns the shortest of the framework's next units that have the priority and the bid of the first.
+    pub(crate) fn shortest_unit(
+        &self,
+        cache: &ObjectCache,
+        framework: &ObjectKey,
+    ) -> Option<SchedulingUnit> {
+        let queue = self.frameworks.get(framework)?;
+        let unit = queue.next_unit(cache, queue.shortest_active(cache)?)?;
+        let waits = awaits_member_binding(cache, &self.entries, &unit)
+            || self.forming.is_any_before(framework, &unit);
+        (!waits).then_some(unit)
+    }
+
     /// Marks the class as blocked at this ledger stamp. If `lacked_capacity`, it is retried as soon
     /// as an agent frees capacity. Otherwise it was blocked by a limit, a guarantee or similar.
     pub fn block(

@@ -1,5 +1,6 @@
 //! `FrameworkQueue`: the pending tasks of one framework, by class.
 
+mod front;
 mod units;
 
 use std::collections::BTreeMap;

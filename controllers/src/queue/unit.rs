@@ -90,6 +90,19 @@ impl SchedulingUnit {
             .collect()
     }
 
+    /// Returns how long its longest task would run in a pool with these limits, if that is known.
+    #[must_use]
+    pub(crate) fn run_ms(&self, pool: RunTime) -> Option<u64> {
+        self.ends_ms(pool, 0)
+    }
+
+    /// Returns when it began to wait.
+    #[must_use]
+    pub(crate) fn wait_start_ms(&self) -> u64 {
+        let starts = self.tasks.iter().map(|task| task.wait_start_ms());
+        starts.min().unwrap_or(0)
+    }
+
     /// Returns when all tasks would have ended if they started now in a pool with these limits, if that
     /// is known.
     #[must_use]

@@ -75,12 +75,7 @@ impl DaemonHolds {
             });
             let hold = missing
                 .filter(|it| !it.is_zero())
-                .map(|resources| SoftHold {
-                    owner: SoftHoldOwner::Daemons,
-                    pool: "".into(),
-                    resources,
-                    backfill_until_ms: None,
-                });
+                .map(|resources| SoftHold::new(SoftHoldOwner::Daemons, "".into(), resources));
             let is_held = hold.is_some();
             ledger.set_soft_hold(name, &SoftHoldOwner::Daemons, hold);
             is_held

@@ -28,7 +28,7 @@ const AGENTS_MAX: usize = 64;
 const REVIEW_INTERVAL_MS: u64 = 1_000;
 
 /// The holds of all pools that do not lend.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct GuaranteeHolds {
     pools: BTreeMap<ObjectName, HeldGuarantee>,
     next_review_ms: u64,
@@ -37,7 +37,7 @@ pub(crate) struct GuaranteeHolds {
 }
 
 /// The holds of one pool.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct HeldGuarantee {
     wanted: Resources,
     pieces: BTreeMap<ObjectName, Resources>,
@@ -62,12 +62,9 @@ impl HeldGuarantee {
         piece: Option<Resources>,
     ) {
         let owner = SoftHoldOwner::Guarantee(pool.clone());
-        let hold = piece.clone().map(|resources| SoftHold {
-            owner: owner.clone(),
-            pool: pool.clone(),
-            resources,
-            backfill_until_ms: None,
-        });
+        let hold = piece
+            .clone()
+            .map(|resources| SoftHold::new(owner.clone(), pool.clone(), resources));
         ledger.set_soft_hold(agent, &owner, hold);
         match piece {
             Some(piece) => self.pieces.insert(agent.clone(), piece),

@@ -4,11 +4,13 @@
 //! A hold does not apply to
 //! - a task that ends before the starved unit is expected to start (EASY backfilling). If it does
 //!   not, it is evicted for the unit,
+//! - a task that has a known end or can be evicted, while the unit's start is unknown,
 //! - a task that is ahead of it in the same queue, or that may preempt it,
 //! - a framework that is served before it, so that a hold does not override fair shares. Once the
 //!   unit is *overdue*, this exception ends for tasks of at most half its size.
 
 mod bypass;
+mod plan;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,19 +18,27 @@ use std::sync::Arc;
 use manifests::kinds::Scheduler;
 use manifests::resources::Resources;
 
-use super::forecast::{Forecast, ForecastInput, StartEstimate};
+use self::plan::HoldPlanner;
+use super::runs::{ExpectedRuns, LATE_END_MS};
 use crate::fairness::{Contender, Shares};
-use crate::ledger::{Ledger, SoftHold, SoftHoldOwner};
+use crate::ledger::{Ledger, SoftHoldOwner, StarvedId};
 use crate::model::{CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
-use crate::placement::HoldBypass;
-use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit};
+use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit, TaskClass};
 
 /// How long a unit waits before capacity is held for it. A pool's ageing period can shorten it.
 const STARVATION_MS: u64 = 600_000;
 
 /// A unit is overdue once no task of its class has started for this many times as long.
 const OVERDUE_FACTOR: u64 = 6;
+
+/// After this many times as long, which is a day, a unit also gets a hold behind a smaller one of its
+/// framework. On the HPC2N trace, such holds lengthen the mean wait if they come sooner.
+const QUEUED_HOLD_FACTOR: u64 = 144;
+
+/// While a unit's start is unknown, tasks of this length may backfill, or of the length of its wait so far.
+/// So they delay it by a day, or at most double its wait.
+const BACKFILL_RUN_MS: u64 = 24 * 3_600_000;
 
 /// Maximum number of units with holds. Held capacity is idle, so the others wait their turn.
 const UNITS_MAX: usize = 4;
@@ -52,13 +62,35 @@ pub(crate) struct StarvedUnit {
     /// The scalars that it requests.
     total: Resources,
     is_overdue: bool,
+    /// Whether it may have a hold behind another unit of its framework.
+    may_follow: bool,
+    /// See [`StarvedId::rank`].
+    rank: usize,
     /// The agents that hold capacity for it. Empty while only its pool's limit is held.
     pub agents: Vec<ObjectName>,
     /// When it is expected to start, if that is known.
     pub start_ms: Option<u64>,
+    /// Otherwise, the length of the longest task that may backfill.
+    pub backfill_run_ms: u64,
 }
 
 impl StarvedUnit {
+    /// Returns the owner of its holds.
+    pub(crate) fn id(&self) -> StarvedId {
+        StarvedId {
+            framework: self.contender.framework.clone(),
+            rank: self.rank,
+        }
+    }
+
+    /// Returns when its holds may admit further tasks, although nothing has changed.
+    fn review_ms(&self, now_ms: u64) -> u64 {
+        match self.start_ms {
+            Some(start_ms) => start_ms.saturating_add(LATE_END_MS),
+            None => now_ms + self.backfill_run_ms / 4,
+        }
+    }
+
     /// Returns the unit's first task.
     pub(crate) fn task(&self) -> Option<&ObjectKey> {
         self.unit.tasks.first().map(|task| &task.key)
@@ -66,7 +98,7 @@ impl StarvedUnit {
 }
 
 /// The starved units, in the order in which they are served.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct StarvationHolds {
     units: Vec<StarvedUnit>,
     /// For each pool, the task that last started while overdue. No other unit of the pool is
@@ -79,6 +111,12 @@ pub(crate) struct StarvationHolds {
     due_ms: Option<u64>,
     /// Whether a plan has changed who has holds, or where.
     has_changed: bool,
+    /// When the last plan was made.
+    planned_ms: u64,
+    /// Whether a unit with holds was placed since then.
+    has_placed: bool,
+    /// The number of agents and tasks that plans have examined.
+    pub work: usize,
 }
 
 impl StarvationHolds {
@@ -87,11 +125,17 @@ impl StarvationHolds {
         &self.units
     }
 
-    /// Returns the framework's unit that has holds, if any.
+    /// Returns the framework's first unit that has holds, if any.
     pub(crate) fn unit_of(&self, framework: &ObjectKey) -> Option<&StarvedUnit> {
         self.units
             .iter()
             .find(|starved| starved.contender.framework == *framework)
+    }
+
+    /// Returns the unit of this class that has holds, if any.
+    pub(crate) fn unit_in(&self, framework: &ObjectKey, class: &TaskClass) -> Option<&StarvedUnit> {
+        let mut units = self.units.iter();
+        units.find(|it| it.contender.framework == *framework && it.unit.class == *class)
     }
 
     /// Returns when a round is needed to plan the holds, even if nothing changes.
@@ -109,16 +153,9 @@ impl StarvationHolds {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Plans the holds again if that is due, or if one of the units has left the queue. Returns
-    /// whether earlier holds were replaced.
-    pub(crate) fn update(
-        &mut self,
-        cache: &ObjectCache,
-        shares: &Shares,
-        queue: &SchedulingQueue,
-        ledger: &mut Ledger,
-        now_ms: u64,
-    ) -> bool {
+    /// Whether the holds are outdated, or one of the units has left the queue. If not, notes when to
+    /// look again.
+    pub(crate) fn needs_plan(&mut self, queue: &SchedulingQueue, now_ms: u64) -> bool {
         let is_queued = |starved: &StarvedUnit| {
             let position = starved.task().and_then(|task| queue.position(task));
             matches!(position, Some(QueuePosition::Queued { class, .. }) if *class == starved.unit.class)
@@ -131,6 +168,25 @@ impl StarvationHolds {
             self.due_ms = (!queue.is_empty()).then_some(self.next_plan_ms);
             return false;
         }
+        true
+    }
+
+    /// Whether a unit with holds has been placed, and the next one may get its holds within the round.
+    pub(crate) const fn has_vacancy(&self, now_ms: u64) -> bool {
+        self.has_placed && (self.planned_ms == now_ms || self.earliest_plan_ms <= now_ms)
+    }
+
+    /// Plans the holds again. Returns whether earlier holds were replaced.
+    pub(crate) fn plan(
+        &mut self,
+        runs: &ExpectedRuns<'_>,
+        shares: &Shares,
+        queue: &SchedulingQueue,
+        ledger: &mut Ledger,
+    ) -> bool {
+        let ExpectedRuns { cache, now_ms, .. } = *runs;
+        self.planned_ms = now_ms;
+        self.has_placed = false;
         let size = (cache.agents.len() + cache.frameworks.len()) as u64;
         self.next_plan_ms = now_ms + PLAN_INTERVAL_MS + size;
         self.earliest_plan_ms = now_ms + size / 10;
@@ -144,19 +200,22 @@ impl StarvationHolds {
                     && !now.state.is_terminal()
             })
         });
-        let mut candidates = self.candidates(cache, shares, queue, now_ms);
-        while self.units.len() < UNITS_MAX
-            && let Some(mut starved) = take_first(&mut candidates, shares)
-        {
-            let known = before.iter().find(|known| known.task() == starved.task());
-            if let Some(forecast) = plan(cache, ledger, shares, &starved, known, now_ms) {
-                candidates.retain(|other| other.contender.framework != starved.contender.framework);
-                hold(ledger, &mut starved, forecast);
-                self.units.push(starved);
-            }
-        }
-        let same =
-            |(a, b): (&StarvedUnit, &StarvedUnit)| a.task() == b.task() && a.agents == b.agents;
+        let candidates = self.candidates(cache, shares, queue, now_ms);
+        let mut planner = HoldPlanner {
+            runs,
+            shares,
+            ledger,
+            before: &before,
+            work: &mut self.work,
+        };
+        self.units = planner.hold_for(candidates);
+        let reviews = self.units.iter().map(|starved| starved.review_ms(now_ms));
+        self.due_ms = reviews.chain(self.due_ms).min();
+        let same = |(a, b): (&StarvedUnit, &StarvedUnit)| {
+            a.task() == b.task()
+                && a.agents == b.agents
+                && a.start_ms.is_some() == b.start_ms.is_some()
+        };
         self.has_changed |=
             before.len() != self.units.len() || !before.iter().zip(&self.units).all(same);
         !before.is_empty()
@@ -187,47 +246,47 @@ impl StarvationHolds {
                 let Some(unit) = queue.peek_unit(cache, key, class) else {
                     continue;
                 };
-                let starts = unit.tasks.iter().map(|task| task.wait_start_ms());
-                let due_ms = starts.min().unwrap_or(0).saturating_add(wait_ms);
+                let due_ms = unit.wait_start_ms().saturating_add(wait_ms);
                 if now_ms < due_ms {
                     self.due_ms = self.due_ms.into_iter().chain([due_ms]).min();
                     continue;
                 }
                 progress_ms = progress_ms.max(since_ms);
                 let overdue_ms = since_ms + OVERDUE_FACTOR * wait_ms;
-                found.push((progress_ms, framework, unit, overdue_ms));
+                found.push((progress_ms, framework, unit, overdue_ms, wait_ms));
             }
         }
         found.sort_by_key(|(progress_ms, ..)| *progress_ms);
-        let candidates = found
-            .into_iter()
-            .filter_map(|(_, framework, unit, overdue_ms)| {
-                let total = unit.total();
-                let pools = SchedulingQueue::candidate_pools(
-                    cache,
-                    shares,
-                    shares.total(),
-                    framework,
-                    &unit,
-                );
-                let pool = pools.first().filter(|pool| {
-                    shares.total().contains(&total)
-                        && !shares.is_capped_below(pool, unit.running_count())
-                })?;
-                // Which of an external framework's tasks started while overdue is not known.
-                let is_bounded = framework.scheduler == Scheduler::Builtin
-                    || shares.framework_allocation(&framework.key).is_zero();
-                Some(StarvedUnit {
-                    contender: queue.contender(shares, &framework.key, pool, &unit),
-                    is_overdue: overdue_ms <= now_ms
-                        && is_bounded
-                        && !self.overdue_runs.contains_key(pool),
-                    unit,
-                    total,
-                    agents: Vec::new(),
-                    start_ms: None,
-                })
-            });
+        let candidates =
+            found
+                .into_iter()
+                .filter_map(|(_, framework, unit, overdue_ms, wait_ms)| {
+                    let waited_ms = now_ms - unit.wait_start_ms();
+                    let total = unit.total();
+                    let all = shares.total();
+                    let pools =
+                        SchedulingQueue::candidate_pools(cache, shares, all, framework, &unit);
+                    let pool = pools.first().filter(|pool| {
+                        all.contains(&total) && !shares.is_capped_below(pool, unit.running_count())
+                    })?;
+                    // Which of an external framework's tasks started while overdue is not known.
+                    let is_bounded = framework.scheduler == Scheduler::Builtin
+                        || shares.framework_allocation(&framework.key).is_zero();
+                    Some(StarvedUnit {
+                        contender: queue.contender(shares, &framework.key, pool, &unit),
+                        is_overdue: overdue_ms <= now_ms
+                            && is_bounded
+                            && !self.overdue_runs.contains_key(pool),
+                        unit,
+                        total,
+                        agents: Vec::new(),
+                        start_ms: None,
+                        backfill_run_ms: waited_ms.max(BACKFILL_RUN_MS),
+                        may_follow: framework.scheduler == Scheduler::Builtin
+                            && waited_ms >= QUEUED_HOLD_FACTOR * wait_ms,
+                        rank: 0,
+                    })
+                });
         candidates.take(CANDIDATES_MAX).collect()
     }
 
@@ -246,83 +305,18 @@ impl StarvationHolds {
                     .insert(starved.contender.pool, Arc::clone(first));
             }
             self.next_plan_ms = self.earliest_plan_ms;
+            self.has_placed = true;
         }
     }
-}
 
-/// Removes the candidate that is served first.
-fn take_first(candidates: &mut Vec<StarvedUnit>, shares: &Shares) -> Option<StarvedUnit> {
-    let all = candidates.iter().enumerate();
-    let (first, _) = all.reduce(|best, other| {
-        let (ours, theirs) = (&other.1.contender, &best.1.contender);
-        let is_first = ours.framework != theirs.framework
-            && if other.1.is_overdue == best.1.is_overdue {
-                shares.precedence(ours, theirs).is_some()
-            } else {
-                other.1.is_overdue
-            };
-        if is_first { other } else { best }
-    })?;
-    Some(candidates.remove(first))
-}
-
-/// Chooses the agents to hold. The `known` ones are kept unless others are at least twice as quick,
-/// since moving a hold gives up the capacity that it has collected.
-fn plan(
-    cache: &ObjectCache,
-    ledger: &Ledger,
-    shares: &Shares,
-    starved: &StarvedUnit,
-    known: Option<&StarvedUnit>,
-    now_ms: u64,
-) -> Option<Forecast> {
-    let members = starved.unit.members(ledger.total())?;
-    let (pool, unit) = (&starved.contender.pool, &starved.unit);
-    let bypass = HoldBypass {
-        leaves_ms: unit.leaves_ms(cache.run_time_of(pool), true, now_ms),
-        ..HoldBypass::default()
-    };
-    let input = ForecastInput {
-        cache,
-        ledger,
-        shares,
-        pool: cache.pools.get(pool)?,
-        members: &members,
-        bypass: &bypass,
-        awaits_bookings: false,
-        now_ms,
-    };
-    let wait_ms = |forecast: &Forecast| forecast.start.ms().saturating_sub(now_ms);
-    let kept = known.and_then(|known| input.earliest_on(known.agents.iter(), &mut 0));
-    let mut best = match (kept, input.earliest(&mut 0)) {
-        (Some(kept), Some(new)) if wait_ms(&new) < wait_ms(&kept) / 2 => new,
-        (kept, new) => kept.or(new)?,
-    };
-    best.is_limited |= shares.exceeded_cap(pool, unit.running_count()).is_some();
-    (!matches!(best.start, StartEstimate::AfterService(_))).then_some(best)
-}
-
-fn hold(ledger: &mut Ledger, starved: &mut StarvedUnit, forecast: Forecast) {
-    starved.start_ms = forecast.start.known_ms();
-    // Other pools may use the agents for as long as the unit waits for its own pool's limit.
-    if forecast.is_limited {
-        return;
-    }
-    let owner = SoftHoldOwner::Starved(starved.contender.framework.clone());
-    for (agent, resources) in forecast.agents {
-        let hold = SoftHold {
-            owner: owner.clone(),
-            pool: starved.contender.pool.clone(),
-            resources,
-            backfill_until_ms: starved.start_ms,
-        };
-        ledger.set_soft_hold(&agent, &owner, Some(hold));
-        starved.agents.push(agent);
+    /// Notes the end of a run in a forecast, which the cache does not show.
+    pub(crate) fn on_ended(&mut self, task: &ObjectKey) {
+        self.overdue_runs.retain(|_, run| run.key != *task);
     }
 }
 
 fn release(ledger: &mut Ledger, starved: &StarvedUnit) {
-    let owner = SoftHoldOwner::Starved(starved.contender.framework.clone());
+    let owner = SoftHoldOwner::Starved(starved.id());
     for agent in &starved.agents {
         ledger.set_soft_hold(agent, &owner, None);
     }

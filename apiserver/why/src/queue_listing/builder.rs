@@ -1,7 +1,7 @@
 //! `QueueListingBuilder`: orders waiting work as it is read, and keeps only what can be listed.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 
 use health::UnmetDependency;
 use jiff::Timestamp;
@@ -241,7 +241,6 @@ impl QueueListingBuilder {
         for (position, item) in (1..).zip(&mut items) {
             item.position = Some(position);
         }
-        keep_first_forecasts(&mut items);
         items.extend(self.others.into_values());
         items.truncate(self.limit);
         let listing = QueueListing {
@@ -315,20 +314,5 @@ fn insert_bounded<K: Ord>(all: &mut BTreeMap<K, QueueItem>, key: K, item: QueueI
     all.insert(key, item);
     if all.len() > max {
         all.pop_last();
-    }
-}
-
-/// The scheduler forecasts each class of tasks as if nothing else waited. A forecast therefore holds
-/// only for the first of a class, and for the first item that counts on the capacity of that time.
-fn keep_first_forecasts(items: &mut [QueueItem]) {
-    let mut classes = BTreeSet::new();
-    let mut times = BTreeSet::new();
-    for item in items {
-        let owner = (item.namespace.clone(), item.framework.clone());
-        let is_first = classes.insert((owner, pool::format_resources(&item.request)));
-        let is_unclaimed = times.insert(item.expected_start.clone());
-        if item.held_agents.is_empty() && !(is_first && is_unclaimed) {
-            item.expected_start = None;
-        }
     }
 }

@@ -44,7 +44,6 @@ impl QueueItem {
         if let Some(held) = waiting.and_then(|it| it.held.as_ref())
             && held.task != item.name
         {
-            item.expected_start = None;
             item.held_agents.clear();
         }
         let gang = pod.and_then(|pod| Some(("gang", &pod.gang.as_ref()?.name)));

@@ -68,11 +68,11 @@ fn lines(listing: &QueueListing) -> Vec<String> {
 }
 
 #[test]
-fn only_the_first_of_a_class_has_an_expected_start() {
+fn each_item_has_its_own_expected_start_unless_that_has_passed() {
     let expected = [
         "1 pod/b cpus 1 2026-01-01T10:05:00Z",
         "2 taskgroup/g cpus 2 Pending",
-        "3 task/a cpus 1 Pending",
+        "3 task/a cpus 1 2026-01-01T10:06:00Z",
         "0 task/child cpus 1 WaitingForParent",
         "0 job/j cpus 6 WaitingForParent",
         "0 reservation/r cpus 4 2026-01-02T00:00:00Z",

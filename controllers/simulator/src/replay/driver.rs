@@ -99,8 +99,10 @@ impl<'a> ReplayDriver<'a> {
         };
         let mut server = ServerModel::default();
         server.now_ms = start_ms;
+        let mut core = ControllerCore::new(settings);
+        core.disable_forecast();
         Self {
-            core: ControllerCore::new(settings),
+            core,
             server,
             agents: ReplayAgents::default(),
             hosts: ReplayHosts::default(),

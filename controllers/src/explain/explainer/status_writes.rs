@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::{ExplainContext, Explainer, INITIAL_DELAY_MS, STEPS_MAX};
 use crate::effect::{QueuedWrite, WriteTag};
+use crate::explain::class_explanations::ClassKey;
 use crate::explain::reasons;
 use crate::explain::summary::single_cause;
 use crate::model::{CachedTask, ObjectKey};
@@ -22,6 +23,34 @@ const IN_FLIGHT_MAX: usize = 500;
 const VERIFY_DELAY_MS: u64 = 10_000;
 
 impl Explainer {
+    /// Examines the tasks whose expected start has changed.
+    pub(crate) fn on_new_starts(&mut self, tasks: &[ObjectKey], now_ms: u64) {
+        for task in tasks {
+            self.invalidate();
+            self.schedule_visit(task, now_ms);
+        }
+    }
+
+    /// Adds the task's expected start to the explanation of its class. The forecast knows nothing of
+    /// new hosts and of preemptions, so a task that waits for those gets none.
+    pub(super) fn with_start(
+        &self,
+        view: ExplainContext<'_>,
+        class_key: &ClassKey,
+        task: &ObjectKey,
+        shared: &Explanation,
+    ) -> Option<Explanation> {
+        let own = view.starts.add_to(task, shared)?;
+        let (framework, class) = &**class_key;
+        let preempts = view
+            .preemptor
+            .nominations_of(framework, class)
+            .next()
+            .is_some();
+        (self.suspended.is_none() && !preempts && !view.scaling.awaits_hosts(class_key))
+            .then_some(own)
+    }
+
     /// For each task in retry backoff, writes to its status when the backoff ends.
     pub(super) fn write_backoffs(
         &mut self,
@@ -80,10 +109,12 @@ impl Explainer {
             let Some((key, explanation)) = self.classes.pop_outdated(&class_key) else {
                 continue;
             };
+            let own = self.with_start(view, &class_key, &key, &explanation.text);
+            let fingerprint = own
+                .as_ref()
+                .map_or(explanation.fingerprint, Explanation::fingerprint);
             let task = view.cache.tasks.get(&key);
-            let Some(task) =
-                task.filter(|task| task.explanation_hash != Some(explanation.fingerprint))
-            else {
+            let Some(task) = task.filter(|task| task.explanation_hash != Some(fingerprint)) else {
                 continue;
             };
             let stays = matches!(
@@ -91,7 +122,7 @@ impl Explainer {
                 Some(QueuePosition::Queued { .. })
             );
             if stays && !self.in_flight.contains(&key) {
-                self.send(task, &explanation.text, writes);
+                self.send(task, own.as_ref().unwrap_or(&*explanation.text), writes);
                 self.schedule_visit(&key, view.now_ms + VERIFY_DELAY_MS);
             } else {
                 self.schedule_visit(&key, view.now_ms + INITIAL_DELAY_MS);

@@ -1,6 +1,6 @@
 //! Which of the held capacity a unit or an offer may take.
 
-use manifests::kinds::{Preemption, RunTime};
+use manifests::kinds::{Preemption, RunTime, Scheduler};
 use manifests::resources::{Ratio, Resources};
 
 use super::{StarvationHolds, StarvedUnit};
@@ -27,21 +27,23 @@ impl StarvationHolds {
         now_ms: u64,
     ) -> HoldBypass {
         let first = unit.tasks.first().map(|task| &task.key);
-        let own = self.units.iter().filter(|starved| starved.task() == first);
+        let mut rest = self.units.iter();
+        let own = rest.find(|starved| starved.task() == first);
+        // These were planned on the same capacity, for the time after it.
+        let later = rest.filter(|starved| starved.rank > 0);
         HoldBypass {
             guarantees: false,
             daemons: unit.tasks.iter().all(|task| task.is_daemon()),
-            starved: own
-                .map(|starved| starved.contender.framework.clone())
-                .collect(),
+            starved: own.into_iter().chain(later).map(StarvedUnit::id).collect(),
+            delays_ms: None,
             ends_ms: unit.ends_ms(pool, now_ms),
             leaves_ms: unit.leaves_ms(pool, false, now_ms),
             stops_ms: unit.stops_ms(pool, now_ms),
         }
     }
 
-    /// Like [`Self::own_bypass`], and also for the holds of the units that this one goes before, and for
-    /// the bookings for which it can be evicted.
+    /// Like [`Self::own_bypass`], and also for the holds of the units that this one goes before or
+    /// whose start is unknown, and for the bookings for which it can be evicted.
     pub(crate) fn bypass(
         &self,
         (cache, shares, queue): (&ObjectCache, &Shares, &SchedulingQueue),
@@ -61,6 +63,7 @@ impl StarvationHolds {
         let Some(task) = unit.tasks.first().filter(|_| !self.units.is_empty()) else {
             return bypass;
         };
+        bypass.delays_ms = delay_ms(cache, unit, run_time);
         let own = queue.contender(shares, &task.framework, &pool.name, unit);
         let size = shares.share_of(&unit.total());
         let later = self.units.iter().filter(|starved| {
@@ -74,9 +77,7 @@ impl StarvationHolds {
                 may_preempt || goes_before(shares, &own, size, starved)
             }
         });
-        bypass
-            .starved
-            .extend(later.map(|starved| starved.contender.framework.clone()));
+        bypass.starved.extend(later.map(StarvedUnit::id));
         bypass
     }
 
@@ -86,6 +87,7 @@ impl StarvationHolds {
         shares: &Shares,
         to: &Contender,
         leaves_ms: Option<u64>,
+        delays_ms: Option<u64>,
     ) -> HoldBypass {
         let later = self.units.iter().filter(|starved| {
             starved.contender.framework != to.framework
@@ -93,9 +95,8 @@ impl StarvationHolds {
         });
         HoldBypass {
             leaves_ms,
-            starved: later
-                .map(|starved| starved.contender.framework.clone())
-                .collect(),
+            delays_ms,
+            starved: later.map(StarvedUnit::id).collect(),
             ..HoldBypass::default()
         }
     }
@@ -112,11 +113,7 @@ impl StarvationHolds {
             leaves_ms: unit.leaves_ms(pool, true, now_ms),
             stops_ms: unit.stops_ms(pool, now_ms),
             daemons: true,
-            starved: self
-                .units
-                .iter()
-                .map(|starved| starved.contender.framework.clone())
-                .collect(),
+            starved: self.units.iter().map(StarvedUnit::id).collect(),
             ..HoldBypass::default()
         }
     }
@@ -133,11 +130,22 @@ impl StarvationHolds {
         self.units.iter().find(|starved| {
             let theirs = &starved.contender;
             let held = (&*theirs.pool, starved.unit.running_count());
-            bypass.waits_for(&theirs.framework, starved.start_ms)
+            bypass.waits_for(&starved.id(), starved.start_ms, starved.backfill_run_ms)
                 && !(shares.within_limits_besides(pool, amount, &theirs.pool, &starved.total)
                     && (count == 0 || shares.within_caps_besides((pool, count), held)))
         })
     }
+}
+
+/// See [`HoldBypass::delays_ms`].
+fn delay_ms(cache: &ObjectCache, unit: &SchedulingUnit, pool: RunTime) -> Option<u64> {
+    let framework = cache.frameworks.get(&unit.tasks.first()?.framework)?;
+    let mut tasks = unit.tasks.iter();
+    // An offer has the same terms for all of its tasks, so it cannot mark one as evictable.
+    let is_evictable = framework.scheduler == Scheduler::Builtin
+        && pool.min.is_none()
+        && tasks.all(|task| task.is_revocable() || task.is_movable_service());
+    is_evictable.then_some(0).or_else(|| unit.run_ms(pool))
 }
 
 /// Whether a request of another framework, with the dominant share `size`, may take what is held

@@ -1,90 +1,29 @@
-//! Forecasts when and where a waiting task or gang will fit, as tasks end and reservations expire.
-//!
-//! A task ends after its `expectedDuration`, or else at its time limit. One that has overrun held
-//! capacity can be evicted at once. Any other is assumed to run as long again as it has run so far.
-//! Such an estimate serves to choose agents, but is never reported and lets nothing backfill.
+//! Finds the agents on which one waiting task or gang will fit first, as tasks end and reservations
+//! expire. Those are the agents to hold. `allocator/forecast.rs` also counts the work ahead.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use manifests::resources::Resources;
 
+use super::runs::{ExpectedRun, ExpectedRuns, StartEstimate};
 use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, Ledger, is_within};
-use crate::model::{
-    CachedPool, CachedTask, ObjectKey, ObjectName, ReservationHold, TaskShape, sum_scalars,
-};
+use crate::model::{CachedPool, ObjectName, ReservationHold, TaskShape, sum_scalars};
 use crate::object_cache::ObjectCache;
 use crate::placement::{
     ColocatedRequest, GangTopology, HoldBypass, PackingResult, PackingSlot, check_suitability, pack,
 };
 
-/// Number of suitable agents that a forecast considers, least loaded first, besides one for each
+/// Number of suitable agents that a search considers, least loaded first, besides one for each
 /// member of a gang.
 const AGENTS_MAX: usize = 64;
 
 /// Maximum number of agents on which a gang is packed to find out whether it can ever fit.
 const EMPTY_AGENTS_MAX: usize = 1_024;
 
-/// The least that a task of unknown duration is assumed to run on.
-const UNKNOWN_MIN_MS: u64 = 600_000;
-
-/// When a unit can start.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum StartEstimate {
-    /// At this time, going by the declared durations of running tasks.
-    At(u64),
-    /// After this task, which has no duration or has overrun it. The time is a guess.
-    After(u64, ObjectKey),
-    /// After this task, which restarts whenever it ends.
-    AfterService(ObjectKey),
-}
-
-impl StartEstimate {
-    /// Returns the time, known or guessed.
-    pub(crate) fn ms(&self) -> u64 {
-        match self {
-            Self::At(at_ms) | Self::After(at_ms, _) => *at_ms,
-            Self::AfterService(_) => u64::MAX,
-        }
-    }
-
-    /// Returns the time, if it is known.
-    pub(crate) fn known_ms(&self) -> Option<u64> {
-        matches!(self, Self::At(_)).then(|| self.ms())
-    }
-
-    fn of(task: &CachedTask, now_ms: u64) -> Self {
-        if task.is_stopping() {
-            return Self::At(now_ms);
-        }
-        if task.is_service {
-            return Self::AfterService(task.key.clone());
-        }
-        let estimate_ms = task
-            .expected_ms
-            .map(|ms| task.started_ms.saturating_add(ms));
-        let enforced = task.deadline_ms().into_iter().chain(task.overrun_ms());
-        let ends = enforced.map(|at_ms| at_ms.max(now_ms)).chain(estimate_ms);
-        let age_ms = now_ms.saturating_sub(task.started_ms).max(UNKNOWN_MIN_MS);
-        let guess = || Self::After(now_ms.saturating_add(age_ms), task.key.clone());
-        ends.filter(|at_ms| *at_ms >= now_ms)
-            .min()
-            .map_or_else(guess, Self::At)
-    }
-
-    /// Returns the estimate for waiting until both have ended.
-    fn and(self, other: Self) -> Self {
-        let latest_ms = self.ms().max(other.ms());
-        match self.max(other) {
-            Self::After(_, task) => Self::After(latest_ms, task),
-            known @ (Self::At(_) | Self::AfterService(_)) => known,
-        }
-    }
-}
-
 /// When and where a unit will fit.
 #[derive(Clone, Debug)]
-pub(crate) struct Forecast {
+pub(crate) struct EarliestFit {
     /// The scalars that it needs on each agent.
     pub agents: BTreeMap<ObjectName, Resources>,
     /// When the agents have them free and the pool's limits allow it.
@@ -93,10 +32,11 @@ pub(crate) struct Forecast {
     pub is_limited: bool,
 }
 
-/// A waiting unit, and the state that its forecast reads.
+/// A waiting unit, and the state that the search reads.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ForecastInput<'a> {
+pub(crate) struct EarliestFitInput<'a> {
     pub cache: &'a ObjectCache,
+    pub runs: &'a ExpectedRuns<'a>,
     pub ledger: &'a Ledger,
     pub shares: &'a Shares,
     pub pool: &'a CachedPool,
@@ -105,13 +45,15 @@ pub(crate) struct ForecastInput<'a> {
     /// Whether the unit may wait for the end of a reservation that has yet to start. Nothing is held
     /// for so long.
     pub awaits_bookings: bool,
+    /// Whether a task without a known end may be taken to end before one with a known end.
+    pub trusts_guesses: bool,
     pub now_ms: u64,
 }
 
-impl<'a> ForecastInput<'a> {
+impl<'a> EarliestFitInput<'a> {
     /// Returns the earliest fit on the least loaded agents, or `None` if the unit would not fit on
     /// them even if all tasks ended. `work` is increased by the number of tasks examined.
-    pub(crate) fn earliest(&self, work: &mut usize) -> Option<Forecast> {
+    pub(crate) fn earliest(&self, work: &mut usize) -> Option<EarliestFit> {
         self.earliest_on(self.ledger.by_load().map(|(_, agent)| agent), work)
     }
 
@@ -125,20 +67,13 @@ impl<'a> ForecastInput<'a> {
         &self,
         agents: impl Iterator<Item = &'a ObjectName>,
         work: &mut usize,
-    ) -> Option<Forecast> {
+    ) -> Option<EarliestFit> {
         let empty = self.empty_slots(agents);
         let running = empty.iter().enumerate().flat_map(|(at, slot)| {
-            let tasks = self
-                .cache
-                .tasks_on(&slot.agent.name)
-                .filter(|task| self.competes(task));
-            tasks.map(move |task| {
-                (
-                    StartEstimate::of(task, self.now_ms),
-                    at,
-                    task.charged_resources(),
-                )
-            })
+            let account = self.ledger.account(&slot.agent.name);
+            let runs = self.runs.on(&slot.agent.name).into_iter();
+            let competing = runs.filter(move |run| self.competes(account, run));
+            competing.map(move |run| (run.end, at, run.resources))
         });
         let expiring = empty.iter().enumerate().flat_map(|(at, slot)| {
             let holds = self.holds_of_others(self.ledger.account(&slot.agent.name));
@@ -148,7 +83,8 @@ impl<'a> ForecastInput<'a> {
         });
         let mut running: Vec<(StartEstimate, usize, &Resources)> =
             running.chain(expiring).collect();
-        running.sort_by_key(|(end, ..)| end.ms());
+        running
+            .sort_by_key(|(end, ..)| (!self.trusts_guesses && end.known_ms().is_none(), end.ms()));
         *work += empty.len() + running.len();
         let pack_after = |ended: usize| {
             let mut slots = empty.clone();
@@ -188,7 +124,7 @@ impl<'a> ForecastInput<'a> {
             .iter()
             .map(|(level, excess)| self.limit_clears(level, excess, work));
         let start = limits.try_fold(start, |start, clears| Some(start.and(clears?)))?;
-        Some(Forecast {
+        Some(EarliestFit {
             agents,
             start,
             is_limited: !excess.is_empty(),
@@ -270,12 +206,8 @@ impl<'a> ForecastInput<'a> {
     }
 
     /// Whether the task's resources would be available to the unit once it ends.
-    fn competes(&self, task: &CachedTask) -> bool {
-        let account = task.agent.as_ref().map(|agent| self.ledger.account(agent));
-        let held = task
-            .reservation
-            .as_ref()
-            .and_then(|key| account?.holds().get(key));
+    fn competes(&self, account: &AgentAccount, run: &ExpectedRun<'_>) -> bool {
+        let held = run.reservation.and_then(|key| account.holds().get(key));
         held.is_none_or(|held| self.may_use(held))
     }
 
@@ -291,22 +223,11 @@ impl<'a> ForecastInput<'a> {
         excess: &Resources,
         work: &mut usize,
     ) -> Option<StartEstimate> {
-        let agents: BTreeSet<&ObjectName> = self.cache.by_rank().map(|(_, agent)| agent).collect();
-        let tasks = agents
-            .into_iter()
-            .flat_map(|agent| self.cache.tasks_on(agent));
-        let tasks = tasks.inspect(|_| *work += 1);
-        let inside = tasks.filter(|task| {
-            self.cache
-                .charged_pool(task)
-                .is_some_and(|pool| is_within(pool, level))
-        });
-        let ends = inside.map(|task| {
-            (
-                StartEstimate::of(task, self.now_ms),
-                task.charged_resources(),
-            )
-        });
+        let agents = self.runs.agents().into_iter();
+        let runs = agents.flat_map(|agent| self.runs.on(agent));
+        let runs = runs.inspect(|_| *work += 1);
+        let inside = runs.filter(|run| run.pool.is_some_and(|pool| is_within(pool, level)));
+        let ends = inside.map(|run| (run.end, run.resources));
         let mut ends: Vec<(StartEstimate, &Resources)> = ends.collect();
         ends.sort_by_key(|(end, _)| end.ms());
         let (mut left, mut start) = (excess.clone(), StartEstimate::At(self.now_ms));

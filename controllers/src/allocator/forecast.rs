@@ -1,0 +1,258 @@
+//! `StartForecast`: when and where the first waiters will start, if runs take as long as they declare
+//! and nothing else arrives.
+//!
+//! It has no rules of its own. It runs the rounds of a copy of the allocator in virtual time, so order,
+//! shares, limits, holds and backfill apply as they will in the cluster. A task without a known end
+//! keeps running, and nothing is preempted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::Allocator;
+use crate::ledger::ChargeOwner;
+use crate::model::{CachedReservation, CachedTask, ObjectKey, ObjectName};
+use crate::object_cache::{ObjectCache, ObjectDelta};
+use crate::queue::{QueueFront, SchedulingQueue};
+use crate::soft_holds::StartEstimate;
+
+/// The number of tasks and agents that one call examines, besides the rest of its last round.
+const STEP_WORK_MAX: usize = 4_000;
+
+/// The same for a whole forecast. The waiters that have not started by then get no start.
+const WORK_MAX: usize = 400_000;
+
+/// After half of that work, each round advances the time by at least this fraction of the time so far.
+/// In a large cluster, thousands of tasks end before a large one fits.
+const COARSE_STEP_DIVISOR: u64 = 25;
+
+/// How far a forecast looks ahead. A task may declare a duration that would overflow the clock.
+const HORIZON_MS: u64 = 366 * 24 * 3_600_000;
+
+/// The forecast for one task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PlannedStart {
+    pub agent: ObjectName,
+    pub start_ms: u64,
+    pub end_ms: Option<u64>,
+}
+
+/// What the copy of the allocator records instead of writing it.
+#[derive(Debug, Default)]
+pub(super) struct ForecastRecord {
+    /// The tasks that the last round has placed.
+    pub(super) placed: Vec<Arc<CachedTask>>,
+    /// The tasks that have started or ended in the forecast.
+    pub(super) superseded: BTreeSet<ObjectKey>,
+}
+
+/// A change of capacity at a known time.
+#[derive(Debug)]
+enum ForecastEvent {
+    TaskEnds(Arc<CachedTask>),
+    /// The run of a pending binding ends.
+    BindingEnds(ObjectKey),
+    ReservationStarts(Arc<CachedReservation>),
+    ReservationEnds(Arc<CachedReservation>),
+}
+
+/// A forecast in progress.
+#[derive(Debug)]
+pub(crate) struct StartForecast {
+    allocator: Allocator,
+    front: QueueFront,
+    /// By time, and then in the order in which they were added.
+    events: BTreeMap<(u64, usize), ForecastEvent>,
+    event_count: usize,
+    /// The real time at which the state was copied.
+    pub began_ms: u64,
+    work: usize,
+    /// The result so far.
+    pub starts: BTreeMap<ObjectKey, PlannedStart>,
+}
+
+impl StartForecast {
+    /// Copies the state. Returns `None` if nothing has a known end, so that no start is known either.
+    pub(crate) fn begin(
+        allocator: &Allocator,
+        cache: &ObjectCache,
+        queue: &SchedulingQueue,
+        now_ms: u64,
+    ) -> Option<Self> {
+        let events = known_events(cache, now_ms);
+        if events.is_empty() {
+            return None;
+        }
+        let mut forecast = Self {
+            allocator: allocator.copy_for_forecast(),
+            front: QueueFront::of(queue, cache, &allocator.shares, now_ms),
+            event_count: events.len(),
+            events,
+            began_ms: now_ms,
+            work: 0,
+            starts: BTreeMap::new(),
+        };
+        forecast.allocator.set_time(now_ms);
+        for (task, _) in allocator.pending_bindings.iter() {
+            forecast.start_run(cache, task);
+        }
+        Some(forecast)
+    }
+
+    /// Returns the time of the next change that it counts on.
+    pub(crate) fn next_event_ms(&self) -> Option<u64> {
+        self.events.keys().next().map(|(at_ms, _)| *at_ms)
+    }
+
+    /// Does a bounded part of the work. Returns whether the forecast is complete.
+    pub(crate) fn resume(&mut self, cache: &ObjectCache) -> bool {
+        let pause_at = self.work + STEP_WORK_MAX;
+        while self.work < pause_at {
+            let now_ms = self.allocator.now_ms;
+            self.work += 1;
+            if let Some(due) = self.events.first_entry().filter(|it| it.key().0 <= now_ms) {
+                self.allocator.apply_event(cache, &due.remove());
+                continue;
+            }
+            let has_placed = self.run_round(cache);
+            match self.next_round_ms(has_placed) {
+                Some(next_ms) if !self.front.is_exhausted() => self.allocator.set_time(next_ms),
+                Some(_) | None => return true,
+            }
+        }
+        self.work >= WORK_MAX
+    }
+
+    /// Returns whether the round has placed anything.
+    fn run_round(&mut self, cache: &ObjectCache) -> bool {
+        let now_ms = self.allocator.now_ms;
+        self.front.queue.unpark_due(cache, now_ms);
+        self.allocator.starvation.work = 0;
+        self.allocator
+            .run_round(cache, &mut self.front.queue, &[], now_ms);
+        self.work += self.front.task_count() + self.allocator.starvation.work;
+        let placed = std::mem::take(&mut self.allocator.forecast_record().placed);
+        for task in &placed {
+            // What fits at once waits for something that the copy lacks, such as a scheduler.
+            let planned = self
+                .start_run(cache, &task.key)
+                .filter(|_| now_ms > self.began_ms);
+            self.starts.extend(planned.map(|it| (task.key.clone(), it)));
+        }
+        !placed.is_empty()
+    }
+
+    fn next_round_ms(&self, has_placed: bool) -> Option<u64> {
+        let now_ms = self.allocator.now_ms;
+        // In the cluster, too, a round follows when the bindings are confirmed.
+        if has_placed {
+            return Some(now_ms);
+        }
+        let plan_ms = self.allocator.starvation.next_ms().unwrap_or(u64::MAX);
+        let step_ms = match self.work > WORK_MAX / 2 {
+            true => (now_ms - self.began_ms) / COARSE_STEP_DIVISOR,
+            false => 0,
+        };
+        let next_ms = self.next_event_ms()?.min(plan_ms).max(now_ms + step_ms);
+        (next_ms - self.began_ms <= HORIZON_MS).then_some(next_ms)
+    }
+
+    /// Schedules the end of a task that has a pending binding.
+    fn start_run(&mut self, cache: &ObjectCache, task: &ObjectKey) -> Option<PlannedStart> {
+        let start_ms = self.allocator.now_ms;
+        self.allocator
+            .forecast_record()
+            .superseded
+            .insert(task.clone());
+        let binding = self.allocator.pending_bindings.get(task)?;
+        let end_ms = binding.expected_run(cache, task, start_ms)?.end.known_ms();
+        if let Some(end_ms) = end_ms {
+            let event = ForecastEvent::BindingEnds(task.clone());
+            self.events.insert((end_ms, self.event_count), event);
+            self.event_count += 1;
+        }
+        Some(PlannedStart {
+            agent: binding.target.agent.clone(),
+            start_ms,
+            end_ms,
+        })
+    }
+}
+
+fn known_events(cache: &ObjectCache, now_ms: u64) -> BTreeMap<(u64, usize), ForecastEvent> {
+    let running = cache.tasks.iter().filter(|task| task.is_active());
+    let ends = running.filter_map(|task| {
+        let end_ms = StartEstimate::of(task, now_ms).known_ms()?;
+        Some((end_ms, ForecastEvent::TaskEnds(Arc::clone(task))))
+    });
+    let reservations = cache.reservations.iter().flat_map(|it| {
+        let start_ms = it.booked_agents().next().and(it.starts_ms);
+        let start = start_ms.map(|ms| (ms, ForecastEvent::ReservationStarts(Arc::clone(it))));
+        let end = it
+            .expires_ms
+            .map(|ms| (ms, ForecastEvent::ReservationEnds(Arc::clone(it))));
+        start.into_iter().chain(end)
+    });
+    let all = ends.chain(reservations).enumerate();
+    all.map(|(index, (at_ms, event))| ((at_ms, index), event))
+        .collect()
+}
+
+impl Allocator {
+    /// Returns a copy of what placement reads, in which offered resources are free.
+    fn copy_for_forecast(&self) -> Self {
+        let mut copy = Self {
+            ledger: self.ledger.copy(),
+            shares: self.shares.clone(),
+            guarantee_holds: self.guarantee_holds.clone(),
+            starvation: self.starvation.clone(),
+            pending_bindings: self.pending_bindings.clone(),
+            forecast: Some(ForecastRecord::default()),
+            ..Self::default()
+        };
+        for offer in self.offers.iter().filter(|it| !it.charged.is_zero()) {
+            let owner = ChargeOwner::Offer(offer.key.clone());
+            copy.release(
+                &offer.target,
+                &offer.charged_reserved,
+                &owner,
+                &offer.charged,
+            );
+        }
+        copy
+    }
+
+    fn forecast_record(&mut self) -> &mut ForecastRecord {
+        self.forecast.get_or_insert_default()
+    }
+
+    fn apply_event(&mut self, cache: &ObjectCache, event: &ForecastEvent) {
+        self.freed = true;
+        match event {
+            ForecastEvent::TaskEnds(task) => {
+                let old = Some(Arc::clone(task));
+                self.observe_task(cache, &ObjectDelta { old, new: None });
+                self.starvation.on_ended(&task.key);
+                self.forecast_record().superseded.insert(task.key.clone());
+            }
+            ForecastEvent::BindingEnds(task) => {
+                if let Some(binding) = self.forget_binding(task) {
+                    self.ledger
+                        .record_task_end(&binding.target.agent, &binding.amount);
+                }
+                self.starvation.on_ended(task);
+            }
+            ForecastEvent::ReservationStarts(reservation) => {
+                for agent in reservation.booked_agents().map(ObjectName::from) {
+                    let held = cache.hold_on(reservation, &agent);
+                    self.ledger.set_booking(&agent, &reservation.key, None);
+                    self.ledger.set_hold(&agent, &reservation.key, Some(held));
+                }
+            }
+            ForecastEvent::ReservationEnds(reservation) => {
+                for agent in reservation.all_agents().map(ObjectName::from) {
+                    self.ledger.set_hold(&agent, &reservation.key, None);
+                }
+            }
+        }
+    }
+}

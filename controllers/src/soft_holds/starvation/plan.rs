@@ -1,0 +1,182 @@
+//! `HoldPlanner`: which of the starved units get holds, and on which agents.
+
+use manifests::resources::Resources;
+
+use super::{StarvedUnit, UNITS_MAX};
+use crate::fairness::Shares;
+use crate::ledger::{Ledger, SoftHold, SoftHoldOwner, StarvedId};
+use crate::model::{ObjectName, sum_scalars};
+use crate::placement::HoldBypass;
+use crate::soft_holds::earliest_fit::{EarliestFit, EarliestFitInput};
+use crate::soft_holds::runs::{ExpectedRuns, StartEstimate};
+
+/// The state of one plan.
+pub(super) struct HoldPlanner<'a> {
+    pub(super) runs: &'a ExpectedRuns<'a>,
+    pub(super) shares: &'a Shares,
+    pub(super) ledger: &'a mut Ledger,
+    /// The units of the last plan.
+    pub(super) before: &'a [StarvedUnit],
+    pub(super) work: &'a mut usize,
+}
+
+impl HoldPlanner<'_> {
+    /// Sets the holds of one unit of each framework, and then of those that follow one. Returns these units.
+    pub(super) fn hold_for(&mut self, mut candidates: Vec<StarvedUnit>) -> Vec<StarvedUnit> {
+        let mut units = Vec::new();
+        let mut behind = Vec::new();
+        while units.len() < UNITS_MAX
+            && let Some(starved) = take_first(&mut candidates, self.shares)
+        {
+            if let Some(fit) = self.choose_agents(&starved, Vec::new()) {
+                let framework = &starved.contender.framework;
+                behind.extend(candidates.extract_if(.., |it| it.contender.framework == *framework));
+                units.push(self.hold(starved, fit));
+            }
+        }
+        for starved in behind {
+            if starved.may_follow && units.len() < UNITS_MAX {
+                let held = self.hold_behind(starved, &units);
+                units.extend(held);
+            }
+        }
+        units
+    }
+
+    /// Holds capacity for the time after the last of the framework's `units`. A unit that is no larger
+    /// needs no hold: it fits in what that one frees.
+    fn hold_behind(
+        &mut self,
+        mut starved: StarvedUnit,
+        units: &[StarvedUnit],
+    ) -> Option<StarvedUnit> {
+        let framework = &starved.contender.framework;
+        let own = units
+            .iter()
+            .filter(|it| it.contender.framework == *framework);
+        let ahead = own.clone().next_back()?;
+        if ahead.total.contains(&starved.total) {
+            return None;
+        }
+        let run_time = self.runs.cache.run_time_of(&ahead.contender.pool);
+        let free_ms = ahead.unit.ends_ms(run_time, ahead.start_ms?)?;
+        let mut fit = self.choose_agents(&starved, own.map(StarvedUnit::id).collect())?;
+        fit.start = StartEstimate::At(fit.start.known_ms()?.max(free_ms));
+        starved.rank = ahead.rank + 1;
+        Some(self.hold(starved, fit))
+    }
+
+    /// Chooses the agents to hold. They may overlap with the holds of the units `ahead`.
+    fn choose_agents(
+        &mut self,
+        starved: &StarvedUnit,
+        ahead: Vec<StarvedId>,
+    ) -> Option<EarliestFit> {
+        let ExpectedRuns { cache, now_ms, .. } = *self.runs;
+        let unit = &starved.unit;
+        let pool = &starved.contender.pool;
+        let members = unit.members(self.ledger.total())?;
+        let bypass = HoldBypass {
+            starved: ahead,
+            leaves_ms: unit.leaves_ms(cache.run_time_of(pool), true, now_ms),
+            ..HoldBypass::default()
+        };
+        let input = EarliestFitInput {
+            cache,
+            runs: self.runs,
+            ledger: self.ledger,
+            shares: self.shares,
+            pool: cache.pools.get(pool)?,
+            members: &members,
+            bypass: &bypass,
+            awaits_bookings: false,
+            trusts_guesses: true,
+            now_ms,
+        };
+        let known = self.before.iter().find(|it| it.task() == starved.task());
+        let kept = known.and_then(|known| input.earliest_on(known.agents.iter(), self.work));
+        let mut best = match (kept, input.earliest(self.work)) {
+            (Some(kept), Some(new)) if self.should_move(starved, &kept, &new) => new,
+            (kept, new) => kept.or(new)?,
+        };
+        // A later start that is certain is better than what backfill could make of an unknown one.
+        if best.start.known_ms().is_none() {
+            let wary = EarliestFitInput {
+                trusts_guesses: false,
+                ..input
+            };
+            let latest = StartEstimate::At(now_ms + starved.backfill_run_ms);
+            let certain = wary.earliest_on(best.agents.keys(), self.work);
+            best = certain.filter(|it| it.start <= latest).unwrap_or(best);
+        }
+        best.is_limited |= self
+            .shares
+            .exceeded_cap(pool, unit.running_count())
+            .is_some();
+        (!matches!(best.start, StartEstimate::AfterService(_))).then_some(best)
+    }
+
+    /// Moving a hold gives up the capacity that it has collected, so the new agents must be twice as quick.
+    fn should_move(&self, starved: &StarvedUnit, kept: &EarliestFit, new: &EarliestFit) -> bool {
+        let wait_ms = |fit: &EarliestFit| fit.start.ms().saturating_sub(self.runs.now_ms);
+        let since_ms = starved.unit.wait_start_ms();
+        let mut runs = kept.agents.keys().flat_map(|agent| self.runs.on(agent));
+        // The hold would leave its own backfill behind, admit more on the new agents, and so on for ever.
+        let would_cycle = new.start.known_ms().is_none()
+            && runs.any(|run| {
+                run.started_ms > since_ms && run.end.known_ms() == Some(kept.start.ms())
+            });
+        wait_ms(new) < wait_ms(kept) / 2 && !would_cycle
+    }
+
+    fn hold(&mut self, mut starved: StarvedUnit, fit: EarliestFit) -> StarvedUnit {
+        starved.start_ms = fit.start.known_ms();
+        // Other pools may use the agents for as long as the unit waits for its own pool's limit.
+        if fit.is_limited {
+            return starved;
+        }
+        let owner = SoftHoldOwner::Starved(starved.id());
+        for (agent, resources) in fit.agents {
+            let hold = SoftHold {
+                backfill_until_ms: starved.start_ms,
+                backfill_run_ms: starved.backfill_run_ms,
+                ending: self.ending_on(&agent, &starved),
+                ..SoftHold::new(owner.clone(), starved.contender.pool.clone(), resources)
+            };
+            self.ledger.set_soft_hold(&agent, &owner, Some(hold));
+            starved.agents.push(agent);
+        }
+        starved
+    }
+
+    /// Returns what time limits free on the agent before the unit starts. Any task may take what the unit
+    /// does not need besides: the "extra nodes" of EASY backfilling.
+    fn ending_on(&self, agent: &ObjectName, starved: &StarvedUnit) -> Resources {
+        let account = self.ledger.account(agent);
+        let is_own = |hold: &SoftHold| matches!(&hold.owner, SoftHoldOwner::Starved(id) if id.framework == starved.contender.framework);
+        // What is freed could go to the others.
+        if !account.holds().is_empty() || !account.soft_holds().iter().all(is_own) {
+            return Resources::default();
+        }
+        let runs = self.runs.on(agent).into_iter();
+        let ending =
+            runs.filter(|run| run.deadline_ms.is_some() && run.deadline_ms <= starved.start_ms);
+        sum_scalars(ending.map(|run| run.resources))
+    }
+}
+
+/// Removes the candidate that is served first.
+fn take_first(candidates: &mut Vec<StarvedUnit>, shares: &Shares) -> Option<StarvedUnit> {
+    let all = candidates.iter().enumerate();
+    let (first, _) = all.reduce(|best, other| {
+        let (ours, theirs) = (&other.1.contender, &best.1.contender);
+        let is_first = ours.framework != theirs.framework
+            && if other.1.is_overdue == best.1.is_overdue {
+                shares.precedence(ours, theirs).is_some()
+            } else {
+                other.1.is_overdue
+            };
+        if is_first { other } else { best }
+    })?;
+    Some(candidates.remove(first))
+}
