@@ -9,6 +9,7 @@
 //! what a tenant cannot do to another.
 
 mod cluster;
+mod expected_starts;
 mod fairness;
 mod gangs;
 mod generate;
@@ -27,6 +28,7 @@ use std::fmt;
 
 use crate::allocator::rng::ScenarioRng;
 use cluster::{PromiseCluster, PromiseResult};
+pub use expected_starts::check_expected_starts;
 use offers::OFFER_PROMISES;
 use pairs::PairCase;
 pub use report::PromiseReport;

@@ -18,6 +18,7 @@ mod external;
 mod external_tasks;
 mod gang_topology;
 mod gangs;
+mod holds;
 mod host_ends;
 mod language;
 mod lost;

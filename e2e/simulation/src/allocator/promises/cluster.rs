@@ -284,6 +284,22 @@ impl PromiseCluster {
         }
     }
 
+    /// Lets time pass until a task ends or the allocator's timer fires. Returns false if no task will end.
+    pub(super) fn pass_to_next_event(&mut self) -> PromiseResult<bool> {
+        let Some(end_s) = self.ends.values().map(|(at_s, _)| *at_s).min() else {
+            return Ok(false);
+        };
+        let timer_ms = self.sim.core.allocator.next_ms().unwrap_or(u64::MAX);
+        let wait_s = timer_ms.saturating_sub(self.sim.now_ms()).div_ceil(1_000);
+        let next_s = end_s.min(self.now_s + wait_s.max(1));
+        // The other timers of the controllers fire soon after a change, and not together with the next end.
+        self.set_clock((self.now_s + 5).min(next_s - 1));
+        self.pass(0)?;
+        self.set_clock(next_s);
+        self.run_agents()?;
+        self.pass(0).map(|()| true)
+    }
+
     pub(super) fn set_clock(&mut self, now_s: u64) {
         self.sim.set_clock(self.time_ms(now_s));
         self.now_s = now_s;
