@@ -15,7 +15,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Error, Result, Value};
 
-pub use text::{JsonFields, JsonItems, is_one_value, join_fields};
+pub use text::{JsonFields, JsonItems, first_value, is_one_value, join_fields};
 use tree::TreeReader;
 
 /// Decodes JSON text.

@@ -31,6 +31,9 @@ pub mod list_watch;
 
 mod raw_objects;
 
+#[doc(hidden)]
+pub mod list_decoder;
+
 mod path;
 
 pub mod reflector;

@@ -66,13 +66,43 @@ impl WatchLines {
 
 /// Splits one page of a list.
 pub(crate) fn split_page(body: &Bytes) -> Result<ListedPage<Bytes>, ApiRequestError> {
-    let list: RawList<'_> = codec::from_slice(body).map_err(kube::Error::SerdeError)?;
-    let object = |item: &RawValue| trim_object(body, item.get().as_bytes()).0;
+    let mut page = split_page_untrimmed(body)?;
+    for item in &mut page.items {
+        *item = trim_object(body, item).0;
+    }
+    Ok(page)
+}
+
+/// Like [`split_page`], but the objects keep their managedFields.
+pub(crate) fn split_page_untrimmed(body: &Bytes) -> Result<ListedPage<Bytes>, ApiRequestError> {
+    let (rest, mut items) = split_item_lines(body).unwrap_or_else(|| (body.clone(), Vec::new()));
+    let list: RawList<'_> = codec::from_slice(&rest).map_err(kube::Error::SerdeError)?;
+    let object = |item: &RawValue| rest.slice_ref(item.get().as_bytes());
+    items.extend(list.items.into_iter().flatten().map(object));
     Ok(ListedPage {
-        items: list.items.into_iter().flatten().map(object).collect(),
+        items,
         version: list.metadata.resource_version.unwrap_or_default(),
         next: list.metadata.continue_.filter(|token| !token.is_empty()),
     })
+}
+
+/// Returns the list without its objects, and the objects, if each has a line. The servers write
+/// large lists in that layout, so that the objects need not be scanned.
+fn split_item_lines(body: &Bytes) -> Option<(Bytes, Vec<Bytes>)> {
+    let mut lines = WatchLines::default();
+    lines.push(body.clone());
+    let head = lines
+        .next_line()
+        .filter(|it| it.ends_with(b"\"items\":[\n"))?;
+    let mut items = Vec::new();
+    loop {
+        let line = lines.next_line().filter(|it| it.starts_with(b"{"))?;
+        if lines.chunk.is_empty() {
+            items.push(line.slice_ref(line.strip_suffix(b"]}\n")?));
+            return Some(([&head[..], b"]}"].concat().into(), items));
+        }
+        items.push(line.slice_ref(line.strip_suffix(b",\n")?));
+    }
 }
 
 /// Splits one line of a watch.
@@ -109,7 +139,7 @@ fn strip_envelope(line: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Returns `object`, which is a part of `buffer`, without managedFields, and its resourceVersion.
-fn trim_object(buffer: &Bytes, object: &[u8]) -> (Bytes, String) {
+pub(crate) fn trim_object(buffer: &Bytes, object: &[u8]) -> (Bytes, String) {
     // Servers write the metadata before spec and status, which are then not read.
     let json = str::from_utf8(object).unwrap_or_default();
     let metadata = JsonFields::of(json)
@@ -138,6 +168,19 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    #[test]
+    fn a_page_with_a_line_for_each_object_is_split_unless_it_is_cut_off() {
+        let body =
+            Bytes::from("{\"metadata\":{\"continue\":\"c\"},\"items\":[\n{\"a\":[]},\n{}]}\n");
+        assert!(split_item_lines(&body).is_some());
+        let page = split_page(&body).unwrap();
+        assert_eq!(page.items, ["{\"a\":[]}", "{}"]);
+        assert_eq!(page.next.as_deref(), Some("c"));
+        for length in 0..body.len() - 1 {
+            assert!(split_page(&body.slice(..length)).is_err(), "{length}");
+        }
+    }
 
     #[test]
     fn only_the_managed_fields_of_the_object_itself_are_dropped_in_any_layout() {

@@ -129,6 +129,12 @@ pub fn join_fields<'a>(fields: impl IntoIterator<Item = (&'a str, &'a str)>) -> 
     json
 }
 
+/// Returns the value with which the text starts.
+#[must_use]
+pub fn first_value(text: &str) -> Option<&str> {
+    text.get(..value_end(text.as_bytes(), 0)?)
+}
+
 /// Whether the text is exactly one value.
 #[must_use]
 pub fn is_one_value(text: &str) -> bool {

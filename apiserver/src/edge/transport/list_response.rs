@@ -30,6 +30,8 @@ use crate::{ambient, render};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ListSyntax {
     Json,
+    /// Each element starts a line, so that the controllers can split a page without parsing it.
+    JsonInLines,
     IndentedJson,
     Yaml,
 }
@@ -78,7 +80,7 @@ impl ListEncoder {
                 NegotiatedEncoding::Json if format.params.pretty => {
                     (ListSyntax::IndentedJson, response::JSON)
                 }
-                NegotiatedEncoding::Json => (ListSyntax::Json, response::JSON),
+                NegotiatedEncoding::Json => (ListSyntax::JsonInLines, response::JSON),
                 NegotiatedEncoding::Yaml => (ListSyntax::Yaml, response::YAML),
             };
             streamed(self.chunks(list, syntax), media, accepts_gzip, limit)
@@ -140,6 +142,9 @@ impl ListEncoder {
             if std::mem::replace(&mut self.has_elements, true) && syntax != ListSyntax::Yaml {
                 out.push(b',');
             }
+            if syntax == ListSyntax::JsonInLines {
+                out.push(b'\n');
+            }
             let start = out.len();
             match self.representation {
                 Representation::Full | Representation::Discovery => {
@@ -167,7 +172,7 @@ impl ListSyntax {
         json.pop();
         json.extend_from_slice(format!(",\"{key}\":[").as_bytes());
         match self {
-            Self::Json => json,
+            Self::Json | Self::JsonInLines => json,
             Self::IndentedJson => order::indented(&json).trim_ascii_end().to_vec(),
             Self::Yaml => format!("{}{key}:\n", to_yaml(head)).into(),
         }
@@ -176,7 +181,7 @@ impl ListSyntax {
     /// Rewrites the compact JSON from `start` on.
     fn rewrite_element(self, out: &mut Vec<u8>, start: usize) {
         match self {
-            Self::Json => {}
+            Self::Json | Self::JsonInLines => {}
             Self::IndentedJson => {
                 let indented = order::indented(&out.split_off(start));
                 for line in indented.trim_ascii_end().split(|byte| *byte == b'\n') {
@@ -193,7 +198,7 @@ impl ListSyntax {
 
     const fn end(self) -> &'static str {
         match self {
-            Self::Json => "]}\n",
+            Self::Json | Self::JsonInLines => "]}\n",
             Self::IndentedJson => "\n  ]\n}\n",
             Self::Yaml => "",
         }

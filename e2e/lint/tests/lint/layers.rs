@@ -85,6 +85,7 @@ const TABLES: &[LayerTable] = &[
             ],
             &["transaction", "list_watch", "rate_limit", "kubeconfig"],
             &["path", "raw_objects", "reflector", "index", "recorder"],
+            &["list_decoder"],
             &["edge"],
         ],
     ),

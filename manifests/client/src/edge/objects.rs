@@ -22,7 +22,7 @@ use crate::backoff::Backoff;
 use crate::error::ApiRequestError;
 use crate::list_watch::{ListWatchUpdate, ListedPage};
 use crate::path::CollectionPath;
-use crate::raw_objects::{WatchLines, split_event, split_page};
+use crate::raw_objects::{WatchLines, split_event, split_page, split_page_untrimmed};
 
 /// Page size of a list. A page of 500 tasks is about a megabyte.
 const PAGE_SIZE: u32 = 500;
@@ -46,6 +46,7 @@ pub struct ObjectSource {
     path: CollectionPath,
     field_selector: Option<String>,
     is_metadata_only: bool,
+    trims_lists: bool,
 }
 
 impl<K: Resource<DynamicType = ()>> ObjectWatcher<K> {
@@ -81,7 +82,10 @@ impl ObjectWatcher<PartialObjectMeta> {
 }
 
 impl<K> ObjectWatcher<K> {
-    fn new(source: ObjectSource, backoff: Backoff) -> Self {
+    /// Watches the objects of a source.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(source: ObjectSource, backoff: Backoff) -> Self {
         Self {
             raw: ListWatcher::new(source, backoff),
             kind: PhantomData,
@@ -112,10 +116,23 @@ impl<K: DeserializeOwned> ObjectWatcher<K> {
 
     /// Returns the next change, and only logs failures. Cancel safe.
     pub async fn next_retrying(&mut self) -> ListWatchUpdate<K> {
+        self.next_decoded_by(|update| update.try_map(|text| codec::from_slice(&text)))
+            .await
+    }
+
+    /// Like [`Self::next_retrying`], with the caller's decoder.
+    #[doc(hidden)]
+    pub async fn next_decoded_by<T>(
+        &mut self,
+        mut decode: impl FnMut(ListWatchUpdate<Bytes>) -> serde_json::Result<T>,
+    ) -> T {
         loop {
-            let next = self.raw.next().await;
-            if let Ok(update) = next.and_then(|update| self.decode(update)) {
-                return update;
+            let Ok(update) = self.raw.next().await else {
+                continue;
+            };
+            match decode(update) {
+                Ok(decoded) => return decoded,
+                Err(error) => drop(on_undecodable(&mut self.raw, error)),
             }
         }
     }
@@ -152,12 +169,21 @@ impl ObjectSource {
         Self::of(client, CollectionPath::at(path))
     }
 
+    /// Leaves the managedFields of listed objects to a `ListDecoder`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_list_decoder(mut self) -> Self {
+        self.trims_lists = false;
+        self
+    }
+
     fn of(client: &Client, path: CollectionPath) -> Self {
         Self {
             client: client.clone(),
             path,
             field_selector: None,
             is_metadata_only: false,
+            trims_lists: true,
         }
     }
 
@@ -194,7 +220,11 @@ impl ListWatchSource for ObjectSource {
             true => self.path.requests()?.list_metadata(&params),
             false => self.path.requests()?.list(&params),
         });
-        split_page(&exchange::read_body(response.await?).await?)
+        let body = exchange::read_body(response.await?).await?;
+        match self.trims_lists {
+            true => split_page(&body),
+            false => split_page_untrimmed(&body),
+        }
     }
 
     async fn watch(&self, version: &str) -> Result<WatchEventStream<Bytes>, ApiRequestError> {
