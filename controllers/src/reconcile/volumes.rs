@@ -1,7 +1,7 @@
 //! Allocates disk space to Volumes, or reports why one waits. The agent creates or enlarges a volume
 //! only after its space is charged.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use manifests::resources::{DISK, Resources};
@@ -20,7 +20,10 @@ const RETRY_MS: u64 = 500;
 /// Reconciles the Volumes whose size differs from what is allocated.
 #[derive(Debug, Default)]
 pub(super) struct VolumeReconciler {
-    waiting: BTreeSet<ObjectKey>,
+    /// The Volumes to check next.
+    due: BTreeSet<ObjectKey>,
+    /// The Volumes to check again at `next_ms`, by agent.
+    waiting: BTreeMap<ObjectName, BTreeSet<ObjectKey>>,
     in_flight: Option<PendingVolumeWrite>,
     next_ms: u64,
 }
@@ -54,8 +57,13 @@ fn is_waiting(volume: &CachedVolume) -> bool {
 impl Reconciler for VolumeReconciler {
     fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
         if let CacheChange::Volume(delta) = change {
-            self.waiting.insert(delta.latest().key.clone());
-            self.next_ms = 0;
+            let volume = delta.latest();
+            self.due.insert(volume.key.clone());
+            // Those that have waited on this agent get the freed space before a new Volume does.
+            if delta.new.is_none() && volume.object.allocated_size().is_some() {
+                let waiting = self.waiting.remove(volume.object.spec.agent.as_str());
+                self.due.extend(waiting.into_iter().flatten());
+            }
         }
     }
 
@@ -68,17 +76,21 @@ impl Reconciler for VolumeReconciler {
         if let Some(write) = self.in_flight.take_if(is_over) {
             cluster.ledger.set_volume(&write.agent, &growth_key(), None);
         }
-        if now_ms >= self.next_ms && !self.waiting.is_empty() {
+        if now_ms >= self.next_ms || self.waiting.is_empty() {
             self.next_ms = now_ms + RETRY_MS;
-            self.waiting
-                .retain(|key| volumes.get(key).is_some_and(|own| is_waiting(own)));
-            // Pools learn of an allocation from the watch, so there is one at a time.
-            let waiting = self.waiting.iter().filter(|_| self.in_flight.is_none());
-            let next = waiting
-                .filter_map(|key| volumes.get(key))
-                .find_map(|volume| Some((volume, status_write(&cluster, volume)?)));
-            if let Some((volume, (write, growth))) = next {
-                let agent = volume.object.spec.agent.as_str().into();
+            self.due
+                .extend(std::mem::take(&mut self.waiting).into_values().flatten());
+        }
+        // Pools learn of an allocation from the watch, so there is one at a time.
+        while self.in_flight.is_none()
+            && let Some(key) = self.due.pop_first()
+        {
+            let Some(volume) = volumes.get(&key).filter(|own| is_waiting(own)) else {
+                continue;
+            };
+            let agent = ObjectName::from(volume.object.spec.agent.as_str());
+            self.waiting.entry(agent.clone()).or_default().insert(key);
+            if let Some((write, growth)) = status_write(&cluster, volume) {
                 cluster.ledger.set_volume(&agent, &growth_key(), growth);
                 self.in_flight = Some(PendingVolumeWrite {
                     key: volume.key.clone(),
