@@ -19,7 +19,7 @@ use crate::allocator::Allocator;
 use crate::effect::{Effect, EventRecord, QueuedWrite, WriteLane, WriteTag};
 use crate::event::Event;
 use crate::explain::{ExpectedStarts, Explainer};
-use crate::object_cache::{ListWatchEvent, ObjectCache, WatchedEvent};
+use crate::object_cache::ObjectCache;
 use crate::outbox::WriteOutbox;
 use crate::preempt::Preemptor;
 use crate::queue::SchedulingQueue;
@@ -124,16 +124,8 @@ impl ControllerCore {
     pub fn handle(&mut self, event: Event, now_ms: u64) {
         self.allocator.set_time(now_ms);
         match event {
-            Event::Watched(watched) => {
-                let offers_listed =
-                    matches!(watched, WatchedEvent::Offer(ListWatchEvent::Synced(_)));
-                for change in self.cache.apply(watched, now_ms) {
-                    self.observe(&change, now_ms);
-                }
-                if offers_listed {
-                    self.allocator.on_offers_listed(&self.cache);
-                }
-            }
+            Event::Watched(watched) => self.apply_watched(watched, now_ms),
+            Event::ListedTask(task) => self.apply_listed_task(*task, now_ms),
             Event::BatchCompleted(batch, response) => {
                 for completed in self.outbox.complete(batch, response) {
                     self.on_write_result(completed, now_ms);

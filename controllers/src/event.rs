@@ -6,7 +6,7 @@ use kube::core::PartialObjectMeta;
 use manifests::wire::HeartbeatAges;
 
 use crate::effect::{BatchId, BatchResponse};
-use crate::model::{NamespaceContents, OwnerRef, ResourceType};
+use crate::model::{CachedTask, NamespaceContents, OwnerRef, ResourceType};
 use crate::object_cache::{ListWatchEvent, WatchedEvent};
 
 /// An input to the controller core.
@@ -14,6 +14,8 @@ use crate::object_cache::{ListWatchEvent, WatchedEvent};
 pub enum Event {
     /// A watch event for a cached kind.
     Watched(WatchedEvent),
+    /// A Task of a list, which the edge has parsed.
+    ListedTask(Box<CachedTask>),
     /// The age of each agent's last heartbeat, from the leader's memory.
     Heartbeats(HeartbeatAges),
     /// The response to a transaction.

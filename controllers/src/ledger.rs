@@ -11,6 +11,7 @@ mod csi_volumes;
 mod extension;
 mod journal;
 mod load_index;
+mod loading;
 mod reserved;
 mod soft_hold;
 mod sum;
@@ -82,6 +83,8 @@ pub struct Ledger {
     node_ports: Arc<Ranges>,
     /// The shared empty account, returned for unknown agents so that removed agents need no entry.
     empty_account: AgentAccount,
+    /// Whether free capacity may lag behind the charges. See `loading.rs`.
+    is_loading: bool,
 }
 
 impl Ledger {
@@ -165,6 +168,9 @@ impl Ledger {
     ) {
         if let ChargeOwner::Offer(_) = owner {
             self.offered.replace(&Resources::default(), amount);
+        }
+        if let Some(account) = self.loading_account(agent) {
+            return account.charge(owner, source, amount);
         }
         self.update_account(agent, false, |account| {
             account.charge(owner, source, amount);

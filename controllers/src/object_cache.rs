@@ -50,10 +50,23 @@ pub(crate) use pool_terms::meets_price;
 pub use pool_terms::to_millionths;
 pub(crate) use victim_index::VictimRank;
 
+use crate::model::CachedTask;
+
 impl ObjectCache {
     /// Applies a watch event and returns the resulting changes.
     pub fn apply(&mut self, watched: WatchedEvent, now_ms: u64) -> Vec<CacheChange> {
-        let mut changes = self.stow(watched, now_ms);
+        let changes = self.stow(watched, now_ms);
+        self.complete_changes(changes, now_ms)
+    }
+
+    /// Like [`Self::apply`], for a task that has been parsed.
+    pub(crate) fn apply_task(&mut self, task: CachedTask, now_ms: u64) -> Vec<CacheChange> {
+        let delta = self.tasks.upsert_parsed(task, &mut self.shapes);
+        self.complete_changes(Vec::from_iter(delta.map(CacheChange::Task)), now_ms)
+    }
+
+    /// Adds the changes that follow from these, and updates the indexes.
+    fn complete_changes(&mut self, mut changes: Vec<CacheChange>, now_ms: u64) -> Vec<CacheChange> {
         self.resolve_claims(&mut changes);
         self.mark_service_backends(&mut changes);
         self.block_dependant_members(&mut changes);

@@ -6,9 +6,32 @@ use std::sync::Arc;
 use super::ControllerCore;
 use crate::effect::QueuedWrite;
 use crate::model::{CachedPool, CachedTask, ObjectKey, ObjectName};
-use crate::object_cache::{CacheChange, ObjectDelta};
+use crate::object_cache::{CacheChange, ListWatchEvent, ObjectDelta, WatchedEvent};
 
 impl ControllerCore {
+    pub(super) fn apply_watched(&mut self, watched: WatchedEvent, now_ms: u64) {
+        let offers_listed = matches!(watched, WatchedEvent::Offer(ListWatchEvent::Synced(_)));
+        if matches!(watched, WatchedEvent::Task(ListWatchEvent::Synced(_))) {
+            self.allocator.ledger.finish_loading();
+        }
+        for change in self.cache.apply(watched, now_ms) {
+            self.observe(&change, now_ms);
+        }
+        if offers_listed {
+            self.allocator.on_offers_listed(&self.cache);
+        }
+    }
+
+    pub(super) fn apply_listed_task(&mut self, task: CachedTask, now_ms: u64) {
+        // Nothing is placed before the first list is complete. During a later list, placement goes on.
+        if !self.cache.tasks.synced() {
+            self.allocator.ledger.start_loading();
+        }
+        for change in self.cache.apply_task(task, now_ms) {
+            self.observe(&change, now_ms);
+        }
+    }
+
     pub(super) fn observe(&mut self, change: &CacheChange, now_ms: u64) {
         let writes = self.update_scheduler(change, now_ms);
         self.push(writes);

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::effect::WriteRejection;
-use crate::model::ObjectKey;
-use crate::object_cache::RESOURCE_TYPES;
+use crate::model::{ObjectKey, TaskListParser};
+use crate::object_cache::{ListWatchEvent, RESOURCE_TYPES, WatchedEvent};
 
 /// A core with the agents `a1` and `a2`, of 10Gi each, and a server that never responds.
 struct CoreFixture {
@@ -16,6 +16,12 @@ struct CoreFixture {
 
 impl CoreFixture {
     fn new() -> Self {
+        let mut fixture = Self::listing_tasks();
+        fixture.deliver("tasks", ListWatchEvent::Synced(0));
+        fixture
+    }
+
+    fn listing_tasks() -> Self {
         let core = ControllerCore::new(CoreSettings {
             epoch: 1,
             run: 1,
@@ -23,7 +29,7 @@ impl CoreFixture {
             offer_timeout_ms: 60_000,
         });
         let mut fixture = Self { core, version: 0 };
-        for resource in RESOURCE_TYPES.iter() {
+        for resource in RESOURCE_TYPES.iter().filter(|it| it.plural != "tasks") {
             fixture.deliver(&resource.plural, ListWatchEvent::Synced(0));
         }
         fixture.observe("resourcepools", "/p", json!({"spec": {}}));
@@ -291,4 +297,42 @@ fn tasks_share_a_host_port_with_another_protocol_or_address() {
         fixture.task_with_port("new", &new, None);
         assert_eq!(fixture.placement("new").is_some(), fits, "{running} {new}");
     }
+}
+
+#[test]
+fn a_new_leader_gives_what_listed_tasks_leave_to_the_oldest_pending_one() {
+    let mut fixture = CoreFixture::listing_tasks();
+    let mut parser = TaskListParser::new();
+    // The list has the newest task first, and the running ones last.
+    let agents = [None, None, None, Some("a1"), Some("a1"), Some("a2")];
+    for (number, agent) in agents.into_iter().enumerate() {
+        let name = format!("t{number}");
+        let state = agent.map_or("Pending", |_| "Running");
+        let queued = format!("1970-01-01T00:00:00.00000{}Z", 9 - number);
+        let task = json!({
+            "metadata": {"namespace": "n", "name": name, "uid": name, "resourceVersion": "1"},
+            "spec": {"framework": "f", "agent": agent, "resources": {"cpus": "2"}},
+            "status": {"state": state, "queuedAt": queued},
+        });
+        let task = parser.parse(task.to_string().as_bytes(), 1_000).unwrap();
+        fixture
+            .core
+            .handle(Event::ListedTask(Box::new(task)), 1_000);
+        assert!(fixture.core.step(1_000).effects.is_empty());
+    }
+    fixture.deliver("tasks", ListWatchEvent::Synced(1));
+    fixture.core.step(1_000);
+    let bindings = &fixture.core.allocator.pending_bindings;
+    assert_eq!(
+        ["a1", "a2"].map(|agent| bindings.on_agent(agent).count()),
+        [0, 1]
+    );
+    let waits = |name| {
+        fixture
+            .core
+            .queue
+            .position(&ObjectKey::new("n", name))
+            .is_some()
+    };
+    assert_eq!(["t0", "t1", "t2"].map(waits), [true, true, false]);
 }

@@ -9,7 +9,7 @@ use std::time::Instant;
 const MAX_SKEW_MS: u64 = 1_000;
 
 /// A monotonic clock anchored to the wall-clock time at the start of a controller run.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct MonotonicClock {
     started: Instant,
     /// Wall-clock time at `started`, in Unix milliseconds.

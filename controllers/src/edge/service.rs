@@ -1,12 +1,15 @@
 //! `Service`: runs the controllers while this replica is the leader.
 
+use std::any::TypeId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::ObjectWatcher;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use kube::Client;
+use manifests::kinds::Task;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -33,6 +36,9 @@ const EVENTS_PER_STEP: usize = 1_024;
 /// First batch number used for deleting expired Events. It is far above any batch number that the
 /// core uses.
 const SWEEP_BATCH_BASE: u64 = 1 << 40;
+
+/// Loading takes longer than this only after a fault, which is no reason to delay the cleanup further.
+const CLEANUP_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// Configuration of the controllers.
 #[derive(Clone)]
@@ -195,22 +201,13 @@ impl ControllerLoop {
             tasks: &mut tasks,
             client: &options.client,
             inbox: &inbox,
+            clock: &clock,
         });
         tasks.spawn(heartbeats::poll(
             options.client.clone(),
             options.epoch,
             inbox.clone(),
             interval_rx,
-        ));
-        tasks.spawn(metadata_watch::watch_all(
-            options.client.clone(),
-            inbox.clone(),
-        ));
-        let epoch = options.epoch;
-        tasks.spawn(expire::sweep(
-            options.client.clone(),
-            fence.clone(),
-            move |number| request_id(run_id, epoch, BatchId(SWEEP_BATCH_BASE + number)),
         ));
         let mut core = ControllerCore::new(CoreSettings {
             epoch: options.epoch,
@@ -239,6 +236,7 @@ impl ControllerLoop {
 
     async fn run(&mut self, shutdown: &CancellationToken) -> Result<ControllerExit, Error> {
         let mut wake_ms: Option<u64> = None;
+        let mut loading_since_ms = Some(self.clock.now_ms());
         let mut batch = Vec::with_capacity(EVENTS_PER_STEP);
         loop {
             let mut first_review = None;
@@ -273,11 +271,32 @@ impl ControllerLoop {
             let step = self.core.step(now_ms);
             if self.core.is_synced(now_ms) {
                 (self.options.on_step)();
+                if let Some(since_ms) = loading_since_ms.take() {
+                    self.start_cleanup(Duration::from_millis(now_ms - since_ms));
+                }
             }
             wake_ms = step.wake_ms;
             for effect in step.effects {
                 self.perform(effect);
             }
+        }
+    }
+
+    /// Starts the garbage collector's watches and the expiry of Events. They read every Pod and every
+    /// Event, so the work that has waited for this leader first gets as much time as loading took.
+    fn start_cleanup(&mut self, load_time: Duration) {
+        let client = &self.options.client;
+        let epoch = self.options.epoch;
+        let run_id = self.run_id;
+        let sweep_id = move |number| request_id(run_id, epoch, BatchId(SWEEP_BATCH_BASE + number));
+        for cleanup in [
+            metadata_watch::watch_all(client.clone(), self.inbox.clone()).boxed(),
+            expire::sweep(client.clone(), self.fence.clone(), sweep_id).boxed(),
+        ] {
+            self.tasks.spawn(async move {
+                tokio::time::sleep(load_time.min(CLEANUP_DELAY_MAX)).await;
+                cleanup.await;
+            });
         }
     }
 
@@ -339,10 +358,17 @@ struct WatchSpawner<'a> {
     tasks: &'a mut JoinSet<()>,
     client: &'a Client,
     inbox: &'a mpsc::Sender<Event>,
+    clock: &'a MonotonicClock,
 }
 
 impl KindVisitor for WatchSpawner<'_> {
     fn follow<T: Cacheable>(&mut self, wrap: fn(ListWatchEvent<T::Kind>) -> WatchedEvent) {
+        if TypeId::of::<T::Kind>() == TypeId::of::<Task>() {
+            let watch =
+                watch::watch_tasks(self.client.clone(), self.inbox.clone(), self.clock.clone());
+            self.tasks.spawn(watch);
+            return;
+        }
         let objects = ObjectWatcher::all(self.client, watch::BACKOFF);
         let wrap = move |seen| Event::Watched(wrap(seen));
         self.tasks.spawn(watch::watch_kind(

@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
-use client::{Backoff, ObjectWatcher};
+use client::{Backoff, ListWatchUpdate, ObjectSource, ObjectWatcher};
+use kube::{Client, Resource};
+use manifests::kinds::Task;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::task::{unconstrained, yield_now};
 
+use super::clock::MonotonicClock;
 use crate::event::Event;
-use crate::object_cache::ListWatchEvent;
+use crate::model::TaskListParser;
+use crate::object_cache::{ListWatchEvent, WatchedEvent};
 
 /// Retry delay after a failure, so that a struggling server is not flooded.
 pub(super) const BACKOFF: Backoff = Backoff::constant(200);
@@ -32,13 +36,8 @@ pub(super) async fn watch_kind<K: DeserializeOwned>(
     loop {
         let mut next = Some(watcher.next_retrying().await);
         while let Some(change) = next {
-            let sent = unconstrained(inbox.send(wrap(change.into())));
-            if sent.await.is_err() {
+            if !forward(&inbox, wrap(change.into()), &mut forwarded).await {
                 return;
-            }
-            forwarded = (forwarded + 1) % EVENTS_PER_YIELD;
-            if forwarded == 0 {
-                yield_now().await;
             }
             next = if delay.is_zero() {
                 None
@@ -50,4 +49,37 @@ pub(super) async fn watch_kind<K: DeserializeOwned>(
             tokio::time::sleep(delay).await;
         }
     }
+}
+
+/// Watches the Tasks until the inbox is closed. It parses the listed ones itself, while the core
+/// indexes the earlier ones on another thread.
+pub(super) async fn watch_tasks(client: Client, inbox: Inbox, clock: MonotonicClock) {
+    let source = ObjectSource::new(&client, Task::url_path(&(), None)).for_list_decoder();
+    let mut watcher = ObjectWatcher::<Task>::new(source, BACKOFF);
+    let mut list: Option<TaskListParser> = None;
+    let mut forwarded = 0;
+    loop {
+        let next = watcher.next_decoded_by(|update| {
+            if let (ListWatchUpdate::Item(json), Some(parser)) = (&update, &mut list) {
+                let task = parser.parse(json, clock.now_ms())?;
+                return Ok(Event::ListedTask(Box::new(task)));
+            }
+            list = matches!(update, ListWatchUpdate::Reset).then(TaskListParser::new);
+            let seen = ListWatchEvent::decode(&update)?;
+            Ok(Event::Watched(WatchedEvent::Task(seen)))
+        });
+        if !forward(&inbox, next.await, &mut forwarded).await {
+            return;
+        }
+    }
+}
+
+/// Returns false if the inbox is closed. `forwarded` counts the events since the last yield.
+async fn forward(inbox: &Inbox, event: Event, forwarded: &mut usize) -> bool {
+    let is_open = unconstrained(inbox.send(event)).await.is_ok();
+    *forwarded = (*forwarded + 1) % EVENTS_PER_YIELD;
+    if *forwarded == 0 {
+        yield_now().await;
+    }
+    is_open
 }

@@ -5,6 +5,8 @@ mod disruption;
 mod task;
 mod topology;
 
+pub(crate) use task::listed::TaskListParser;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::duration::Span;
 use manifests::kinds::agent_group::CONSOLIDATING_ANNOTATION;

@@ -5,6 +5,7 @@
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::hash::Hash;
+use std::sync::OnceLock;
 
 use foldhash::HashMap;
 
@@ -13,7 +14,8 @@ use foldhash::HashMap;
 #[derive(Clone, Debug)]
 pub(crate) struct InternedMap<K, V> {
     ids: HashMap<K, usize>,
-    ordered: BTreeMap<K, usize>,
+    /// Built by the first iteration. For a sorted list, that is much faster than insertions.
+    ordered: OnceLock<BTreeMap<K, usize>>,
     values: Vec<Option<V>>,
     /// The ids of removed keys, which new keys reuse.
     free_ids: Vec<usize>,
@@ -23,7 +25,7 @@ impl<K, V> Default for InternedMap<K, V> {
     fn default() -> Self {
         Self {
             ids: HashMap::default(),
-            ordered: BTreeMap::new(),
+            ordered: OnceLock::new(),
             values: Vec::new(),
             free_ids: Vec::new(),
         }
@@ -68,7 +70,9 @@ impl<K: Ord + Hash + Clone, V> InternedMap<K, V> {
         K: Borrow<Q>,
     {
         let id = self.ids.remove(key)?;
-        self.ordered.remove(key);
+        if let Some(ordered) = self.ordered.get_mut() {
+            ordered.remove(key);
+        }
         self.free_ids.push(id);
         self.values[id].take()
     }
@@ -82,7 +86,7 @@ impl<K: Ord + Hash + Clone, V> InternedMap<K, V> {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
-        let ids = self.ordered.iter();
+        let ids = self.ordered().iter();
         ids.filter_map(|(key, id)| Some((key, self.values[*id].as_ref()?)))
     }
 
@@ -97,8 +101,18 @@ impl<K: Ord + Hash + Clone, V> InternedMap<K, V> {
 
     /// Iterates over the values whose keys are not less than `first`.
     pub(crate) fn values_from(&self, first: K) -> impl Iterator<Item = &V> {
-        let ids = self.ordered.range(first..);
+        let ids = self.ordered().range(first..);
         ids.filter_map(|(_, id)| self.values[*id].as_ref())
+    }
+
+    fn ordered(&self) -> &BTreeMap<K, usize> {
+        self.ordered.get_or_init(|| {
+            let mut by_id = vec![None; self.values.len()];
+            self.ids
+                .iter()
+                .for_each(|(key, id)| by_id[*id] = Some((key.clone(), *id)));
+            by_id.into_iter().flatten().collect()
+        })
     }
 
     fn intern(&mut self, key: &K) -> usize {
@@ -110,7 +124,9 @@ impl<K: Ord + Hash + Clone, V> InternedMap<K, V> {
             self.values.len() - 1
         });
         self.ids.insert(key.clone(), id);
-        self.ordered.insert(key.clone(), id);
+        if let Some(ordered) = self.ordered.get_mut() {
+            ordered.insert(key.clone(), id);
+        }
         id
     }
 }

@@ -12,7 +12,7 @@ use manifests::ports::{HostPortRequest, HostSocket};
 use manifests::resources::Resources;
 use manifests::selector::matches_labels;
 
-use super::ObjectName;
+use super::{CachedTask, ObjectName};
 
 /// Labels of a task.
 type ShapeLabels = BTreeMap<String, String>;
@@ -241,9 +241,49 @@ pub struct ShapeInterner {
     avoiding_namespaces: BTreeSet<ObjectName>,
     /// The size of those two sets when pending tasks were last updated.
     applied_selectors: usize,
+    last_listed: Option<InternedTaskParts>,
+}
+
+/// The shape and the labels that listed tasks share, and what they were interned as.
+#[derive(Debug)]
+struct InternedTaskParts {
+    parsed_shape: Arc<TaskShape>,
+    parsed_labels: Arc<ShapeLabels>,
+    shape: Arc<TaskShape>,
+    labels: Arc<ShapeLabels>,
 }
 
 impl ShapeInterner {
+    /// Completes and interns the shape and the labels of a task that has just been parsed.
+    pub(super) fn intern_task(&mut self, task: &mut CachedTask, known: Option<&CachedTask>) {
+        if let Some(last) = &self.last_listed
+            && Arc::ptr_eq(&last.parsed_shape, &task.shape)
+            && Arc::ptr_eq(&last.parsed_labels, &task.labels)
+        {
+            task.shape = Arc::clone(&last.shape);
+            task.labels = Arc::clone(&last.labels);
+            return;
+        }
+        let is_shared = Arc::strong_count(&task.shape) > 1;
+        let parsed = is_shared.then(|| (Arc::clone(&task.shape), Arc::clone(&task.labels)));
+        self.attach_labels(
+            Arc::make_mut(&mut task.shape),
+            &task.key.namespace,
+            &task.labels,
+        );
+        self.share_labels(&mut task.labels);
+        task.shape = match known.filter(|known| known.shape.is_equivalent(&task.shape)) {
+            Some(known) => Arc::clone(&known.shape),
+            None => self.intern(&task.shape),
+        };
+        self.last_listed = parsed.map(|(parsed_shape, parsed_labels)| InternedTaskParts {
+            parsed_shape,
+            parsed_labels,
+            shape: Arc::clone(&task.shape),
+            labels: Arc::clone(&task.labels),
+        });
+    }
+
     /// Records the task's anti-affinity label keys, and copies into its shape only the labels that
     /// some rule's selector uses. Tasks that differ only in other labels thus share a shape. If the
     /// task has no rules and no other task's rule uses its labels, its shape has no labels.
@@ -253,6 +293,8 @@ impl ShapeInterner {
         namespace: &ObjectName,
         labels: &ShapeLabels,
     ) {
+        // This task's selectors may add to the labels that the next one keeps.
+        self.last_listed = None;
         let rules = shape.rules.as_deref();
         let affinity = rules.and_then(|rules| rules.affinity.as_ref());
         let anti_affinity = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
@@ -301,7 +343,7 @@ impl ShapeInterner {
     }
 
     /// Replaces the labels with the equal ones of a recent task.
-    pub(super) fn share_labels(&mut self, labels: &mut Arc<BTreeMap<String, String>>) {
+    fn share_labels(&mut self, labels: &mut Arc<BTreeMap<String, String>>) {
         if let Some(known) = self.recent_labels.get(&**labels) {
             *labels = Arc::clone(known);
             return;

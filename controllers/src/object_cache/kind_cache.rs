@@ -249,9 +249,11 @@ impl<T: HasMeta> KindCache<T> {
     /// Completes a list, and removes the objects that it did not include.
     pub fn finish_list(&mut self, version: u64) -> Vec<ObjectDelta<T>> {
         self.list_version = Some(version);
-        let stale = |(_, (seen, _)): &(&T::Key, &(u64, Arc<T>))| *seen < self.generation;
-        let gone = self.entries.iter().filter(stale);
-        let gone: Vec<T::Key> = gone.map(|(key, _)| key.clone()).collect();
+        // This iterator needs no key order, which a new leader has yet to build.
+        let all = self.entries.values_mut();
+        let stale = all.filter(|(seen, _)| *seen < self.generation);
+        let mut gone = Vec::from_iter(stale.map(|(_, object)| object.key().clone()));
+        gone.sort();
         gone.iter().filter_map(|key| self.remove(key)).collect()
     }
 }
@@ -269,15 +271,21 @@ impl<T: Cacheable> KindCache<T> {
                 self.reset();
                 None
             }
-            ListWatchEvent::Item(kind) => {
-                let mut object = T::parse(*kind, now_ms);
-                let known = self.get(object.key()).map(|known| &**known);
-                object.intern(known, shapes);
-                self.upsert(object)
-            }
+            ListWatchEvent::Item(kind) => self.upsert_parsed(T::parse(*kind, now_ms), shapes),
             ListWatchEvent::Deleted(kind) => self.remove(T::parse(*kind, now_ms).key()),
             ListWatchEvent::Synced(version) => return self.finish_list(version),
         };
         delta.into_iter().collect()
+    }
+
+    /// Interns and stores an object that has just been parsed.
+    pub(super) fn upsert_parsed(
+        &mut self,
+        mut object: T,
+        shapes: &mut ShapeInterner,
+    ) -> Option<ObjectDelta<T>> {
+        let known = self.get(object.key()).map(|known| &**known);
+        object.intern(known, shapes);
+        self.upsert(object)
     }
 }

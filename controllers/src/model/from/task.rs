@@ -1,5 +1,8 @@
 //! Converts a Task to its cached form.
 
+pub(super) mod listed;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -62,13 +65,11 @@ fn shape(key: &ObjectKey, spec: &mut kinds::TaskSpec, resources: Resources) -> T
     }
 }
 
-fn claim_references(volumes: Vec<kinds::Volume>) -> Vec<kinds::ClaimReference> {
-    let volumes = volumes.into_iter();
-    let claims = volumes.filter_map(|one| one.persistent_volume_claim);
-    // Collecting in place would keep the memory of the volumes.
-    let mut all = Vec::new();
-    all.extend(claims);
-    all
+fn claim_references(volumes: &[kinds::Volume]) -> Vec<kinds::ClaimReference> {
+    let volumes = volumes.iter();
+    volumes
+        .filter_map(|one| one.persistent_volume_claim.clone())
+        .collect()
 }
 
 /// Returns a task's resources, or none and the reason why the request is invalid.
@@ -200,91 +201,115 @@ fn started_ms(status: &kinds::TaskStatus, now_ms: u64) -> u64 {
     started.map_or(now_ms, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms))
 }
 
-impl Cacheable for CachedTask {
-    type Kind = kinds::Task;
+/// The parts of a cached task that the tasks of one workload have in common.
+#[derive(Clone, Debug)]
+struct CommonTaskParts {
+    group: Option<ObjectKey>,
+    labels: Arc<BTreeMap<String, String>>,
+    shape: Arc<TaskShape>,
+    request_error: Option<String>,
+}
 
-    fn parse(mut kind: kinds::Task, now_ms: u64) -> Self {
-        let queued_us = kind.queued_us();
-        let max_run_ms = max_run_ms(&kind);
-        let (mut spec, status) = (kind.spec, kind.status.unwrap_or_default());
-        let key = key(&kind.metadata);
+impl CommonTaskParts {
+    /// Moves the parts out of the task. They must not depend on the varying fields of `listed.rs`.
+    fn take(task: &mut kinds::Task) -> Self {
+        let spec = &mut task.spec;
+        let status = task.status.get_or_insert_default();
+        let key = key(&task.metadata);
         let (resources, request_error) = request(&spec.resources);
+        spec.revocable |= runs_revocably(status);
+        // The server removes a Pod's task itself, so the garbage collector must not see its owner.
+        if spec.pod.is_some() {
+            task.metadata.owner_references = None;
+        }
+        Self {
+            group: join_group(&key, &mut task.metadata, spec),
+            labels: Arc::new(task.metadata.labels.take().unwrap_or_default()),
+            shape: Arc::new(shape(&key, spec, resources)),
+            request_error,
+        }
+    }
+}
+
+impl CachedTask {
+    /// Parses a task from which `common` has been taken.
+    fn from_parts(kind: &kinds::Task, common: CommonTaskParts, now_ms: u64) -> Self {
+        let spec = &kind.spec;
+        let status = kind
+            .status
+            .as_ref()
+            .expect("taking the parts adds a status");
+        let key = key(&kind.metadata);
         // For an active task, the agent decides whether the run is outdated.
         let idle = !status.state.is_active() && status.process.is_some();
-        spec.revocable |= runs_revocably(&status);
-        let bound_resources = bound_resources(&spec, &status);
-        let retry_at_ms = lifecycle::should_retry(&spec, &status, now_ms);
-        let group = join_group(&key, &mut kind.metadata, &mut spec);
-        let labels = kind.metadata.labels.take().unwrap_or_default();
-        let shape = Arc::new(shape(&key, &mut spec, resources));
-
+        let retry_at_ms = lifecycle::should_retry(spec, status, now_ms);
         let reserved = reserved_parts(status.process.iter().flat_map(|run| &run.reserved));
         let reservation = spec.reservation.as_deref().filter(|_| reserved.is_empty());
         Self {
-            max_run_ms,
-            terms: run_terms(&spec, &status),
-            dependant: Dependant::of_task(&kind.metadata, &spec, &status),
-            not_before_ms: not_before_ms(&status, now_ms),
-            started_ms: started_ms(&status, now_ms),
-            mesos: spec.mesos.as_ref().map(|_| mesos_ack_state(&status)),
+            max_run_ms: max_run_ms(kind),
+            terms: run_terms(spec, status),
+            dependant: Dependant::of_task(&kind.metadata, spec, status),
+            not_before_ms: not_before_ms(status, now_ms),
+            started_ms: started_ms(status, now_ms),
+            mesos: spec.mesos.as_ref().map(|_| mesos_ack_state(status)),
             is_service: spec.is_service(),
-            pod: spec.pod.as_deref().map(|pod| pod_settings(pod, &status)),
+            pod: spec.pod.as_deref().map(|pod| pod_settings(pod, status)),
             never_preempts: spec.pod.as_ref().is_some_and(|pod| pod.never_preempts),
             is_guess: false,
             allows_consolidation: allows_consolidation(&kind.metadata),
-            executor: executor(&key, &spec),
-            requeued_by: requeue_cause(&status),
+            executor: executor(&key, spec),
+            requeued_by: requeue_cause(status),
             retries_now: retry_at_ms.is_some_and(|at| at <= now_ms)
                 && kind.metadata.deletion_timestamp.is_none(),
-            bound_resources,
-            outdated: idle && lifecycle::is_outdated(&spec, &status),
+            bound_resources: bound_resources(spec, status),
+            outdated: idle && lifecycle::is_outdated(spec, status),
             retry_at_ms,
-            unreachable_timeout: lifecycle::UnreachableTimeout::from_spec(&spec),
+            unreachable_timeout: lifecycle::UnreachableTimeout::from_spec(spec),
             waits_for_agent: spec.unreachable.as_ref().is_some_and(|it| it.wait),
-            grace_ms: grace_ms(&spec),
-            retry_base_attempt: lifecycle::retry_count_start(&status),
-            capped_backoff_end_ms: lifecycle::overlong_backoff(&spec, &status, now_ms),
-            meta: meta(&kind.metadata).without_owners_if(spec.pod.is_some()),
+            grace_ms: grace_ms(spec),
+            retry_base_attempt: lifecycle::retry_count_start(status),
+            capped_backoff_end_ms: lifecycle::overlong_backoff(spec, status, now_ms),
+            meta: meta(&kind.metadata),
             framework: framework_key(&key, &spec.framework),
-            shape,
-            claims: claim_references(spec.volumes),
+            shape: common.shape,
+            claims: claim_references(&spec.volumes),
             new_volume_disk: Default::default(),
-            queued_us,
+            queued_us: kind.queued_us(),
             priority: spec.priority,
             bid: spec.bid.unwrap_or(0.0),
             expected_ms: spec.expected_duration.map(Span::ms),
-            labels: Arc::new(labels),
+            labels: common.labels,
             restarts: spec.restart_policy != RestartPolicy::Never,
             has_process_status: status.process.is_some(),
             ready: status.ready != Some(false),
-            eviction: status.eviction,
-            group,
-            agent: spec.agent.map(Into::into),
+            eviction: status.eviction.clone(),
+            group: common.group,
+            agent: spec.agent.as_deref().map(Into::into),
             reservation: reservation.and_then(ObjectKey::parse),
             reserved,
-            pool: spec.pool.map(Into::into),
+            pool: spec.pool.as_deref().map(Into::into),
             state: status.state,
             attempt: status.attempt,
             killed: spec.killed,
             explanation_hash: status.waiting.as_ref().map(Explanation::fingerprint),
-            request_error,
-            status_text: status.message.or(status.reason),
+            request_error: common.request_error,
+            status_text: status.message.as_ref().or(status.reason.as_ref()).cloned(),
             exit_code: status.exit_code,
             key,
         }
     }
+}
+
+impl Cacheable for CachedTask {
+    type Kind = kinds::Task;
+
+    fn parse(mut kind: kinds::Task, now_ms: u64) -> Self {
+        let common = CommonTaskParts::take(&mut kind);
+        Self::from_parts(&kind, common, now_ms)
+    }
 
     fn intern(&mut self, known: Option<&Self>, shapes: &mut ShapeInterner) {
-        // The shape was just created, so the `Arc` is still unique.
-        if let Some(shape) = Arc::get_mut(&mut self.shape) {
-            shapes.attach_labels(shape, &self.key.namespace, &self.labels);
-        }
-        shapes.share_labels(&mut self.labels);
-        let same = known.filter(|known| known.shape.is_equivalent(&self.shape));
-        self.shape = same.map_or_else(
-            || shapes.intern(&self.shape),
-            |known| Arc::clone(&known.shape),
-        );
+        shapes.intern_task(self, known);
         // A task that terminated long ago and is retried only because it was just edited does not
         // keep its resources: other tasks may have taken them.
         self.retries_now &= known.is_some_and(|known| {

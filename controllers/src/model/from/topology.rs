@@ -15,6 +15,14 @@ const GANG_LABEL: &str = "gang name";
 /// The highest weight of a preference.
 const WEIGHT: i32 = 100;
 
+/// Whether the task has a topology annotation.
+pub(super) fn has_topology(metadata: &ObjectMeta) -> bool {
+    metadata.annotations.as_ref().is_some_and(|all| {
+        all.contains_key(PodGang::REQUIRED_TOPOLOGY_ANNOTATION)
+            || all.contains_key(PodGang::PREFERRED_TOPOLOGY_ANNOTATION)
+    })
+}
+
 /// Adds the affinity to the spec, and the label that it selects to the metadata. A deleted Pod gets no
 /// label, or one on a lost host would keep the next gang in its domain.
 pub(super) fn add_affinity(metadata: &mut ObjectMeta, spec: &mut TaskSpec, gang: Option<&str>) {

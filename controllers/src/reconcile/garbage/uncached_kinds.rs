@@ -82,8 +82,12 @@ impl GarbageCollector {
                     self.update_graph(|| object_ref(resource_type, &old), Some(&old.meta), None);
                 }
                 // Deletions may have been missed between two watches.
+                let confirmed = self.live_owners.len();
                 self.live_owners.retain(|_, of| of != resource_type);
-                self.mark_all();
+                // A new leader lists dozens of kinds, and only the last one completes the graph.
+                if self.live_owners.len() < confirmed || self.is_synced() {
+                    self.mark_all();
+                }
             }
         }
     }

@@ -1,0 +1,233 @@
+//! `TaskListParser`: parses the Tasks of a list. What a workload's tasks have in common is parsed once.
+
+use std::sync::Arc;
+
+use client::list_decoder::{ListDecoder, VaryingField, decode_into, utf8};
+use manifests::codec;
+use manifests::kinds::{Task, TaskStatus};
+use serde_json::Result;
+
+use super::CommonTaskParts;
+use crate::model::from::topology::has_topology;
+use crate::model::{Cacheable, CachedTask};
+
+const VARYING_FIELDS: &[VaryingField<TaskInParts>] = &[
+    ("metadata.resourceVersion", |it, text| {
+        decode_into(&mut it.task.metadata.resource_version, text)
+    }),
+    ("metadata.creationTimestamp", |it, text| {
+        decode_into(&mut it.task.metadata.creation_timestamp, text)
+    }),
+    ("metadata.generation", |it, text| {
+        decode_into(&mut it.task.metadata.generation, text)
+    }),
+    ("metadata.name", |it, text| {
+        decode_into(&mut it.task.metadata.name, text)
+    }),
+    ("metadata.uid", |it, text| {
+        decode_into(&mut it.task.metadata.uid, text)
+    }),
+    ("metadata.annotations", |it, text| {
+        decode_into(&mut it.task.metadata.annotations, text)
+    }),
+    ("spec.agent", |it, text| {
+        decode_into(&mut it.task.spec.agent, text)
+    }),
+    ("spec.command", |it, text| {
+        decode_into(&mut it.task.spec.command, text)
+    }),
+    ("spec.args", |it, text| {
+        decode_into(&mut it.task.spec.args, text)
+    }),
+    ("spec.env", |it, text| {
+        decode_into(&mut it.task.spec.env, text)
+    }),
+    ("status.agent", |it, text| {
+        decode_into(&mut it.status().agent, text)
+    }),
+    ("status.address", |it, text| {
+        decode_into(&mut it.status().address, text)
+    }),
+    ("status.queuedAt", |it, text| {
+        decode_into(&mut it.status().queued_at, text)
+    }),
+    ("status.boundAt", |it, text| {
+        decode_into(&mut it.status().bound_at, text)
+    }),
+    ("status.startedAt", |it, text| {
+        decode_into(&mut it.status().started_at, text)
+    }),
+    ("status.finishedAt", |it, text| {
+        decode_into(&mut it.status().finished_at, text)
+    }),
+    ("status.updatedAt", |it, text| {
+        decode_into(&mut it.status().updated_at, text)
+    }),
+    ("status.conditions", |it, text| {
+        decode_into(&mut it.status().conditions, text)
+    }),
+    ("status.containers", |it, text| {
+        decode_into(&mut it.status().containers, text)
+    }),
+    ("metadata.labels", |it, text| {
+        let labels: Option<_> = codec::from_str(text)?;
+        it.common.labels = Arc::new(labels.unwrap_or_default());
+        Ok(())
+    }),
+    ("metadata.ownerReferences", |it, text| {
+        match it.task.spec.pod {
+            Some(_) => Ok(()),
+            None => decode_into(&mut it.task.metadata.owner_references, text),
+        }
+    }),
+    ("spec.network.hostname", |it, text| {
+        let network = it.task.spec.network.as_mut();
+        network.map_or(Ok(()), |own| decode_into(&mut own.hostname, text))
+    }),
+    ("spec.pod.uid", |it, text| {
+        let pod = it.task.spec.pod.as_mut();
+        pod.map_or(Ok(()), |own| decode_into(&mut own.uid, text))
+    }),
+    ("status.process.digest", |it, text| {
+        let run = it.status().process.as_mut();
+        run.map_or(Ok(()), |own| decode_into(&mut own.digest, text))
+    }),
+];
+
+/// Parses the Tasks of one list, with the same results as [`Cacheable::parse`].
+#[derive(Debug)]
+pub(crate) struct TaskListParser(ListDecoder<TaskInParts>);
+
+#[derive(Debug)]
+struct TaskInParts {
+    /// Whether `common` has an affinity from a topology annotation.
+    has_topology: bool,
+    common: CommonTaskParts,
+    task: Task,
+}
+
+impl TaskListParser {
+    pub(crate) fn new() -> Self {
+        Self(ListDecoder::new(VARYING_FIELDS))
+    }
+
+    pub(crate) fn parse(&mut self, json: &[u8], now_ms: u64) -> Result<CachedTask> {
+        let parts = self.0.decode(utf8(json)?, TaskInParts::decode)?;
+        // With a topology, the shape depends on annotations, labels and uid.
+        if parts.has_topology || has_topology(&parts.task.metadata) {
+            return Ok(CachedTask::parse(codec::from_slice(json)?, now_ms));
+        }
+        Ok(CachedTask::from_parts(
+            &parts.task,
+            parts.common.clone(),
+            now_ms,
+        ))
+    }
+}
+
+impl TaskInParts {
+    fn decode(json: &str) -> Result<Self> {
+        let mut task: Task = codec::from_str(json)?;
+        Ok(Self {
+            has_topology: has_topology(&task.metadata),
+            common: CommonTaskParts::take(&mut task),
+            task,
+        })
+    }
+
+    fn status(&mut self) -> &mut TaskStatus {
+        self.task.status.get_or_insert_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use manifests::kinds::PodGang;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::model::ShapeInterner;
+
+    const NOW_MS: u64 = 2_000_000_000_000;
+
+    /// Tasks with different numbers differ in every varying field. Two in a row have equal labels.
+    fn task(number: u32) -> Value {
+        let own = format!("x{number}");
+        let time = |minute: u32| format!("2026-01-01T00:0{minute}:0{number}.000000Z");
+        let metadata = json!({
+            "namespace": "n", "name": own, "uid": format!("u{number}"), "generation": number,
+            "resourceVersion": number.to_string(), "creationTimestamp": time(0),
+            "labels": {"pair": (number / 2).to_string()}, "annotations": {"a": own},
+            "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": own, "uid": own}],
+        });
+        let spec = json!({
+            "framework": "f", "agent": own, "command": [own], "args": [own], "env": {"A": own},
+            "resources": {"cpus": "1"}, "priority": 0, "affinity": null,
+            "network": {"mode": "Bridge", "hostname": own},
+            "pod": {"uid": own, "serviceAccountName": "default", "dnsPolicy": "Default"},
+        });
+        let status = json!({
+            "state": "Running", "attempt": 0, "agent": own, "address": own, "queuedAt": time(1),
+            "boundAt": time(2), "startedAt": time(3), "finishedAt": time(4), "updatedAt": time(5),
+            "conditions": [{"type": "Scheduled", "status": "True", "reason": own}],
+            "containers": [{"name": own}],
+            "process": {"digest": own, "resources": {"cpus": "1"}, "since": 0},
+        });
+        json!({
+            "apiVersion": "stoa.dev/v1", "kind": "Task",
+            "metadata": metadata, "spec": spec, "status": status,
+        })
+    }
+
+    #[test]
+    fn the_tasks_of_a_workload_share_one_parsed_shape() {
+        let mut parser = TaskListParser::new();
+        let [first, second] = [1, 2].map(|it| {
+            parser
+                .parse(task(it).to_string().as_bytes(), NOW_MS)
+                .unwrap()
+        });
+        assert!(Arc::ptr_eq(&first.shape, &second.shape));
+    }
+
+    /// Queue order and fair shares follow from the cached tasks, so a new leader keeps them.
+    #[test]
+    fn a_listed_task_is_cached_like_a_watched_one() {
+        let term = json!({"topologyKey": "rack", "labelSelector": {"matchLabels": {"pair": "0"}}});
+        let avoids = json!({"requiredDuringSchedulingIgnoredDuringExecution": [term]});
+        let mut parser = TaskListParser::new();
+        let mut listed_shapes = ShapeInterner::default();
+        let mut watched_shapes = ShapeInterner::default();
+        for (pointer, value) in [
+            (
+                "/metadata/annotations",
+                json!({PodGang::REQUIRED_TOPOLOGY_ANNOTATION: "rack"}),
+            ),
+            ("/metadata/namespace", json!("other")),
+            ("/spec/affinity", json!({"podAntiAffinity": avoids})),
+            ("/spec/framework", json!("other")),
+            ("/spec/priority", json!(7)),
+            ("/spec/pod", Value::Null),
+            ("/spec/resources/cpus", json!("2")),
+            ("/status/state", json!("Pending")),
+            ("/status/state", json!("Failed")),
+            ("/status", Value::Null),
+            (
+                "/metadata/annotations",
+                json!({PodGang::PREFERRED_TOPOLOGY_ANNOTATION: "rack"}),
+            ),
+        ] {
+            for number in 0..8 {
+                let mut task = task(number);
+                if matches!(number, 0..3 | 6) {
+                    *task.pointer_mut(pointer).unwrap() = value.clone();
+                }
+                let mut listed = parser.parse(task.to_string().as_bytes(), NOW_MS).unwrap();
+                listed.intern(None, &mut listed_shapes);
+                let mut watched = CachedTask::parse(codec::from_value(&task).unwrap(), NOW_MS);
+                watched.intern(None, &mut watched_shapes);
+                assert_eq!(listed, watched, "{pointer}");
+            }
+        }
+    }
+}
