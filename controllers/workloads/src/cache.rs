@@ -1,5 +1,7 @@
 //! `WorkloadCache`: every object that the workload controllers read, and the kinds that they watch.
 
+pub(crate) mod listed;
+
 use std::sync::Arc;
 
 use client::ListWatchUpdate;

@@ -24,7 +24,7 @@ const ENTRY_BYTES_MIN: usize = 1 << 10;
 pub struct CachedPod {
     /// It lacks the labels.
     pub(crate) metadata: ObjectMeta,
-    labels: Arc<BTreeMap<String, String>>,
+    pub(crate) labels: Arc<BTreeMap<String, String>>,
     /// It lacks `nodeName` and `hostname`.
     pub(crate) spec: Option<Arc<PodSpec>>,
     pub(crate) node_name: Option<String>,

@@ -15,7 +15,7 @@ use serde_json::Value;
 const DISCOVERY_PORTS_MAX: usize = 100;
 
 /// A Task. Decoding skips all other fields, which makes it much cheaper than a whole one.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 pub(crate) struct EndpointTask {
     pub metadata: ObjectMeta,
     pub spec: EndpointTaskSpec,
@@ -23,7 +23,7 @@ pub(crate) struct EndpointTask {
     pub status: EndpointTaskStatus,
 }
 
-#[derive(Debug, Default, PartialEq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct EndpointTaskSpec {
     pub agent: Option<String>,
@@ -37,20 +37,20 @@ pub(crate) struct EndpointTaskSpec {
     mesos: Option<MesosTaskOrigin>,
 }
 
-#[derive(Debug, Default, PartialEq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 struct PortResources {
     ports: Value,
 }
 
-#[derive(Debug, Default, PartialEq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 struct MesosTaskOrigin {
     task: Option<MesosDiscovery>,
 }
 
 /// The part of a `TaskInfo` that names the task and its ports. It is stored as the framework sent it.
-#[derive(Debug, Default, PartialEq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 struct MesosDiscovery {
     name: String,
@@ -123,7 +123,7 @@ impl EndpointTask {
     }
 }
 
-#[derive(Debug, Default, PartialEq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct EndpointTaskStatus {
     pub state: TaskState,

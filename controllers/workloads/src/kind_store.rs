@@ -1,7 +1,8 @@
 //! `KindStore`: the cached objects of one kind, indexed by controller and by label.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use client::index::{IndexTerm, RelationIndex};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -38,11 +39,15 @@ impl<K> ObjectVersions<K> {
 
 type ByName<K> = BTreeMap<Arc<str>, Arc<K>>;
 
+type ByTerm<K> = RelationIndex<Arc<str>, Arc<K>>;
+
 /// The objects of one kind. Every query returns them in the order of their names.
 #[derive(Debug)]
 pub(crate) struct KindStore<K> {
     namespaces: BTreeMap<String, ByName<K>>,
-    index: RelationIndex<Arc<str>, Arc<K>>,
+    by_controller: ByTerm<K>,
+    /// Built by the first query, so that a new leader need not wait for it.
+    by_label: OnceLock<ByTerm<K>>,
     /// During a list, the cached objects that it has not contained yet.
     unlisted: BTreeSet<NamespacedName>,
 }
@@ -51,7 +56,8 @@ impl<K> Default for KindStore<K> {
     fn default() -> Self {
         Self {
             namespaces: BTreeMap::new(),
-            index: RelationIndex::default(),
+            by_controller: RelationIndex::default(),
+            by_label: OnceLock::new(),
             unlisted: BTreeSet::new(),
         }
     }
@@ -84,7 +90,7 @@ impl<K: ApiObject> KindStore<K> {
         namespace: &str,
         uid: &str,
     ) -> impl Iterator<Item = &'a K> + use<'a, K> {
-        values(self.index.get(&IndexTerm::owner(namespace, uid)))
+        values(self.by_controller.get(&IndexTerm::owner(namespace, uid)))
     }
 
     pub(crate) fn with_label<'a>(
@@ -93,7 +99,10 @@ impl<K: ApiObject> KindStore<K> {
         key: &str,
         value: &str,
     ) -> impl Iterator<Item = &'a K> + use<'a, K> {
-        values(self.index.get(&IndexTerm::label(namespace, key, value)))
+        values(
+            self.by_label()
+                .get(&IndexTerm::label(namespace, key, value)),
+        )
     }
 
     /// Returns the objects that the selector matches.
@@ -105,6 +114,9 @@ impl<K: ApiObject> KindStore<K> {
 
     /// Returns the objects that the selector matches and that have no controller.
     pub(crate) fn selected_orphans(&self, namespace: &str, selector: &LabelSelector) -> Vec<&K> {
+        if self.controlled_by(namespace, "").next().is_none() {
+            return Vec::new();
+        }
         let mut required = IndexTerm::required_by(namespace, selector);
         required.push(vec![IndexTerm::owner(namespace, "")]);
         let mut found = self.candidates(namespace, required);
@@ -114,22 +126,46 @@ impl<K: ApiObject> KindStore<K> {
 
     /// Returns the objects of the requirement that has the fewest.
     fn candidates(&self, namespace: &str, required: Vec<Vec<IndexTerm>>) -> Vec<&K> {
-        let Some(terms) = self.index.rarest(required) else {
+        let Some(terms) = self.by_label().rarest(required) else {
             return self.in_namespace(namespace).collect();
         };
-        let objects = self.index.with_any(&terms).into_values();
+        let objects = self.by_label().with_any(&terms).into_values();
         objects.map(Arc::as_ref).collect()
+    }
+
+    fn by_label(&self) -> &ByTerm<K> {
+        self.by_label.get_or_init(|| {
+            let mut index = RelationIndex::default();
+            for (name, object) in self.namespaces.values().flatten() {
+                index.insert(label_terms(&**object), name, object);
+            }
+            index
+        })
     }
 
     /// Stores an object. One that replaces another uid is a removal and an addition.
     pub(crate) fn put(&mut self, object: Arc<K>) -> Vec<ObjectVersions<K>> {
         let key = object.key();
-        let mut changes: Vec<_> = self.remove(&key).into_iter().collect();
-        let old = changes.pop_if(|removal| removal.latest().uid() == object.uid());
-        let name = Arc::from(key.name);
-        self.index.insert(terms(&*object), &name, &object);
+        self.unlisted.remove(&key);
         let namespace = self.namespaces.entry(key.namespace).or_default();
-        namespace.insert(name, Arc::clone(&object));
+        let (name, replaced) = match namespace.entry(Arc::from(key.name)) {
+            Entry::Occupied(mut entry) => (
+                Arc::clone(entry.key()),
+                Some(entry.insert(Arc::clone(&object))),
+            ),
+            Entry::Vacant(entry) => {
+                let name = Arc::clone(entry.key());
+                entry.insert(Arc::clone(&object));
+                (name, None)
+            }
+        };
+        let mut changes = Vec::from_iter(replaced.map(|old| self.unindex(&name, old)));
+        let old = changes.pop_if(|removal| removal.latest().uid() == object.uid());
+        self.by_controller
+            .insert(vec![controller_term(&*object)], &name, &object);
+        if let Some(index) = self.by_label.get_mut() {
+            index.insert(label_terms(&*object), &name, &object);
+        }
         changes.push(ObjectVersions {
             old: old.and_then(|removal| removal.old),
             new: Some(object),
@@ -144,11 +180,19 @@ impl<K: ApiObject> KindStore<K> {
         if namespace.is_empty() {
             self.namespaces.remove(&key.namespace);
         }
-        self.index.remove(&terms(&*old), &name);
-        Some(ObjectVersions {
+        Some(self.unindex(&name, old))
+    }
+
+    /// Removes an object from the indexes, and returns its removal.
+    fn unindex(&mut self, name: &Arc<str>, old: Arc<K>) -> ObjectVersions<K> {
+        self.by_controller.remove(&[controller_term(&*old)], name);
+        if let Some(index) = self.by_label.get_mut() {
+            index.remove(&label_terms(&*old), name);
+        }
+        ObjectVersions {
             old: Some(old),
             new: None,
-        })
+        }
     }
 
     pub(crate) fn start_list(&mut self) {
@@ -168,11 +212,21 @@ fn values<K>(objects: Option<&ByName<K>>) -> impl Iterator<Item = &K> {
 }
 
 /// An orphan is indexed under an empty uid.
-fn terms<K: ApiObject>(object: &K) -> Vec<IndexTerm> {
+fn controller_term<K: ApiObject>(object: &K) -> IndexTerm {
     let controller = object.controller().map_or("", |owner| &owner.uid);
+    IndexTerm::owner(object.namespace(), controller)
+}
+
+/// An orphan also has its controller's term, which may be the rarest requirement of an adoption.
+fn label_terms<K: ApiObject>(object: &K) -> Vec<IndexTerm> {
     let labels = object.labels().iter();
     labels
         .map(|(key, value)| IndexTerm::label(object.namespace(), key, value))
-        .chain([IndexTerm::owner(object.namespace(), controller)])
+        .chain(
+            object
+                .controller()
+                .is_none()
+                .then(|| controller_term(object)),
+        )
         .collect()
 }

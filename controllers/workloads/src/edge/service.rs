@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use client::list_decoder::utf8;
 use client::transaction::{PATH, WrittenObject, WrittenObjects};
 use client::{
     Backoff, FailureStatus, ListWatchUpdate, ListWatcher, ObjectSource, TransactionOutcome,
@@ -15,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::cache::listed::ListedObjectDecoder;
 use crate::cache::{CachedObject, WATCHED_KINDS, WatchedKind};
 use crate::cached_pod::SharedPodParts;
 use crate::core::WorkloadCore;
@@ -106,16 +108,27 @@ fn is_deposed(status: &FailureStatus) -> bool {
 }
 
 async fn watch(client: Client, kind: &'static WatchedKind, inbox: mpsc::Sender<LoopInput>) {
-    let source = ObjectSource::new(&client, (kind.path)());
+    let mut source = ObjectSource::new(&client, (kind.path)());
+    // Some Tasks are also decoded whole, which their managedFields would slow down.
+    if kind.plural == "pods" {
+        source = source.for_list_decoder();
+    }
     let mut watcher = ListWatcher::new(source, Backoff::exponential(100, 5_000));
     let mut parts = SharedPodParts::default();
+    let mut list = None;
     loop {
         // The watcher has logged a failure, and the next call retries.
         let Ok(update) = watcher.next().await else {
             continue;
         };
+        match &update {
+            ListWatchUpdate::Reset => list = ListedObjectDecoder::of(kind.plural),
+            ListWatchUpdate::Synced(_) => list = None,
+            ListWatchUpdate::Item(_) | ListWatchUpdate::Deleted(_) => {}
+        }
         // An object that fails is skipped, so that it does not stop the others.
-        let Ok(update) = update.try_map(|json| decode(kind, &json, &mut parts)) else {
+        let Ok(update) = update.try_map(|json| decode(kind, &json, list.as_mut(), &mut parts))
+        else {
             continue;
         };
         let input = LoopInput::Watch(kind.plural, update);
@@ -128,11 +141,15 @@ async fn watch(client: Client, kind: &'static WatchedKind, inbox: mpsc::Sender<L
 fn decode(
     kind: &WatchedKind,
     json: &[u8],
+    list: Option<&mut ListedObjectDecoder>,
     parts: &mut SharedPodParts,
 ) -> serde_json::Result<CachedObject> {
-    let json = str::from_utf8(json).map_err(serde::de::Error::custom);
     let log = |error: &_| tracing::error!(kind.plural, %error, "cannot decode an object");
-    json.and_then(|json| (kind.decode)(json, parts))
+    utf8(json)
+        .and_then(|json| match list {
+            Some(list) => list.decode(json, parts),
+            None => (kind.decode)(json, parts),
+        })
         .inspect_err(log)
 }
 

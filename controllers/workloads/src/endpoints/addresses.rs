@@ -32,13 +32,13 @@ impl AgentAddresses {
         let ObjectChange::Agent(agent) = change else {
             return false;
         };
-        let before = self.listed();
+        let before = self.lowest(|_agent| true);
         let entry = |agent: &Agent| Some((address(agent)?, agent.name().to_owned()));
         if let Some(old) = agent.old.as_deref().and_then(entry) {
             self.0.remove(&old);
         }
         self.0.extend(agent.new.as_deref().and_then(entry));
-        before != self.listed()
+        before != self.lowest(|_agent| true)
     }
 
     fn agents_at(&self, address: IpAddr) -> Vec<&str> {
@@ -52,12 +52,16 @@ impl AgentAddresses {
     }
 
     fn listed_of(&self, serves: impl Fn(&str) -> bool) -> Vec<String> {
+        self.lowest(serves).iter().map(IpAddr::to_string).collect()
+    }
+
+    fn lowest(&self, serves: impl Fn(&str) -> bool) -> Vec<IpAddr> {
         let lowest = self
             .0
             .iter()
             .filter(|(_, agent)| serves(agent))
             .take(ADDRESSES_MAX);
-        let mut listed: Vec<_> = lowest.map(|(address, _)| address.to_string()).collect();
+        let mut listed: Vec<_> = lowest.map(|(address, _)| *address).collect();
         listed.dedup();
         listed
     }

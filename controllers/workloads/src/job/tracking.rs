@@ -18,6 +18,15 @@ pub(super) fn is_tracked(pod: &impl ApiObject) -> bool {
     finalizers.any(|finalizer| finalizer == FINALIZER)
 }
 
+/// Whether the Pod's Job is cached and unfinished. Its end or its removal then queues the Pod.
+fn has_unfinished_job(pod: &CachedPod, cache: &WorkloadCache) -> bool {
+    let job = pod
+        .controller_key::<Job>()
+        .and_then(|key| cache.jobs.get(&key));
+    let both = job.zip(pod.controller());
+    both.is_some_and(|(job, owner)| job.uid() == owner.uid && !super::is_finished(job))
+}
+
 /// Adds or removes the finalizer.
 pub(super) fn set_tracked(plan: &mut WritePlan, pod: &CachedPod, wanted: bool) {
     if is_tracked(pod) != wanted {
@@ -46,7 +55,9 @@ impl WorkloadController for UntrackedPodController {
         queue: &mut Vec<NamespacedName>,
     ) {
         if let ObjectChange::Pod(pod) = change {
-            queue.extend(is_tracked(pod.latest()).then(|| pod.latest().key()));
+            // A new leader would otherwise queue every Pod ahead of a new Job.
+            let pod = pod.latest();
+            queue.extend((is_tracked(pod) && !has_unfinished_job(pod, cache)).then(|| pod.key()));
         } else if let ObjectChange::Job(change) = change
             && change.differs(super::is_finished)
         {
