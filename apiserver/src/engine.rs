@@ -93,6 +93,8 @@ pub(crate) struct ApiEngine {
     rbac: Arc<Derived<RbacIndex>>,
     revoked: Arc<Derived<RevocationList>>,
     field_indexes: Arc<field_indexes::FieldIndexCache>,
+    /// A cache of its own, so that evictions in many namespaces do not displace the agents' indexes.
+    label_indexes: Arc<field_indexes::FieldIndexCache>,
     quota_locks: Arc<quota_locks::QuotaLocks>,
     local_turns: Arc<keyed_locks::FairKeyLocks>,
     pub(crate) leader_turns: Arc<leader_turns::LeaderTurns>,
@@ -116,6 +118,7 @@ impl ApiEngine {
             rbac: Arc::default(),
             revoked: Arc::default(),
             field_indexes: Arc::default(),
+            label_indexes: Arc::default(),
             quota_locks: Arc::default(),
             local_turns: Arc::default(),
             leader_turns: Arc::default(),

@@ -235,7 +235,14 @@ impl MemoryApiServer {
         let vault = Arc::default();
         let (staged, results) = loop {
             let derived = (Arc::clone(&registry), Arc::clone(&admission));
-            match ApiEngine::plan_with(&job, view.clone(), derived, Authorizer::open(), &vault) {
+            match ApiEngine::plan_with(
+                &job,
+                view.clone(),
+                derived,
+                Authorizer::open(),
+                &vault,
+                None,
+            ) {
                 (_, Err(failure)) if failure.is_webhook_pending() => {
                     self.complete_calls(&job.webhook_calls);
                 }

@@ -5,6 +5,7 @@ mod cursor;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::codec;
 use objects::params::{Params, ResourceVersionMatch};
 use objects::registry::ResourceDescriptor;
@@ -12,9 +13,21 @@ use objects::selector::Selector;
 use objects::status::{StatusCause, StatusError};
 use objects::{keys, object};
 use serde::{Deserialize, Serialize};
-use store::KvItem;
+use store::{KvItem, StoreView};
 
 pub use cursor::{ListCursor, PageScan};
+
+/// Finds objects by their labels, without reading the others.
+pub trait LabelLookup: std::fmt::Debug + Sync {
+    /// Returns the keys with this prefix whose objects the selector may match, each once. `None`
+    /// means that the caller must read all.
+    fn selectable_keys(
+        &self,
+        view: &StoreView,
+        prefix: &Bytes,
+        selector: &LabelSelector,
+    ) -> Option<Vec<Bytes>>;
+}
 
 /// A page of objects.
 #[derive(Clone, Debug, Default)]

@@ -24,6 +24,7 @@ use crate::authorize::{self, Authorizer};
 use crate::draft::pod_template::AdmittedPodTemplate;
 use crate::event_fields::EventFields;
 use crate::ids::IdSequence;
+use crate::read::LabelLookup;
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::TaskFields;
 
@@ -177,6 +178,8 @@ pub struct WriteContext<'a> {
     pub pod_template: Option<AdmittedPodTemplate>,
     /// The attribute names of all agents, read at most once. `None` if there are too many agents.
     pub agent_attributes: OnceLock<Option<BTreeSet<String>>>,
+    /// The server's indexes of labels, if it has any.
+    pub label_lookup: Option<&'a dyn LabelLookup>,
     /// The served resources.
     pub registry: &'a ResourceRegistry,
     /// The definition of a kind changed after the request arrived, so each write looks its resource up again.
@@ -216,6 +219,7 @@ impl<'a> WriteContext<'a> {
             pod_template: None,
             agent_attributes: OnceLock::new(),
             registry,
+            label_lookup: None,
             is_redefined: false,
             field_manager: FieldManager::untracked(),
             admission: AdmissionContext {

@@ -1,5 +1,6 @@
 //! Secondary indexes of objects by field value, for lists and for watches that start with a list.
-//! Thousands of agents list their own tasks; without an index each would read all tasks.
+//! Thousands of agents list their own tasks; without an index each would read all tasks. An eviction
+//! finds the tasks of a disruption budget in such an index of their namespace's labels.
 //!
 //! The engine builds an index on the first request for a field, and updates it from the store's
 //! history on each later request. A lookup may return too many keys but never too few, so the
@@ -11,11 +12,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures::FutureExt;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use manifests::selector::LabelOperator;
 use objects::keys;
 use objects::registry::ResourceDescriptor;
 use objects::selector::Selector;
-use objects::selector::field_index::FieldIndex;
-use registry::read;
+use objects::selector::field_index::{EACH_LABEL, FieldIndex};
+use registry::read::{self, LabelLookup};
 use registry::vault::Vault;
 use store::{KeyChange, ReplicatedStore, Revision, StoreView};
 
@@ -74,6 +77,53 @@ impl ApiEngine {
         let source = (&self.store, &*self.vault);
         self.field_indexes.candidates(source, view, slot, selector)
     }
+}
+
+impl LabelLookup for ApiEngine {
+    fn selectable_keys(
+        &self,
+        view: &StoreView,
+        prefix: &Bytes,
+        selector: &LabelSelector,
+    ) -> Option<Vec<Bytes>> {
+        let required = Some(required_labels(selector)).filter(|all| !all.is_empty())?;
+        view.keys(prefix).nth(OBJECTS_MIN)?;
+        let source = FieldIndexSource {
+            store: &self.store,
+            vault: &self.vault,
+            prefix,
+        };
+        let slot = self.label_indexes.slot(prefix, EACH_LABEL);
+        let mut state = slot.lock();
+        let mut found = state.sync(source, view, EACH_LABEL)?;
+        let index = state.index.as_ref()?;
+        let rarest = required
+            .iter()
+            .map(|labels| Vec::from_iter(labels.iter().filter_map(|label| index.keys(label))))
+            .min_by_key(|sets| sets.iter().map(|keys| keys.len()).sum::<usize>())?;
+        found.extend(rarest.into_iter().flatten().cloned());
+        found.sort();
+        found.dedup();
+        Some(found)
+    }
+}
+
+/// Returns sets of `key=value`. An object that the selector matches has a label of every set.
+fn required_labels(selector: &LabelSelector) -> Vec<BTreeSet<String>> {
+    let labels = selector.match_labels.iter().flatten();
+    let mut required =
+        Vec::from_iter(labels.map(|(key, value)| BTreeSet::from([format!("{key}={value}")])));
+    for expression in selector.match_expressions.iter().flatten() {
+        if LabelOperator::parse(&expression.operator) == Some(LabelOperator::In) {
+            let values = expression.values.iter().flatten();
+            required.push(
+                values
+                    .map(|value| format!("{}={value}", expression.key))
+                    .collect(),
+            );
+        }
+    }
+    required
 }
 
 impl FieldIndexCache {

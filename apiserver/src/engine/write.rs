@@ -19,6 +19,7 @@ use registry::admission::snapshot::AdmissionSnapshot;
 use registry::admission::webhook_calls::{AdmissionContext, WebhookCalls};
 use registry::authorize::Authorizer;
 use registry::ids::IdSequence;
+use registry::read::LabelLookup;
 use registry::staged_txn::StagedTxn;
 use registry::vault::Vault;
 use registry::verbs::{PlannedResult, paired};
@@ -197,7 +198,7 @@ impl ApiEngine {
     ) -> (StagedTxn, Result<Vec<PlannedResult>, StatusError>) {
         let derived = (self.registry.at(&view), self.admission.at(&view));
         let authorizer = self.authorizer_at(&view);
-        Self::plan_with(job, view, derived, authorizer, &self.vault)
+        Self::plan_with(job, view, derived, authorizer, &self.vault, Some(self))
     }
 
     /// Plans with what has been derived from the view. It needs no store.
@@ -207,11 +208,13 @@ impl ApiEngine {
         (registry, snapshot): (Arc<ResourceRegistry>, Arc<AdmissionSnapshot>),
         authorizer: Authorizer,
         vault: &Arc<Vault>,
+        label_lookup: Option<&dyn LabelLookup>,
     ) -> (StagedTxn, Result<Vec<PlannedResult>, StatusError>) {
         let request = job.request;
         let mut context = WriteContext {
             is_redefined: job.replans.contains(&ReplanReason::Redefined),
             field_manager: request.field_manager,
+            label_lookup,
             launch_terms: job.launch_terms.clone(),
             admission: AdmissionContext {
                 snapshot: request.runs_admission.then_some(&*snapshot),

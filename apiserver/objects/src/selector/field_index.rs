@@ -14,6 +14,9 @@ use super::field;
 use crate::object;
 use crate::registry::view::EVENT_SOURCE;
 
+/// In place of a field's path: indexes each object under all of its labels, as `key=value`.
+pub const EACH_LABEL: &str = "each label";
+
 /// Store keys by field value. As in selectors, an object without the field has the empty value.
 #[derive(Debug)]
 pub struct FieldIndex {
@@ -33,7 +36,7 @@ impl FieldIndex {
         }
     }
 
-    /// Returns the number of indexed objects.
+    /// Returns the number of entries: one for each object, or for each label.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
@@ -47,15 +50,16 @@ impl FieldIndex {
 
     /// Updates the index for an object that changed from `old` to `new`.
     pub fn update(&mut self, old: Option<&KvItem>, new: Option<&KvItem>) {
-        let (old_value, new_value) = (old.map(|o| self.value(o)), new.map(|n| self.value(n)));
-        if old_value == new_value {
+        let old_values = old.map(|item| self.values(item));
+        let new_values = new.map(|item| self.values(item));
+        if old_values == new_values {
             return;
         }
-        if let (Some(old), Some(value)) = (old, old_value) {
-            self.remove(old, &value);
+        if let (Some(old), Some(values)) = (old, old_values) {
+            values.iter().for_each(|value| self.remove(old, value));
         }
-        if let (Some(new), Some(value)) = (new, new_value) {
-            self.insert(new, value);
+        if let (Some(new), Some(values)) = (new, new_values) {
+            values.into_iter().for_each(|value| self.insert(new, value));
         }
     }
 
@@ -80,8 +84,18 @@ impl FieldIndex {
         }
     }
 
-    fn value(&self, item: &KvItem) -> String {
-        stored_value(item, &self.path)
+    fn values(&self, item: &KvItem) -> Vec<String> {
+        if self.path != EACH_LABEL {
+            return vec![stored_value(item, &self.path)];
+        }
+        let object = object::decode_labels(item);
+        let labels = object["metadata"]["labels"]
+            .as_object()
+            .into_iter()
+            .flatten();
+        labels
+            .map(|(key, value)| format!("{key}={}", field::text_of(value)))
+            .collect()
     }
 }
 

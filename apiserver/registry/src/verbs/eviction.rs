@@ -149,12 +149,12 @@ fn charge_budget(
         ))
         .retry_after(1));
     };
-    let tasks = staged.keys(&keys::object(
-        GROUP,
-        "tasks",
-        task.metadata.namespace.as_deref(),
-        "",
-    ));
+    let prefix = keys::object(GROUP, "tasks", task.metadata.namespace.as_deref(), "");
+    // The index lacks what this transaction has labelled. That can only refuse an eviction.
+    let indexed = context
+        .label_lookup
+        .and_then(|it| it.selectable_keys(staged.view(), &prefix, &selector));
+    let tasks = indexed.unwrap_or_else(|| staged.keys(&prefix));
     let tasks = tasks.iter().filter_map(|key| staged.peek::<Task>(key));
     let healthy = tasks
         .filter(|other| is_healthy(other) && selects(&selector, other))

@@ -2,6 +2,7 @@
 
 use objects::status::StatusError;
 use objects::user::{CONTROLLERS, User};
+use registry::read::LabelLookup;
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, json_body, task};
@@ -421,4 +422,44 @@ async fn a_task_names_the_workload_that_replaces_its_pod() {
         let own = fixture.get("tasks", name).await.unwrap();
         assert_eq!(own["spec"]["pod"]["replacedBy"].as_str(), expected);
     }
+}
+
+#[tokio::test]
+async fn an_eviction_among_many_tasks_reads_those_with_the_budgets_label() {
+    let fixture = EngineFixture::start().await;
+    let other = |number: u32| {
+        let name = format!("other-{number}");
+        let spec = json!({"framework": "f", "command": ["true"], "resources": {"cpus": "1"}});
+        json!({
+            "apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default", "name": name,
+            "verb": "create", "body": {"metadata": {"name": name}, "spec": spec},
+        })
+    };
+    let others = json!({"operations": Vec::from_iter((0..130).map(other))});
+    let user = User::new("controllers", CONTROLLERS);
+    fixture.transaction_as(user, others).await.unwrap();
+    let selector =
+        json!({"matchExpressions": [{"key": "app", "operator": "In", "values": ["a", "a", "b"]}]});
+    let budget =
+        json!({"metadata": {"name": "b"}, "spec": {"minAvailable": 1, "selector": selector}});
+    fixture
+        .create("poddisruptionbudgets", budget)
+        .await
+        .unwrap();
+    let status = json!({"status": {"observedGeneration": 1, "desiredHealthy": 1, "currentHealthy": 0, "expectedPods": 0, "disruptionsAllowed": 0}});
+    fixture
+        .merge("poddisruptionbudgets", "b", "status", status)
+        .await
+        .unwrap();
+    start(&fixture, "p").await;
+    assert_eq!(evict(&fixture, "p").await.unwrap_err().code(), 429);
+    start(&fixture, "q").await;
+    evict(&fixture, "p").await.unwrap();
+    assert_eq!(evict(&fixture, "q").await.unwrap_err().code(), 429);
+
+    let key = |name| objects::keys::object("stoa.dev", "tasks", Some("default"), name);
+    let selector = serde_json::from_value(selector).unwrap();
+    let view = fixture.engine.store().view();
+    let read = fixture.engine.selectable_keys(&view, &key(""), &selector);
+    assert_eq!(read, Some(vec![key("p"), key("q")]));
 }
