@@ -6,6 +6,7 @@ pub(crate) mod bench_agent;
 pub(crate) mod bench_allocator;
 pub(crate) mod bench_api;
 pub(crate) mod bench_console;
+pub(crate) mod bench_failover;
 pub(crate) mod bench_growth;
 pub(crate) mod bench_mesos;
 pub(crate) mod bench_overload;

@@ -46,6 +46,8 @@ enum E2eCommand {
     /// Benchmark the server's CPU time for one more object of each kind, at the usual number of
     /// objects and at ten times as many.
     BenchGrowth(cli::bench_growth::Args),
+    /// Benchmark the time from a killed leader to a finished new Job, in a large cluster.
+    BenchFailover(cli::bench_failover::Args),
     /// Overloads three servers with one tenant's clients, and measures another tenant's Lease renewals.
     BenchOverload(cli::bench_overload::Args),
     /// Benchmark task launches through the Mesos API, and GET_STATE on a large cluster.
@@ -126,6 +128,7 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         E2eCommand::BenchConsole(args) => run_exclusive(cli::bench_console::run(&args)),
         E2eCommand::BenchOverload(args) => run_exclusive(cli::bench_overload::run(&args)),
         E2eCommand::BenchGrowth(args) => run_exclusive(cli::bench_growth::run(&args)),
+        E2eCommand::BenchFailover(args) => run_exclusive(cli::bench_failover::run(&args)),
         E2eCommand::BenchMesos(args) => run_exclusive(cli::bench_mesos::run(&args)),
         E2eCommand::BenchPods(args) => run_exclusive(cli::bench_pods::run(&args)),
         E2eCommand::BenchTraffic(args) => cli::bench_traffic::run(&args),

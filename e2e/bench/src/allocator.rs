@@ -9,7 +9,7 @@ mod audit;
 mod cycles;
 mod fixtures;
 mod leader;
-mod rounds;
+pub(crate) mod rounds;
 mod server;
 mod waiting;
 

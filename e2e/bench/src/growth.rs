@@ -105,7 +105,10 @@ impl GrowthCampaign {
         cluster.wait_until_idle(case, self.idle_cores).await?;
         let before = cluster.cpu_times()?;
         for creation in &sample {
-            cluster.create(creation).await?;
+            match &case.evict {
+                Some(pod) => cluster.try_eviction(&case.name, pod).await?,
+                None => cluster.create(creation).await?,
+            }
             tokio::time::sleep(REQUEST_INTERVAL).await;
         }
         cluster.wait_until_idle(case, self.idle_cores).await?;

@@ -18,6 +18,7 @@ pub mod growth;
 mod latency;
 mod memory;
 pub mod mesos_api;
+pub mod new_leader;
 pub mod overload;
 pub mod pods;
 pub mod store;

@@ -34,7 +34,7 @@ use crate::connect::{self, write_json};
 use crate::transaction::{commit, operation};
 use crate::{TestResult, error, wait};
 pub use binding_tracker::{BindingTimes, BindingTracker};
-pub(crate) use report::OUTCOME_ANNOTATION;
+pub use report::OUTCOME_ANNOTATION;
 use report::{PodReport, WatchedPod};
 pub use tasks::{TaskReport, agent_name};
 use watch::ResumingWatch;

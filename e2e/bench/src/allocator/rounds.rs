@@ -64,7 +64,8 @@ pub(super) async fn measure(
     Ok(measurements)
 }
 
-async fn create_backlog(client: &Client, count: usize) -> TestResult<()> {
+/// Creates tasks of one CPU each for the framework `bench`.
+pub(crate) async fn create_backlog(client: &Client, count: usize) -> TestResult<()> {
     let one = |number: usize| -> TestResult<TransactionOperation> {
         let name = format!("backlog-{number:06}");
         let task = objects::task(&name, "bench", "exit 0", "1");

@@ -35,6 +35,8 @@ pub struct GrowthCase {
     /// Created once, before the others.
     #[serde(default)]
     pub(super) setup: Vec<Value>,
+    /// A Pod of `setup`. If set, dry runs of its eviction are measured instead of creations.
+    pub(super) evict: Option<String>,
     /// Created for each index.
     objects: Vec<Value>,
 }

@@ -60,7 +60,8 @@ cases:
 - name: pod
   usual: 100
   nodes: 10
-  objects: [{apiVersion: v1, kind: Pod, metadata: {labels: *labels}, spec: *pod}]
+  objects: [&labelledPod {apiVersion: v1, kind: Pod, metadata: {labels: *labels}, spec: *pod}]
+- {name: eviction, usual: 150, nodes: 10, idleMs: 600, setup: [*labelledPod, *budget], evict: eviction-0, objects: [*labelledPod]}
 - {name: deployment, usual: 100, nodes: 10, objects: [*deployment]}
 - name: replicaset
   usual: 100
@@ -215,6 +216,11 @@ cases:
   nodes: 1
   setup: [*pool]
   objects: [{apiVersion: stoa.dev/v1, kind: Volume, spec: {agent: host-1, pool: CASE-0, size: 1Mi}}]
+- name: waiting-volume
+  usual: 100
+  nodes: 1
+  setup: [*pool]
+  objects: [{apiVersion: stoa.dev/v1, kind: Volume, spec: {agent: host-1, pool: CASE-0, size: 2Ti}}]
 - name: volumeattachment
   usual: 100
   nodes: 1

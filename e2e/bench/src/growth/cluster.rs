@@ -94,6 +94,15 @@ impl GrowthCluster {
         Ok(())
     }
 
+    /// Evicts a Pod as a dry run.
+    pub(super) async fn try_eviction(&self, namespace: &str, pod: &str) -> TestResult<()> {
+        let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/eviction?dryRun=All");
+        let body =
+            json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
+        write_json(self.nodes.client(), "POST", &path, &body).await?;
+        Ok(())
+    }
+
     /// Returns the fewest cores that the server uses in one of several windows.
     pub(super) async fn idle_cores(&self) -> TestResult<f64> {
         let mut fewest = f64::MAX;

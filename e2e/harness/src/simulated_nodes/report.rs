@@ -11,7 +11,7 @@ use super::ClusterSystem;
 use super::watch::Versioned;
 
 /// Makes a Pod `unready`, or ends it with an exit code, such as `1`.
-pub(crate) const OUTCOME_ANNOTATION: &str = "e2e.stoa.dev/outcome";
+pub const OUTCOME_ANNOTATION: &str = "e2e.stoa.dev/outcome";
 
 /// The exit code of a container that SIGTERM has ended.
 const TERMINATED: i32 = 143;

@@ -57,6 +57,13 @@ impl SimulatedNodes {
         nodes
     }
 
+    /// Stops the reports, and sends the heartbeats through another client from now on.
+    pub fn only_send_heartbeats(&mut self, client: Client) {
+        let names = self.state.names().clone();
+        *self = Self::new(client, ClusterSystem::Stoa, HEARTBEAT_INTERVAL_S);
+        *self.state.names() = names;
+    }
+
     /// Adds cordoned agents to a cluster that has no others, and waits until they are Ready.
     ///
     /// # Errors
