@@ -36,6 +36,8 @@ mod lost;
 
 mod namespaces;
 
+mod overdue_executors;
+
 mod reservations;
 
 mod resize;
@@ -90,6 +92,7 @@ pub(crate) fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
         Box::new(reservations::ReservationReconciler::default()),
         Box::new(resize::ResizeReconciler::default()),
         Box::new(run_extension::RunExtensionReconciler::default()),
+        Box::new(overdue_executors::OverdueExecutorReconciler::default()),
         Box::new(volumes::VolumeReconciler::default()),
         Box::new(stranded_volumes::StrandedVolumeReconciler::default()),
         Box::new(claims::ClaimReconciler::default()),

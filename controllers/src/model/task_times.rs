@@ -91,8 +91,21 @@ impl CachedTask {
     /// Whether a preemption would shorten the grace period that the run has now.
     #[must_use]
     pub(crate) fn has_excess_grace(&self) -> bool {
-        let eviction = self.eviction.as_ref().filter(|_| self.is_evicting());
-        self.grace_max_ms().is_some() && !eviction.is_some_and(Eviction::is_preemption)
+        // An executor may take any time to stop one of its tasks.
+        let is_unbounded = self.is_in_executor() || self.grace_max_ms().is_some();
+        is_unbounded && !self.is_preempted()
+    }
+
+    /// Whether the task belongs to a Mesos executor.
+    #[must_use]
+    pub(crate) fn is_in_executor(&self) -> bool {
+        self.executor.is_some() && !self.is_executor()
+    }
+
+    /// Whether other work waits for the capacity of the current run.
+    #[must_use]
+    pub(crate) fn is_preempted(&self) -> bool {
+        self.is_evicting() && self.eviction.as_ref().is_some_and(Eviction::is_preemption)
     }
 
     /// Whether the run is stopping within the bound of its grace period. One that was deleted or drained
