@@ -16,7 +16,7 @@
 //! | `connect NAME server=s1`, `disconnect NAME`, `end NAME` | a Mesos framework connects, disconnects or is torn down |
 //! | `lease FRAMEWORK at=1 released` | its scheduler writes its Lease of 15 s; a renewal needs another `at`. `framework NAME teardown` sets `failoverTeardown` |
 //! | `renew SERVER` | a server renews the Lease for its streams |
-//! | `task NAME framework= cpus= count= priority= bid= lasts=30s limit=1h constraint=rack:r1 restart= replace=30s` | writes tasks; `replace` is how long they wait for an unreachable agent, or `never` |
+//! | `task NAME framework= cpus= count= priority= bid= lasts=30s constraint=rack:r1 restart= replace=30s` | writes tasks; `replace` is how long they wait for an unreachable agent, or `never` |
 //! | `task NAME label=app:db near=app:db apart=app:db@rack spread=rack:1 tolerates=gpu image=app` | placement rules: affinity, anti-affinity, spread and tolerations; without `@`, the topology key is the agent; `everywhere` applies `apart` to all namespaces |
 //! | `task NAME near=app:db within=team:a namespaces=a,b match=tier mismatch=tier` | the `namespaceSelector`, `namespaces`, `matchLabelKeys` and `mismatchLabelKeys` of `near` or `apart` |
 //! | `task NAME spread=rack:1 taints=Honor affinity=Ignore domains=3` | the `nodeTaintsPolicy`, `nodeAffinityPolicy` and `minDomains` of `spread` |
@@ -331,7 +331,6 @@ pub(super) fn task(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProble
         "priority": from.number("priority", 0)?,
         "bid": from.text("bid").map(parse_number::<f64>).transpose()?,
         "expectedDuration": from.text("lasts"),
-        "maxRunTime": from.text("limit"),
         "revocable": from.flag("revocable"),
         "network": from.flag("bridge").then(|| json!({ "mode": "Bridge" })),
         "constraints": constraint.into_iter().collect::<Vec<_>>(),

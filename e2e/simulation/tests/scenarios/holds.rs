@@ -69,7 +69,7 @@ fn any_task_may_take_what_the_holder_will_not_need() {
         "pool p ageing=1s
          framework f pool=p
          agent n1 cpus=8
-         task first count=2 framework=f cpus=2 limit=1h
+         task first count=2 framework=f cpus=2 max=1h
          pass 1000
          task large framework=f cpus=7
          pass 10000
@@ -95,13 +95,13 @@ fn a_larger_task_that_has_waited_very_long_gets_a_hold_behind_the_first() {
                 "pool p ageing=1s
                  framework f pool=p
                  agent n1 cpus=4
-                 task first framework=f cpus=2 limit=1h
+                 task first framework=f cpus=2 max=1h
                  pass 1000
-                 task medium framework=f cpus=3 limit=1h
+                 task medium framework=f cpus=3 max=1h
                  pass 1000
                  task large framework=f cpus=4
                  pass {wait_ms}
-                 task long framework=f cpus=1 limit=3h
+                 task long framework=f cpus=1 max=3h
                  show shares"
             ),
             running,
@@ -115,12 +115,12 @@ fn the_shortest_task_backfills_first() {
         "pool p ageing=1s
          framework f pool=p
          agent n1 cpus=2
-         task first count=2 framework=f cpus=1 limit=1h
+         task first count=2 framework=f cpus=1 max=1h
          pass 1000
          task large framework=f cpus=2
          pass 2000
-         task older framework=f cpus=1 limit=30m
-         task shorter framework=f cpus=1 limit=5m
+         task older framework=f cpus=1 max=30m
+         task shorter framework=f cpus=1 max=5m
          pass 2000
          finish first-1
          show tasks",
