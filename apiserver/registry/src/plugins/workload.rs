@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use manifests::codec;
 use manifests::kinds::Author;
 use manifests::storage::STATEFUL_SET_ANNOTATION;
-use manifests::workload::REVISION_LABEL;
+use manifests::workload::{RERUN_ANNOTATION, REVISION_LABEL};
 use objects::body::BodyMediaType;
 use objects::status::StatusError;
 use objects::user::User;
@@ -217,7 +217,13 @@ pub(crate) fn admit(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
         old["spec"] == object["spec"]
             || !is_started(old) && change.is_harmless(record().and_then(|it| it.node_selector))
     };
-    if old.is_some_and(|old| is_own || is_same(old)) {
+    // A Job's author has requested one run. Whoever requests another must be allowed to.
+    let is_rerun = |old: &Value| {
+        let [before, now] =
+            [old, object].map(|it| &it["metadata"]["annotations"][RERUN_ANNOTATION]);
+        object["kind"] == "Job" && before != now
+    };
+    if old.is_some_and(|old| is_own || is_same(old) && !is_rerun(old)) {
         return Ok(());
     }
     record_author(staged, context, namespace, object);

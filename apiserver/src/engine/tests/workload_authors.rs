@@ -311,3 +311,34 @@ async fn quotas_and_security_levels_apply_to_the_controllers() {
             .contains("violates PodSecurity")
     );
 }
+
+#[tokio::test]
+async fn a_rerun_needs_the_permissions_of_its_pods() {
+    let mut fixture = fixture().await;
+    fixture
+        .create_as(admin(), "jobs", workload("jobs", mounting()))
+        .await
+        .unwrap();
+    let failed = json!({"status": {"conditions": [{"type": "Failed", "status": "True"}]}});
+    fixture.merge("jobs", "w", "status", failed).await.unwrap();
+    fixture.user = jane();
+    let rerun = |pod: Value| json!({"metadata": {"annotations": {"stoa.dev/rerun": "1"}}, "spec": {"template": {"spec": pod}}});
+    for pod in [
+        json!({}),
+        json!({"nodeSelector": {"host": "a"}}),
+        json!({"hostname": "other"}),
+    ] {
+        let refused = fixture.merge("jobs", "w", "", rerun(pod)).await;
+        assert_eq!(refused.unwrap_err().code(), 403);
+    }
+    let job = fixture
+        .merge("jobs", "w", "", rerun(json!({"volumes": null})))
+        .await
+        .unwrap();
+    assert_eq!(job["status"]["conditions"], json!([]));
+    fixture
+        .create_as(User::controllers(), "pods", pod_of(&job, "p"))
+        .await
+        .unwrap();
+    assert!(fixture.is_confined("p").await);
+}
