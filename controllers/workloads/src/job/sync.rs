@@ -138,7 +138,9 @@ impl<'a> JobSync<'a> {
 
     /// Passes a changed deadline on to the active Pods, whose runs are then extended.
     fn pass_on_deadline(&mut self) {
-        let Some(deadline) = deadline_annotation(self.progress) else {
+        // The Pods that a release up to 0.3.0 created have no annotation, and need none until the Job is edited.
+        let is_edited = self.job.metadata.generation > Some(1);
+        let Some(deadline) = deadline_annotation(self.progress).filter(|_| is_edited) else {
             return;
         };
         let key = PodSettings::JOB_DEADLINE_ANNOTATION;

@@ -228,7 +228,8 @@ fn a_job_fails_only_once_its_pods_have_stopped() {
 #[test]
 fn the_pods_follow_the_deadline_of_their_job() {
     let mut job = JobFixture::new(json!({ "completions": 1 }));
-    for seconds in [30, 90] {
+    for (generation, seconds) in [(1, 30), (2, 90)] {
+        job.job["metadata"]["generation"] = json!(generation);
         job.job["spec"]["activeDeadlineSeconds"] = json!(seconds);
         job.settle();
         let annotations = &job.pod("j-")["metadata"]["annotations"];
