@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::image_host::{extended, pod};
-use super::pod_host::{exec, logged, process, waiting};
+use super::pod_host::{exec, exited, logged, process, waiting};
 use super::test_host::TestHost;
 use super::wait;
 
@@ -134,7 +134,10 @@ pub(crate) fn the_program_of_a_script_gets_the_signal_and_the_grace_period() {
         let host = start_task(spec.clone());
         host.until_file("log", "up");
         host.delete_pod("10m");
-        host.until_state("p", "Killed");
+        match spec.get("containers") {
+            Some(_) => host.until_container("main", &exited(143)),
+            None => host.until_state("p", "Killed"),
+        };
         assert_eq!(host.file("log"), "up saved", "{spec}");
     }
 }

@@ -42,6 +42,8 @@ pub(super) struct ContainerProcess {
     pub(super) hook: Option<(Pid, HookKind)>,
     /// The reason why the container's start counts as failed, even though its process was created.
     pub(super) start_error: Option<String>,
+    /// How the command has exited, while its children still use the grace period.
+    pub(super) deferred_exit: Option<ProcessExit>,
 }
 
 /// The kind of a lifecycle hook.
@@ -75,21 +77,15 @@ impl SupervisedContainer {
     }
 
     /// Cleans up after the container's process has exited: removes the container's own cgroups, with
-    /// any processes left in them.
-    pub(super) fn release_cgroups(&self) {
-        if self.plan.limits.is_some() {
-            cgroup::destroy(&self.plan.cgroups());
-        }
-    }
-
-    /// Whether the process that has just exited had an OOM kill.
+    /// any processes left in them. Returns true if the process had an OOM kill.
     ///
     /// The containers of a task share their cgroups, so only OOM kills since the previous exit count.
     /// `run_oom_kills` holds the count at that exit.
-    pub(super) fn had_oom_kill(&self, run_oom_kills: &mut u64) -> bool {
+    pub(super) fn release_cgroups(&self, run_oom_kills: &mut u64) -> bool {
         let groups = self.plan.cgroups();
         let oom_kills: u64 = groups.iter().map(|group| cgroup::oom_kills(group)).sum();
         if self.plan.limits.is_some() {
+            cgroup::destroy(&groups);
             return oom_kills > 0;
         }
         let is_limit = |group: &PathBuf| cgroup::oom_cause(group) == Some(OomScope::Limit);

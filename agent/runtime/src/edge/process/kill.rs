@@ -90,13 +90,15 @@ pub(super) fn send_stop_signal(command: &Started, members: &[i32], signal: Signa
 }
 
 /// Returns the processes of one container without an image: those in its own cgroups, or else in its session.
-pub(super) fn container_pids(command: &Started, plan: &ProcessPlan) -> Vec<i32> {
+pub(super) fn container_pids(session: i32, plan: &ProcessPlan) -> Vec<i32> {
     if let Some(group) = plan.cgroups().first().filter(|_| plan.limits.is_some()) {
         return cgroup::pids(group);
     }
     let all = procs::list().unwrap_or_default();
-    let session = all.iter().filter(|it| it.session == command.pid);
-    session.map(|it| it.pid).collect()
+    let members = all
+        .iter()
+        .filter(|it| it.session == session && !it.is_zombie);
+    members.map(|it| it.pid).collect()
 }
 
 fn is_alive(command: &Started) -> bool {

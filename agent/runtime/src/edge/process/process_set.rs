@@ -199,7 +199,10 @@ impl<'a> SupervisedRun<'a> {
             },
             ProcessAction::Terminate(index) => self.request_stop(index),
             ProcessAction::Signal(index) => self.request_late_stop(index),
-            ProcessAction::Kill(index) => self.containers[index].kill(),
+            ProcessAction::Kill(index) => match self.deferred_exit(index) {
+                Some(status) => self.on_container_exit(index, status),
+                None => self.containers[index].kill(),
+            },
         }
         None
     }
@@ -250,6 +253,7 @@ impl<'a> SupervisedRun<'a> {
             status_pipe: status_reader,
             hook: None,
             start_error: None,
+            deferred_exit: None,
         });
         Ok(None)
     }
@@ -264,6 +268,7 @@ impl<'a> SupervisedRun<'a> {
             self.lifecycle.wake_ms(),
             self.stop_at_ms,
             retry_ms,
+            self.children_check_ms(now_ms),
             self.directed.resize_at_ms,
         ];
         let wake_ms = wake_ms.into_iter().flatten().min();
@@ -287,6 +292,7 @@ impl<'a> SupervisedRun<'a> {
         if self.handle_signals()? {
             self.reap()?;
         }
+        self.check_deferred_exits();
         let is_due = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= clock::now_ms());
         if is_due(self.directed.resize_at_ms) {
             self.resize();
@@ -397,8 +403,8 @@ impl<'a> SupervisedRun<'a> {
             if let Some((_, hook)) = process.hook.take_if(|hook| hook.0 == pid) {
                 return self.on_hook_exit(index, hook, Ok(status));
             }
-            if process.pid == pid {
-                return self.on_container_exit(index, status);
+            if process.pid == pid && process.deferred_exit.is_none() {
+                return self.on_command_exit(index, status);
             }
         }
     }

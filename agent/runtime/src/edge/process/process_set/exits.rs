@@ -17,7 +17,6 @@ impl SupervisedRun<'_> {
     pub(super) fn on_container_exit(&mut self, index: usize, status: ProcessExit) {
         // The process may have reported a launch error just before exiting.
         self.check_launch(index);
-        let has_grace = self.have_children_grace(index);
         let container = &mut self.containers[index];
         let Some(mut process) = container.process.take() else {
             return;
@@ -25,7 +24,7 @@ impl SupervisedRun<'_> {
         if let Some((hook, _)) = process.hook {
             kill::kill_all(&[hook.as_raw_nonzero().get()]);
         }
-        if self.has_plans && !container.plan.own_pids && !has_grace {
+        if self.has_plans && !container.plan.own_pids {
             // Kill leftover processes, which could hold a port that the restarted container needs.
             // In a PID namespace, the kernel kills them instead.
             let _nothing_left = kill_process_group(process.pid, Signal::KILL);
@@ -45,13 +44,6 @@ impl SupervisedRun<'_> {
         self.record_termination(index, termination);
     }
 
-    /// Whether the processes that a container leaves behind may run until the end of the grace period.
-    fn have_children_grace(&self, index: usize) -> bool {
-        self.has_plans
-            && !self.containers[index].plan.has_image()
-            && self.children_grace_ms().is_some()
-    }
-
     /// Records a container's termination and passes it to the state machine.
     pub(super) fn record_termination(&mut self, index: usize, termination: ContainerTermination) {
         let synced = termination.is_success().then(|| self.sync_results(index));
@@ -63,16 +55,12 @@ impl SupervisedRun<'_> {
         let stdio = &mut self.directed.containers[index].stdio;
         mem::replace(stdio, ContainerStdio::Plain).copy(&mut self.pump, index);
         self.mark_log_end(index);
-        let has_grace = self.have_children_grace(index);
         let container = &mut self.containers[index];
         container.record.running = None;
         container.record.ended = Some((termination.code(), clock::now_us()));
         container.record.refused = termination.start_error().map(str::to_owned);
         if self.has_plans {
-            let is_oom = container.had_oom_kill(&mut self.oom_kills);
-            if !has_grace {
-                container.release_cgroups();
-            }
+            let is_oom = container.release_cgroups(&mut self.oom_kills);
             container.record.out_of_memory = !termination.is_success() && is_oom;
         }
         self.end_instance(index);
