@@ -27,7 +27,7 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Lets the servers finish what the fill or the last failover has caused.
-const SETTLE_TIME: Duration = Duration::from_secs(10);
+const SETTLE_TIME: Duration = Duration::from_secs(15);
 
 /// What the cluster holds when its leader is killed.
 #[derive(Clone, Copy, Debug)]
