@@ -255,6 +255,10 @@ impl ControllerLoop {
                 Some(review) = self.reviews.recv() => first_review = Some(review),
                 () = timer => batch.push(Event::Tick),
             }
+            if loading_since_ms.is_some() && batch.len() == EVENTS_PER_STEP {
+                // A watch that has waited for the inbox parses its next page meanwhile.
+                watch::yield_to_woken().await;
+            }
             if self.clock.was_stepped() {
                 return Ok(ControllerExit::ClockStepped);
             }

@@ -1,5 +1,7 @@
 //! Watches one kind and forwards its changes to the core's inbox.
 
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
 use client::{Backoff, ListWatchUpdate, ObjectSource, ObjectWatcher};
@@ -79,7 +81,23 @@ async fn forward(inbox: &Inbox, event: Event, forwarded: &mut usize) -> bool {
     let is_open = unconstrained(inbox.send(event)).await.is_ok();
     *forwarded = (*forwarded + 1) % EVENTS_PER_YIELD;
     if *forwarded == 0 {
-        yield_now().await;
+        yield_to_woken().await;
     }
     is_open
+}
+
+/// Yields, so that this task and the one that it has woken can run in parallel. Tokio keeps a woken
+/// task on the waker's thread. An idle thread may take a task that wakes itself, but not one in
+/// `yield_now`, which is still needed to poll sockets and timers.
+pub(super) async fn yield_to_woken() {
+    let mut has_yielded = false;
+    let requeue = poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    });
+    requeue.await;
+    yield_now().await;
 }

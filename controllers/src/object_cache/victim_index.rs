@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{ObjectCache, ObjectDelta};
-use crate::model::{CachedTask, ObjectName};
+use crate::model::{CachedTask, InternedMap, ObjectName};
 
 /// The order in which tasks are preempted: revocable tasks first, then by ascending priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,7 +29,7 @@ impl VictimRank {
 /// The number of active tasks per rank and agent.
 #[derive(Debug, Default)]
 pub(super) struct VictimIndex {
-    agents: BTreeMap<VictimRank, BTreeMap<ObjectName, u32>>,
+    agents: BTreeMap<VictimRank, InternedMap<ObjectName, u32>>,
     changes: u64,
 }
 
@@ -38,7 +38,7 @@ impl ObjectCache {
     /// per rank.
     pub(crate) fn by_rank(&self) -> impl Iterator<Item = (VictimRank, &ObjectName)> {
         let ranks = self.ranks.agents.iter();
-        ranks.flat_map(|(rank, agents)| agents.keys().map(move |agent| (*rank, agent)))
+        ranks.flat_map(|(rank, agents)| agents.iter().map(move |(agent, _)| (*rank, agent)))
     }
 
     /// Whether any revocable task is active.
@@ -74,7 +74,7 @@ impl VictimIndex {
         }
         if let Some((rank, agent)) = new {
             let agents = self.agents.entry(rank).or_default();
-            *agents.entry(agent).or_default() += 1;
+            *agents.get_or_insert_with(&agent, || 0) += 1;
         }
     }
 

@@ -33,7 +33,8 @@ impl<K> ObjectVersions<K> {
 
     /// Whether the object is new or removed, or `part` of it has changed.
     pub(crate) fn differs<'a, T: PartialEq>(&'a self, part: impl Fn(&'a K) -> T) -> bool {
-        self.old.as_deref().map(&part) != self.new.as_deref().map(&part)
+        let both = self.old.as_deref().zip(self.new.as_deref());
+        both.is_none_or(|(old, new)| part(old) != part(new))
     }
 }
 

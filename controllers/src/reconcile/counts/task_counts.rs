@@ -140,15 +140,15 @@ impl TaskCountIndex {
         if !task.is_active() {
             return;
         }
-        let before = self.used.remove(&task.framework).unwrap_or_default();
+        let used = self.used.entry(task.framework.clone()).or_default();
         let taken = task.charged_resources().without_ports();
-        let after = if add {
-            before.saturating_add(&taken)
+        *used = if add {
+            used.saturating_add(&taken)
         } else {
-            before.saturating_sub(&taken)
+            used.saturating_sub(&taken)
         };
-        if !after.is_zero() {
-            self.used.insert(task.framework.clone(), after);
+        if used.is_zero() {
+            self.used.remove(&task.framework);
         }
     }
 

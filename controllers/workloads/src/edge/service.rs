@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use kube::Client;
 use manifests::bundle::Transaction;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, unconstrained, yield_now};
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::listed::ListedObjectDecoder;
@@ -23,6 +23,9 @@ use crate::core::WorkloadCore;
 
 /// Capacity of the loop's channel. When it is full, the watches wait.
 const INBOX_CAPACITY: usize = 4_096;
+
+/// As in the allocator's watches. With Tokio's budget of 128, the list of Pods would wait for theirs.
+const UPDATES_PER_YIELD: usize = 2_048;
 
 /// The longest time between two steps. It shows that idle controllers still run, and a step of the
 /// clock delays a timer little.
@@ -116,6 +119,7 @@ async fn watch(client: Client, kind: &'static WatchedKind, inbox: mpsc::Sender<L
     let mut watcher = ListWatcher::new(source, Backoff::exponential(100, 5_000));
     let mut parts = SharedPodParts::default();
     let mut list = None;
+    let mut forwarded = 0;
     loop {
         // The watcher has logged a failure, and the next call retries.
         let Ok(update) = watcher.next().await else {
@@ -132,8 +136,12 @@ async fn watch(client: Client, kind: &'static WatchedKind, inbox: mpsc::Sender<L
             continue;
         };
         let input = LoopInput::Watch(kind.plural, update);
-        if inbox.send(input).await.is_err() {
+        if unconstrained(inbox.send(input)).await.is_err() {
             return;
+        }
+        forwarded = (forwarded + 1) % UPDATES_PER_YIELD;
+        if forwarded == 0 {
+            yield_now().await;
         }
     }
 }
@@ -173,7 +181,7 @@ async fn sleep_until(at: Option<Timestamp>) {
     let delay = at.map(|at| Duration::try_from(at.duration_since(now())));
     match delay.unwrap_or(Ok(STEP_INTERVAL_MAX)) {
         Ok(delay) => tokio::time::sleep(delay.min(STEP_INTERVAL_MAX)).await,
-        Err(_overdue) => tokio::task::yield_now().await,
+        Err(_overdue) => yield_now().await,
     }
 }
 
