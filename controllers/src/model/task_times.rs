@@ -174,7 +174,10 @@ impl CachedTask {
             return (until_ms <= self.started_ms + CLOCK_SKEW_MS).then_some(until_ms);
         }
         let own_ms = self.run_ms().map(|ms| self.started_ms.saturating_add(ms));
-        Some(own_ms.map_or(until_ms, |ms| ms.min(until_ms)))
+        // The end of a task that takes exactly as long as it has declared has yet to be reported.
+        Some(own_ms.map_or(until_ms, |ms| {
+            ms.saturating_add(STOP_LATENCY_MS).min(until_ms)
+        }))
     }
 
     /// Whether such a run has not ended in time.
