@@ -130,7 +130,7 @@ pub struct CachedRunTerms {
     pub backfill_until_ms: Option<u64>,
     /// What an hour of the run costs, in millionths.
     pub price_millionths: i64,
-    /// The bound of its grace period, if the task's own is longer.
+    /// The bound of its grace period, if the task's own differs. A shorter one can be raised to it again.
     pub grace_max_ms: Option<u64>,
     /// The time limit that the spec requests, if that of the run is shorter.
     pub wanted_limit: Option<Span>,

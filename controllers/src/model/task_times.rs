@@ -91,8 +91,10 @@ impl CachedTask {
     /// Whether a preemption would shorten the grace period that the run has now.
     #[must_use]
     pub(crate) fn has_excess_grace(&self) -> bool {
+        let own_ms = self.grace_ms.unwrap_or(DEFAULT_GRACE.ms());
+        let is_longer = self.grace_max_ms().is_some_and(|ms| ms < own_ms);
         // An executor may take any time to stop one of its tasks.
-        let is_unbounded = self.is_in_executor() || self.grace_max_ms().is_some();
+        let is_unbounded = self.is_in_executor() || is_longer;
         is_unbounded && !self.is_preempted()
     }
 

@@ -141,7 +141,7 @@ fn run_terms(spec: &kinds::TaskSpec, status: &kinds::TaskStatus) -> Option<Box<C
     let until = run.backfill_until.as_ref();
     let grace_max = run
         .max_grace_period
-        .filter(|max| *max < spec.grace_period());
+        .filter(|max| *max != spec.grace_period());
     let wanted = spec.own_time_limit().or(spec.job_deadline());
     let terms = CachedRunTerms {
         backfill_until_ms: until.map(|t| unsigned_ms(t.0.as_millisecond())),
