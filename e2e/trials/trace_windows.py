@@ -39,7 +39,7 @@ def entry(job: TraceJob) -> Json:
         "name": job.name,
         "at": f"{round(1000 * job.submit_s)}ms",
         "lasts": f"{round(1000 * job.run_s)}ms",
-        "gang": job.hosts,
+        "gang": job.hosts if job.hosts > 1 else 0,
         "spec": task(job.cpus_each, "true") | {"maxRunTime": f"{job.limit_minutes}m"},
     }
 
@@ -68,8 +68,7 @@ def measure_waits(stoa: str, jobs: list[TraceJob]) -> tuple[float, float]:
 
 def measure_agent_hours(stoa: str, jobs: list[TraceJob], settings: Json) -> float:
     """Returns what a group with these settings costs. Every task may be retried."""
-    # Consolidation never moves a gang, so a job on one host is a plain task here.
-    tasks: list[Json] = [entry(job) | {"gang": job.hosts if job.hosts > 1 else 0} for job in jobs]
+    tasks: list[Json] = [entry(job) for job in jobs]
     for one in tasks:
         one["spec"]["restartPolicy"] = "OnFailure"
     group = {"max": 2 * HOSTS, "idleAfter": "10s", "template": {"resources": {"cpus": HOST_CPUS, "mem": "64Gi"}}}
