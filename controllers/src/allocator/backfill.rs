@@ -16,9 +16,6 @@ use crate::soft_holds::ExpectedRuns;
 /// The number of tasks behind the first of a class that are considered for backfill.
 const DEPTH_MAX: usize = 100;
 
-/// The number of times that one round plans the holds again. A plan costs as much as many placements.
-const REPLANS_MAX: usize = 4;
-
 impl Allocator {
     /// Whether a task that does not fit may have a shorter one in its class that does.
     #[must_use]
@@ -55,24 +52,6 @@ impl AllocationRound<'_> {
         });
         let shortest = ahead.and_then(|_| self.queue.shortest_unit(self.cache, framework));
         Some(shortest.unwrap_or(next))
-    }
-
-    /// Passes the holds of a unit that was placed on to the next, before the units behind that one take
-    /// what is left. Returns whether it did.
-    pub(super) fn pass_holds_on(&mut self) -> bool {
-        if self.replans == REPLANS_MAX || !self.allocator.starvation.has_vacancy(self.now_ms) {
-            return false;
-        }
-        self.replans += 1;
-        if self
-            .allocator
-            .plan_holds(self.cache, self.queue, self.now_ms)
-        {
-            self.queue.unblock(false);
-            self.allocator.external_state.retry_withheld();
-            self.allocator.dirty = true;
-        }
-        true
     }
 
     /// Tries the tasks of the same class that would be gone sooner than `first`, which did not fit.

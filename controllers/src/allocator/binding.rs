@@ -73,9 +73,6 @@ impl AllocationRound<'_> {
         let Err(failure) = self.place_in_any_pool(framework, &unit, among.as_ref()) else {
             return Some(unit.tasks.len());
         };
-        if self.pass_holds_on() {
-            return Some(0);
-        }
         if self.place_shorter(framework, &unit, among.as_ref()) {
             return Some(1);
         }

@@ -36,8 +36,6 @@ pub(super) struct AllocationRound<'a> {
     pub(super) now_ms: u64,
     /// Number of tasks that may still be placed.
     budget: usize,
-    /// Number of times that the holds were planned again.
-    pub(super) replans: usize,
     /// All offers of the round, in creation order.
     pub(super) created_offers: Vec<ObjectKey>,
     /// The writes that bind the tasks of built-in frameworks to agents.
@@ -105,7 +103,6 @@ impl Allocator {
             allocator: self,
             now_ms,
             budget,
-            replans: 0,
             created_offers: Vec::new(),
             writes: Vec::new(),
             last_granted: HashMap::default(),

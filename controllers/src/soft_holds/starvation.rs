@@ -111,10 +111,6 @@ pub(crate) struct StarvationHolds {
     due_ms: Option<u64>,
     /// Whether a plan has changed who has holds, or where.
     has_changed: bool,
-    /// When the last plan was made.
-    planned_ms: u64,
-    /// Whether a unit with holds was placed since then.
-    has_placed: bool,
     /// The number of agents and tasks that plans have examined.
     pub work: usize,
 }
@@ -171,11 +167,6 @@ impl StarvationHolds {
         true
     }
 
-    /// Whether a unit with holds has been placed, and the next one may get its holds within the round.
-    pub(crate) const fn has_vacancy(&self, now_ms: u64) -> bool {
-        self.has_placed && (self.planned_ms == now_ms || self.earliest_plan_ms <= now_ms)
-    }
-
     /// Plans the holds again. Returns whether earlier holds were replaced.
     pub(crate) fn plan(
         &mut self,
@@ -185,8 +176,6 @@ impl StarvationHolds {
         ledger: &mut Ledger,
     ) -> bool {
         let ExpectedRuns { cache, now_ms, .. } = *runs;
-        self.planned_ms = now_ms;
-        self.has_placed = false;
         let size = (cache.agents.len() + cache.frameworks.len()) as u64;
         self.next_plan_ms = now_ms + PLAN_INTERVAL_MS + size;
         self.earliest_plan_ms = now_ms + size / 10;
@@ -305,7 +294,6 @@ impl StarvationHolds {
                     .insert(starved.contender.pool, Arc::clone(first));
             }
             self.next_plan_ms = self.earliest_plan_ms;
-            self.has_placed = true;
         }
     }
 

@@ -116,8 +116,14 @@ impl HoldPlanner<'_> {
         (!matches!(best.start, StartEstimate::AfterService(_))).then_some(best)
     }
 
-    /// Moving a hold gives up the capacity that it has collected, so the new agents must be twice as quick.
+    /// Moving a hold gives up the capacity that it has collected, so by a guess the new agents must be
+    /// twice as quick.
     fn should_move(&self, starved: &StarvedUnit, kept: &EarliestFit, new: &EarliestFit) -> bool {
+        // Known starts count that capacity. The choice then does not depend on when plans were made,
+        // which a forecast cannot know.
+        if kept.start.known_ms().is_some() && new.start.known_ms().is_some() {
+            return new.start <= kept.start;
+        }
         let wait_ms = |fit: &EarliestFit| fit.start.ms().saturating_sub(self.runs.now_ms);
         let since_ms = starved.unit.wait_start_ms();
         let mut runs = kept.agents.keys().flat_map(|agent| self.runs.on(agent));
