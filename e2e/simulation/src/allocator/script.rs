@@ -31,6 +31,7 @@
 //! | `budget NAME min=1 max=50% select=app:web` | writes a disruption budget |
 //! | `namespace NAME pools=a,b label=team:a` | writes a namespace that is confined to these pools. Objects are in `default` unless named `NAMESPACE/NAME` |
 //! | `pool NAME namespaces=a,b` | only these namespaces may use the pool |
+//! | `edit NAME framework= cpus=` | changes a task; it takes the fields of `task` |
 //! | `delete NAME kind=agents` | deletes an object, by default a task |
 //! | `run NAME`, `finish NAME`, `fail NAME`, `killed NAME` | the agent reports the task's state |
 //! | `accept AGENT tasks=a,b cpus= refuse=5 pool=p all by=e`, `decline AGENT refuse=5` | accepts or declines the agent's offer; `pool` selects the offer, `all` includes all matching offers, and `by` accepts as a framework that it is shared with |
@@ -84,6 +85,8 @@ pub enum ScenarioCommand {
         /// The objects.
         objects: Vec<Value>,
     },
+    /// Applies a merge patch to a task.
+    Edit(ObjectKey, Value),
     /// Deletes an object.
     Delete(String, ObjectKey),
     /// An agent reports a task's state.
@@ -158,6 +161,7 @@ fn command(
             objects: vec![from.scheduler_lease(&key("frameworks", name))?],
         },
         "task" => tasks(name, from)?,
+        "edit" => ScenarioCommand::Edit(key("tasks", name), json!({ "spec": task(from)? })),
         "group" => write("taskgroups", "TaskGroup", name, &group(from)?),
         "reservation" => write("reservations", "Reservation", name, &reservation(from)?),
         "volume" => write("volumes", "Volume", name, &volume(from)?),

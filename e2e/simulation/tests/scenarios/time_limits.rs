@@ -188,7 +188,7 @@ fn a_binding_fixes_the_bound_of_the_grace_period() {
                  framework f pool=a.b
                  task t framework=f cpus=1 grace={own}
                  pass 1
-                 task t framework=f cpus=1 grace=60d
+                 edit t framework=f cpus=1 grace=60d
                  show status kind=tasks name=t fields=process.maxGracePeriod"
             ),
             &format!("{bound:?}"),
@@ -243,7 +243,7 @@ fn a_run_is_extended_unless_something_conflicts() {
                 "{EXTENSIBLE}
                  {other}
                  pass 20000
-                 task t framework=f cpus=2 max=10m
+                 edit t framework=f cpus=2 max=10m
                  pass 1
                  show status kind=tasks name=t fields=process.maxRunTime"
             ),
@@ -259,7 +259,7 @@ fn a_run_is_extended_once_the_conflict_has_ended() {
             "{EXTENSIBLE}
              reservation r pool=b cpus=4 starts=1300
              pass 1000
-             task t framework=f cpus=2 max=10m
+             edit t framework=f cpus=2 max=10m
              pass 1000
              leader 2
              pass 1000

@@ -26,6 +26,10 @@ impl ControllerSimulation {
                     written.map_err(ScenarioProblem::Rejected)?;
                 }
             }
+            ScenarioCommand::Edit(task, patch) => {
+                let edited = self.server.patch("tasks", task, patch);
+                edited.map_err(ScenarioProblem::Rejected)?;
+            }
             ScenarioCommand::Delete(resource, key) => {
                 let deleted = self.server.delete(resource, key);
                 deleted.map_err(ScenarioProblem::Rejected)?;
