@@ -30,6 +30,12 @@ impl Allocator {
         queue: &SchedulingQueue,
         now_ms: u64,
     ) -> bool {
+        for framework in queue
+            .frameworks()
+            .filter_map(|key| cache.queued_framework(key))
+        {
+            self.shares.accrue_usage(&framework.key, &framework.pool);
+        }
         let mut runs = ExpectedRuns::cached(cache, now_ms);
         runs.superseded = self.forecast.as_ref().map(|it| &it.superseded);
         for (task, binding) in self.pending_bindings.iter() {

@@ -122,6 +122,20 @@ impl Shares {
         }
     }
 
+    /// Brings the past usage of a framework and of its pools up to the present, for [`Self::precedence`].
+    /// Otherwise only a charge or a turn in the order does.
+    pub(crate) fn accrue_usage(&mut self, framework: &ObjectKey, pool: &ObjectName) {
+        let half_life_ms = self.pools.get(pool).and_then(|node| node.half_life_ms());
+        if let Some(entry) = self.frameworks.get_mut(framework) {
+            entry.accrue(half_life_ms, self.now_ms);
+        }
+        for level in self_and_ancestors(pool) {
+            if let Some(node) = self.pools.get_mut(level) {
+                node.accrue(self.now_ms);
+            }
+        }
+    }
+
     /// Returns why `own` would be served before `other` if only these two had demand, or `None` if
     /// it would not.
     #[must_use]

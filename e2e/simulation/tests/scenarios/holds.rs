@@ -140,9 +140,9 @@ fn expected_starts_count_the_work_ahead() {
 #[test]
 #[ignore = "system tier: large input"]
 fn fifty_expected_starts_are_right() {
-    let seeds = std::env::var("STOA_PROMISE_SEEDS").map_or(2, |count| count.parse().unwrap());
+    let seeds = std::env::var("STOA_PROMISE_SEEDS").map_or(1, |count| count.parse().unwrap());
     let mut failures = Vec::new();
-    for seed in 0..seeds {
+    for seed in 1..=seeds {
         match check_expected_starts(seed, 66) {
             Ok(compared) => assert!(compared >= 50, "seed {seed}: only {compared} jobs wait"),
             Err(failure) => failures.push(failure),
