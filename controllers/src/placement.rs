@@ -211,7 +211,7 @@ pub(crate) fn check_capacity(
         Some(offered) => offered.check(account, request).map(|()| None)?,
         None => source::find(account, request)?,
     };
-    source::check_next_booking(cache, account, request, &source)?;
+    source::check_next_booking(cache, account, request, &source, now_ms)?;
     let bridged = request
         .shapes
         .iter()

@@ -79,7 +79,13 @@ pub(super) fn check_next_booking(
     account: &AgentAccount,
     request: &PlacementRequest<'_>,
     source: &ResourceSource,
+    now_ms: u64,
 ) -> Result<(), PlacementObstacle> {
+    // The next reservation can have its hold before the expired one is deleted.
+    let own = source.as_ref().and_then(|key| cache.reservations.get(key));
+    if own.is_some_and(|it| it.has_expired(now_ms)) {
+        return Err(PlacementObstacle::Insufficient);
+    }
     let Some(stops_ms) = request
         .bypass
         .stops_ms
