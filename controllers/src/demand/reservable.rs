@@ -104,11 +104,23 @@ pub(crate) struct GuaranteeHeadroom<'a> {
 }
 
 impl<'a> GuaranteeHeadroom<'a> {
+    /// Starts with the agents that the reservation has.
     pub(crate) fn new(
         cache: &'a ObjectCache,
         ledger: &'a Ledger,
         reservation: &'a CachedReservation,
         period: Period,
+    ) -> Self {
+        Self::counting(cache, ledger, reservation, period, |_| true)
+    }
+
+    /// Starts with the agents of the selected reservations.
+    pub(crate) fn counting(
+        cache: &'a ObjectCache,
+        ledger: &'a Ledger,
+        reservation: &'a CachedReservation,
+        period: Period,
+        selects: impl Fn(&CachedReservation) -> bool,
     ) -> Self {
         let is_guaranteed = |level: &str| {
             let pool = cache.pools.get(level);
@@ -128,7 +140,9 @@ impl<'a> GuaranteeHeadroom<'a> {
             owed = owed.saturating_add(&other.guarantees);
             spare = spare.saturating_sub(&Resources::max(&other.guarantees, &reserved));
         }
-        let is_outside = |it: &CachedReservation| !self_and_ancestors(&it.pool).any(is_guaranteed);
+        let is_outside = |it: &CachedReservation| {
+            selects(it) && !self_and_ancestors(&it.pool).any(is_guaranteed)
+        };
         let peaks = match owed.is_zero() {
             true => ReservedPeaks::default(),
             false => ReservedPeaks::new(cache, ledger, is_outside),

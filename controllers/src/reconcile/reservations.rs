@@ -15,6 +15,8 @@ mod advance;
 
 mod nested;
 
+mod enlarged;
+
 mod expiry;
 
 mod headroom;
@@ -32,6 +34,7 @@ use std::sync::Arc;
 use manifests::kinds::ReservationStatus;
 
 pub(super) use self::advance::displaced_start_ms;
+use self::enlarged::EnlargedReservations;
 use self::pass_scope::PassScope;
 use super::pending_evictions::{PendingEvictions, restarts_elsewhere};
 use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue};
@@ -65,6 +68,7 @@ const ADVANCE_DELAY_MS: u64 = 500;
 pub(super) struct ReservationReconciler {
     work_queue: WorkQueue<()>,
     scope: PassScope,
+    enlarged: EnlargedReservations,
     /// The current time in whole seconds, and the number of reconcile passes in that second.
     passes: (u64, usize),
     /// The ledger's stamp at the last reconcile pass. While the stamp is unchanged, no capacity has
@@ -108,6 +112,7 @@ impl Reconciler for ReservationReconciler {
         {
             self.work_queue.mark(());
             self.scope.observe(change);
+            self.enlarged.observe(change);
         } else if matches!(change, CacheChange::Pool(_)) {
             self.scope = PassScope::All;
         }
@@ -149,7 +154,11 @@ impl Reconciler for ReservationReconciler {
                 .filter_map(|reservation| expiry::next_ms(reservation, now_ms))
                 .min();
             self.forget_assumed(cache, cluster.ledger);
-            let changed = reconcile_all(&cluster, &self.scope, &mut result, now_ms);
+            self.enlarged.shrink(&cluster, &mut result, now_ms);
+            let changed = match result.writes.is_empty() {
+                true => reconcile_all(&cluster, &self.scope, &mut result, now_ms),
+                false => None,
+            };
             if result.writes.is_empty() {
                 self.scope.clear();
             }

@@ -106,3 +106,18 @@ fn a_reservation_warns_while_its_pool_does_not_exist() {
          \"Bound\" null",
     );
 }
+
+#[test]
+fn an_enlarged_reservation_leaves_other_pools_their_guarantees() {
+    check(
+        "agent n1 cpus=4
+         agent n2 cpus=4
+         pool a
+         pool b guarantees=cpus:3 lend
+         reservation r pool=a cpus=1 count=2
+         pass 1
+         reservation r pool=a cpus=3 count=2
+         show status kind=reservations name=r fields=phase,bound",
+        "\"Degraded\" 1",
+    );
+}
