@@ -30,6 +30,8 @@ pub(crate) struct EarliestFit {
     pub start: StartEstimate,
     /// Whether a limit is in the way.
     pub is_limited: bool,
+    /// Whether nothing has to end for it.
+    pub is_immediate: bool,
 }
 
 /// A waiting unit, and the state that the search reads.
@@ -128,6 +130,7 @@ impl<'a> EarliestFitInput<'a> {
             agents,
             start,
             is_limited: !excess.is_empty(),
+            is_immediate: ended == 0,
         })
     }
 

@@ -72,6 +72,8 @@ pub(crate) struct StarvedUnit {
     pub start_ms: Option<u64>,
     /// Otherwise, the length of the longest task that may backfill.
     pub backfill_run_ms: u64,
+    /// While nothing has to end for it: from when its start counts as unknown, if it still waits.
+    stuck_ms: Option<u64>,
 }
 
 impl StarvedUnit {
@@ -86,7 +88,9 @@ impl StarvedUnit {
     /// Returns when its holds may admit further tasks, although nothing has changed.
     fn review_ms(&self, now_ms: u64) -> u64 {
         match self.start_ms {
-            Some(start_ms) => start_ms.saturating_add(LATE_END_MS),
+            Some(start_ms) => self
+                .stuck_ms
+                .unwrap_or(start_ms.saturating_add(LATE_END_MS)),
             None => now_ms + self.backfill_run_ms / 4,
         }
     }
@@ -270,6 +274,7 @@ impl StarvationHolds {
                         total,
                         agents: Vec::new(),
                         start_ms: None,
+                        stuck_ms: None,
                         backfill_run_ms: waited_ms.max(BACKFILL_RUN_MS),
                         may_follow: framework.scheduler == Scheduler::Builtin
                             && waited_ms >= QUEUED_HOLD_FACTOR * wait_ms,

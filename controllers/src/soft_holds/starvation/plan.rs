@@ -10,6 +10,9 @@ use crate::placement::HoldBypass;
 use crate::soft_holds::earliest_fit::{EarliestFit, EarliestFitInput};
 use crate::soft_holds::runs::{ExpectedRuns, StartEstimate};
 
+/// How long a unit that should fit at once may take to start. An offer in its way can stay for 30 s.
+const START_DELAY_MAX_MS: u64 = 40_000;
+
 /// The state of one plan.
 pub(super) struct HoldPlanner<'a> {
     pub(super) runs: &'a ExpectedRuns<'a>,
@@ -140,6 +143,17 @@ impl HoldPlanner<'_> {
         // Other pools may use the agents for as long as the unit waits for its own pool's limit.
         if fit.is_limited {
             return starved;
+        }
+        // The estimate adds up what placement may not combine, such as two reservations. A start that is
+        // always now would admit no backfill, and keep the agents idle.
+        if fit.is_immediate && starved.rank == 0 {
+            let now_ms = self.runs.now_ms;
+            let known = self.before.iter().find(|it| it.task() == starved.task());
+            let stuck_ms = known
+                .and_then(|it| it.stuck_ms)
+                .unwrap_or(now_ms + START_DELAY_MAX_MS);
+            starved.stuck_ms = Some(stuck_ms);
+            starved.start_ms.take_if(|_| stuck_ms <= now_ms);
         }
         let owner = SoftHoldOwner::Starved(starved.id());
         for (agent, resources) in fit.agents {

@@ -150,3 +150,22 @@ fn fifty_expected_starts_are_right() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
+
+#[test]
+fn a_hold_opens_if_its_task_should_fit_and_does_not() {
+    super::check(
+        "pool a ageing=10s
+         pool b
+         agent n1 cpus=4
+         framework f pool=a
+         framework g pool=b
+         reservation r pool=a cpus=2
+         pass 1
+         task large framework=f cpus=4
+         pass 100000
+         task short framework=g cpus=1 max=5s
+         show tasks",
+        "large Pending -
+         short Staging n1",
+    );
+}
