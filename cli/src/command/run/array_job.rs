@@ -104,11 +104,14 @@ pub(super) fn job_manifest(
         "containers": [container(spec)?],
         "volumes": spec.volumes,
     });
+    // As in Slurm, an index that is preempted or loses its host runs again.
+    let disrupted = json!({"type": "DisruptionTarget", "status": "True"});
     let job = json!({"metadata": metadata, "spec": {
         "completionMode": "Indexed",
         "completions": array.completions,
         "parallelism": array.throttle.min(array.indexes.count()),
         "backoffLimitPerIndex": retries,
+        "podFailurePolicy": {"rules": [{"action": "Ignore", "onPodConditions": [disrupted]}]},
         // An index that is still stopping counts against the throttle.
         "podReplacementPolicy": "Failed",
         "ttlSecondsAfterFinished": KEPT_S,
@@ -221,6 +224,10 @@ mod tests {
         let job = job_manifest(&task, &"1-3".parse().unwrap(), None).unwrap();
         let expected = json!({"stoa.dev/after-end": "task/p", "stoa.dev/indexes": "1-3"});
         assert_eq!(job["metadata"]["annotations"], expected);
+        assert_eq!(
+            job["spec"]["podFailurePolicy"]["rules"][0]["action"],
+            "Ignore"
+        );
         let pod = &job["spec"]["template"]["spec"];
         assert_eq!(pod["activeDeadlineSeconds"], 5_400);
         let expected =

@@ -184,6 +184,8 @@ pub(super) fn script_manifest(
         (None, None) => std::path::absolute(requested)?.display().to_string(),
     };
     let mut task = task_manifest(&flags, name, &[])?;
+    // Time for a checkpoint, as in an array's Pods and in Slurm.
+    task["spec"]["killPolicy"] = json!({"gracePeriod": "30s"});
     task["spec"]["command"] = json!(script.command);
     task["spec"]["args"] = std::iter::once(&directory)
         .chain(arguments)
