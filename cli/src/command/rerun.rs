@@ -123,8 +123,10 @@ fn group_patch(mut group: TaskGroup, changes: &RerunChanges) -> Result<Value, &'
 }
 
 fn job_patch(job: Job, changes: &RerunChanges) -> Result<Value, &'static str> {
-    let mut template = job.spec.unwrap_or_default().template;
-    changes.apply_to_pod(template.spec.get_or_insert_default())?;
+    let mut spec = job.spec.unwrap_or_default();
+    changes.apply_to_job(&mut spec)?;
+    let spec =
+        json!({"template": spec.template, "activeDeadlineSeconds": spec.active_deadline_seconds});
     let annotations = json!({RERUN_ANNOTATION: changes.requested_at});
-    Ok(json!({"metadata": {"annotations": annotations}, "spec": {"template": template}}))
+    Ok(json!({"metadata": {"annotations": annotations}, "spec": spec}))
 }

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, EnvVar, PodSpec};
+use k8s_openapi::api::batch::v1::JobSpec;
+use k8s_openapi::api::core::v1::{Container, EnvVar};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::duration::Span;
 use manifests::kinds::TaskSpec;
@@ -81,11 +82,15 @@ impl RerunChanges {
         self.replace_script(&mut spec.command)
     }
 
-    pub(super) fn apply_to_pod(&self, spec: &mut PodSpec) -> Result<(), &'static str> {
+    pub(super) fn apply_to_job(&self, job: &mut JobSpec) -> Result<(), &'static str> {
+        let pod = job.template.spec.get_or_insert_default();
         if let Some(time) = self.time {
-            spec.active_deadline_seconds = time.ms().div_ceil(1_000).try_into().ok();
+            let seconds = time.ms().div_ceil(1_000).cast_signed();
+            pod.active_deadline_seconds = Some(seconds);
+            // A shorter deadline of the whole Job would stop the run again.
+            job.active_deadline_seconds = job.active_deadline_seconds.map(|own| own.max(seconds));
         }
-        self.apply_to_containers(&mut spec.containers)
+        self.apply_to_containers(&mut pod.containers)
     }
 
     fn apply_to_containers(&self, containers: &mut [Container]) -> Result<(), &'static str> {
@@ -148,6 +153,22 @@ mod tests {
             };
             RerunChanges::default().apply_to_task(&mut spec).unwrap();
             assert!(is_outdated(&spec, &status));
+        }
+    }
+
+    #[test]
+    fn more_time_also_raises_the_deadline_of_a_job() {
+        let changes = RerunChanges {
+            time: Some(Span::from_secs(60)),
+            ..RerunChanges::default()
+        };
+        for (own, expected) in [(None, None), (Some(5), Some(60)), (Some(90), Some(90))] {
+            let mut job = JobSpec {
+                active_deadline_seconds: own,
+                ..JobSpec::default()
+            };
+            changes.apply_to_job(&mut job).unwrap();
+            assert_eq!(job.active_deadline_seconds, expected);
         }
     }
 

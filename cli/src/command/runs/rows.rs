@@ -87,21 +87,32 @@ fn row(name: String, run: &RunSummary, now: Timestamp) -> RunRow {
     }
 }
 
-/// Returns the row for the Pods that a Job has yet to create.
+/// Returns the row for what a Job has yet to run, or has given up.
 fn remainder(job: &Job, now: Timestamp) -> Option<RunRow> {
     let status = job.status.as_ref()?;
     let mut conditions = job_conditions(Some(status)).into_iter();
-    let has_ended =
-        conditions.any(|it| it.status == "True" && matches!(&*it.kind, "Complete" | "Failed"));
+    let end =
+        conditions.find(|it| it.status == "True" && matches!(&*it.kind, "Complete" | "Failed"));
     let required = required_completions(&job.metadata, job.spec.as_ref()?.completions)?;
     let failed = IndexSet::parse(status.failed_indexes.as_deref(), i32::MAX).count();
     let left = required - failed - status.succeeded.unwrap_or(0) - status.active.unwrap_or(0);
-    (left > 0 && !has_ended).then(|| RunRow {
+    let mut row = RunRow {
         name: format!("job/{}", job.name_any()),
-        waited_seconds: seconds(job.creation_timestamp().map(|at| at.0), Some(now)),
-        reason: Some(format!("{left} more to run")),
         ..RunRow::default()
-    })
+    };
+    match end {
+        Some(end) if end.kind == "Complete" => return None,
+        // A Job that fails deletes its running Pods, so they have no rows.
+        Some(end) => {
+            row.state = TaskState::Failed;
+            row.reason = end.reason;
+        }
+        None => {
+            row.waited_seconds = seconds(job.creation_timestamp().map(|at| at.0), Some(now));
+            row.reason = Some(format!("{left} more to run"));
+        }
+    }
+    (left > 0).then_some(row)
 }
 
 /// The two times can come from different clocks.
@@ -114,6 +125,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_job_that_has_deleted_its_pods_has_a_row() {
+        let failed = json!({"type": "Failed", "status": "True", "reason": "DeadlineExceeded"});
+        let job =
+            json!({"spec": {"completions": 1, "template": {}}, "status": {"conditions": [failed]}});
+        let row = remainder(&serde_json::from_value(job).unwrap(), Timestamp::UNIX_EPOCH).unwrap();
+        assert_eq!(
+            json!([row.state, row.reason]),
+            json!(["Failed", "DeadlineExceeded"])
+        );
+    }
 
     #[test]
     fn each_run_has_its_own_wait_time_and_result() {
