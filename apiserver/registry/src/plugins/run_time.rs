@@ -102,6 +102,24 @@ pub(crate) fn warn_of_maximum(request: &mut AdmissionAttributes<'_>) -> Result<(
     Ok(())
 }
 
+/// Warns if a Job gets a later deadline, but its Pods have an earlier one of their own.
+pub(crate) fn warn_of_pod_deadline(
+    request: &mut AdmissionAttributes<'_>,
+) -> Result<(), StatusError> {
+    let deadline = |object: &Value| object["spec"]["activeDeadlineSeconds"].as_u64();
+    let wanted = deadline(&request.object);
+    if request.old.is_some_and(|old| deadline(old) < wanted)
+        && let Some(own) =
+            deadline(&request.object["spec"]["template"]).filter(|own| Some(*own) < wanted)
+    {
+        request.warnings.push(format!(
+            "each Pod still stops after its own {own} s, which cannot be raised; \
+             `stoa rerun --time` repeats the failed ones with more time"
+        ));
+    }
+    Ok(())
+}
+
 /// Says what a changed `maxRunTime` means for the current run of a Task.
 pub(crate) fn warn_of_change(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let own = |task: &Value| limits(task).pop().map(|(_, limit)| limit);
@@ -164,6 +182,21 @@ mod tests {
     use serde_json::json;
 
     use crate::verbs::admit::fixture::{AdmissionFixture, object};
+
+    #[test]
+    fn a_later_deadline_that_extends_no_pod_gets_a_warning() {
+        let mut fixture = AdmissionFixture::new();
+        let containers = json!([{"name": "c", "image": "app"}]);
+        let pod = json!({"activeDeadlineSeconds": 15, "restartPolicy": "Never", "containers": containers});
+        fixture
+            .create(&object("Job", json!({"template": {"spec": pod}})))
+            .unwrap();
+        for (seconds, expected) in [(10, false), (900, true)] {
+            let patch = object("Job", json!({"activeDeadlineSeconds": seconds}));
+            let warnings = fixture.patch("", &patch).unwrap();
+            assert_eq!(warnings.concat().contains("its own 15 s"), expected);
+        }
+    }
 
     #[test]
     fn replicas_get_a_warning_only_under_a_maximum() {

@@ -132,6 +132,7 @@ const CHAIN: &[AdmissionStep] = &[
         .reads(&[POOLS])
         .when(workload::is_workload),
     step(&[TASKS], Object, run_time::warn_of_change),
+    step(&[("batch", "jobs")], Object, run_time::warn_of_pod_deadline),
     step(WITH_BYTE_AMOUNTS, Object, byte_amounts::warn),
     step(&[INGRESSES], Object, service::warn_of_annotations),
     step(&[QUOTAS], Object, dangling::warn_of_quota).reads(&[AGENTS]),
