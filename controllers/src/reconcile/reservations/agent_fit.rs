@@ -252,7 +252,9 @@ fn check_no_other_reservation(
     account: &AgentAccount,
     reservation: &CachedReservation,
 ) -> Result<(), ReservationObstacle> {
-    let mut holds = account.holds().iter();
+    // One with a start was booked before any nomination.
+    let holds = account.holds().iter();
+    let mut holds = holds.filter(|(key, _)| reservation.starts_ms.is_none() || !is_nomination(key));
     let other = holds
         .find(|(key, _)| **key != reservation.key && Some(*key) != reservation.parent.as_ref());
     match other {

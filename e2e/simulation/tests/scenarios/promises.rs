@@ -75,7 +75,7 @@ fn promises_about_time_hold() {
 const QUICK_OFFER_SEEDS: u64 = 12;
 
 /// Returns the steps of all seeds.
-fn check_cases(case_of: fn(u64) -> PromiseCase, seeds: std::ops::Range<u64>) -> String {
+fn check_cases(case_of: fn(u64) -> PromiseCase, seeds: impl Iterator<Item = u64>) -> String {
     let mut report = PromiseReport::default();
     let mut steps = std::collections::BTreeMap::new();
     for seed in seeds {
@@ -117,8 +117,13 @@ fn a_nomination_does_not_wait_for_a_port_that_the_agent_never_has_free() {
 #[test]
 #[ignore = "system tier: large input"]
 fn promises_hold_beside_an_extreme_tenant() {
-    let seeds = std::env::var("STOA_SEEDS").map(|text| simulation::parse_seeds(&text).unwrap());
-    let steps = check_cases(PromiseCase::of_tenants, seeds.unwrap_or(0..12));
+    // Each of the later seeds has found a fault.
+    let seeds = (0..3).chain([10, 18, 49, 80, 361]);
+    let more = std::env::var("STOA_SEEDS").map(|text| simulation::parse_seeds(&text).unwrap());
+    let steps = check_cases(
+        PromiseCase::of_tenants,
+        seeds.chain(more.unwrap_or_default()),
+    );
     for step in ["it is confirmed", "stopped for", "Failed"] {
         assert!(steps.contains(step), "no seed has the step `{step}`");
     }
