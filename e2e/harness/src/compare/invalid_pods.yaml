@@ -1,4 +1,4 @@
-# Pods that kube-apiserver rejects. After a change, record its responses again: see docs/develop/testing.md.
+# Pods that kube-apiserver rejects. After a change, record its responses again: see docs/develop/campaigns.md.
 ---
 apiVersion: v1
 kind: Pod

@@ -113,7 +113,7 @@ fn has_victims(pair: WorkloadPair) -> bool {
     pair.occupier != PairKind::Reservation
 }
 
-/// `docs/develop/testing.md` lists the exemptions.
+/// `docs/develop/campaigns.md` lists the exemptions.
 pub(super) static PAIR_PROMISES: [PairPromise; 17] = [
     PairPromise::new("a guarantee comes back", guarantees::comes_back),
     PairPromise::new(

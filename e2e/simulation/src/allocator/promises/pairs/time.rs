@@ -10,7 +10,7 @@ use super::workload::PairWorkload;
 use super::{PairKind, PairPromise};
 use crate::allocator::promises::cluster::{GRACE_S, PromiseResult, ensure};
 
-/// `docs/develop/testing.md` lists the exemptions.
+/// `docs/develop/campaigns.md` lists the exemptions.
 pub(in crate::allocator::promises) static TIME_PROMISES: [PairPromise; 4] = [
     PairPromise::new(
         "a confirmed reservation has its capacity",
