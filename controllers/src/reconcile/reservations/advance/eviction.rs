@@ -20,6 +20,9 @@ use crate::reconcile::reservations::agent_fit::is_foreign;
 use crate::reconcile::{ReconcileContext, ReconcileResult};
 use crate::txn;
 
+/// How long after its time an eviction still counts as punctual.
+const EVICTION_DELAY_MS: u64 = 1_000;
+
 /// Hands over, evicts and rescinds what is due on the reservation's agents. Returns when more is due.
 pub(in crate::reconcile::reservations) fn clear_planned_agents(
     cluster: &ReconcileContext<'_>,
@@ -50,7 +53,8 @@ pub(in crate::reconcile::reservations) fn clear_planned_agents(
         for task in in_the_way(&fit, agent, planned) {
             let evict_ms = start_ms.saturating_sub(task.stop_ms());
             due.push(evict_ms);
-            if evict_ms <= now_ms && !evictions.contains(&task.key) {
+            if evict_ms <= now_ms && !task.is_stopping_promptly() && !evictions.contains(&task.key)
+            {
                 let message = format!(
                     "stopped for {}, which starts at {}",
                     reservation.key.describe("reservation", &task.key.namespace),
@@ -75,9 +79,7 @@ fn in_the_way<'a>(
 ) -> Vec<&'a Arc<CachedTask>> {
     let (cache, reservation) = (fit.cluster.cache, fit.reservation);
     let mut tasks = fit.staying(agent);
-    tasks.retain(|StayingTask { task, .. }| {
-        task.is_active() && !task.is_stopping_promptly() && !fit.ends_in_time(task)
-    });
+    tasks.retain(|StayingTask { task, .. }| task.is_active() && !fit.ends_in_time(task));
     let reserved = fit.reserved_at_start(agent);
     let reserved = reserved.iter().map(|it| &it.resources);
     let needed = sum_scalars(reserved.chain(tasks.iter().map(|it| &it.unreserved)));
@@ -87,6 +89,7 @@ fn in_the_way<'a>(
         let is_external = framework.is_some_and(|it| it.scheduler == Scheduler::External);
         let was_warned = task.is_backfill() || is_external;
         (
+            is_too_late(fit, task),
             !task.is_stopping(),
             !task.is_revocable(),
             !was_warned,
@@ -113,4 +116,15 @@ fn in_the_way<'a>(
         },
     );
     tasks.into_iter().map(|it| it.task).collect()
+}
+
+/// Whether the task's grace period may last beyond the start, so that a quicker task should go instead.
+fn is_too_late(fit: &BookingFit<'_>, task: &CachedTask) -> bool {
+    let eviction = task.eviction.as_ref().filter(|_| task.is_preempted());
+    let evicted_ms = eviction.and_then(|it| u64::try_from(it.at.as_ref()?.0.as_millisecond()).ok());
+    let gone_ms = evicted_ms
+        .unwrap_or(fit.now_ms)
+        .saturating_add(task.stop_ms());
+    // After the start all are late, and those that are stopping are the nearest to their end.
+    fit.now_ms < fit.period.start_ms && fit.period.start_ms + EVICTION_DELAY_MS < gone_ms
 }
