@@ -11,6 +11,7 @@ mod candidate;
 mod messages;
 mod nomination;
 mod offer_victims;
+mod overtake;
 mod ready;
 mod rescind;
 mod successors;
@@ -268,7 +269,7 @@ impl Preemptor {
                         .take(GUESSES_MAX)
                 {
                     (found, unit) = (
-                        self.search(context, pass, framework, &smaller, |search| search.run()),
+                        self.search_or_overtake(context, pass, framework, &smaller),
                         smaller,
                     );
                     if !matches!(found, SearchResult::Failed(NoVictims::NotEnough)) {
