@@ -49,12 +49,14 @@ impl Allocator {
 
 impl AllocationRound<'_> {
     /// Returns the framework's next unit. Behind a unit with a known start, the shortest goes first
-    /// (Tsafrir, Etsion and Feitelson, 2007). The others cannot starve, since each becomes the first in turn.
+    /// (Tsafrir, Etsion and Feitelson, 2007). A unit that has waited very long keeps its turn.
     pub(super) fn next_unit_of(&mut self, framework: &ObjectKey) -> Option<SchedulingUnit> {
         let next = self.queue.next_unit(self.cache, framework)?;
         let holder = self.allocator.starvation.unit_of(framework);
         let ahead = holder.filter(|it| {
-            it.start_ms.is_some() && self.queue.is_ahead(framework, &it.unit.class, &next.class)
+            it.start_ms.is_some()
+                && self.now_ms.saturating_sub(next.wait_start_ms()) < it.long_wait_ms
+                && self.queue.is_ahead(framework, &it.unit.class, &next.class)
         });
         let shortest = ahead.and_then(|_| self.queue.shortest_unit(self.cache, framework));
         Some(shortest.unwrap_or(next))

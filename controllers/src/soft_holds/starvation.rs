@@ -64,6 +64,8 @@ pub(crate) struct StarvedUnit {
     is_overdue: bool,
     /// Whether it may have a hold behind another unit of its framework.
     may_follow: bool,
+    /// The wait after which shorter units of its framework no longer backfill before a unit.
+    pub long_wait_ms: u64,
     /// See [`StarvedId::rank`].
     rank: usize,
     /// The agents that hold capacity for it. Empty while only its pool's limit is held.
@@ -279,6 +281,7 @@ impl StarvationHolds {
                         may_follow: framework.scheduler == Scheduler::Builtin
                             && waited_ms >= QUEUED_HOLD_FACTOR * wait_ms,
                         rank: 0,
+                        long_wait_ms: QUEUED_HOLD_FACTOR * wait_ms,
                     })
                 });
         candidates.take(CANDIDATES_MAX).collect()
