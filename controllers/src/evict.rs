@@ -6,12 +6,15 @@
 //! makes the run look outdated. The evicted run does not count against `retry.maxAttempts`, and the
 //! next run starts without backoff (`manifests::lifecycle`).
 
+mod booked;
+
 use std::sync::Arc;
 
 use manifests::bundle::TransactionOperation;
 use manifests::lifecycle::EVICTED;
 use serde_json::json;
 
+pub(crate) use self::booked::reservable_at_start;
 use crate::model::CachedTask;
 use crate::object_cache::{ObjectCache, sort_pod_group};
 use crate::txn;
@@ -130,4 +133,10 @@ pub(crate) fn is_surplus(cache: &ObjectCache, task: &CachedTask) -> bool {
             && essential_members(cache, task)
                 .iter()
                 .all(|it| it.key != task.key)
+}
+
+/// Whether an evicted task restarts elsewhere, through its restart policy or its Mesos framework.
+/// A Pod that restarts is replaced by its controller, and waiting for its end would be futile.
+pub(crate) fn restarts_elsewhere(task: &CachedTask) -> bool {
+    task.restarts || task.mesos.is_some() || task.pod.as_ref().is_some_and(|pod| pod.restarts)
 }

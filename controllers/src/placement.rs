@@ -199,7 +199,12 @@ pub(crate) fn check_capacity(
     if !taken.is_empty() {
         return Err(PlacementObstacle::PortTaken(taken));
     }
-    if let Some((reservation, pool)) = account.excluding_reservation(request.pool)
+    // An exclusive reservation admits the tasks of its pool, but not its other reservations.
+    let is_reservation = request
+        .framework
+        .is_some_and(CachedFramework::is_reservation);
+    let own_pool = if is_reservation { "" } else { request.pool };
+    if let Some((reservation, pool)) = account.excluding_reservation(own_pool)
         && !request.is_critical_daemon()
     {
         return Err(PlacementObstacle::Reserved(
@@ -211,7 +216,7 @@ pub(crate) fn check_capacity(
         Some(offered) => offered.check(account, request).map(|()| None)?,
         None => source::find(account, request)?,
     };
-    source::check_next_booking(cache, account, request, &source, now_ms)?;
+    source::check_next_booking(cache, (&agent.name, account), request, &source, now_ms)?;
     let bridged = request
         .shapes
         .iter()

@@ -73,6 +73,8 @@ pub struct ReadyNomination {
     pub has_victims: bool,
     /// Whether only offers were in its way, so that any agent will do as well.
     pub only_offers: bool,
+    /// The holds of other pools' later nominations on its agents. It does not wait for their victims.
+    pub later_holds: Vec<(ObjectName, ObjectKey)>,
 }
 
 /// Evicts tasks on behalf of pending scheduling units, and holds the freed capacity for those
@@ -385,6 +387,9 @@ impl Preemptor {
             .extend(messages::preemptor_event(context.cache, &unit, &plan));
         let nomination = Nomination::new(framework, unit, plan, context.now_ms);
         nomination.add_holds(&hold, context.ledger, context.shares);
+        for earlier in self.nominations.values_mut() {
+            earlier.record_later(&hold, &nomination);
+        }
         self.nominations.insert(hold, nomination);
     }
 

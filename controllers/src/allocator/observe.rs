@@ -237,6 +237,7 @@ impl Allocator {
                 pool: pool.clone(),
                 resources,
                 exclusive: false,
+                nominee_leaves_ms: 0,
             };
             self.ledger.set_hold(name, &key, Some(held));
         }

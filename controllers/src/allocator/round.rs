@@ -359,6 +359,20 @@ impl AllocationRound<'_> {
             tasks,
             ..nomination.unit.clone()
         };
-        self.place_assigned(framework, &unit, nomination)
+        let mut suspended = Vec::new();
+        for (agent, hold) in &nomination.later_holds {
+            let ledger = &mut self.allocator.ledger;
+            suspended.push((
+                agent,
+                hold,
+                ledger.account(agent).holds().get(hold).cloned(),
+            ));
+            ledger.set_hold(agent, hold, None);
+        }
+        let placed = self.place_assigned(framework, &unit, nomination);
+        for (agent, hold, held) in suspended {
+            self.allocator.ledger.set_hold(agent, hold, held);
+        }
+        placed
     }
 }

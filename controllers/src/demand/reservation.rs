@@ -56,8 +56,7 @@ pub(crate) fn lacks_agents(reservation: &CachedReservation) -> bool {
     reservation.status.phase.is_some()
         && (!reservation.status.is_ahead() || reservation.awaits_hosts())
         && reservation.status.agents.len() < reservation.count
-        && reservation.parent.is_none()
-        && reservation.mesos.is_empty()
+        && reservation.takes_new_resources()
         && !reservation.meta.deleting
 }
 

@@ -62,13 +62,13 @@ pub(super) fn explain_preemption(
 ) -> Option<Explanation> {
     let (mut victims, mut units) = (Vec::new(), Vec::new());
     for (unit, own) in view.preemptor.nominations_of(framework, class) {
-        victims.extend(own.map(|task| task.describe("task", &framework.namespace)));
+        victims.extend(own);
         units.extend(unit.tasks.first().map(|task| format!("task {}", task.key)));
     }
     if victims.is_empty() {
         return None;
     }
-    let victims = notes::list(victims);
+    let victims = describe_victims(victims, &framework.namespace);
     // The explanation is shared with the tasks of the class that nothing is preempted for.
     let (text, remedy) = if view
         .queue
@@ -88,6 +88,20 @@ pub(super) fn explain_preemption(
         )
     };
     Some(single_cause(Cause::Insufficient, text, Some(remedy)))
+}
+
+/// Names the victims of this namespace, and counts the others.
+fn describe_victims(victims: Vec<&ObjectKey>, namespace: &str) -> String {
+    let (own, foreign): (Vec<_>, Vec<_>) = victims
+        .into_iter()
+        .partition(|it| *it.namespace == *namespace);
+    let others = match foreign[..] {
+        [] => None,
+        [one] => Some(one.describe("task", namespace)),
+        [..] => Some(format!("{} tasks of other namespaces", foreign.len())),
+    };
+    let own = own.iter().map(|task| task.describe("task", namespace));
+    notes::list(others.into_iter().chain(own).collect())
 }
 
 /// Checks for obstacles that do not depend on any agent.

@@ -425,6 +425,7 @@ mod tests {
             pool: "a".into(),
             resources: resources("cpus=3"),
             exclusive: false,
+            nominee_leaves_ms: 0,
         };
         ledger.set_hold(&agent, &reservation, Some(held));
         assert_eq!(left(&ledger, &None), resources("cpus=5;ports=[1-10]"));

@@ -47,6 +47,13 @@ impl AgentAccount {
         Period::ALWAYS.peak(bookings.map(|it| (it.period, self.taken_by(it))))
     }
 
+    /// Returns when such a task and the units that are nominated here are all gone. A nominated unit fits
+    /// only while the bookings before its end are free, so no task may enter those meanwhile.
+    pub(crate) fn leaves_with_nominees_ms(&self, leaves_ms: Option<u64>) -> Option<u64> {
+        let nominees = self.holds().values().map(|held| held.nominee_leaves_ms);
+        Some(nominees.fold(leaves_ms?, u64::max))
+    }
+
     /// Returns what one of the bookings keeps from others.
     pub(crate) fn taken_by<'a>(&'a self, booking: &'a Booking) -> &'a Resources {
         match booking.exclusive {

@@ -36,6 +36,7 @@ fn totals_and_load_order_match_the_accounts() {
         pool: "p".into(),
         resources: resources("cpus=2"),
         exclusive: false,
+        nominee_leaves_ms: 0,
     };
     ledger.set_hold(&names[2], &ObjectKey::new("", "c/p"), Some(held));
     assert_eq!(order(&ledger), "b c a");

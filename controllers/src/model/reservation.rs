@@ -98,6 +98,11 @@ impl CachedReservation {
     pub(crate) fn is_on(&self, agent: &str) -> bool {
         self.status.agents.iter().any(|name| name == agent)
     }
+
+    /// False for nested reservations and those of the Mesos API, which take what their pool has already.
+    pub(crate) fn takes_new_resources(&self) -> bool {
+        self.parent.is_none() && self.mesos.is_empty()
+    }
 }
 
 /// What a reservation holds on one agent.
@@ -111,6 +116,8 @@ pub struct ReservationHold {
     pub resources: Resources,
     /// Whether tasks of other pools are also kept off the agent's unreserved resources.
     pub exclusive: bool,
+    /// For a nomination, by when its unit would be gone. Zero for other holds.
+    pub nominee_leaves_ms: u64,
 }
 
 impl ReservationHold {
@@ -121,6 +128,7 @@ impl ReservationHold {
             framework: None,
             resources,
             exclusive: false,
+            nominee_leaves_ms: 0,
         }
     }
 

@@ -30,6 +30,7 @@ impl ObjectCache {
             framework: reservation.framework.clone(),
             resources,
             exclusive: reservation.exclusive,
+            nominee_leaves_ms: 0,
         }
     }
 }

@@ -80,7 +80,8 @@ impl HoldBypass {
         let left = self.leave_soft_holds(account, pool, free);
         match account.bookings() {
             [] => left,
-            [..] => left.saturating_sub(&account.booked(self.leaves_ms)),
+            [..] => left
+                .saturating_sub(&account.booked(account.leaves_with_nominees_ms(self.leaves_ms))),
         }
     }
 

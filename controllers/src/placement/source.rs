@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use manifests::resources::Resources;
 
 use super::{PlacementObstacle, PlacementRequest};
+use crate::evict::reservable_at_start;
 use crate::ledger::{AgentAccount, Booking, ResourceSource, SoftHoldOwner, is_within};
 use crate::model::{CachedReservation, sum_scalars};
 use crate::object_cache::ObjectCache;
@@ -76,7 +77,7 @@ fn fits_with_unreserved(
 /// resources next. Until that last grace period the reservation admits any task.
 pub(super) fn check_next_booking(
     cache: &ObjectCache,
-    account: &AgentAccount,
+    (agent, account): (&str, &AgentAccount),
     request: &PlacementRequest<'_>,
     source: &ResourceSource,
     now_ms: u64,
@@ -105,9 +106,10 @@ pub(super) fn check_next_booking(
         return Ok(());
     }
     let held = sum_scalars(account.holds().values().map(|it| &it.resources));
-    let all_fit = account.total().contains(&held.saturating_add(&booked));
+    let wanted = held.saturating_add(&booked);
     let framework = request.framework.map(|it| &it.key);
     let loses_to = |own: &CachedReservation, booking: &Booking| {
+        let all_fit = reservable_at_start(cache, (agent, account), booking).contains(&wanted);
         let is_displaced = own.starts_ms.is_none() && (!all_fit || own.exclusive);
         let next = cache.reservations.get(&booking.reservation);
         let hands_over = next.is_some_and(|it| {
@@ -142,8 +144,8 @@ pub(super) fn check_holds(
     free: &Resources,
 ) -> Result<(), PlacementObstacle> {
     let mut left = Cow::Borrowed(free);
-    let leaves_ms = request.bypass.leaves_ms;
     if source.is_none() && !account.bookings().is_empty() {
+        let leaves_ms = account.leaves_with_nominees_ms(request.bypass.leaves_ms);
         left = Cow::Owned(left.saturating_sub(&account.booked(leaves_ms)));
         let is_short = !request.fits(&left);
         let mut bookings = account.bookings_before(leaves_ms);

@@ -100,6 +100,7 @@ fn apply_op(
                 pool: pool.into(),
                 resources: amount(cpus / 2, mem / 2),
                 exclusive: false,
+                nominee_leaves_ms: 0,
             };
             ledger.set_hold(&name, &reservation, (cpus > 2).then_some(held));
         }

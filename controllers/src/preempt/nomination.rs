@@ -42,6 +42,8 @@ pub(super) struct Nomination {
     pub(super) target: ReadyNomination,
     /// The resources held on each agent.
     needed: BTreeMap<ObjectName, Resources>,
+    /// See [`HoldBypass::leaves_ms`].
+    leaves_ms: Option<u64>,
     victims: Vec<Arc<CachedTask>>,
     /// Tasks that were terminating already, and whose capacity the unit may need too.
     awaited: Vec<Arc<CachedTask>>,
@@ -70,6 +72,7 @@ impl Nomination {
                 pool: plan.pool,
                 unit,
                 agents: plan.agents,
+                later_holds: Vec::new(),
                 only_offers: !plan.offers.is_empty()
                     && plan.victims.is_empty()
                     && plan.awaited.is_empty(),
@@ -78,6 +81,7 @@ impl Nomination {
                     || plan.awaited.iter().any(|task| task.is_evicting()),
             },
             needed: plan.needed,
+            leaves_ms: plan.leaves_ms,
             victims: plan
                 .victims
                 .into_iter()
@@ -98,6 +102,16 @@ impl Nomination {
 
     pub(super) fn is_on(&self, agent: &ObjectName) -> bool {
         self.needed.contains_key(agent)
+    }
+
+    /// Notes a new nomination. Another pool could otherwise delay this one by a grace period with each.
+    pub(super) fn record_later(&mut self, hold: &ObjectKey, later: &Self) {
+        if later.target.pool != self.target.pool {
+            let shared = self.needed.keys().filter(|agent| later.is_on(agent));
+            self.target
+                .later_holds
+                .extend(shared.map(|agent| (agent.clone(), hold.clone())));
+        }
     }
 
     /// Whether it only waits for offers to be rescinded, on behalf of this framework.
@@ -151,7 +165,10 @@ impl Nomination {
     /// pool name, so that no pool can use them as its own reservation.
     pub(super) fn add_holds(&self, hold: &ObjectKey, ledger: &mut Ledger, shares: &mut Shares) {
         for (agent, resources) in &self.needed {
-            let held = ReservationHold::for_no_pool(resources.clone());
+            let held = ReservationHold {
+                nominee_leaves_ms: self.leaves_ms.unwrap_or(u64::MAX),
+                ..ReservationHold::for_no_pool(resources.clone())
+            };
             ledger.set_hold(agent, hold, Some(held));
         }
         shares.nominate(&self.target.pool, &self.target.unit.total(), true);
@@ -223,11 +240,18 @@ impl Nomination {
             let account = ledger
                 .get(agent)
                 .map(|account| account.with_hold(hold, None));
-            account.is_some_and(|account| {
+            account.is_some_and(|mut account| {
+                for (_, later) in self.target.later_holds.iter().filter(|(on, _)| on == agent) {
+                    account = account.with_hold(later, None);
+                }
                 // A fixed port outside the agent's range is never among its free resources.
                 let mut needed = capacity.clone();
                 needed.set_ports(capacity.ports().intersection(account.total().ports()));
-                account.free(&None).contains(&needed)
+                let booked = account.booked(account.leaves_with_nominees_ms(self.leaves_ms));
+                account
+                    .free(&None)
+                    .saturating_sub(&booked)
+                    .contains(&needed)
             })
         };
         let within_limits =

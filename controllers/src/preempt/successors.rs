@@ -103,6 +103,7 @@ impl Preemptor {
                 agents: BTreeMap::new(),
                 has_victims: false,
                 only_offers: false,
+                later_holds: Vec::new(),
             }));
             true
         });

@@ -46,6 +46,8 @@ pub(super) struct PreemptionPlan {
     pub(super) offers: Vec<ObjectKey>,
     /// Whether the unit fits within a guarantee, or is critical.
     pub(super) is_owed: bool,
+    /// See [`HoldBypass::leaves_ms`].
+    pub(super) leaves_ms: Option<u64>,
 }
 
 /// What is about to be released, besides the tasks that the cache shows as terminating.
@@ -209,6 +211,7 @@ impl<'a> VictimSearch<'a> {
         Ok(PreemptionPlan {
             offers: self.offers.iter().map(|offer| offer.key.clone()).collect(),
             is_owed: self.policy.is_owed(),
+            leaves_ms: self.bypass.leaves_ms,
             pool: self.policy.pool.name.clone(),
             agents: draft.agents,
             needed: draft.needed,

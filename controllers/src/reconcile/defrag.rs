@@ -231,6 +231,7 @@ impl DefragReconciler {
             pool: "".into(),
             resources: waiting.map(resources_to_hold).unwrap_or_default(),
             exclusive: waiting.is_none(),
+            nominee_leaves_ms: 0,
         };
         ledger.set_hold(agent, &hold, Some(held));
         // Replicas go first. If they cannot be replaced, nothing else has been restarted in vain.

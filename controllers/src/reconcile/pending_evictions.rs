@@ -82,9 +82,3 @@ impl PendingEvictions {
         });
     }
 }
-
-/// Whether an evicted task restarts elsewhere, through its restart policy or its Mesos framework.
-/// A Pod that restarts is replaced by its controller, and waiting for its end would be futile.
-pub(super) fn restarts_elsewhere(task: &CachedTask) -> bool {
-    task.restarts || task.mesos.is_some() || task.pod.as_ref().is_some_and(|pod| pod.restarts)
-}

@@ -36,11 +36,11 @@ use manifests::kinds::ReservationStatus;
 pub(super) use self::advance::displaced_start_ms;
 use self::enlarged::EnlargedReservations;
 use self::pass_scope::PassScope;
-use super::pending_evictions::{PendingEvictions, restarts_elsewhere};
+use super::pending_evictions::PendingEvictions;
 use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue};
 use crate::budgets::DisruptionBudgets;
 use crate::effect::WriteOutcome;
-use crate::evict::{EvictionCause, evicted_together};
+use crate::evict::{EvictionCause, evicted_together, restarts_elsewhere};
 use crate::ledger::{Booking, Ledger};
 use crate::model::{
     BOOKING_LEAD_MS, CachedReservation, CachedTask, ObjectKey, ObjectName, ObjectRef,

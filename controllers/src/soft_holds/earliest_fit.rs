@@ -30,7 +30,7 @@ pub(crate) struct EarliestFit {
     pub start: StartEstimate,
     /// Whether a limit is in the way.
     pub is_limited: bool,
-    /// Whether nothing has to end for it.
+    /// Whether nothing has to end for it, besides tasks that it may evict at once.
     pub is_immediate: bool,
 }
 
@@ -127,11 +127,21 @@ impl<'a> EarliestFitInput<'a> {
             .map(|(level, excess)| self.limit_clears(level, excess, work));
         let start = limits.try_fold(start, |start, clears| Some(start.and(clears?)))?;
         Some(EarliestFit {
+            is_immediate: ended == 0 || self.needs_only_evictions(&start, &agents),
             agents,
             start,
             is_limited: !excess.is_empty(),
-            is_immediate: ended == 0,
         })
+    }
+
+    fn needs_only_evictions(
+        &self,
+        start: &StartEstimate,
+        agents: &BTreeMap<ObjectName, Resources>,
+    ) -> bool {
+        let now = StartEstimate::At(self.now_ms);
+        let mut runs = agents.keys().flat_map(|agent| self.runs.on(agent));
+        *start == now && runs.all(|run| run.end != now || run.awaits_eviction)
     }
 
     fn empty_slots(&self, agents: impl Iterator<Item = &'a ObjectName>) -> Vec<PackingSlot<'a>> {

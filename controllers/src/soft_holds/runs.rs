@@ -87,6 +87,8 @@ impl StartEstimate {
 pub(crate) struct ExpectedRun<'a> {
     pub end: StartEstimate,
     pub(super) started_ms: u64,
+    /// Whether its end is only the right to evict it.
+    pub(super) awaits_eviction: bool,
     /// When its agent stops it permanently.
     pub(super) deadline_ms: Option<u64>,
     pub(super) resources: &'a Resources,
@@ -109,6 +111,7 @@ impl<'a> ExpectedRun<'a> {
         Self {
             end: StartEstimate::new(task, started_ms, after(task.run_ms_in(run_time)), now_ms),
             started_ms,
+            awaits_eviction: false,
             deadline_ms: after(task.limit_ms_in(run_time)).filter(|_| !task.is_service),
             resources,
             pool,
@@ -147,6 +150,7 @@ impl<'a> ExpectedRuns<'a> {
         let cached = tasks.map(|task| ExpectedRun {
             end: StartEstimate::of(task, self.now_ms),
             started_ms: task.started_ms,
+            awaits_eviction: task.has_overrun(self.now_ms) && !task.is_stopping_promptly(),
             deadline_ms: task.deadline_ms().filter(|_| !task.is_service),
             resources: task.charged_resources(),
             pool: cache.charged_pool(task),

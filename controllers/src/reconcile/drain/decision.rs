@@ -5,9 +5,9 @@ use manifests::kinds::AgentPhase;
 use manifests::kinds::recovery::HoldScope;
 
 use super::transitions;
+use crate::evict::restarts_elsewhere;
 use crate::model::{CachedAgent, CachedTask, ObjectKey};
 use crate::object_cache::ObjectCache;
-use crate::reconcile::pending_evictions::restarts_elsewhere;
 use crate::reconcile::taints;
 use crate::select::stays_during_drain;
 

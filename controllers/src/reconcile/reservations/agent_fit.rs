@@ -8,12 +8,12 @@ use manifests::resources::{ResourceShortfall, Resources};
 use super::nested::ReservationOrigin;
 use super::obstacle::ReservationObstacle;
 use crate::demand::{reservation_hold, reservation_owner};
+use crate::evict::restarts_elsewhere;
 use crate::ledger::{AgentAccount, Ledger, is_within};
 use crate::model::{CachedAgent, CachedReservation, CachedTask, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::placement::HoldBypass;
 use crate::preempt::is_nomination;
-use crate::reconcile::pending_evictions::restarts_elsewhere;
 use crate::select::is_critical_daemon;
 
 /// Why a chosen agent does not satisfy the reservation's current spec.
@@ -108,7 +108,13 @@ pub(super) fn check_candidate(
         .contains_key(&own)
         .then(|| account.with_hold(&own, None));
     let account = without_own.as_ref().unwrap_or(account);
-    if let Some((other, _)) = account.excluding_reservation(&reservation.pool) {
+    // Even one of the same pool would drive an exclusive reservation to another agent, and then follow it.
+    let pool = if reservation.takes_new_resources() {
+        ""
+    } else {
+        &reservation.pool
+    };
+    if let Some((other, _)) = account.excluding_reservation(pool) {
         return Err(ReservationObstacle::HeldExclusively(other.clone()));
     }
     if reservation.exclusive {

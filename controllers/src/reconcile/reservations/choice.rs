@@ -93,8 +93,7 @@ fn choose(
     });
     let mut headroom = ReservationHeadroom::new(cluster, reservation);
     choice.enforce_limits(&mut headroom);
-    // Nested reservations and those of the Mesos API take resources that their pool has already.
-    let is_new = reservation.parent.is_none() && reservation.mesos.is_empty();
+    let is_new = reservation.takes_new_resources();
     // Most passes add no agent, and need not read all reservations.
     let mut guarantees = None;
     let mut check_guarantees = |agent: &str| {
@@ -176,7 +175,7 @@ pub(super) fn holds_too_much(
     ReservationOrigin::resolve(cluster.cache, reservation).is_err()
         || agents.any(|agent| {
             let account = cluster.ledger.account(&agent.as_str().into());
-            displacing_booking(cluster.cache, account, reservation, now_ms).is_some()
+            displacing_booking(cluster.cache, (agent, account), reservation, now_ms).is_some()
                 || headroom.admit(agent).is_err()
         })
 }
@@ -198,7 +197,7 @@ impl ReservationChoice {
                 continue;
             };
             let account = ledger.account(&agent.name);
-            if let Some(first) = displacing_booking(cache, account, reservation, now_ms) {
+            if let Some(first) = displacing_booking(cache, (name, account), reservation, now_ms) {
                 let obstacle = ReservationObstacle::Booked(first.reservation.clone(), first.period);
                 self.rejected.push((agent.name.clone(), obstacle));
                 continue;

@@ -207,8 +207,8 @@ impl ControllerSimulation {
     /// # Errors
     /// Fails if the audit fails or the controllers do not converge.
     pub fn run_until_idle(&mut self) -> Result<(), ScenarioProblem> {
-        let mut last = String::new();
-        for _ in 0..ROUNDS_MAX {
+        let mut last = Vec::new();
+        for round in 0..ROUNDS_MAX {
             let mut busy = false;
             for resource in resources() {
                 while self.deliver(resource) {
@@ -219,8 +219,9 @@ impl ControllerSimulation {
                 busy = true;
             }
             busy |= self.step()?;
-            if let Some((_, operations)) = self.sent.back() {
-                last = describe(operations);
+            // A cycle has several writes.
+            if let Some((_, operations)) = self.sent.back().filter(|_| round + 4 >= ROUNDS_MAX) {
+                last.push(describe(operations));
             }
             while self.serve() {
                 busy = true;
@@ -229,7 +230,7 @@ impl ControllerSimulation {
                 return self.audit(&BTreeSet::new(), true);
             }
         }
-        Err(ScenarioProblem::NotConverging(last))
+        Err(ScenarioProblem::NotConverging(last.join("; then ")))
     }
 
     /// Advances time by `ms`, and fires the timers that expire in that period.
@@ -338,8 +339,12 @@ fn bindings(operations: &[TransactionOperation]) -> impl Iterator<Item = &Transa
 
 /// Summarises a transaction for error messages.
 fn describe(operations: &[TransactionOperation]) -> String {
-    let one =
-        |o: &TransactionOperation| format!("{:?} {} {}", o.verb, o.target.resource, o.target.name);
+    let one = |o: &TransactionOperation| {
+        format!(
+            "{:?} {} {} {}",
+            o.verb, o.target.resource, o.target.name, o.body
+        )
+    };
     operations
         .iter()
         .take(4)

@@ -118,7 +118,9 @@ fn a_nomination_does_not_wait_for_a_port_that_the_agent_never_has_free() {
 #[ignore = "system tier: large input"]
 fn promises_hold_beside_an_extreme_tenant() {
     // Each of the later seeds has found a fault.
-    let seeds = (0..3).chain([10, 18, 49, 80, 361, 852, 1_174]);
+    let seeds = (0..3).chain([
+        10, 18, 49, 80, 361, 852, 1_174, 1_448, 1_467, 1_997, 3_066, 3_798, 4_378,
+    ]);
     let more = std::env::var("STOA_SEEDS").map(|text| simulation::parse_seeds(&text).unwrap());
     let steps = check_cases(
         PromiseCase::of_tenants,

@@ -5,20 +5,15 @@ use manifests::kinds::{AgentPhase, PlannedAgent};
 use manifests::resources::Resources;
 
 use super::handover::StayingTask;
+use crate::evict::reservable_at_start;
 use crate::ledger::{AgentAccount, Booking};
 use crate::model::{CachedAgent, CachedReservation, CachedTask, ObjectKey, Period};
 use crate::object_cache::ObjectCache;
 use crate::reconcile::ReconcileContext;
-use crate::reconcile::pending_evictions::restarts_elsewhere;
 use crate::reconcile::reservations::agent_fit::{
     ReservationShortfall, check_attributes, check_usable, fits, is_foreign,
 };
 use crate::reconcile::reservations::obstacle::ReservationObstacle;
-use crate::select::is_critical_daemon;
-
-/// A task that started this shortly before its agent was planned counts as a later one. The clocks of
-/// the servers and the agent differ, and an offer may have been accepted meanwhile.
-const SKEW_MS: u64 = 10_000;
 
 /// A reservation, and the period for which it is tried.
 #[derive(Clone, Copy)]
@@ -199,7 +194,9 @@ impl<'a> BookingFit<'a> {
     /// Returns by when the task is gone for certain. An estimate is no certainty, and neither is
     /// `spec.killed`, which its owner can unset.
     pub(super) fn gone_ms(&self, task: &CachedTask) -> Option<u64> {
-        let stops_ms = if task.meta.deleting || task.is_evicting() || self.may_evict_any_time(task)
+        let stops_ms = if task.meta.deleting
+            || task.is_evicting()
+            || self.reservation.may_always_evict(task)
         {
             self.now_ms
         } else if task.is_active() && !task.is_service {
@@ -223,20 +220,10 @@ impl<'a> BookingFit<'a> {
         deadline_ms.is_some_and(|ms| ms.saturating_add(task.stop_ms()) <= self.period.start_ms)
     }
 
-    fn may_evict_any_time(&self, task: &CachedTask) -> bool {
-        task.is_revocable() || self.reservation.drain && restarts_elsewhere(task)
-    }
-
-    /// Whether the task is evicted if it is in the way at the start: it started after the agent was
-    /// planned, or was counted on to be gone.
+    /// Whether the task is evicted if it is in the way at the start.
     pub(super) fn may_evict(&self, task: &CachedTask, planned: &PlannedAgent) -> bool {
-        let is_later = time_ms(&planned.since) <= task.started_ms.saturating_add(SKEW_MS);
-        !is_critical_daemon(&task.shape)
-            && (is_later
-                || !task.is_active()
-                || task.is_stopping()
-                || self.reaches_limit(task)
-                || self.may_evict_any_time(task))
+        self.reservation
+            .may_evict(task, planned, self.period.start_ms)
     }
 }
 
@@ -291,7 +278,7 @@ pub(super) fn holds_and_bookings(cache: &ObjectCache, account: &AgentAccount) ->
 /// has been extended or enlarged since the booking was confirmed, or was made from an offer.
 pub(in crate::reconcile::reservations) fn displacing_booking<'a>(
     cache: &ObjectCache,
-    account: &'a AgentAccount,
+    (agent, account): (&str, &'a AgentAccount),
     reservation: &CachedReservation,
     now_ms: u64,
 ) -> Option<&'a Booking> {
@@ -304,6 +291,7 @@ pub(in crate::reconcile::reservations) fn displacing_booking<'a>(
     let all = holds_and_bookings(cache, account);
     let all = all.iter().filter(|it| !it.reservation.namespace.is_empty());
     let taken = now.peak(all.map(|it| (it.period, &it.resources)));
-    let is_excess = booking.exclusive || reservation.exclusive || !account.total().contains(&taken);
+    let capacity = reservable_at_start(cache, (agent, account), booking);
+    let is_excess = booking.exclusive || reservation.exclusive || !capacity.contains(&taken);
     (is_excess && reservation.period().overlaps(now)).then_some(booking)
 }

@@ -10,6 +10,7 @@ use manifests::resources::{ResourceList, Resources};
 use serde_json::json;
 
 use super::fit::{BookingFit, holds_and_bookings};
+use crate::evict::reservable_at_start;
 use crate::ledger::Booking;
 use crate::model::{
     CachedAgent, CachedReservation, CachedTask, Period, ReservedParts, sum_scalars,
@@ -69,18 +70,18 @@ impl<'a> BookingFit<'a> {
         let mut all = holds_and_bookings(cache, account);
         all.retain(|it| it.period.overlaps(Period::instant(self.period.start_ms)));
         // Those without a start lose the agent if they are in the way, the last changed first.
-        let has_bookings = all.iter().any(|it| account.bookings().contains(it));
+        let booking = account.bookings().iter().find(|it| all.contains(it));
         let holders = account
             .holds()
             .keys()
             .filter_map(|key| cache.reservations.get(key));
-        let mut yielding =
-            Vec::from_iter(holders.filter(|it| has_bookings && it.starts_ms.is_none()));
+        let mut yielding = Vec::from_iter(holders.filter(|it| it.starts_ms.is_none()));
         yielding.sort_by_key(|it| it.meta.version);
         for reservation in yielding.into_iter().rev() {
             let named = all.iter().filter(|it| !it.reservation.namespace.is_empty());
             let taken = sum_scalars(named.map(|it| account.taken_by(it)));
-            if !account.total().contains(&taken) {
+            let capacity = booking.map(|it| reservable_at_start(cache, (&agent.name, account), it));
+            if capacity.is_some_and(|it| !it.contains(&taken)) {
                 all.retain(|it| it.reservation != reservation.key);
             }
         }
