@@ -2,7 +2,7 @@
 """Measures what a short task costs the server, when an external scheduler launches it with an accept, and when a Mesos framework does.
 
 Each run has a new cluster of one server and three real agents. The costs count until the server has removed the last
-acknowledged status update. Prints the medians as a line of JSON for each binary and path.
+acknowledged status update. Prints the medians for each binary and path.
 """
 import argparse
 import base64
@@ -158,8 +158,8 @@ def main() -> None:
     cases = [(stoa, path) for stoa in args.stoa for path in PATHS]
     runs = [[measure(stoa, path, args.tasks, args.command) for stoa, path in cases] for _ in range(args.runs)]
     for (stoa, path), results in zip(cases, zip(*runs, strict=True), strict=True):
-        medians = {key: round(statistics.median(result[key] for result in results), 2) for key in results[0]}
-        print(json.dumps({"stoa": stoa, "path": path, **medians}))
+        for key in results[0]:
+            print(f"{stoa}, {path}: {key} {statistics.median(result[key] for result in results):.2f}")
 
 
 if __name__ == "__main__":

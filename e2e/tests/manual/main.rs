@@ -13,8 +13,8 @@ mod tutorials;
 
 use std::process::ExitCode;
 
-use harness::host;
 use harness::prerequisite::Prerequisite;
+use harness::{command, host};
 use libtest_mimic::Arguments;
 
 fn main() -> ExitCode {
@@ -35,6 +35,14 @@ fn main() -> ExitCode {
         }),
         always.trial("reference::metrics_are_current", |_| {
             host::run_test(async || reference::check("metrics.md", &metrics::render().await?));
+        }),
+        Prerequisite::pypi().trial("figures::the_script_passes_its_tests", |bin| {
+            let dir = host::repository_root().join("e2e/trials");
+            let args = ["-B", "-m", "unittest", "test_figures"];
+            host::run_test(async || {
+                let output = command::run(&bin.join("python"), &args, &[], &dir, "").await?;
+                output.ok().map(drop)
+            });
         }),
     ];
     trials.extend(tutorials::trials());
