@@ -13,12 +13,13 @@ TIMEOUT_S = 300
 class MesosClient:
     """A subscribed framework."""
 
-    def __init__(self, cluster: Cluster, name: str) -> None:
+    def __init__(self, cluster: Cluster, name: str, **info: object) -> None:
+        """`info` has further fields of its FrameworkInfo."""
         master = re.findall(r"mesos +([\d.]+:\d+)", cluster.up_output)[0]
         self.headers = {"Content-Type": "application/json"}
-        self.identity = Json()
+        self.identity: Json = {"framework_id": info["id"]} if "id" in info else {}
         self.calls = HTTPConnection(master, timeout=TIMEOUT_S)
-        subscribe = {"framework_info": {"user": getpass.getuser(), "name": name}}
+        subscribe = {"framework_info": {"user": getpass.getuser(), "name": name, **info}}
         self.stream = self.post(HTTPConnection(master, timeout=TIMEOUT_S), "SUBSCRIBE", subscribe)
         self.headers["Mesos-Stream-Id"] = self.stream.headers["Mesos-Stream-Id"]
 

@@ -1,0 +1,185 @@
+#!/usr/bin/env python3
+"""Upgrades three servers and two agents one at a time, under Pods, claims, a Mesos framework and an external scheduler.
+
+After each step, new work of every kind must finish, and what runs since the start must not have restarted. The clients
+stay those of the old release. Needs root, a static busybox and Python's `kubernetes`. It runs in a network namespace of its own.
+"""
+import argparse
+import itertools
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import suppress
+from http.client import HTTPException
+from pathlib import Path
+from threading import Thread
+
+import soak
+from local_cluster import Cluster, Json, container, wait
+from mesos_client import MesosClient, scalars
+
+SERVERS = {f"s{n}": f"127.0.0.{n}" for n in (1, 2, 3)}
+AGENTS = {"a1": 5051, "a2": 5052}
+# No other process sleeps for this long.
+LASTING = "sleep 86401"
+LASTING_MESOS_ID = "0"
+RECONNECT_S = 0.5
+
+
+class UpgradedCluster(Cluster):
+    """A cluster whose processes can each have another binary."""
+
+    def __init__(self, stoa: str, directory: Path) -> None:
+        super().__init__(stoa, directory)
+        self.up_output = f"mesos {SERVERS['s1']}:5050"
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+
+    def flags(self, name: str) -> list[str]:
+        if name in AGENTS:
+            servers = ",".join(f"https://{address}:7443" for address in SERVERS.values())
+            return ["agent", f"--server={servers}", f"--listen=127.0.0.1:{AGENTS[name]}", self.token("agent")]
+        address = SERVERS[name]
+        flags = ["server", f"--listen={address}:7443", f"--peer-listen={address}:7444", f"--mesos-listen={address}:5050"]
+        return flags if name == "s1" else [*flags, f"--join=https://{SERVERS['s1']}:7443", self.token("server")]
+
+    def token(self, role: str) -> str:
+        return f"--token={(self.directory / 's1/tokens' / role).read_text().strip()}"
+
+    def stop(self, name: str) -> None:
+        if process := self.processes.pop(name, None):
+            process.terminate()
+            process.wait()
+
+    def restart(self, name: str, binary: str) -> None:
+        self.stop(name)
+        with (self.directory / f"{name}.log").open("a") as log:
+            command = [binary, *self.flags(name), f"--name={name}", f"--data-dir={self.directory / name}"]
+            self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log)
+        version = subprocess.check_output([binary, "--version"], text=True).split()[1]
+        wait(lambda: self.is_ready(name, version))
+
+    def is_ready(self, name: str, version: str) -> bool:
+        with suppress(subprocess.CalledProcessError):
+            if name in AGENTS:
+                return self.stoa("get", f"agent/{name}", "-o=jsonpath={.status.phase} {.status.version}") == f"Ready {version}"
+            members = [line.split() for line in self.stoa("member", "list").splitlines()]
+            return any(row[:1] == [name] and {"Leader", "Follower"} & set(row) for row in members)
+        return False
+
+    def create(self, version: str, kind: str, name: str, spec: Json) -> None:
+        self.stoa("create", "-f", "-", manifest={"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec})
+
+
+class MesosFramework:
+    """Launches one lasting task, and then short ones without pause. It subscribes again after an error."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.info: Json = {"failover_timeout": 600, "checkpoint": True}
+        self.numbers = itertools.count()
+        self.states: dict[str, str] = {}
+        Thread(target=self.run, args=[cluster], daemon=True).start()
+
+    def run(self, cluster: Cluster) -> None:
+        while True:
+            with suppress(OSError, ValueError, TypeError, HTTPException):
+                self.serve(MesosClient(cluster, "upgrade", **self.info))
+            time.sleep(RECONNECT_S)
+
+    def serve(self, client: MesosClient) -> None:
+        for event in client.events():
+            self.info["id"] = client.identity["framework_id"]
+            if status := event.get("update", {}).get("status"):
+                self.states[status["task_id"]["value"]] = status["state"]
+            for offer in event.get("offers", {}).get("offers", []):
+                names = [str(next(self.numbers))] if scalars(offer).get("cpus", 0) >= 0.5 else []
+                command = f"exec {LASTING}" if names == [LASTING_MESOS_ID] else "sleep 1"
+                client.launch(offer, names, command, soak.MESOS_TASK_SIZE, refuse_s=1)
+
+    def wait_for_a_task(self) -> None:
+        first = next(self.numbers)
+        wait(lambda: any(int(name) > first and state == "TASK_FINISHED" for name, state in self.states.copy().items()))
+
+
+def run_external(cluster: UpgradedCluster, name: str, command: str, state: str) -> None:
+    spec = {"framework": "external", "command": command.split(), "resources": {"cpus": "0.1", "mem": "32Mi"}}
+    cluster.create("stoa.dev/v1", "Task", name, spec)
+    cluster.stoa("wait", f"task/{name}", f"--for=jsonpath={{.status.state}}={state}", soak.WAIT)
+
+
+def start_database(cluster: UpgradedCluster, image: str) -> None:
+    """The Pod adds a line to its claim at each start."""
+    main = container(image, "/bin/sh", "-c", f"echo started >>/data/log; exec {LASTING}")
+    main["volumeMounts"] = [{"name": "data", "mountPath": "/data"}]
+    volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
+    cluster.create("v1", "Pod", "database", {"containers": [main], "volumes": volumes, "terminationGracePeriodSeconds": 1})
+    cluster.stoa("wait", "pod/database", "--for=condition=Ready", soak.WAIT)
+
+
+def lasting_pids() -> list[str]:
+    return subprocess.run(["pgrep", "-xf", LASTING], capture_output=True, text=True, check=False).stdout.split()
+
+
+def upgrade(cluster: UpgradedCluster, new: str) -> None:
+    image = cluster.build_image()
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "16Mi"}}}
+    cluster.create("v1", "PersistentVolumeClaim", "data", claim)
+    start_database(cluster, image)
+    cluster.create("stoa.dev/v1", "Framework", "external", {"pool": "default", "scheduler": "External"})
+    run_external(cluster, "lasting", LASTING, "Running")
+    mesos = MesosFramework(cluster)
+    wait(lambda: len(lasting_pids()) == 3)
+    pids = lasting_pids()
+    workloads = [workload(cluster, image) for workload in (soak.jobs, soak.rollouts, soak.claims)]
+    # The clients use s1. So it serves them as an old follower of a new leader, and then the other way round.
+    for name, leader in ("s2", "s2"), ("s1", "s3"), ("s3", "s1"), ("a1", "s2"), ("a2", "s3"):
+        cluster.restart(name, new)
+        soak.transfer_leadership(cluster, leader)
+        for workload in workloads:
+            next(workload)
+        run_external(cluster, f"after-{name}", "true", "Finished")
+        mesos.wait_for_a_task()
+        if lasting_pids() != pids or mesos.states[LASTING_MESOS_ID] != "TASK_RUNNING":
+            sys.exit(f"a lasting task has stopped or restarted in the upgrade of {name}")
+        print(f"{name} is upgraded, and all work goes on under {leader}", flush=True)
+    cluster.stoa("delete", "pod/database")
+    start_database(cluster, image)
+    wait(lambda: cluster.stoa("exec", "database", "--", "cat", "/data/log").split() == ["started"] * 2)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("old", type=os.path.abspath)
+    parser.add_argument("new", type=os.path.abspath)
+    parser.add_argument("scheduler", help="the old release's manifests/client/examples/scheduler.py")
+    parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
+    args = parser.parse_args()
+    if not args.isolated:
+        # The shell is process 1, so every process ends with it.
+        unshare = ["unshare", "-nmpf", "--kill-child", "--mount-proc", "bash", "-c", 'ip link set lo up; "$@"; exit', "-"]
+        sys.exit(subprocess.call([*unshare, sys.executable, "-B", *sys.argv, "--isolated"]))
+    directory = Path(tempfile.mkdtemp(prefix="stoa-upgrade-"))
+    directory.chmod(0o755)
+    print(f"after a failure, the logs stay in {directory}", flush=True)
+    os.environ["KUBECONFIG"] = str(directory / "s1/kubeconfig")
+    cluster = UpgradedCluster(args.old, directory)
+    try:
+        for name in *SERVERS, *AGENTS:
+            cluster.restart(name, args.old)
+        with (directory / "scheduler.log").open("w") as log:
+            # The example exits when no task is pending.
+            loop = ["bash", "-c", 'while true; do "$@"; sleep 1; done', "-", sys.executable, args.scheduler, "external"]
+            subprocess.Popen(loop, stdout=log, stderr=log)
+        upgrade(cluster, args.new)
+    finally:
+        for name in *AGENTS, *SERVERS:
+            cluster.stop(name)
+        for name in AGENTS:
+            subprocess.call([args.new, "agent", "reset", "--delete-volumes", f"--data-dir={directory / name}"])
+    shutil.rmtree(directory)
+
+
+if __name__ == "__main__":
+    main()
