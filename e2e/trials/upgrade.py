@@ -24,8 +24,8 @@ from mesos_client import MesosClient, scalars
 SERVERS = {f"s{n}": f"127.0.0.{n}" for n in (1, 2, 3)}
 AGENTS = {"a1": 5051, "a2": 5052}
 # No other process sleeps for this long.
-LASTING = "sleep 86401"
-LASTING_MESOS_ID = "0"
+LONG_COMMAND = "sleep 86401"
+LONG_MESOS_ID = "0"
 RECONNECT_S = 0.5
 
 
@@ -74,7 +74,7 @@ class UpgradedCluster(Cluster):
 
 
 class MesosFramework:
-    """Launches one lasting task, and then short ones without pause. It subscribes again after an error."""
+    """Launches one long task, and then short ones without pause. It subscribes again after an error."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.info: Json = {"failover_timeout": 600, "checkpoint": True}
@@ -95,7 +95,7 @@ class MesosFramework:
                 self.states[status["task_id"]["value"]] = status["state"]
             for offer in event.get("offers", {}).get("offers", []):
                 names = [str(next(self.numbers))] if scalars(offer).get("cpus", 0) >= 0.5 else []
-                command = f"exec {LASTING}" if names == [LASTING_MESOS_ID] else "sleep 1"
+                command = f"exec {LONG_COMMAND}" if names == [LONG_MESOS_ID] else "sleep 1"
                 client.launch(offer, names, command, soak.MESOS_TASK_SIZE, refuse_s=1)
 
     def wait_for_a_task(self) -> None:
@@ -111,15 +111,15 @@ def run_external(cluster: UpgradedCluster, name: str, command: str, state: str) 
 
 def start_database(cluster: UpgradedCluster, image: str) -> None:
     """The Pod adds a line to its claim at each start."""
-    main = container(image, "/bin/sh", "-c", f"echo started >>/data/log; exec {LASTING}")
+    main = container(image, "/bin/sh", "-c", f"echo started >>/data/log; exec {LONG_COMMAND}")
     main["volumeMounts"] = [{"name": "data", "mountPath": "/data"}]
     volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
     cluster.create("v1", "Pod", "database", {"containers": [main], "volumes": volumes, "terminationGracePeriodSeconds": 1})
     cluster.stoa("wait", "pod/database", "--for=condition=Ready", soak.WAIT)
 
 
-def lasting_pids() -> list[str]:
-    return subprocess.run(["pgrep", "-xf", LASTING], capture_output=True, text=True, check=False).stdout.split()
+def long_task_pids() -> list[str]:
+    return subprocess.run(["pgrep", "-xf", LONG_COMMAND], capture_output=True, text=True, check=False).stdout.split()
 
 
 def upgrade(cluster: UpgradedCluster, new: str) -> None:
@@ -128,10 +128,10 @@ def upgrade(cluster: UpgradedCluster, new: str) -> None:
     cluster.create("v1", "PersistentVolumeClaim", "data", claim)
     start_database(cluster, image)
     cluster.create("stoa.dev/v1", "Framework", "external", {"pool": "default", "scheduler": "External"})
-    run_external(cluster, "lasting", LASTING, "Running")
+    run_external(cluster, "long", LONG_COMMAND, "Running")
     mesos = MesosFramework(cluster)
-    wait(lambda: len(lasting_pids()) == 3)
-    pids = lasting_pids()
+    wait(lambda: len(long_task_pids()) == 3)
+    pids = long_task_pids()
     workloads = [workload(cluster, image) for workload in (soak.jobs, soak.rollouts, soak.claims)]
     # The clients use s1. So it serves them as an old follower of a new leader, and then the other way round.
     for name, leader in ("s2", "s2"), ("s1", "s3"), ("s3", "s1"), ("a1", "s2"), ("a2", "s3"):
@@ -141,8 +141,8 @@ def upgrade(cluster: UpgradedCluster, new: str) -> None:
             next(workload)
         run_external(cluster, f"after-{name}", "true", "Finished")
         mesos.wait_for_a_task()
-        if lasting_pids() != pids or mesos.states[LASTING_MESOS_ID] != "TASK_RUNNING":
-            sys.exit(f"a lasting task has stopped or restarted in the upgrade of {name}")
+        if long_task_pids() != pids or mesos.states[LONG_MESOS_ID] != "TASK_RUNNING":
+            sys.exit(f"a long task has stopped or restarted in the upgrade of {name}")
         print(f"{name} is upgraded, and all work goes on under {leader}", flush=True)
     cluster.stoa("delete", "pod/database")
     start_database(cluster, image)

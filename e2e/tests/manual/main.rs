@@ -36,9 +36,9 @@ fn main() -> ExitCode {
         always.trial("reference::metrics_are_current", |_| {
             host::run_test(async || reference::check("metrics.md", &metrics::render().await?));
         }),
-        Prerequisite::pypi().trial("figures::the_script_passes_its_tests", |bin| {
+        Prerequisite::pypi().trial("results::the_script_passes_its_tests", |bin| {
             let dir = host::repository_root().join("e2e/trials");
-            let args = ["-B", "-m", "unittest", "test_figures"];
+            let args = ["-B", "-m", "unittest", "test_results"];
             host::run_test(async || {
                 let output = command::run(&bin.join("python"), &args, &[], &dir, "").await?;
                 output.ok().map(drop)

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Measures the published figures on one `dist` build, and writes their tables. Needs root, and an idle host.
+"""Measures the published results on one `dist` build, and writes their tables. Needs root, and an idle host.
 
-figures.toml has the commands and the tables. The output of each section is kept, so the command continues where it
-was interrupted. Another binary, host or version of a peer starts it anew. No page changes until all sections are measured.
+results.toml has the commands and the tables. The output of each section is kept, so the command continues where it
+was interrupted. Another binary, host or version of a peer makes it start again. No page changes until all sections are measured.
 """
 import argparse
 import hashlib
@@ -21,7 +21,7 @@ from local_cluster import cpu_ticks
 TOP = Path(__file__).resolve().parents[2]
 PAGES = [TOP / "docs/reference/performance.md", TOP / "README.md"]
 PROGRAMS = ["stoa", "stoa-e2e"]
-REGION = re.compile(r"(?s)(<!-- figures: (\S+) -->\n).*?(<!-- end -->)")
+REGION = re.compile(r"(?s)(<!-- results: (\S+) -->\n).*?(<!-- end -->)")
 PLACEHOLDER = re.compile(r"\{(?:(?P<section>[\w-]+)/)?(?P<label>[^{}#]+)(?:#(?P<index>-?\d+))?\}")
 # Not the digits of a word such as p99.
 NUMBER = re.compile(r"(?<![\w.])[-+]?\d+(?:\.\d+)?")
@@ -31,13 +31,13 @@ IDLE_SAMPLE_S = 2
 IDLE_TIMEOUT_S = 120
 
 
-class FiguresError(Exception):
+class ResultsError(Exception):
     """A measurement has failed, or its output does not fit its table."""
 
 
 @dataclass
 class Section:
-    """One entry of figures.toml."""
+    """One entry of results.toml."""
 
     name: str
     text: str
@@ -64,11 +64,11 @@ def find_number(output: str, label: str, index: int) -> str:
     """Returns a number that follows the label on the only line that has it."""
     rests = re.findall(rf"(?m)(?<!\w){re.escape(label)} (.*)", output)
     if len(rests) != 1:
-        raise FiguresError(f"{len(rests)} lines have `{label}`, but exactly one must")
+        raise ResultsError(f"{len(rests)} lines have `{label}`, but exactly one must")
     try:
         return str(NUMBER.findall(rests[0])[index])
     except IndexError:
-        raise FiguresError(f"the line of `{label}` has no number {index}") from None
+        raise ResultsError(f"the line of `{label}` has no number {index}") from None
 
 
 def rounded(number: str) -> str:
@@ -96,7 +96,7 @@ def describe(conditions: dict[str, str]) -> str:
     for name, command in conditions.items():
         result = subprocess.run(["bash", "-o", "pipefail", "-ec", command], capture_output=True, text=True, check=False)
         if result.returncode:
-            raise FiguresError(f"{name}: `{command}` has failed: {result.stderr.strip()}")
+            raise ResultsError(f"{name}: `{command}` has failed: {result.stderr.strip()}")
         table += f"| {name} | {result.stdout.splitlines()[0].strip()} |\n"
     return table
 
@@ -109,7 +109,7 @@ def wait_until_idle() -> None:
         busy = (busy_after - busy_before) / (all_after - all_before)
         if busy <= IDLE_BUSY_MAX:
             return
-    raise FiguresError(f"the host is {busy:.0%} busy: stop its other work")
+    raise ResultsError(f"the host is {busy:.0%} busy: stop its other work")
 
 
 def measure(section: Section, log: Path, with_peer: Path) -> None:
@@ -119,7 +119,7 @@ def measure(section: Section, log: Path, with_peer: Path) -> None:
     with partial.open("w") as output:
         code = subprocess.call([*wrapper, "bash", "-ec", section.command], cwd=TOP, stdin=subprocess.DEVNULL, stdout=output)
     if code not in section.exit_codes:
-        raise FiguresError(f"the command has exited with {code}; its output is in {partial}")
+        raise ResultsError(f"the command has exited with {code}; its output is in {partial}")
     partial.rename(log)
 
 
@@ -142,10 +142,10 @@ def publish(binaries: Path, results: Path, with_peer: Path) -> None:
             if is_due:
                 measure(section, log, with_peer)
             texts[name] = render(section, lambda other: sections[other].log(directory).read_text())
-        except (FiguresError, FileNotFoundError) as error:
+        except (ResultsError, FileNotFoundError) as error:
             failures.append(f"{name}: {error}")
     if failures:
-        raise FiguresError("\n".join(["these sections have failed; run the command again to continue", *failures]))
+        raise ResultsError("\n".join(["these sections have failed; run the command again to continue", *failures]))
     for page in PAGES:
         page.write_text(replace_regions(page.read_text(), texts))
 
@@ -169,7 +169,7 @@ def main() -> None:
     os.environ.update(
         PATH=f"{binaries}:{os.environ['PATH']}",
         STOA_BIN=str(binaries / "stoa"),
-        PEER=str(target / "figures/peer"),
+        PEER=str(target / "results/peer"),
         TRACE=str(args.trace),
         PYTHONDONTWRITEBYTECODE="1",
     )
@@ -177,8 +177,8 @@ def main() -> None:
         if not args.bin:
             packages = [f"--package={name}" for name in PROGRAMS]
             subprocess.check_call(["cargo", "build", "--locked", "--profile=dist", *packages], cwd=TOP)
-        publish(binaries, target / "figures", args.with_peer)
-    except (FiguresError, OSError, subprocess.CalledProcessError) as error:
+        publish(binaries, target / "results", args.with_peer)
+    except (ResultsError, OSError, subprocess.CalledProcessError) as error:
         sys.exit(f"error: {error}")
     except KeyboardInterrupt:
         sys.exit("interrupted; run the command again to continue")
