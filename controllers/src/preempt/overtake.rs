@@ -1,8 +1,10 @@
 //! A unit within a guarantee takes the capacity that is being freed for a borrower, if it finds no other.
 //! Otherwise it would wait for that borrower to start, and then for a second grace period.
 
+use super::nomination::Nomination;
 use super::{PreemptionContext, PreemptionPass, Preemptor, ReadyNomination, SearchResult};
-use crate::model::{CachedFramework, ObjectKey};
+use crate::ledger::{is_within, self_and_ancestors};
+use crate::model::{CachedFramework, ObjectKey, sum_scalars};
 use crate::queue::SchedulingUnit;
 
 impl Preemptor {
@@ -56,7 +58,7 @@ impl Preemptor {
             }
             // Its own nomination must not count against its guarantee.
             nomination.release(hold, context.ledger, context.shares);
-            match is_guaranteed(context, pool, unit) {
+            match is_guaranteed(context, pool, unit) || replaces_guaranteed(context, nomination) {
                 true => nomination.add_holds(hold, context.ledger, context.shares),
                 false => released.push(hold.clone()),
             }
@@ -70,4 +72,31 @@ fn is_guaranteed(context: &PreemptionContext<'_>, pool: &str, unit: &SchedulingU
         .shares
         .covering_pools(pool, &unit.total())
         .is_empty()
+}
+
+/// Whether the unit fits within a guarantee once its victims there have stopped. That pool would reclaim
+/// the capacity, and then preempt for the unit again, without end.
+fn replaces_guaranteed(context: &PreemptionContext<'_>, nomination: &Nomination) -> bool {
+    let cache = context.cache;
+    let total = nomination.target.unit.total();
+    let mut levels =
+        self_and_ancestors(&nomination.target.pool).filter_map(|name| cache.pools.get(name));
+    levels.any(|level| {
+        let victims = nomination.victims().filter_map(|key| cache.tasks.get(key));
+        let own = victims.filter(|task| {
+            let pool = cache.charged_pool(task);
+            task.is_active() && pool.is_some_and(|pool| is_within(pool, &level.name))
+        });
+        let freed = sum_scalars(own.map(|task| task.charged_resources()));
+        let staying = context
+            .shares
+            .subtree_allocation(&level.name)
+            .saturating_sub(&freed);
+        let unused = level.guarantees.saturating_sub(&staying);
+        let guaranteed = total
+            .scalars()
+            .filter(|(name, _)| !level.guarantees.get(name).is_zero());
+        let fits = Vec::from_iter(guaranteed.map(|(name, amount)| amount <= unused.get(name)));
+        !fits.is_empty() && !fits.contains(&false)
+    })
 }
