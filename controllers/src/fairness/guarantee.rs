@@ -28,8 +28,25 @@ impl Shares {
     /// Whether `amount` fits within what the pool's own guarantee leaves beside its allocation.
     #[must_use]
     pub(crate) fn fits_guarantee(&self, pool: &str, amount: &Resources) -> bool {
-        let node = self.pools.get(pool);
-        node.is_some_and(|node| node.covers(&ExactSum::from_resources(amount), |_| 0))
+        self.fits_guarantee_after(pool, amount, &Resources::default())
+    }
+
+    /// Like [`Self::fits_guarantee`], once `freed` is no longer allocated.
+    #[must_use]
+    pub(crate) fn fits_guarantee_after(
+        &self,
+        pool: &str,
+        amount: &Resources,
+        freed: &Resources,
+    ) -> bool {
+        let freed = ExactSum::from_resources(freed);
+        self.pools.get(pool).is_some_and(|node| {
+            node.covers_beside(&ExactSum::from_resources(amount), |resource| {
+                node.subtree
+                    .get(resource)
+                    .saturating_sub(freed.get(resource))
+            })
+        })
     }
 
     /// Returns [`Self::withheld_for`] of each pool that withholds anything.

@@ -142,15 +142,21 @@ impl PoolNode {
     /// the pool above its guarantee in none. `kept` returns how much of a resource is held for
     /// other tasks.
     pub(super) fn covers(&self, request: &ExactSum, kept: impl Fn(&str) -> u128) -> bool {
+        self.covers_beside(request, |resource| {
+            self.subtree.get(resource) + kept(resource)
+        })
+    }
+
+    /// Like [`Self::covers`], but `used` replaces the pool's allocation.
+    pub(super) fn covers_beside(&self, request: &ExactSum, used: impl Fn(&str) -> u128) -> bool {
         let requested = self
             .guarantee
             .iter()
             .filter(|(resource, _)| request.get(resource) > 0);
         let mut requested = requested.peekable();
         requested.peek().is_some()
-            && requested.all(|(resource, guaranteed)| {
-                self.subtree.get(resource) + kept(resource) + request.get(resource) <= guaranteed
-            })
+            && requested
+                .all(|(resource, guaranteed)| used(resource) + request.get(resource) <= guaranteed)
     }
 
     /// Whether the guarantee gives precedence to this request.

@@ -79,24 +79,13 @@ fn is_guaranteed(context: &PreemptionContext<'_>, pool: &str, unit: &SchedulingU
 fn replaces_guaranteed(context: &PreemptionContext<'_>, nomination: &Nomination) -> bool {
     let cache = context.cache;
     let total = nomination.target.unit.total();
-    let mut levels =
-        self_and_ancestors(&nomination.target.pool).filter_map(|name| cache.pools.get(name));
-    levels.any(|level| {
+    self_and_ancestors(&nomination.target.pool).any(|level| {
         let victims = nomination.victims().filter_map(|key| cache.tasks.get(key));
         let own = victims.filter(|task| {
             let pool = cache.charged_pool(task);
-            task.is_active() && pool.is_some_and(|pool| is_within(pool, &level.name))
+            task.is_active() && pool.is_some_and(|pool| is_within(pool, level))
         });
         let freed = sum_scalars(own.map(|task| task.charged_resources()));
-        let staying = context
-            .shares
-            .subtree_allocation(&level.name)
-            .saturating_sub(&freed);
-        let unused = level.guarantees.saturating_sub(&staying);
-        let guaranteed = total
-            .scalars()
-            .filter(|(name, _)| !level.guarantees.get(name).is_zero());
-        let fits = Vec::from_iter(guaranteed.map(|(name, amount)| amount <= unused.get(name)));
-        !fits.is_empty() && !fits.contains(&false)
+        context.shares.fits_guarantee_after(level, &total, &freed)
     })
 }
