@@ -34,6 +34,7 @@ mod retiring;
 mod revocable;
 mod round;
 mod shared;
+mod turn;
 mod unit_offers;
 mod volumes;
 mod write_results;

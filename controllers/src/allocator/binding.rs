@@ -11,7 +11,7 @@ use super::Allocator;
 use super::displace::ChosenAgent;
 use super::round::AllocationRound;
 use crate::ledger::{ChargeTarget, ResourceSource, is_within};
-use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectName};
+use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectKey, ObjectName};
 use crate::placement::{ColocatedRequest, HoldBypass, PlacementRequest, choose};
 use crate::preempt::ReadyNomination;
 use crate::queue::{SchedulingQueue, SchedulingUnit};
@@ -64,12 +64,7 @@ impl AllocationRound<'_> {
     /// the number of tasks placed, or `None` if all classes are blocked.
     pub(super) fn place_next(&mut self, framework: &CachedFramework) -> Option<usize> {
         let unit = self.next_unit_of(&framework.key)?;
-        let tried = self.queue.failed_at_stamp(&framework.key, &unit.class);
-        // For a gang that spans agents, recheck all agents: capacity freed on one agent may let the
-        // whole gang fit, using other agents too.
-        let tried = tried.filter(|_| unit.tasks.len() == 1 || unit.colocated);
-        let among = tried.and_then(|tried| self.allocator.ledger.freed_since(tried));
-        let among: Option<BTreeSet<ObjectName>> = among.map(|agents| agents.cloned().collect());
+        let among = self.agents_to_retry(&framework.key, &unit);
         let Err(failure) = self.place_in_any_pool(framework, &unit, among.as_ref()) else {
             return Some(unit.tasks.len());
         };
@@ -85,6 +80,18 @@ impl AllocationRound<'_> {
             failure == BindFailure::Capacity,
         );
         Some(0)
+    }
+
+    /// Returns the agents that have freed capacity since the unit last failed, or `None` for all.
+    pub(super) fn agents_to_retry(
+        &self,
+        framework: &ObjectKey,
+        unit: &SchedulingUnit,
+    ) -> Option<BTreeSet<ObjectName>> {
+        let tried = self.queue.failed_at_stamp(framework, &unit.class);
+        // Capacity freed on one agent may let a whole gang fit, using other agents too.
+        let tried = tried.filter(|_| unit.tasks.len() == 1 || unit.colocated)?;
+        Some(self.allocator.ledger.freed_since(tried)?.cloned().collect())
     }
 
     /// Places a unit in the best of its framework's pools in which it fits, or else on revocable CPUs.
@@ -154,7 +161,7 @@ impl AllocationRound<'_> {
     }
 
     /// Checks the pool's limits, lets `place` choose the agents, and queues the bindings.
-    fn place_in_pool(
+    pub(super) fn place_in_pool(
         &mut self,
         framework: &CachedFramework,
         pool: &ObjectName,
@@ -323,7 +330,7 @@ impl AllocationRound<'_> {
         Ok(())
     }
 
-    fn roll_back(&mut self, context: &BindContext<'_>) {
+    pub(super) fn roll_back(&mut self, context: &BindContext<'_>) {
         for placed in &context.unit.tasks {
             self.allocator.forget_binding(&placed.key);
         }

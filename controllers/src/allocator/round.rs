@@ -19,7 +19,7 @@ use crate::ledger::{ChargeTarget, ResourceSource};
 use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::preempt::ReadyNomination;
-use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit};
+use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit, TaskClass};
 
 /// Maximum number of tasks placed per round. It is enough to fill a transaction, but small enough
 /// that the first task's binding does not wait long for the round to finish.
@@ -45,6 +45,8 @@ pub(super) struct AllocationRound<'a> {
     pub(super) last_granted: HashMap<(ObjectKey, ObjectName), ObjectName>,
     /// The (external framework, pool) pairs whose next placeholder did not fit in this round.
     pub(super) unplaced: BTreeSet<(ObjectKey, ObjectName)>,
+    /// The frameworks that were overtaken in this round, with the class of their unit (`turn.rs`).
+    pub(super) overtaken: BTreeSet<(ObjectKey, TaskClass)>,
     /// The offers that were made for placeholders whose size is a guess.
     pub(super) guessed: Vec<(ObjectKey, OfferRecipient)>,
     /// Whether the last grant was smaller than the agent allows (`offer_sizes.rs`).
@@ -107,6 +109,7 @@ impl Allocator {
             writes: Vec::new(),
             last_granted: HashMap::default(),
             unplaced: BTreeSet::new(),
+            overtaken: BTreeSet::new(),
             guessed: Vec::new(),
             is_last_grant_partial: false,
             is_contested,
@@ -173,7 +176,9 @@ impl AllocationRound<'_> {
         self.activate_externals();
         let mut placing = self.activate_queues(&waiting);
         let mut hoarders = Vec::new();
-        while let Some((key, pool)) = self.allocator.shares.next() {
+        while let Some((key, pool)) =
+            self.next_framework(|key, pool| placing.get(key) == Some(pool))
+        {
             let framework = self.cache.queued_framework(&key);
             // The framework may have left the pool since it was activated.
             let framework =

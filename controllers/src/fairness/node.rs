@@ -38,8 +38,10 @@ pub(super) struct PoolNode {
     /// Child pools that have demand. If the pool has children, its own frameworks are here too,
     /// under the pool's name (Mesos's `.` leaf).
     pub(super) pools: DrfOrder<ObjectName>,
-    /// Who is next, as of the last update of the claim.
-    pub(super) next: Option<NextInPool>,
+    /// Which of its own frameworks is next, as of the last update of the claim.
+    pub(super) next_framework: Option<ObjectKey>,
+    /// The child pool that goes before that framework, as of the same update.
+    pub(super) next_child: Option<ObjectName>,
     pub(super) guarantee: ExactSum,
     /// The unmet part of the guarantee.
     pub(super) missing: ExactSum,
@@ -54,13 +56,6 @@ pub(super) struct ChildTotals {
     pub(super) withheld: ExactSum,
     /// For each resource, the child pools that withhold some of it.
     withholders: BTreeMap<ObjectName, BTreeSet<ObjectName>>,
-}
-
-/// Who is served next within a pool.
-#[derive(Clone, Debug)]
-pub(super) enum NextInPool {
-    Framework(ObjectKey),
-    Child(ObjectName),
 }
 
 impl PoolNode {
@@ -78,7 +73,8 @@ impl PoolNode {
             children: 0,
             frameworks: DrfOrder::default(),
             pools: DrfOrder::default(),
-            next: None,
+            next_framework: None,
+            next_child: None,
             guarantee: ExactSum::default(),
             missing: ExactSum::default(),
             withheld: ExactSum::default(),
@@ -208,11 +204,12 @@ impl PoolNode {
         let mut first = own.as_ref().map(|(_, next)| self.direct_claim(next, basis));
         let competing = first.take_if(|_| self.children > 0);
         self.pools.set(&self.name, competing, basis);
-        self.next = own.map(|(framework, _)| NextInPool::Framework(framework));
+        self.next_framework = own.map(|(framework, _)| framework);
+        self.next_child = None;
         if let Some((child, claim)) = self.pools.first(basis) {
             first = Some(claim.clone());
             if *child != self.name {
-                self.next = Some(NextInPool::Child(child.clone()));
+                self.next_child = Some(child.clone());
             }
         }
         Some(self.claim_for(first?, basis))

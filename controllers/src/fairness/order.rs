@@ -116,6 +116,8 @@ pub(super) struct DrfOrder<K> {
     /// Built when there are more than `NEAR_MAX` clients; fewer are compared directly. Empty buckets
     /// are kept, because most are used again at once.
     buckets: BTreeMap<ResourceBucket, BTreeSet<(DrfRank, K)>>,
+    /// The client with the smallest rank at the last lookup, if another could go first.
+    pub(super) overtakable: Option<K>,
 }
 
 impl<K> Default for DrfOrder<K> {
@@ -123,6 +125,7 @@ impl<K> Default for DrfOrder<K> {
         Self {
             claims: HashMap::default(),
             buckets: BTreeMap::new(),
+            overtakable: None,
         }
     }
 }
@@ -158,6 +161,7 @@ impl<K: Ord + Hash + Clone> DrfOrder<K> {
 
     /// Returns the client to serve next, and its claim.
     pub(super) fn first(&mut self, basis: &ShareBasis) -> Option<(&K, &DrfClaim)> {
+        self.overtakable = None;
         if self.claims.len() < 2 {
             let (client, (claim, _)) = self.claims.iter().next()?;
             return Some((client, claim));
@@ -168,13 +172,15 @@ impl<K: Ord + Hash + Clone> DrfOrder<K> {
                 .iter()
                 .map(|(client, (claim, _))| (claim.dominant_rank(basis), client, claim));
             let (rank, first, claim) = ranked.min_by_key(|(rank, client, _)| (*rank, *client))?;
-            return match may_be_overtaken(&rank, claim) {
-                true => self.least_used(self.claims.keys(), basis),
-                false => Some((first, claim)),
-            };
+            if !may_be_overtaken(&rank, claim) {
+                return Some((first, claim));
+            }
+            self.overtakable = Some(first.clone());
+            return self.least_used(self.claims.keys(), basis);
         }
         let (client, may_be_overtaken) = self.smallest_rank(basis)?;
         if may_be_overtaken {
+            self.overtakable = Some(client);
             let heads = self
                 .buckets
                 .values()

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use super::claim::{DrfClaim, NextRequest, Precedence};
-use super::node::NextInPool;
 use super::{Shares, parent_of};
 use crate::ledger::{is_within, self_and_ancestors};
 use crate::model::{ObjectKey, ObjectName};
@@ -96,13 +95,37 @@ impl Shares {
         self.update_claims();
         let (top, _) = self.pools.get_mut("")?.pools.first(&self.basis)?;
         let top = top.clone();
-        let mut node = self.pools.get(&top)?;
-        loop {
-            match node.next.as_ref()? {
-                NextInPool::Child(child) => node = self.pools.get(child)?,
-                NextInPool::Framework(key) => return Some((key.clone(), node.name.clone())),
-            }
+        self.next_in(&top)
+    }
+
+    /// Returns who is next in the pool's subtree.
+    fn next_in(&self, pool: &str) -> Option<(ObjectKey, ObjectName)> {
+        let node = self.pools.get(pool)?;
+        match &node.next_child {
+            Some(child) => self.next_in(child),
+            None => Some((node.next_framework.clone()?, node.name.clone())),
         }
+    }
+
+    /// Takes the result of [`Self::next`]. Returns who would be next instead, at each level at which past
+    /// usage has decided.
+    pub(crate) fn overtaken_by(
+        &self,
+        next: &(ObjectKey, ObjectName),
+    ) -> Vec<(ObjectKey, ObjectName)> {
+        let (_, pool) = next;
+        let own = self.pools.get(pool);
+        let sibling =
+            own.and_then(|node| Some((node.frameworks.overtakable.clone()?, pool.clone())));
+        let levels = self.self_and_ancestors(pool).chain(self.pools.get(""));
+        let others = levels.filter_map(|node| {
+            let child = node.pools.overtakable.as_ref()?;
+            match *child == node.name {
+                true => Some((node.next_framework.clone()?, child.clone())),
+                false => self.next_in(child),
+            }
+        });
+        others.chain(sibling).filter(|it| it != next).collect()
     }
 
     /// Recomputes the outdated claims. A child's name sorts after its parent's, so each is computed

@@ -100,3 +100,40 @@ fn past_usage_does_not_touch_a_guarantee() {
         "new 4\nold 6",
     );
 }
+
+#[test]
+fn a_task_that_does_not_fit_does_not_let_past_usage_outweigh_shares() {
+    let pools = [
+        ("a", "b"),
+        ("a", "a"),
+        ("a", "a.x"),
+        ("a.x", "a"),
+        ("a.x", "a.y"),
+        ("a.x", "b"),
+    ];
+    for (old, new) in pools {
+        for cpus in [7, 90] {
+            let script = format!(
+                "pool a halflife=24h
+                 pool a.x halflife=24h
+                 pool a.y halflife=24h
+                 pool b halflife=24h
+                 agent n1 cpus=4
+                 agent n2 cpus=4
+                 framework old pool={old}
+                 framework new pool={new}
+                 task first framework=old cpus=4
+                 task second framework=old cpus=4
+                 pass 3600000
+                 task large framework=old cpus={cpus}
+                 task o framework=old cpus=1 count=8
+                 task n framework=new cpus=1 count=8
+                 pass 1000
+                 finish first
+                 finish second
+                 show shares"
+            );
+            check(&script, "new 4\nold 4");
+        }
+    }
+}
