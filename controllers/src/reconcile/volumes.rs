@@ -11,7 +11,7 @@ use serde_json::json;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
 use crate::effect::WriteOutcome;
 use crate::ledger::VolumeCharge;
-use crate::model::{CachedVolume, ObjectKey, ObjectName, ObjectRef};
+use crate::model::{CachedVolume, ObjectKey, ObjectName, ObjectRef, sum_scalars};
 use crate::object_cache::{CacheChange, ObjectCache};
 
 /// How often a Volume that waits for space is checked again.
@@ -183,14 +183,21 @@ fn check_space(
             "agent {agent} does not have {need} of free disk for pool {pool}"
         ));
     }
-    // Reserved space already counts against the limits.
+    // Reserved space already counts against the limits, and is not kept for a guarantee.
     let more = Resources::new([(DISK, growth)]);
     let limits = cluster
         .shares
         .within_limits_with_reserved(cluster.ledger, pool, None, &more);
-    if source.is_none() && limits.is_err() {
+    if let (None, Err(exceeded)) = (&source, limits) {
+        let level = exceeded.pool;
         return Err(format!(
-            "{need} more would exceed the disk limit of pool {pool}"
+            "{need} more would exceed the disk limit of pool {level}"
+        ));
+    }
+    let unused = sum_scalars([cluster.ledger.free(), cluster.ledger.offered()]);
+    if let (None, Some(other)) = (&source, cluster.shares.withholder(pool, &unused, &more)) {
+        return Err(format!(
+            "{need} more would take disk that is guaranteed to pool {other}"
         ));
     }
     Ok(Some(VolumeCharge {

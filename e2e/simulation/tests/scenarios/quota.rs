@@ -99,3 +99,26 @@ fn a_childs_guarantee_is_withheld_from_its_parent() {
          g 3",
     );
 }
+
+#[test]
+fn a_volume_waits_for_a_guarantee_and_for_an_ancestors_limit() {
+    check(
+        "pool g guarantees=disk:8Gi
+         pool p limits=disk:4Gi
+         pool p.a
+         agent n1 cpus=4 disk=10Gi
+         volume v agent=n1 pool=p.a size=5Gi
+         show status kind=volumes name=v fields=waiting
+         volume v agent=n1 pool=p.a size=3Gi
+         show status kind=volumes name=v fields=waiting
+         pool g guarantees=disk:7Gi
+         volume own agent=n1 pool=g size=7Gi
+         pass 1000
+         show status kind=volumes name=v fields=allocated
+         show status kind=volumes name=own fields=allocated",
+        r#""5Gi more would exceed the disk limit of pool p"
+           "3Gi more would take disk that is guaranteed to pool g"
+           "3Gi"
+           "7Gi""#,
+    );
+}
