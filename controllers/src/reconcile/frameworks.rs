@@ -229,13 +229,14 @@ impl FrameworkReconciler {
     /// terminated tasks displaces an older task, marks that one too.
     fn mark_task(&mut self, cache: &ObjectCache, task: &CachedTask) {
         let is_over = framework_has_ended(cache, task);
-        let framework = cache.frameworks.get(&task.framework);
-        let acknowledged = framework.and_then(|it| it.status.acknowledged_revision);
-        let is_acknowledged = acknowledged.is_some_and(|it| task.meta.version <= it);
-        if let Some(oldest) = self.history.insert(task, is_over || is_acknowledged) {
+        if let Some(oldest) = self
+            .history
+            .insert(task, is_over || is_acknowledged(cache, task))
+        {
             self.tasks.mark(oldest);
         }
-        if is_over && !task.killed && !task.state.is_terminal() || is_orphaned(cache, task) {
+        let runs = is_over && !task.killed && !task.state.is_terminal();
+        if runs || is_orphaned(cache, task) || needs_trim(cache, task) {
             self.tasks.mark(task.key.clone());
         }
     }
@@ -294,7 +295,7 @@ impl FrameworkReconciler {
         failover::action_write(cache, framework, decision, now_ms)
     }
 
-    /// Returns the operations that kill or delete a task of a terminated framework.
+    /// Returns the operations that kill, trim or delete a task of a terminated framework.
     fn cleanup_task(
         &self,
         cache: &ObjectCache,
@@ -312,6 +313,10 @@ impl FrameworkReconciler {
             let delete = txn::delete("tasks", &task.key, &task.meta.uid, None);
             return Some(release.into_iter().chain([delete]).collect());
         }
+        if needs_trim(cache, task) {
+            let status = json!({ "updates": null });
+            return Some(ReconcileWrite::status_if_unchanged(task, &status).operations);
+        }
         // Its workload would only create the next Pod, again and again.
         if task.pod.is_some() && task.is_pending() {
             return None;
@@ -326,6 +331,21 @@ impl FrameworkReconciler {
 fn framework_has_ended(cache: &ObjectCache, task: &CachedTask) -> bool {
     let framework = cache.frameworks.get(&task.framework);
     framework.is_some_and(|framework| framework.has_ended())
+}
+
+/// Whether the framework has recorded that it has acknowledged all of the task's status updates.
+fn is_acknowledged(cache: &ObjectCache, task: &CachedTask) -> bool {
+    let framework = cache.frameworks.get(&task.framework);
+    let revision = framework.and_then(|it| it.status.acknowledged_revision);
+    revision.is_some_and(|it| task.meta.version <= it)
+}
+
+/// Whether the task has acknowledged updates that no stream of its framework is left to remove.
+fn needs_trim(cache: &ObjectCache, task: &CachedTask) -> bool {
+    task.mesos.is_some_and(|it| !it.all_acked)
+        && task.state.is_terminal()
+        && framework_has_ended(cache, task)
+        && is_acknowledged(cache, task)
 }
 
 /// Whether the task was launched just after its Mesos framework was deleted. Such a task has no
@@ -356,58 +376,4 @@ fn ended_event(framework: &CachedFramework) -> Option<EventRecord> {
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::Value;
-
-    use super::*;
-    use crate::reconcile::tests::ReconcilerFixture;
-
-    #[test]
-    fn new_task_with_the_name_of_a_displaced_one_is_kept() {
-        let task = |n: u64, uid: &str, state: &str| {
-            json!({
-                "metadata": { "uid": uid },
-                "spec": { "framework": "f", "mesos": {} },
-                "status": { "state": state, "finishedAt": txn::format_micro_time(1_000 + n) },
-            })
-        };
-        for (is_new, expected) in [(false, 1), (true, 0)] {
-            let mut fixture = ReconcilerFixture::new(FrameworkReconciler::default());
-            fixture.observe("frameworks", "f", json!({ "spec": { "pool": "p" } }));
-            for n in 0..=1_000 {
-                fixture.observe("tasks", &format!("t{n}"), task(n, "old", "Finished"));
-            }
-            if is_new {
-                fixture.observe("tasks", "t0", task(0, "new", "Running"));
-            }
-            assert_eq!(fixture.reconcile().writes.len(), expected);
-        }
-    }
-
-    #[test]
-    fn task_launched_for_a_deleted_framework_is_deleted() {
-        let owner = json!([{
-            "apiVersion": "stoa.dev/v1", "kind": "Framework", "name": "f", "uid": "uid-f",
-        }]);
-        for (owners, mesos, is_there, expected) in [
-            (json!([]), json!({}), false, 1),
-            (json!([]), json!({}), true, 0),
-            (json!([]), Value::Null, false, 0),
-            // It is garbage-collected with its owner.
-            (owner, json!({}), false, 0),
-        ] {
-            let mut fixture = ReconcilerFixture::new(FrameworkReconciler::default());
-            let task = json!({
-                "metadata": { "uid": "uid-t", "ownerReferences": owners },
-                "spec": { "framework": "f", "mesos": mesos },
-                "status": { "state": "Running" },
-            });
-            let text = task.to_string();
-            fixture.observe("tasks", "t", task);
-            if is_there {
-                fixture.observe("frameworks", "f", json!({ "spec": { "pool": "p" } }));
-            }
-            assert_eq!(fixture.reconcile().writes.len(), expected, "{text}");
-        }
-    }
-}
+mod tests;
