@@ -339,8 +339,9 @@ fn ready_condition(cache: &ObjectCache, framework: &CachedFramework, now_ms: u64
     let mut pools = framework.all_pools();
     let denied = pools.find_map(|pool| cache.pool_denied(&framework.key.namespace, pool));
     let connection = framework.status.connection.as_ref();
-    let is_disconnected = connection.is_some_and(|it| !it.connected) && !framework.has_ended();
+    let is_disconnected = connection.is_some_and(|it| !it.connected);
     let (status, reason, message) = match (denied, missing) {
+        _ if framework.has_ended() => ("False", "Ended", None),
         (Some(denied), _) => ("False", "PoolForbidden", Some(denied.to_string())),
         (None, Some(pool)) => (
             "False",

@@ -177,6 +177,9 @@ fn of_condition(kind: &str, condition: &Condition, now: Timestamp) -> Health {
     match (meaning(kind, &condition.kind), &*condition.status) {
         // The target of an autoscaler was scaled to zero.
         _ if condition.reason.as_deref() == Some("ScalingDisabled") => HealthLevel::Stopped.into(),
+        _ if kind == "Framework" && condition.reason.as_deref() == Some("Ended") => {
+            HealthLevel::Stopped.into()
+        }
         (ProblemIfTrue(level), "True") | (ProblemIfFalse(level), "False") => Health {
             reason: reason(),
             ..level.into()

@@ -237,6 +237,7 @@ mod tests {
             stoa.dev/v1 Agent | | spec: {}, status: {phase: Unreachable, conditions: [{type: PIDPressure, status: 'True'}]} | Failing:Unreachable
             stoa.dev/v1 Agent | | spec: {}, status: {phase: Ready, conditions: [{type: KernelDeadlock, status: 'True'}, {type: KernelReady, status: 'True'}]} | Degraded:KernelDeadlock
             stoa.dev/v1 Agent | | spec: {}, status: {phase: Ready, conditions: [{type: Drained, status: 'False'}, {type: DiskPressure, status: 'False'}]} |
+            stoa.dev/v1 Framework | | spec: {pool: p}, status: {conditions: [{type: Ready, status: 'False', reason: Ended}]} |
             example.com/v1 Agent | | status: {conditions: [{type: Synced, status: 'True'}]} |
             example.com/v1 Backup | | status: {conditions: [{type: Ready, status: 'False'}]} | Degraded:NotReady
             example.com/v1 Backup | | status: {conditions: [{type: Ready, status: 'False', lastTransitionTime: NEW}]} |

@@ -306,9 +306,12 @@ fn a_termination_is_reported_once_with_its_reason() {
         ),
     ] {
         let shown = crate::run(&format!(
-            "{BUSY}{end}\npass 1000\nleader 2\npass 5000\nshow events"
+            "{BUSY}{end}\npass 1000\nleader 2\npass 5000\nshow events
+             show status kind=frameworks name=e fields=conditions"
         ));
         let shown = shown.unwrap();
+        let not_ready = r#""reason":"Ended","status":"False","type":"Ready""#;
+        assert!(shown.contains(not_ready), "{shown}");
         let reported: Vec<&str> = shown.lines().filter(|l| l.starts_with("e Ended")).collect();
         assert_eq!(reported, [format!("e Ended x1: {expected}")], "{shown}");
     }
