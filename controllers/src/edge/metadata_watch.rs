@@ -13,6 +13,7 @@ use kube::discovery::{Discovery, Scope, verbs};
 use kube::{Client, Error, Resource};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::timeout;
 
 use super::watch::{self, Inbox};
 use crate::event::Event;
@@ -22,9 +23,12 @@ use crate::object_cache::RESOURCE_TYPES;
 /// Maximum interval between discovery requests.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Delay before repeating discovery. CRDs often arrive in batches, and a struggling server should
-/// not be flooded.
+/// Discovery is repeated once no CRD has changed for this long. They often arrive in batches, and
+/// each discovery lists all kinds and makes the collector check all dependents.
 const DISCOVERY_DELAY: Duration = Duration::from_millis(200);
+
+/// The longest that a batch of CRDs delays discovery.
+const DISCOVERY_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// Delay for batching watch events: garbage collection is not urgent, and these watches see every
 /// write in the cluster. The delay is short enough that the server does not drop a watch as too
@@ -83,7 +87,8 @@ pub(super) async fn watch_all(client: Client, inbox: Inbox) {
             () = changed.notified() => {}
             () = tokio::time::sleep(DISCOVERY_INTERVAL) => {}
         }
-        tokio::time::sleep(DISCOVERY_DELAY).await;
+        let batch = async { while timeout(DISCOVERY_DELAY, changed.notified()).await.is_ok() {} };
+        _ = timeout(DISCOVERY_DELAY_MAX, batch).await;
         while tasks.try_join_next().is_some() {}
     }
 }
