@@ -383,6 +383,9 @@ pub struct Preconditions {
     pub uid: Option<String>,
     /// The expected version.
     pub resource_version: Option<String>,
+    /// The uids of all expected owners, in order. Kubernetes lacks it, so webhooks do not get it.
+    #[serde(skip_serializing)]
+    pub owners: Option<Vec<String>>,
 }
 
 impl Options {

@@ -321,6 +321,24 @@ async fn patches() {
 }
 
 #[tokio::test]
+async fn a_deletion_that_expects_other_owners_conflicts() {
+    let fixture = EngineFixture::start().await;
+    let owner = |uid| json!({"apiVersion": "v1", "kind": "Secret", "name": uid, "uid": uid});
+    for (name, owners, code) in [
+        ("adopted", vec![owner("a"), owner("b")], Some(409)),
+        ("orphaned", vec![], Some(409)),
+        ("unchanged", vec![owner("a")], None),
+    ] {
+        let mut object = config_map(name, "1");
+        object["metadata"]["ownerReferences"] = owners.into();
+        fixture.create("configmaps", object).await.unwrap();
+        let options = json!({"preconditions": {"owners": ["a"]}});
+        let deleted = fixture.delete("configmaps", name, options).await;
+        assert_eq!(deleted.err().map(|it| it.code()), code, "{name}");
+    }
+}
+
+#[tokio::test]
 async fn finalizers_block_deletion() {
     let fixture = EngineFixture::start().await;
     let mut object = config_map("c", "1");

@@ -76,6 +76,12 @@ pub(super) fn check_preconditions(
             return Err(StatusError::conflict(&kind, &write.name, &text));
         }
     }
+    let references = old["metadata"]["ownerReferences"].as_array();
+    let owners = references.into_iter().flatten().map(|it| &it["uid"]);
+    if wanted.owners.as_ref().is_some_and(|uids| owners.ne(uids)) {
+        let (resource, text) = (write.resource.group_resource(), "its owners have changed");
+        return Err(StatusError::conflict(&resource, &write.name, text));
+    }
     Ok(())
 }
 

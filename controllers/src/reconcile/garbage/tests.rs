@@ -328,19 +328,16 @@ fn cross_namespace_owner_reference_deletes_nothing_there() {
 }
 
 #[test]
-fn a_claim_is_deleted_only_in_the_version_that_named_its_owner() {
-    let partial = PartialObject::from_metadata(&partial_meta("c", "u", &json!({})).metadata);
-    for (kind, version) in [
-        ("PersistentVolumeClaim", json!("7")),
-        ("Secret", Value::Null),
-    ] {
-        let object = ObjectRef {
-            resource_type: resource_type(kind, "objects"),
-            key: partial.key.clone(),
-        };
-        let deletion = writes::delete(&object, &partial.meta, false);
-        assert_eq!(deletion.body["preconditions"]["resourceVersion"], version);
-    }
+fn a_dependent_is_deleted_only_with_the_owners_that_were_checked() {
+    let owners = json!({ "ownerReferences": [reference("a"), reference("b")] });
+    let partial = PartialObject::from_metadata(&partial_meta("c", "u", &owners).metadata);
+    let object = ObjectRef {
+        resource_type: resource_type("Secret", "secrets"),
+        key: partial.key.clone(),
+    };
+    let deletion = writes::delete(&object, &partial.meta, false);
+    let expected = json!({ "uid": "u", "owners": ["uid-a", "uid-b"] });
+    assert_eq!(deletion.body["preconditions"], expected);
 }
 
 #[test]

@@ -27,10 +27,9 @@ pub(super) fn delete(
         (false, true) => "Foreground",
         (false, false) => "Background",
     };
-    // A claim whose owner reference was removed a moment ago must keep its data. Other kinds change
-    // too often for this precondition.
-    let version = (object.resource_type.kind == "PersistentVolumeClaim").then_some(meta.version);
-    let mut operation = txn::delete_target(txn::object_target(object), &meta.uid, version);
+    let mut operation = txn::delete_target(txn::object_target(object), &meta.uid, None);
+    // It may have been adopted or orphaned a moment ago. Its version changes too often to be the precondition.
+    operation.body["preconditions"]["owners"] = meta.owners.iter().map(|it| &*it.uid).collect();
     operation.body["propagationPolicy"] = policy.into();
     operation.body[DELETING_CONTROLLER] = "generic-garbage-collector".into();
     operation
