@@ -29,8 +29,8 @@ const FAIL_FAST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Target for an agent to switch servers and run a task.
 const AGENT_FAILOVER_MAX_MS: f64 = 6_000.0;
 
-/// Timeout for the first rejection.
-const REJECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for a server to notice that a partition has begun or ended.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 const CONFIGMAPS_PATH: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -131,6 +131,7 @@ async fn run_partition(
         .expect_problem(&format!("Unreachable: server {name}"), Listed)
         .await?;
     cluster.heal()?;
+    wait_until_caught_up(&client, &name).await?;
     cluster.wait_all_voters(SERVERS.len()).await?;
     cluster.expect_problem("Unreachable", Gone).await?;
     let measurement = |what: &str, taken, target| {
@@ -166,7 +167,7 @@ fn partition(
 /// unreachable peers.
 async fn wait_for_rejection(client: &Client, name: &str) -> TestResult<()> {
     let what = format!("{name} to refuse a write");
-    wait::until(&what, REJECTION_TIMEOUT, async || {
+    wait::until(&what, DETECTION_TIMEOUT, async || {
         let response = wait::timeout("a response", FAIL_FAST_TIMEOUT, write(client)).await?;
         let (status, has_retry_after, text) = response?;
         let mut others = SERVERS.into_iter().filter(|other| *other != name);
@@ -176,6 +177,17 @@ async fn wait_for_rejection(client: &Client, name: &str) -> TestResult<()> {
         error::ensure(is_refusal, || {
             format!("the response is {status}, Retry-After: {has_retry_after}, {text}")
         })
+    })
+    .await
+}
+
+/// Waits until the server answers a linearizable read. It is reachable before that, but may still
+/// report itself as the leader, or get no entries from the new one.
+async fn wait_until_caught_up(client: &Client, name: &str) -> TestResult<()> {
+    let what = format!("{name} to catch up");
+    let path = format!("{CONFIGMAPS_PATH}?limit=1");
+    wait::until(&what, DETECTION_TIMEOUT, async || {
+        connect::get_text(client, &path).await.map(drop)
     })
     .await
 }
