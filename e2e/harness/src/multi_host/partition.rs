@@ -181,7 +181,7 @@ async fn wait_for_rejection(client: &Client, name: &str) -> TestResult<()> {
     .await
 }
 
-/// Waits until the server answers a linearizable read. It is reachable before that, but may still
+/// Waits until the server serves a linearizable read. It is reachable before that, but may still
 /// report itself as the leader, or get no entries from the new one.
 async fn wait_until_caught_up(client: &Client, name: &str) -> TestResult<()> {
     let what = format!("{name} to catch up");

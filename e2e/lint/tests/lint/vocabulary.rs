@@ -124,6 +124,8 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("e2e/src/", "machine"),
     ("e2e/src/cli/bench_api.rs", "door"),
     ("e2e/tests/store/multi_host.rs", "machine"),
+    // It removes this word from the name of the CPU model.
+    ("e2e/trials/results.toml", "processor"),
 ];
 
 /// Type names that every module may use for its own instance of the same concept.
