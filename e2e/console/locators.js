@@ -74,6 +74,21 @@ export async function act(page, label, fields = {}) {
 }
 
 /**
+ * The agent map, for a test that points at positions on it. Playwright converts a position to the
+ * page's coordinates before it sends the events. So this removes what is above the map: the list
+ * of problems changes its height whenever a response arrives, and would move another tile there.
+ * @param {Page} page
+ */
+export async function mapForPointer(page) {
+  const map = page.getByRole("application");
+  await map.waitFor();
+  await page.locator(".overview-grid").evaluate((grid) => {
+    while (grid.previousSibling) grid.previousSibling.remove();
+  });
+  return map;
+}
+
+/**
  * The row of a table that has a link with this name.
  * @param {Page} page
  * @param {string} name

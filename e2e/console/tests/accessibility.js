@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import axe from "axe-core";
 import { transact } from "../api_client.js";
 import { becomes, startFixture } from "../fixture.js";
-import { button, heading, open, region, shows } from "../locators.js";
+import { button, heading, mapForPointer, open, region, shows } from "../locators.js";
 import { applyExamples, PAGES } from "../pages.js";
 
 /** @typedef {import("playwright-core").Page} Page */
@@ -69,7 +69,7 @@ adminTest("the map is zoomed and panned by pointer and by keyboard", async (page
   });
   await transact(await cluster.newClient(), operations);
   await shows(page.getByRole("list", { name: "Legend" }), /Not ready 20[01]/);
-  const map = page.getByRole("application");
+  const map = await mapForPointer(page);
   const tooltip = region(page, "Agents").getByRole("status");
   /** @param {number} x */
   const pointAt = (x) => map.hover({ position: { x, y: 10 } });

@@ -3,7 +3,18 @@
 import assert from "node:assert/strict";
 import { example } from "../cluster.js";
 import { becomes, FRAMEWORK, startFixture, task } from "../fixture.js";
-import { act, button, go, heading, link, open, region, row, shows } from "../locators.js";
+import {
+  act,
+  button,
+  go,
+  heading,
+  link,
+  mapForPointer,
+  open,
+  region,
+  row,
+  shows,
+} from "../locators.js";
 import { INGRESS } from "../pages.js";
 
 const { cluster, adminTest } = await startFixture("--agents", "2");
@@ -191,7 +202,7 @@ adminTest("an agent is opened from the map, drained and uncordoned", async (page
   await cluster.apply(task("mover", "sleep 600", { restartPolicy: "Always" }));
   await becomes(() => field("task/mover", ".status.state"), "Running");
   const [drained, other] = (await field("task/mover", ".spec.agent")) === "a1" ? [1, 2] : [2, 1];
-  const map = page.getByRole("application");
+  const map = await mapForPointer(page);
   const position = { x: drained * 300 - 150, y: 60 };
   await map.hover({ position });
   await shows(region(page, "Agents").getByRole("status"), `a${drained}Ready`);
