@@ -91,10 +91,11 @@ pub(crate) struct ReceivedH2Frame {
 pub(crate) struct RawH2Connection(pub(crate) TlsStream<TcpStream>);
 
 impl RawH2Connection {
-    pub(crate) async fn begin(mut stream: TlsStream<TcpStream>) -> io::Result<Self> {
-        stream.write_all(PREFACE).await?;
-        stream.write_all(&frame(SETTINGS, 0, 0, &[])).await?;
-        Ok(Self(stream))
+    pub(crate) async fn begin(stream: TlsStream<TcpStream>) -> io::Result<Self> {
+        let mut connection = Self(stream);
+        connection.send(PREFACE).await?;
+        connection.send(&frame(SETTINGS, 0, 0, &[])).await?;
+        Ok(connection)
     }
 
     pub(crate) async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {

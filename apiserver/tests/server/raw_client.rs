@@ -91,6 +91,8 @@ impl RawDialer {
             };
             // The server may close before it has read everything, and cut its response short.
             let _refused = stream.write_all(bytes).await;
+            // TLS buffers what the socket has not taken yet, and a read does not send it.
+            let _refused = stream.flush().await;
             let _broken = stream.read_to_end(&mut read).await;
             read
         };
