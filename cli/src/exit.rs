@@ -4,6 +4,8 @@ use std::error::Error;
 use std::fmt;
 use std::process::ExitCode;
 
+use crate::stdio;
+
 /// The exit codes. `docs/reference/cli.md` documents them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CliExitCode {
@@ -98,7 +100,7 @@ impl CliError {
     /// Prints the chain and the hint on standard error and returns the exit code.
     pub(crate) fn report(&self) -> ExitCode {
         if !self.quiet {
-            eprintln!("error: {}", self.text());
+            stdio::note(&format!("error: {}", self.text()));
         }
         ExitCode::from(self.status.unwrap_or(self.code as u8))
     }

@@ -7,6 +7,7 @@ use std::{env, fs, io};
 use rustix::process::{FlockType, fcntl_getlk, geteuid};
 
 use crate::exit::{CliError, CliResult};
+use crate::output;
 
 /// The data directory of a project's cluster.
 pub(crate) const UP_DATA_DIR: &str = "stoa-data";
@@ -35,7 +36,7 @@ pub(crate) fn find_in_project(is_wanted: impl Fn(&Path) -> bool) -> Option<PathB
         let is_foreign = is_foreign(dir);
         if is_foreign {
             let dir = dir.display();
-            eprintln!("warning: ignoring {dir}, which belongs to another user");
+            output::warn(&[format!("ignoring {dir}, which belongs to another user")]);
         }
         !is_foreign
     })

@@ -8,6 +8,7 @@
 //!
 //! Tests: the logic (merging, matching, progress) is pure functions with table tests.
 //! `tests/cli.rs` runs the binary.
+#![warn(clippy::print_stderr)]
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
@@ -22,6 +23,8 @@ static ALLOCATOR: malloc::LazyZeroing = malloc::LazyZeroing;
 
 mod args;
 mod build_info;
+
+mod stdio;
 
 mod exit;
 

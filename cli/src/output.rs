@@ -8,30 +8,42 @@ pub(crate) mod grid;
 
 pub(crate) mod table;
 
-use std::io::{self, Write};
-
 use crate::exit::CliResult;
+use crate::stdio::{StdStream, escape_line};
 
+pub(crate) use crate::stdio::note;
 pub(crate) use format::OutputFormat;
 pub(crate) use grid::Grid;
 
-/// Prints one line on standard output.
+/// Prints text for people and a newline on standard output. Control characters are escaped, except
+/// for tabs and newlines.
 pub(crate) fn line(text: &str) -> CliResult {
-    let mut out = io::stdout().lock();
-    writeln!(out, "{text}")?;
-    Ok(out.flush()?)
+    Ok(StdStream::Stdout.write_text(&format!("{text}\n"))?)
 }
 
-/// Writes bytes to standard output unchanged.
-pub(crate) fn raw(bytes: &[u8]) -> CliResult {
-    let mut out = io::stdout().lock();
-    out.write_all(bytes)?;
-    Ok(out.flush()?)
+/// Prints each item as exactly one line: a newline in it is escaped too.
+pub(crate) fn lines(items: &[String]) -> CliResult {
+    items.iter().try_for_each(|item| line(&escape_line(item)))
 }
 
-/// Prints the server's warnings on standard error.
+/// Prints warnings on standard error.
 pub(crate) fn warn(warnings: &[String]) {
     for warning in warnings {
-        eprintln!("warning: {warning}");
+        note(&format!("warning: {warning}"));
     }
+}
+
+/// Writes output for programs, or a task's own output, to standard output unchanged.
+pub(crate) fn raw(bytes: &[u8]) -> CliResult {
+    Ok(StdStream::Stdout.write_raw(bytes)?)
+}
+
+/// Like [`raw`], and adds a newline.
+pub(crate) fn raw_line(text: &str) -> CliResult {
+    raw(format!("{text}\n").as_bytes())
+}
+
+/// Writes a task's own standard error to ours unchanged.
+pub(crate) fn raw_stderr(bytes: &[u8]) -> CliResult {
+    Ok(StdStream::Stderr.write_raw(bytes)?)
 }

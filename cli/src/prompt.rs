@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal};
 
 use crate::exit::{CliError, CliResult};
+use crate::stdio::StdStream;
 
 /// Returns true if a user can see a question, and respond.
 pub(crate) fn is_possible() -> bool {
@@ -11,7 +12,7 @@ pub(crate) fn is_possible() -> bool {
 
 /// Fails unless the user types `yes`.
 pub(crate) fn confirm() -> CliResult {
-    eprint!("Type yes to continue: ");
+    StdStream::Stderr.write_text("Type yes to continue: ")?;
     let mut response = String::new();
     io::stdin().read_line(&mut response)?;
     match response.trim() {

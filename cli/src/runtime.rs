@@ -15,6 +15,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::exit::{CliError, CliResult};
+use crate::stdio::EscapedLog;
 use crate::systemd::JournalWriter;
 use repeat_filter::RepeatFilter;
 
@@ -78,10 +79,15 @@ impl Logging {
         match self.log_format {
             // The journal has its own timestamps.
             LogFormatArg::Text if journal.is_some() => {
-                let log = log.with_ansi(false).without_time();
+                let log = log.map_writer(EscapedLog).with_ansi(false).without_time();
                 log.finish().with(repeats).init();
             }
-            LogFormatArg::Text => log.with_ansi(false).finish().with(repeats).init(),
+            LogFormatArg::Text => log
+                .map_writer(EscapedLog)
+                .with_ansi(false)
+                .finish()
+                .with(repeats)
+                .init(),
             LogFormatArg::Json => log.json().finish().with(repeats).init(),
         }
         Ok(())

@@ -10,6 +10,7 @@ use crate::exit::{CliError, CliExitCode, CliResult, PartialFailure};
 use crate::header::ObjectIdentity;
 use crate::kinds::{DiscoveredKind, Kinds};
 use crate::name::TargetName;
+use crate::output;
 use crate::source::{FieldValidationArg, ManifestFlags, ManifestObject};
 use crate::target::{TargetObject, split_kind_and_name};
 
@@ -252,7 +253,7 @@ impl Selected<TargetObject> {
         mut action: impl AsyncFnMut(&ClusterConnection, &TargetObject) -> CliResult,
     ) -> CliResult {
         if self.targets.is_empty() && self.failure.result().is_ok() {
-            eprintln!("No resources found");
+            output::note("No resources found");
         }
         for target in &self.targets {
             self.failure.check(action(&self.cluster, target).await);

@@ -196,7 +196,7 @@ impl LoadedManifests {
     pub(crate) fn report_problems(&self) -> Option<String> {
         output::warn(&self.warnings);
         for problem in &self.problems {
-            eprintln!("{problem}");
+            output::note(problem);
         }
         (!self.problems.is_empty()).then(|| why::explain::count(self.problems.len(), "problem"))
     }

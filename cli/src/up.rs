@@ -104,7 +104,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
     let own = layout.clone();
     let cleaning = tokio::task::spawn_blocking(move || pid_file.clean_up(&own));
     if let Ok(Err(failure)) = termination::watch(&layout, &signals, cleaning).await {
-        eprintln!("warning: {failure}");
+        output::warn(&[failure.to_string()]);
     }
     match signals[1].is_cancelled() {
         true => Err(CliError::exit(runtime::EXIT_SIGINT)),
@@ -165,9 +165,7 @@ fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult
     plan.dir = layout.root().to_str().map(PathBuf::from);
     let claim = |range| ports.claim(&format!("services-{range}"));
     notices.extend(plan.choose_service_cidr(::agent::can_program_nftables(), random, claim));
-    for notice in notices {
-        eprintln!("warning: {notice}");
-    }
+    output::warn(&notices);
     layout.save_plan(&plan)?;
     // The replicas start together, so they need a shared CA beforehand.
     let ca = ClusterCa::load_or_create(&layout.pki(), ambient::now_s()).map_err(|e| {
@@ -178,7 +176,7 @@ fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult
         .with_cause(e)
     })?;
     if let Some(problem) = ca.clock_problem(ambient::now_s()) {
-        eprintln!("warning: {problem}");
+        output::warn(&[problem]);
     }
     Ok(plan)
 }
@@ -249,7 +247,7 @@ impl UpSession<'_> {
             if self.args.detach {
                 return Err(failure);
             }
-            eprintln!("warning: {failure}");
+            output::warn(&[failure.to_string()]);
         }
         if agents::lack_limits(&clusters[0], self.plan).await {
             let remedy = match is_delegated {
@@ -275,7 +273,7 @@ impl UpSession<'_> {
         ))?;
         match console::create_link(cluster).await {
             Ok(link) => output::line(&format!("  console     {link}"))?,
-            Err(failure) => eprintln!("warning: no link to the console: {}", failure.text()),
+            Err(failure) => output::warn(&[format!("no link to the console: {}", failure.text())]),
         }
         if let Some(library) = libmesos_path() {
             let library = quoted(&library);
@@ -363,7 +361,7 @@ impl UpSession<'_> {
         loop {
             match processes.next_event().await {
                 ChildEvent::Fatal(failure) => return failure,
-                ChildEvent::Message(text) => eprintln!("{text}"),
+                ChildEvent::Message(text) => output::note(&text),
             }
         }
     }

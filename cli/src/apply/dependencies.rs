@@ -12,6 +12,7 @@ use super::Applied;
 use crate::cluster::ClusterConnection;
 use crate::exit::CliResult;
 use crate::header::ObjectIdentity;
+use crate::output;
 use crate::source::ManifestObject;
 use crate::wait::{self, WaitGoal};
 
@@ -64,10 +65,10 @@ pub(super) async fn wait_for(
     let deadline = Instant::now() + TIMEOUT;
     for one in applied {
         if needed.contains(one.name()) && is_workload(one.kind.id()) {
-            eprintln!(
+            output::note(&format!(
                 "waiting for {}, on which other workloads depend",
                 one.label()
-            );
+            ));
             wait::until(cluster, &one.target()?, &WaitGoal::RolledOut, deadline).await?;
         }
     }

@@ -7,6 +7,7 @@ use kube::client::Body;
 use tokio::sync::OnceCell;
 
 use super::ClusterConnection;
+use crate::output;
 
 impl ClusterConnection {
     /// Prints a warning before the first write, unless the server is Stoa's.
@@ -32,6 +33,6 @@ impl ClusterConnection {
 async fn check(client: &kube::Client, warning: &str) {
     let version = client.apiserver_version().await;
     if !version.is_ok_and(|found| found.git_version.contains("+stoa")) {
-        eprintln!("{warning}");
+        output::note(warning);
     }
 }

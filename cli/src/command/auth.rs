@@ -186,7 +186,7 @@ async fn list_rules(cluster: &ClusterConnection) -> CliResult {
     }
     output::line(&grid.render())?;
     if status.incomplete {
-        eprintln!("warning: the list may be incomplete");
+        output::warn(&["the list may be incomplete".to_owned()]);
     }
     Ok(())
 }

@@ -7,7 +7,6 @@ pub(super) mod placement;
 
 use std::cell::Cell;
 use std::convert::Infallible;
-use std::io::{IsTerminal, stderr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -25,7 +24,9 @@ use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment, withou
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::name::TargetName;
+use crate::output;
 use crate::runtime::shutdown_token;
+use crate::stdio::{StdStream, redraw_status};
 
 /// Intervals between progress reports, on a terminal and in a log.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
@@ -183,7 +184,8 @@ impl ClaimTransfer {
                     self.bytes.update(|bytes| bytes + chunk.len() as u64);
                 }
                 ChannelFrame::Data(STDERR, line) => {
-                    eprintln!("{}{}", erase_line(), String::from_utf8_lossy(&line))
+                    redraw_status("");
+                    output::note(&String::from_utf8_lossy(&line));
                 }
                 ChannelFrame::Data(ERROR, status) => {
                     return match ExecResult::parse(&status) {
@@ -208,15 +210,15 @@ impl ClaimTransfer {
             done = self.unless_interrupted(work) => done,
             never = self.report_progress(total) => match never {},
         };
-        eprint!("{}", erase_line());
+        redraw_status("");
         done?;
         let size = format_size(self.bytes.get());
-        eprintln!(
+        output::note(&format!(
             "{}ed claim {}: {size}B in {:.1?}",
             self.verb,
             self.name,
             started.elapsed()
-        );
+        ));
         Ok(())
     }
 
@@ -224,29 +226,21 @@ impl ClaimTransfer {
         let total = total
             .map(|bytes| format!(" of {}B", format_size(bytes)))
             .unwrap_or_default();
-        let (interval, end) = match erase_line() {
-            "" => (LOG_INTERVAL, "\n"),
-            _ => (REDRAW_INTERVAL, ""),
+        let is_live = StdStream::Stderr.can_redraw();
+        let interval = if is_live {
+            REDRAW_INTERVAL
+        } else {
+            LOG_INTERVAL
         };
         loop {
             sleep(interval).await;
             let size = format_size(self.bytes.get());
-            eprint!(
-                "{}{}ing claim {}: {size}B{total}{end}",
-                erase_line(),
-                self.verb,
-                self.name
-            );
+            let status = format!("{}ing claim {}: {size}B{total}", self.verb, self.name);
+            if is_live {
+                redraw_status(&status);
+            } else {
+                output::note(&status);
+            }
         }
-    }
-}
-
-/// Returns the sequence that erases the progress line. Empty unless that is on a terminal.
-fn erase_line() -> &'static str {
-    let is_capable = std::env::var_os("TERM").is_some_and(|term| term != "dumb");
-    if is_capable && stderr().is_terminal() {
-        "\r\x1b[K"
-    } else {
-        ""
     }
 }

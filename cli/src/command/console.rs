@@ -46,7 +46,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let link = create_link(&cluster).await?;
     output::line(&link)?;
     if std::io::stderr().is_terminal() {
-        eprintln!("The link works once, for a minute.");
+        output::note("The link works once, for a minute.");
     }
     if !args.no_open {
         open(&link);
@@ -117,7 +117,9 @@ fn open(link: &str) {
         .stderr(Stdio::null())
         .spawn();
     if let Err(error) = started {
-        eprintln!("warning: cannot start {browser}: {error}; open the link in a browser");
+        output::warn(&[format!(
+            "cannot start {browser}: {error}; open the link in a browser"
+        )]);
     }
 }
 

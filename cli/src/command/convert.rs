@@ -27,7 +27,7 @@ pub(crate) fn run(args: &Args) -> CliResult {
     let loaded = args.manifests.load(args.validate)?;
     output::warn(&loaded.warnings);
     if !loaded.problems.is_empty() {
-        eprintln!("{}", loaded.problems.join("\n"));
+        output::note(&loaded.problems.join("\n"));
         let problems = count(loaded.problems.len(), "problem");
         return Err(CliError::new(format!("{problems}; nothing was converted")));
     }

@@ -18,6 +18,7 @@ use super::task_stream::{self, CHUNK_BYTES, QUEUE_CHUNKS, TaskStream};
 use crate::cluster::ClusterConnection;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::output;
 use copy_path::CopyPath;
 
 /// Flags of `cp`.
@@ -275,10 +276,10 @@ impl Drop for CopyStagingDir {
 fn move_into_place(from: &Path, to: &Path) -> io::Result<()> {
     // The link does not bring its target's data, so the local file would just be lost.
     if from.is_symlink() && to.is_file() && !to.is_symlink() {
-        eprintln!(
-            "warning: keeping {}, which is a symlink in the task",
+        output::warn(&[format!(
+            "keeping {}, which is a symlink in the task",
             to.display()
-        );
+        )]);
         return Ok(());
     }
     if !fs::symlink_metadata(from)?.is_dir() || !to.is_dir() {

@@ -46,23 +46,23 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         targets,
         mut failure,
     } = selection.resources(&args.connect.or(outer)).await?;
-    let mut texts = Vec::new();
+    let mut descriptions = Vec::new();
     for target in targets {
         let found = failure.check(objects(&cluster, &target, selection).await);
         for object in found.into_iter().flatten() {
             let events = events::for_object(&cluster, &target.kind, &object).await;
             // A user may read an object without its events, as a tenant does its pool.
             let events = events.unwrap_or_else(|error| {
-                eprintln!("warning: the events are not shown: {error}");
+                output::warn(&[format!("the events are not shown: {error}")]);
                 Vec::new()
             });
-            texts.push(describe(&target.kind, &object, &events));
+            descriptions.push(describe(&target.kind, &object, &events));
         }
     }
-    if !texts.is_empty() {
-        output::line(&texts.join("\n\n"))?;
+    if !descriptions.is_empty() {
+        output::lines(&descriptions.join(&String::new()))?;
     } else if failure.result().is_ok() {
-        eprintln!("No resources found");
+        output::note("No resources found");
     }
     failure.result()
 }
@@ -99,7 +99,7 @@ async fn objects(
     }
 }
 
-fn describe(kind: &DiscoveredKind, object: &Value, events: &[Event]) -> String {
+fn describe(kind: &DiscoveredKind, object: &Value, events: &[Event]) -> Vec<String> {
     let mut out = Vec::new();
     write_metadata(kind, object, &mut out);
     write_section("Spec", &object["spec"], &mut out);
@@ -136,7 +136,7 @@ fn describe(kind: &DiscoveredKind, object: &Value, events: &[Event]) -> String {
         out.push("Events:".to_owned());
         out.extend(indented_table(events::grid(events)));
     }
-    out.join("\n")
+    out
 }
 
 /// Replaces each value of a Secret with its size.

@@ -76,10 +76,10 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         let (old, new) = (comparable_yaml(was, &args)?, comparable_yaml(is, &args)?);
         if let Some(text) = text_diff::unified(&old, &new, &one.label()) {
             differs = true;
-            output::raw(text.as_bytes())?;
+            output::line(text.trim_end_matches('\n'))?;
             // Print to stderr, so that stdout stays a valid patch.
             if let Some(effect) = &one.effect {
-                eprintln!("{}: {effect}", one.label());
+                output::note(&format!("{}: {effect}", one.label()));
             }
         }
     }

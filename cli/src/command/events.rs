@@ -63,7 +63,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let mut events = list(&cluster, &path).await?;
     events.retain(wanted);
     if events.is_empty() {
-        eprintln!("No events found.");
+        output::note("No events found.");
         return Ok(());
     }
     output::line(&grid(&events).render())
@@ -128,8 +128,7 @@ async fn watch(
             fresh
                 .drain(..)
                 .for_each(|event| grid.add_row(row(&event, now)));
-            let lines = grid.drain();
-            lines.iter().try_for_each(|line| output::line(line))?;
+            output::lines(&grid.drain())?;
         }
     }
 }

@@ -138,7 +138,7 @@ impl LocalPortForwarder {
             let forwarder = self.clone();
             tokio::spawn(async move {
                 if let Err(failure) = forwarder.forward(stream).await {
-                    eprintln!("error: {failure}");
+                    output::note(&format!("error: {failure}"));
                 }
                 drop(permit);
             });

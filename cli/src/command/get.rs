@@ -288,10 +288,10 @@ async fn warn_of_problems(cluster: &ClusterConnection, args: &Args, targets: &[R
                 .as_ref()
                 .is_none_or(|name| summary.ends_with(&format!("/{name}")))
             {
-                eprintln!(
-                    "warning: {summary}; see `stoa why -n {}`",
+                output::warn(&[format!(
+                    "{summary}; see `stoa why -n {}`",
                     problem.namespace
-                );
+                )]);
             }
         }
     }
@@ -324,9 +324,12 @@ fn render_tables(
 
 fn print_no_resources(cluster: &ClusterConnection, args: &Args, targets: &[ResourceArg]) {
     if args.all_namespaces || targets.iter().all(|t| !t.kind.namespaced) {
-        eprintln!("No resources found");
+        output::note("No resources found");
     } else {
-        eprintln!("No resources found in {} namespace.", cluster.namespace);
+        output::note(&format!(
+            "No resources found in {} namespace.",
+            cluster.namespace
+        ));
     }
 }
 
@@ -373,7 +376,7 @@ async fn print_objects(
         let items: Vec<_> = items.into_iter().map(|(_, item)| item).collect();
         form.print(&output::format::list(&items), "", &mut grid)?;
     }
-    grid.drain().iter().try_for_each(|line| output::line(line))
+    output::lines(&grid.drain())
 }
 
 /// Adds `apiVersion` and `kind`, which list items omit.

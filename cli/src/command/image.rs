@@ -109,7 +109,7 @@ impl AgentFlags {
                 {
                     agents.insert(name);
                 } else {
-                    eprintln!("warning: skipping agent {name}, which is not ready");
+                    output::warn(&[format!("skipping agent {name}, which is not ready")]);
                 }
             }
         }
@@ -169,7 +169,7 @@ fn report_failures(failures: Vec<(&str, CliError)>) -> CliResult {
         result = Err(CliError::silent(error.code()));
     }
     for (text, agents) in agents {
-        eprintln!("error: on {}: {text}", agents.join(", "));
+        output::note(&format!("error: on {}: {text}", agents.join(", ")));
     }
     result
 }
@@ -186,7 +186,7 @@ async fn list(targets: &ImageTargets) -> CliResult {
         .await?;
     archived.retain(|one| images.iter().all(|(_, image)| image.name != one.name));
     if rows.is_empty() && archived.is_empty() {
-        return result.inspect(|()| eprintln!("No images are loaded."));
+        return result.inspect(|()| output::note("No images are loaded."));
     }
     let mut grid = Grid::new(&["NAME", "IMAGE ID", "SIZE", "LOADED", "AGENTS"]);
     for (image, agents) in rows.into_values() {
@@ -228,7 +228,9 @@ async fn remove(names: &[String], targets: &ImageTargets) -> CliResult {
         } else if was_archived {
             output::line(&format!("image {name} removed from the servers"))?;
         } else if result.is_ok() {
-            eprintln!("error: image {name} is not loaded; see `stoa image list`");
+            output::note(&format!(
+                "error: image {name} is not loaded; see `stoa image list`"
+            ));
             result = Err(CliError::silent(CliExitCode::NotFound));
         }
         outcome = outcome.and(result);

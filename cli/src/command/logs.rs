@@ -123,7 +123,10 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     };
     let count = logs.len();
     match &logs[..] {
-        [] => eprintln!("No resources found in {} namespace.", cluster.namespace),
+        [] => output::note(&format!(
+            "No resources found in {} namespace.",
+            cluster.namespace
+        )),
         [log] if log.prefix.is_empty() => return print(&cluster, &args, log, output::raw).await,
         _ if args.follow && count > args.max_log_requests => {
             return Err(CliError::new(format!("there are {count} logs to follow"))
@@ -257,7 +260,7 @@ async fn wait_until_started(
     if !waits {
         return Ok(());
     }
-    eprintln!("{}", explain::task(&task).join("\n  "));
+    output::note(&explain::task(&task).join("\n  "));
     let one = TargetObject {
         kind: Kinds::built_in().resolve("task")?.clone(),
         namespace: cluster.namespace.clone(),

@@ -113,7 +113,7 @@ async fn list(connect: ConnectionFlags, form: Option<&OutputFormat>) -> CliResul
             let members: Vec<MemberVote> = decode(&members["items"])?;
             let voters = VoterCount::of(&members);
             // Scripts take every line of standard output for a member.
-            eprintln!("{}", voters.summary());
+            output::note(&voters.summary());
             output::warn(&voters.warnings());
             output::warn(&Vec::from_iter(
                 members.iter().filter_map(MemberVote::warning),

@@ -56,13 +56,15 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             let pool = args.pool.as_ref().map(|name| format!(" for pool {name}"));
             let place = namespace.map(|name| format!(" in namespace {name}"));
             let scope: String = pool.into_iter().chain(place).collect();
-            eprintln!("No work is waiting{scope}.");
+            output::note(&format!("No work is waiting{scope}."));
         }
         _ => output::line(&table(&listing, &args))?,
     }
     if listing.omitted > 0 {
         let omitted = listing.omitted;
-        eprintln!("Not shown: {omitted} more. Use --limit, --pool or -n.");
+        output::note(&format!(
+            "Not shown: {omitted} more. Use --limit, --pool or -n."
+        ));
     }
     output::warn(&listing.notes);
     Ok(())

@@ -216,7 +216,9 @@ async fn follow_until_done(cluster: &ClusterConnection, name: &str) -> CliResult
         task = &mut following => return task,
         () = interrupted.cancelled() => {}
     }
-    eprintln!("stopping task/{name}; press Ctrl-C again to exit without waiting");
+    output::note(&format!(
+        "stopping task/{name}; press Ctrl-C again to exit without waiting"
+    ));
     stop_task(cluster, name).await?;
     following.await
 }
@@ -236,7 +238,7 @@ fn exit_with_task_status(name: &str, task: &Task) -> CliResult {
         Some(code @ 1..) => {
             // The command printed its own error, unless it was killed or could not start.
             if status.signal.is_some() || status.reason.as_deref() == Some("LaunchFailed") {
-                eprintln!("task/{name} is {}{reason}", status.state);
+                output::note(&format!("task/{name} is {}{reason}", status.state));
             }
             Err(CliError::exit(u8::try_from(code).unwrap_or(1)))
         }

@@ -103,7 +103,7 @@ async fn list_tasks(cluster: &ClusterConnection, selector: &str) -> CliResult<Ve
 
 fn print_rows(rows: &[RunRow], headings: &[&str]) -> CliResult {
     if rows.is_empty() {
-        eprintln!("No runs found.");
+        output::note("No runs found.");
         return Ok(());
     }
     let duration = |seconds| Span::from_secs(seconds).to_string();

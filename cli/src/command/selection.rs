@@ -2,6 +2,7 @@
 
 use crate::exit::CliResult;
 use crate::kinds::DiscoveredKind;
+use crate::output;
 use crate::selection::{Selected, SelectionArgs};
 use crate::source::ManifestFlags;
 use crate::target::TargetObject;
@@ -49,10 +50,10 @@ impl SelectionFlags {
         if skipped.is_empty() {
             return Ok(());
         }
-        eprintln!(
-            "warning: skipping {}, for which kubectl would fail",
+        output::warn(&[format!(
+            "skipping {}, for which kubectl would fail",
             skipped.join(", ")
-        );
+        )]);
         selected.require_any()
     }
 }

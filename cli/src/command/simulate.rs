@@ -55,7 +55,7 @@ pub(crate) fn run(args: &Args) -> CliResult {
     let plan = load(args)?;
     // The notes may explain why a run fails, and a run may take long.
     for note in &plan.notes {
-        eprintln!("note: {note}");
+        output::note(&format!("note: {note}"));
     }
     let report = replay::run(plan).map_err(|error| CliError::new(error.to_string()))?;
     if let Some(file) = &args.svg {

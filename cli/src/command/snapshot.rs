@@ -230,7 +230,9 @@ fn restore(file: &Path, to: &RestoreTarget) -> CliResult {
     })?;
     if is_new && rustix::process::geteuid().is_root() {
         let dir = quoted(&to.data_dir);
-        eprintln!("{dir} is new. Unless the server runs as root, run: chown -R USER: {dir}");
+        output::note(&format!(
+            "{dir} is new. Unless the server runs as root, run: chown -R USER: {dir}"
+        ));
     }
     if !to.key_dirs.shared.join("ca.key").exists() {
         output::warn(&[format!(

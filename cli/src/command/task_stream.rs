@@ -1,7 +1,7 @@
 //! Streaming sessions with a running task, and local terminal handling. Shared by `exec`, `attach`,
 //! `cp` and `port-forward`.
 
-use std::io::{IsTerminal, Read, Write};
+use std::io::{IsTerminal, Read};
 use std::thread;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use super::task_paths::{self, TaskPaths};
 use crate::cluster::{ClusterConnection, with_query};
 use crate::exit::{CliError, CliResult};
+use crate::output;
 
 /// Bytes read at a time.
 pub(super) const CHUNK_BYTES: usize = 16 << 10;
@@ -91,7 +92,9 @@ impl LocalStreams {
     pub(super) fn available(self) -> Self {
         let tty = self.tty && std::io::stdin().is_terminal();
         if self.tty && !tty {
-            eprintln!("warning: standard input is not a terminal, so the command gets none");
+            output::warn(
+                &["standard input is not a terminal, so the command gets none".to_owned()],
+            );
         }
         Self { tty, ..self }
     }
@@ -130,8 +133,8 @@ impl TaskStream {
 async fn print(reader: &mut WebSocketReader) -> CliResult<ExecResult> {
     while let Some(frame) = reader.recv_frame().await {
         match frame {
-            ChannelFrame::Data(STDOUT, data) => write(std::io::stdout().lock(), &data)?,
-            ChannelFrame::Data(STDERR, data) => write(std::io::stderr().lock(), &data)?,
+            ChannelFrame::Data(STDOUT, data) => output::raw(&data)?,
+            ChannelFrame::Data(STDERR, data) => output::raw_stderr(&data)?,
             ChannelFrame::Data(channel::ERROR, data) => return Ok(ExecResult::parse(&data)),
             ChannelFrame::Data(..) | ChannelFrame::End(_) => {}
         }
@@ -139,11 +142,6 @@ async fn print(reader: &mut WebSocketReader) -> CliResult<ExecResult> {
     Ok(ExecResult::Failed(
         "lost the connection to the task".to_owned(),
     ))
-}
-
-fn write(mut to: impl Write, data: &[u8]) -> CliResult {
-    to.write_all(data)?;
-    Ok(to.flush()?)
 }
 
 /// Sends standard input and terminal resizes. Returns only on error.

@@ -80,9 +80,10 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let connect = create.connect.or(outer);
     let names_cluster = connect.names_cluster();
     if names_cluster && create.pki_dir.is_some() {
-        eprintln!(
-            "warning: the token is for the cluster of --pki-dir; the connection flags are ignored"
-        );
+        output::warn(&[
+            "the token is for the cluster of --pki-dir; the connection flags are ignored"
+                .to_owned(),
+        ]);
     }
     let local_pki = Path::new(LOCAL_PKI_DIR);
     let local_pki =

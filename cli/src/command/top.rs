@@ -115,7 +115,7 @@ async fn print_usage(args: &Args, cluster: &ClusterConnection, for_agents: bool)
     }
     for agent in now.agents {
         if let Some(problem) = agent.problem {
-            eprintln!("warning: agent {}: {problem}", agent.agent);
+            output::warn(&[format!("agent {}: {problem}", agent.agent)]);
         }
     }
     let mut headings: Vec<&str> = match (for_agents, args.all_namespaces) {

@@ -39,7 +39,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     };
     match &args.output {
         Some(form) => {
-            output::line(&form.render(
+            output::raw_line(&form.render(
                 &json!({"clientVersion": client_version, "serverVersion": server}),
                 "",
             ))?;

@@ -36,10 +36,9 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let connect = args.connect.or(outer);
     let cluster = connect.cluster_for_reading().await?;
     let namespace = (!args.all_namespaces).then_some(cluster.namespace.as_str());
-    let print = |lines: Vec<String>| lines.iter().try_for_each(|line| output::line(line));
     let Some(first) = args.words.first() else {
         let list = fetch_problems(&cluster, namespace, None).await?;
-        return print(render_problems(&list, namespace));
+        return output::lines(&render_problems(&list, namespace));
     };
     let kinds = Kinds::discover(&cluster).await?;
     if let ([_], Ok(kind)) = (&args.words[..], kinds.resolve(first)) {
@@ -50,7 +49,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         };
         let namespace = namespace.filter(|_| kind.namespaced);
         let list = fetch_problems(&cluster, namespace, Some(plural)).await?;
-        return print(render_problems(&list, namespace));
+        return output::lines(&render_problems(&list, namespace));
     }
     if args.all_namespaces {
         return Err(
@@ -72,7 +71,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         }
     };
     for (kind, name) in targets {
-        print(render(&explain(&cluster, &kind, &name).await?, "", ""))?;
+        output::lines(&render(&explain(&cluster, &kind, &name).await?, "", ""))?;
     }
     Ok(())
 }

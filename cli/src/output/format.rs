@@ -95,9 +95,10 @@ impl OutputFormat {
                 super::raw(text.as_bytes())
             }
             Self::Yaml(_) if HAS_YAML.swap(true, Ordering::Relaxed) => {
-                super::line(&format!("---\n{text}"))
+                super::raw_line(&format!("---\n{text}"))
             }
-            Self::Wide | Self::Yaml(_) | Self::Json(_) | Self::Name => super::line(&text),
+            Self::Yaml(_) | Self::Json(_) => super::raw_line(&text),
+            Self::Wide | Self::Name => super::line(&text),
         }
     }
 

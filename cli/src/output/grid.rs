@@ -1,5 +1,7 @@
 //! Columns aligned by spaces, as kubectl prints them.
 
+use crate::stdio::escape_line;
+
 /// Spaces between columns.
 const GAP: usize = 3;
 
@@ -20,8 +22,13 @@ impl Grid {
         grid
     }
 
-    /// Adds a row.
+    /// Adds a row. Its cells are escaped here, because that changes their widths.
     pub(crate) fn add_row(&mut self, cells: Vec<String>) {
+        let cells = Vec::from_iter(
+            cells
+                .into_iter()
+                .map(|cell| escape_line(&cell).into_owned()),
+        );
         self.widths.resize(self.widths.len().max(cells.len()), 0);
         for (width, cell) in self.widths.iter_mut().zip(&cells) {
             *width = (*width).max(cell.chars().count());
@@ -54,6 +61,13 @@ impl Grid {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cell_cannot_forge_a_row() {
+        let mut grid = Grid::new(&["A", "B"]);
+        grid.add_row(vec!["x\ny".into(), "z".into()]);
+        assert_eq!(grid.drain(), ["A      B", r"x\ny   z"]);
+    }
 
     #[test]
     fn columns_stay_aligned_across_batches() {

@@ -1,9 +1,10 @@
 //! Progress output: a block of lines that is redrawn in place on a terminal, and plain lines
 //! otherwise.
 
-use std::io::{IsTerminal, Write, stdout};
+use std::io;
 
 use super::tracker::ProgressLine;
+use crate::stdio::{StdStream, escape_line};
 
 /// Rows and columns to assume if the terminal reports no size.
 const DEFAULT_SIZE: (usize, usize) = (24, 100);
@@ -18,9 +19,8 @@ pub(crate) struct Screen {
 impl Screen {
     /// Uses a live display if standard output is a terminal with cursor movement.
     pub(crate) fn detect() -> Self {
-        let dumb = std::env::var_os("TERM").is_none_or(|term| term == "dumb");
         Self {
-            live: stdout().is_terminal() && !dumb,
+            live: StdStream::Stdout.can_redraw(),
             drawn_lines: 0,
         }
     }
@@ -36,7 +36,7 @@ impl Screen {
     /// Prints a line above the block.
     pub(crate) fn print_line(&mut self, text: &str) {
         self.clear();
-        write(&format!("{text}\n"));
+        ignore_error(StdStream::Stdout.write_text(&format!("{text}\n")));
     }
 
     /// Replaces the previously drawn block with `lines`.
@@ -48,18 +48,18 @@ impl Screen {
         let rows_max = height.saturating_sub(2).max(1);
         let mut text = self.erase_sequence();
         for line in lines.iter().take(rows_max) {
-            text.extend(line.chars().take(width));
+            text.extend(escape_line(line).chars().take(width));
             text.push('\n');
         }
         self.drawn_lines = lines.len().min(rows_max);
-        write(&text);
+        ignore_error(StdStream::Stdout.write_raw(text.as_bytes()));
     }
 
     /// Removes the block.
     pub(crate) fn clear(&mut self) {
         let erase = self.erase_sequence();
         self.drawn_lines = 0;
-        write(&erase);
+        ignore_error(StdStream::Stdout.write_raw(erase.as_bytes()));
     }
 
     fn erase_sequence(&self) -> String {
@@ -71,7 +71,7 @@ impl Screen {
 }
 
 fn terminal_size() -> (usize, usize) {
-    let Ok(size) = rustix::termios::tcgetwinsize(stdout()) else {
+    let Ok(size) = rustix::termios::tcgetwinsize(io::stdout()) else {
         return DEFAULT_SIZE;
     };
     let or = |reported: u16, default: usize| {
@@ -88,9 +88,8 @@ fn terminal_size() -> (usize, usize) {
 }
 
 /// Ignores write errors, so that the work continues if stdout is closed.
-fn write(text: &str) {
-    let mut out = stdout().lock();
-    if let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+fn ignore_error(written: io::Result<()>) {
+    if let Err(error) = written {
         tracing::debug!(%error, "cannot write to standard output");
     }
 }

@@ -118,6 +118,6 @@ pub(super) fn report_ready(layout: &UpDataDir) -> CliResult {
     // A caller that reads the command's output waits until every copy of its pipes is closed.
     let detached = dup2_stdin(&nothing).and_then(|()| dup2_stderr(&log));
     detached.map_err(std::io::Error::from)?;
-    output::line(READY_LINE)?;
+    output::raw_line(READY_LINE)?;
     Ok(dup2_stdout(&log).map_err(std::io::Error::from)?)
 }

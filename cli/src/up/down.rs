@@ -36,7 +36,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let first = interrupted.clone().cancelled_owned();
     tokio::spawn(async move {
         first.await;
-        eprintln!("still stopping; press Ctrl-C again to kill the tasks");
+        output::note("still stopping; press Ctrl-C again to kill the tasks");
     });
     let own = layout.clone();
     let stopping = tokio::task::spawn_blocking(move || match own.load_plan()? {

@@ -15,6 +15,7 @@ use crate::command::apply::check_manifests;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::local_dirs::{self, UP_DATA_DIR, UP_DATA_DIR_ENV};
+use crate::output;
 use crate::quote::quoted;
 use crate::source::{FieldValidationArg, LoadedManifests, ManifestFlags};
 
@@ -90,18 +91,18 @@ impl UpDataDirFlags {
     fn mention_other_cluster(&self) {
         match (&self.name, &self.data_dir) {
             (Some(_), Some(dir)) => {
-                eprintln!(
-                    "warning: --name overrides the data directory {}",
+                output::warn(&[format!(
+                    "--name overrides the data directory {}",
                     dir.display()
-                );
+                )]);
             }
             (None, None) => {
                 let nearest = project_dir();
                 if nearest != Path::new(UP_DATA_DIR) {
-                    eprintln!(
-                        "warning: using ./{UP_DATA_DIR}; for the cluster above, add `--data-dir {}`",
+                    output::warn(&[format!(
+                        "using ./{UP_DATA_DIR}; for the cluster above, add `--data-dir {}`",
                         quoted(&nearest)
-                    );
+                    )]);
                 }
             }
             (Some(_), None) | (None, Some(_)) => {}

@@ -17,6 +17,7 @@ use super::layout::UpDataDir;
 use super::plan::LocalClusterPlan;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::output;
 
 /// Names that the file of every data directory has, because scripts for 0.1.0 use them.
 const COMMON_NAME: &str = "stoa";
@@ -99,10 +100,10 @@ fn read_or_set_aside(layout: &UpDataDir) -> CliResult<Kubeconfig> {
     Kubeconfig::from_yaml(&String::from_utf8_lossy(&bytes)).or_else(|_invalid| {
         let aside = path.with_extension("invalid");
         fs::rename(&path, &aside)?;
-        eprintln!(
-            "warning: the kubeconfig was invalid; it is now {}",
+        output::warn(&[format!(
+            "the kubeconfig was invalid; it is now {}",
             aside.display()
-        );
+        )]);
         Ok(Kubeconfig::default())
     })
 }

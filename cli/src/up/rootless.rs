@@ -21,6 +21,7 @@ use tokio::net::unix::pipe::Receiver;
 
 pub(super) use self::holder::HolderRequest;
 use crate::agent::own_program;
+use crate::output;
 
 /// The first argument of the processes that this module starts.
 pub(crate) const VERB: &str = "rootless";
@@ -36,7 +37,7 @@ pub(crate) fn main(mut words: impl Iterator<Item = OsString>) -> ExitCode {
     };
     done.map_or_else(
         |error| {
-            eprintln!("{error}");
+            output::note(&error.to_string());
             ExitCode::FAILURE
         },
         |()| ExitCode::SUCCESS,
@@ -52,7 +53,7 @@ pub(crate) fn enter_own() -> io::Result<()> {
     let namespaces = match RootlessNamespaces::create(own_user()) {
         Ok(namespaces) => std::mem::ManuallyDrop::new(namespaces),
         Err(remedy) => {
-            eprintln!("warning: tasks cannot have volumes or images: {remedy}");
+            output::warn(&[format!("tasks cannot have volumes or images: {remedy}")]);
             return Ok(());
         }
     };

@@ -125,7 +125,7 @@ async fn print_running(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult
     let is_healthy = list.is_healthy();
     // The server takes longer to notice a dead process, and must not contradict the lines above.
     if problems.is_empty() || !is_healthy {
-        output::line(&render_problems(&list, None).join("\n"))?;
+        output::lines(&render_problems(&list, None))?;
     }
     match is_healthy && problems.is_empty() {
         true => Ok(()),

@@ -1,7 +1,6 @@
 //! Waits for the tasks of a stopping cluster to use their grace periods, and shows which remain.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
@@ -10,6 +9,7 @@ use ::agent::stop_all::{self, TerminatingRun};
 use tokio_util::sync::CancellationToken;
 
 use super::layout::UpDataDir;
+use crate::output;
 
 /// Most tasks exit sooner, and need no message.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,7 +67,7 @@ pub(super) async fn watch<T>(
             if let Some(longest) = runs.iter().map(|run| run.time_left).max()
                 && names != shown
             {
-                print(&waiting_message(
+                output::note(&waiting_message(
                     &names,
                     longest,
                     interrupted.is_cancelled(),
@@ -84,10 +84,10 @@ pub(super) async fn watch<T>(
     let kills = dirs.iter().cloned().map(|dir| {
         tokio::task::spawn_blocking(move || {
             for run in stop_all::terminating_runs(&dir) {
-                print(&format!("killing {}", label(&run)));
+                output::note(&format!("killing {}", label(&run)));
             }
             if let Err(error) = stop_all::stop_runs(&dir, 0) {
-                print(&format!("warning: {error}"));
+                output::note(&format!("warning: {error}"));
             }
         })
     });
@@ -108,9 +108,4 @@ fn waiting_message(names: &BTreeSet<String>, longest: Duration, is_interrupted: 
         listed.join(", "),
         if is_interrupted { "again" } else { "twice" }
     )
-}
-
-/// The terminal may be closed by now, which must not interrupt the stop.
-fn print(line: &str) {
-    let _is_closed = writeln!(std::io::stderr(), "{line}");
 }

@@ -116,11 +116,11 @@ async fn fill_active(
             }
         }
         if let Some(first) = waiting.first().filter(|_| Instant::now() >= next_log) {
-            eprintln!(
+            output::note(&format!(
                 "waiting for a Pod to place claim {}; claims left: {}",
                 first.name,
                 waiting.len()
-            );
+            ));
             next_log = Instant::now() + LOG_INTERVAL;
         }
         sleep(POLL_INTERVAL).await;

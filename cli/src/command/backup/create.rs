@@ -216,7 +216,9 @@ async fn save_claims(
             interrupted.clone(),
         );
         let exported = if file.exists() {
-            eprintln!("claim {name}: keeping the archive of the interrupted backup");
+            output::note(&format!(
+                "claim {name}: keeping the archive of the interrupted backup"
+            ));
             Ok(())
         } else if storage::awaits_import(&transfer.claim().await?) {
             Err(transfer.failure("it awaits an import, so it does not have its data yet"))

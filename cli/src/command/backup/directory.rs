@@ -28,6 +28,7 @@ use crate::atomic_file::{AtomicFile, PART_EXTENSION, unwritable};
 use crate::cluster::decode;
 use crate::exit::{CliError, CliResult};
 use crate::name::TargetName;
+use crate::output;
 
 const HEADER: &[u8] = b"stoa backup 1\n";
 const INDEX: &str = "index";
@@ -224,7 +225,7 @@ impl ArchiveChecksum {
     }
 
     pub(super) fn verify(self, path: &Path) -> CliResult {
-        eprintln!("verifying {}", path.display());
+        output::note(&format!("verifying {}", path.display()));
         let hint = "copy the whole backup again, or use another one";
         if Self::of(path).map_err(|error| error.hint(hint))? != self {
             let problem = format!("{} is damaged, or is from another backup", path.display());

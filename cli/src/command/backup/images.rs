@@ -67,11 +67,11 @@ pub(super) async fn save(
     // One archive can have several names.
     let archives = BTreeMap::from_iter(index.images.iter().map(|image| (&image.archive, image)));
     for (id, image) in archives {
-        eprintln!(
+        output::note(&format!(
             "saving image {}: {}B",
             image.name,
             format_size(image.size_bytes)
-        );
+        ));
         let path = dir.image_file(id)?;
         Box::pin(download(cluster, image, &path))
             .await
@@ -151,11 +151,11 @@ pub(super) async fn load(
                 .cloned(),
         );
         let Some(first) = items.first() else { continue };
-        eprintln!(
+        output::note(&format!(
             "loading image {}: {}B",
             first.name,
             format_size(first.size_bytes)
-        );
+        ));
         let new_id = upload(cluster, &dir.image_file(id)?, first.chunks()).await?;
         for image in &mut items {
             image.archive.clone_from(&new_id);

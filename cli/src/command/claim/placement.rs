@@ -16,6 +16,7 @@ use super::consumers::ClaimConsumers;
 use crate::cluster::{CliRequest, decode};
 use crate::exit::{CliError, CliResult};
 use crate::name::TargetName;
+use crate::output;
 use crate::wait::WaitTimeout;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -85,7 +86,10 @@ pub(in crate::command) async fn bind(
             .await?;
     }
     let agent = placed?;
-    eprintln!("claim {} gets its volume on agent {agent}", transfer.name);
+    output::note(&format!(
+        "claim {} gets its volume on agent {agent}",
+        transfer.name
+    ));
     let deadline = flags.timeout.zero_as_unlimited().deadline();
     wait_for(transfer, deadline, &pods, |left| match left.first() {
         Some(pod) => Err(format!(

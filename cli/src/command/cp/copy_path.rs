@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::exit::{CliError, CliResult};
+use crate::output;
 
 /// A local path or a path in a task.
 #[derive(Debug, PartialEq, Eq)]
@@ -66,10 +67,10 @@ pub(super) fn download_target(name: &str, to: &Path) -> CliResult<PathBuf> {
         return Ok(to.canonicalize()?);
     }
     let target = to.join(name);
-    eprintln!(
-        "warning: copying to {}, where kubectl would copy to {shown} itself; for a directory's contents, end FROM with /.",
+    output::warn(&[format!(
+        "copying to {}, where kubectl would copy to {shown} itself; for a directory's contents, end FROM with /.",
         target.display()
-    );
+    )]);
     Ok(target)
 }
 

@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::Args;
 use crate::cluster::{CliRequest, ClusterConnection, items, with_query};
 use crate::exit::CliResult;
+use crate::output;
 use crate::prompt;
 use crate::target::TargetObject;
 
@@ -24,19 +25,19 @@ pub(super) async fn confirm(
         (!names.is_empty()).then(|| names.join(", "))
     };
     if let Some(names) = names(is_daemon).filter(|_| !args.ignore_daemonsets) {
-        eprintln!(
-            "warning: the Pods of DaemonSets stay (kubectl needs --ignore-daemonsets): {names}"
-        );
+        output::warn(&[format!(
+            "the Pods of DaemonSets stay (kubectl needs --ignore-daemonsets): {names}"
+        )]);
     }
     if let Some(names) = names(loses_data).filter(|_| !args.delete_emptydir_data) {
-        eprintln!(
-            "warning: these Pods lose their emptyDir volumes (kubectl needs --delete-emptydir-data): {names}"
-        );
+        output::warn(&[format!(
+            "these Pods lose their emptyDir volumes (kubectl needs --delete-emptydir-data): {names}"
+        )]);
     }
     if let Some(names) = names(|pod| controller_kind(pod).is_none()) {
-        eprintln!(
-            "warning: these Pods have no controller, and will not come back (kubectl needs --force): {names}"
-        );
+        output::warn(&[format!(
+            "these Pods have no controller, and will not come back (kubectl needs --force): {names}"
+        )]);
         // A script cannot respond, and drains without the question.
         if !args.force && prompt::is_possible() {
             prompt::confirm()?;
@@ -56,9 +57,9 @@ async fn unfinished_pods(
         match cluster.send(CliRequest::get(path)).await {
             Ok(response) => pods.extend(items(response.value)),
             // A drain needs permissions only on the agent.
-            Err(error) if error.code() == Some(403) => eprintln!(
-                "warning: you may not list the Pods on {name}; those without a controller will not come back"
-            ),
+            Err(error) if error.code() == Some(403) => output::warn(&[format!(
+                "you may not list the Pods on {name}; those without a controller will not come back"
+            )]),
             Err(error) => return Err(cluster.to_cli_error(error)),
         }
     }

@@ -66,8 +66,7 @@ impl<'a> Printer<'a> {
         } else {
             self.print_object(item)?;
         }
-        let lines = self.grid.drain();
-        lines.iter().try_for_each(|line| output::line(line))
+        output::lines(&self.grid.drain())
     }
 
     fn add_table(&mut self, table: &Value) {

@@ -16,6 +16,7 @@ use super::ImageTargets;
 use crate::ambient;
 use crate::cluster::{CliRequest, decode, with_query};
 use crate::exit::{CliError, CliResult};
+use crate::output;
 
 /// An archive that the servers have, and that has no name yet.
 pub(super) struct UploadedArchive {
@@ -109,7 +110,7 @@ impl ImageTargets {
             Err(error) if error.is_not_found() => {}
             // The permission for `agents/images` is enough for the agents.
             Err(error) if error.code() == Some(403) => {
-                eprintln!("warning: skipping the servers: {error}");
+                output::warn(&[format!("skipping the servers: {error}")]);
             }
             Err(error) => return Err(self.cluster.to_cli_error(error)),
         }

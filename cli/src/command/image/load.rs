@@ -148,10 +148,10 @@ async fn report_kept(
             output::line(&format!("image {name} kept for agents that join later"))?;
         }
     } else if let Err(error) = kept {
-        eprintln!(
-            "warning: agents that join later will lack the image: {}",
+        output::warn(&[format!(
+            "agents that join later will lack the image: {}",
             error.text()
-        );
+        )]);
         // They must not get an older image of the name either.
         for name in loaded {
             targets.remove_archived(name).await?;

@@ -10,6 +10,7 @@ use crate::cluster::{CliRequest, ClusterConnection, items, with_query};
 use crate::command::pod_choice::TaskArg;
 use crate::command::task_paths::{self, TaskPaths};
 use crate::exit::CliResult;
+use crate::output;
 use crate::selection::refuse_empty_selector;
 
 /// The log of one container.
@@ -44,7 +45,7 @@ pub(super) async fn named(
         return Ok(owners.flat_map(|owner| owner.logs(args)).collect());
     }
     if count > 1 {
-        eprintln!("Found {count} pods, using pod/{}", chosen.name);
+        output::note(&format!("Found {count} pods, using pod/{}", chosen.name));
     }
     Ok(LogOwner::read(cluster, args, chosen.name).await?.logs(args))
 }
@@ -87,7 +88,9 @@ impl LogOwner {
                 let Some(executor) = task.spec.executor.clone() else {
                     return Ok(Self::of_task(&task));
                 };
-                eprintln!("task/{name} runs in a custom executor, using task/{executor}");
+                output::note(&format!(
+                    "task/{name} runs in a custom executor, using task/{executor}"
+                ));
                 name = executor;
             }
             // Only the object lists the containers, so report why it cannot be read.

@@ -51,7 +51,7 @@ pub(super) async fn run(args: Args) -> CliResult {
         .other_members()
         .map(|node| node.name.clone())
         .collect();
-    eprintln!("{}", warning(&survivor, dir));
+    output::note(&warning(&survivor, dir));
     if !args.yes {
         confirm()?;
     }
@@ -69,11 +69,11 @@ pub(super) async fn run(args: Args) -> CliResult {
             quoted(dir.join("tokens/server")),
         ),
     };
-    eprintln!(
+    output::note(&format!(
         "Start server {name} as before.{rejoin}\nThe old data is in {}; delete it once the cluster \
          is healthy.",
         quoted(&recovered.old_data_dir),
-    );
+    ));
     Ok(())
 }
 

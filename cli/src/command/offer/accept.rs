@@ -102,10 +102,10 @@ impl AcceptCommand<'_> {
                 return Err(self.search_failure(&refusals));
             }
             if !std::mem::replace(&mut is_waiting, true) {
-                eprintln!(
+                output::note(&format!(
                     "waiting for a suitable offer to framework {}",
                     self.framework
-                );
+                ));
             }
             sleep(POLL_INTERVAL).await;
         }

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::PatchTypeArg;
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::exit::{CliError, CliResult};
+use crate::output;
 use crate::target::TargetObject;
 
 const CONTAINER_LISTS: [&str; 3] = [".containers", ".initContainers", ".ephemeralContainers"];
@@ -61,7 +62,9 @@ pub(super) async fn check(
     }
     if !lists.is_empty() && !is_task {
         let lists = lists.join(", ");
-        eprintln!("warning: the patch replaces all of {lists} in {label}; {CHOICES}");
+        output::warn(&[format!(
+            "the patch replaces all of {lists} in {label}; {CHOICES}"
+        )]);
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::final_state::{FinalResult, StatusFinality, finality};
 use crate::follow::ChangeFeed;
+use crate::output;
 
 /// Returns the Job that runs the task once for each index.
 pub(super) async fn manifest(
@@ -52,7 +53,9 @@ pub(crate) async fn check_template(cluster: &ClusterConnection, template: &Value
 
 /// Waits until the Job has ended, and prints its runs.
 pub(super) async fn follow(cluster: &ClusterConnection, job: &WorkRef) -> CliResult {
-    eprintln!("waiting for {job}; it continues if you press Ctrl-C");
+    output::note(&format!(
+        "waiting for {job}; it continues if you press Ctrl-C"
+    ));
     let result = wait_for_result(cluster, job).await?;
     runs::print_table(cluster, job).await?;
     let namespace = cluster.namespace_flag(&cluster.namespace);

@@ -1,7 +1,5 @@
 //! Follows a task: prints why it is pending and the output of each run, until it finishes.
 
-use std::io::{self, Write};
-
 use client::ListWatchUpdate;
 use manifests::codec;
 use manifests::kinds::Task;
@@ -133,7 +131,7 @@ impl<'a> TaskFollower<'a> {
             | TaskState::Unknown => None,
         };
         if let Some(reason) = reason.filter(|reason| **reason != self.last_reason) {
-            eprintln!("task/{}: {reason}", self.name);
+            output::note(&format!("task/{}: {reason}", self.name));
             self.last_reason.clone_from(reason);
         }
     }
@@ -141,9 +139,7 @@ impl<'a> TaskFollower<'a> {
     /// Streams a run's stdout and stderr to this process's stdout and stderr.
     async fn print_output(&self, attempt: u32) -> CliResult {
         let out = self.copy_stream("Stdout", attempt, output::raw);
-        let err = self.copy_stream("Stderr", attempt, |bytes| {
-            Ok(io::stderr().lock().write_all(bytes)?)
-        });
+        let err = self.copy_stream("Stderr", attempt, output::raw_stderr);
         let (out, err) = futures::join!(out, err);
         out.and(err)
     }
@@ -171,14 +167,14 @@ impl<'a> TaskFollower<'a> {
         match resume::copy_log(self.cluster, || self.cluster.stream(&path), write).await? {
             None => {}
             Some(LogStreamError::Rejected(refused)) => {
-                eprintln!(
-                    "warning: cannot read the log: {}",
+                output::warn(&[format!(
+                    "cannot read the log: {}",
                     self.cluster.to_cli_error(refused).text()
-                );
+                )]);
             }
             Some(LogStreamError::Interrupted(why)) => {
                 let again = format!("`stoa logs {}` shows the full log", self.name);
-                eprintln!("warning: the log stream was interrupted: {why}; {again}");
+                output::warn(&[format!("the log stream was interrupted: {why}; {again}")]);
             }
         }
         Ok(())

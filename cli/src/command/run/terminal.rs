@@ -14,6 +14,7 @@ use super::{exit_with_task_status, stop_task};
 use crate::cluster::ClusterConnection;
 use crate::command::task_stream::{self, LocalStreams};
 use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::output;
 use crate::runtime;
 
 /// The placeholder: reads a number and exits with it.
@@ -106,10 +107,10 @@ pub(super) async fn run_interactive(
         && let Err(failure) = stop_task(cluster, name).await
         && failure.code() != CliExitCode::NotFound
     {
-        eprintln!(
-            "warning: task/{name} may still be running: {}",
+        output::warn(&[format!(
+            "task/{name} may still be running: {}",
             failure.text()
-        );
+        )]);
     }
     task_stream::exit_with(result?)
 }

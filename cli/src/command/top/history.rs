@@ -65,7 +65,7 @@ pub(super) async fn print(args: &super::Args, cluster: &ClusterConnection) -> Cl
             true => "less than 0.1%".to_owned(),
             false => format!("{percent}%"),
         };
-        eprintln!("warning: server {server} has recorded {part} of this time");
+        output::warn(&[format!("server {server} has recorded {part} of this time")]);
     }
     if let Some(name) = args
         .history
@@ -78,7 +78,7 @@ pub(super) async fn print(args: &super::Args, cluster: &ClusterConnection) -> Cl
     }
     match (args.history.output, &args.history.name) {
         (Some(HistoryFormat::Json), _) => {
-            output::line(&serde_json::to_string_pretty(&history).map_err(decode_error)?)
+            output::raw_line(&serde_json::to_string_pretty(&history).map_err(decode_error)?)
         }
         (Some(HistoryFormat::Csv), _) => output::raw(report::csv(args.of, &history).as_bytes()),
         (None, Some(_)) => {

@@ -15,18 +15,18 @@ use crate::output::{self, Grid};
 pub(super) async fn print_clients(cluster: &ClusterConnection, order: TopSortOrder) -> CliResult {
     let list: ServerLoadList = fetch(cluster, ServerLoadList::PATH).await?;
     for name in &list.missing {
-        eprintln!(
-            "warning: the clients of server {name} are missing: it did not respond, or runs an older release"
-        );
+        output::warn(&[format!(
+            "the clients of server {name} are missing: it did not respond, or runs an older release"
+        )]);
     }
     let mut rows = Vec::new();
     for server in &list.items {
         rows.extend(server.clients.iter().map(|client| (server, client)));
         if server.omitted > 0 {
-            eprintln!(
+            output::note(&format!(
                 "server {} has {} more clients, which cost less",
                 server.name, server.omitted
-            );
+            ));
         }
     }
     rows.sort_by_key(|&(server, one)| (&one.user, &server.name));

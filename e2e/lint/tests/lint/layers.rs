@@ -37,16 +37,17 @@ const TABLES: &[LayerTable] = &[
     (
         "cli/src",
         &[
-            &["ambient", "build_info", "exit", "heap", "quote"],
+            &["ambient", "build_info", "exit", "heap", "quote", "stdio"],
             &["effect", "final_state", "header", "name", "text_diff"],
             &[
                 "atomic_file",
                 "data_owner",
                 "local_dirs",
+                "output",
                 "prompt",
                 "systemd",
             ],
-            &["config", "kubeconfig", "output", "runtime"],
+            &["config", "kubeconfig", "runtime"],
             &["cluster", "source", "connect", "kinds"],
             &["follow", "resume", "progress", "target"],
             &["selection", "wait"],

@@ -7,6 +7,7 @@ mod deadlines;
 mod docs;
 mod files;
 mod layers;
+mod output;
 mod vocabulary;
 
 use std::fs;
