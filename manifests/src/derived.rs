@@ -35,3 +35,11 @@ pub fn has_persistent_volume_owner(volume: &ObjectMeta) -> bool {
     volume.namespace.as_deref() == Some(VOLUME_NAMESPACE)
         && owners.any(|it| it.kind == "PersistentVolume" && Some(&it.name) == volume.name.as_ref())
 }
+
+/// Whether the Task of a Pod has outlived that Pod, as the record of a Job's run. The garbage collector
+/// then removes it with the Job.
+#[must_use]
+pub fn is_run_record(task: &ObjectMeta) -> bool {
+    let mut owners = task.owner_references.iter().flatten();
+    owners.any(|owner| owner.kind == "Job")
+}

@@ -13,7 +13,8 @@ use std::fmt;
 
 pub use changes::{CHANGES, Effect, SpecChangeRule, restarting_fields};
 pub use end::{
-    AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, SPEC_CHANGED, is_success, terminal_conditions,
+    AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, OOM_KILLED, SPEC_CHANGED, is_success,
+    terminal_conditions,
 };
 pub use evicted::{EVICTED, is_evicted};
 pub use lost::{AGENT_LOST, MOST_AGENTS_SILENT, UnreachableTimeout, retry_count_start};
@@ -22,7 +23,7 @@ pub use progress::{
     RECONCILING, RESTARTING, STALLED, is_waiting, progress_condition, task_progress,
 };
 pub use retry::{not_before, overlong_backoff, should_retry};
-pub use transitions::{TaskEvent, next_state, state_after_exit};
+pub use transitions::{TaskEvent, next_state};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,8 @@
 //! How a workload's template becomes its Pods, ReplicaSets and Jobs. The controllers create them so,
 //! and the server recreates those that a restore has lost.
 
+mod array;
+mod cancellation;
 mod indexes;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec, StatefulSetSpec};
@@ -12,6 +14,8 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::{Resource, ResourceExt};
 
+pub use self::array::{ARRAY_ANNOTATION, is_array, is_array_pod};
+pub use self::cancellation::JobCancellation;
 pub use self::indexes::{INDEXES_ANNOTATION, IndexSet, required_completions};
 use crate::selector::{matches_node, node_label, required_node_terms};
 

@@ -1,6 +1,7 @@
 //! The ways in which a run can end, and the terminal task state that results from each.
 
-use manifests::lifecycle::{self, TaskState};
+use manifests::kinds::TaskSpec;
+use manifests::lifecycle::{OOM_KILLED, TaskState};
 use serde::{Deserialize, Serialize};
 
 use super::limits::OomScope;
@@ -17,6 +18,10 @@ pub struct RunExit {
     /// shutdown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<StopReason>,
+    /// Whether the supervisor saw the command end before any stop had begun. A supervisor up to release
+    /// 0.4.0 does not record this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub before_stop: bool,
     /// Whether the OOM killer killed one of the run's processes because the host ran out of memory,
     /// although the run was within its own memory limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -120,6 +125,29 @@ pub struct TerminalStatus {
     pub signal: Option<i32>,
 }
 
+/// The interruptions after which exit code 0 is still a success for a task. By default there are none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ToleratedInterruptions {
+    oom_kill: bool,
+    stop_request: bool,
+}
+
+impl ToleratedInterruptions {
+    /// Returns what a task with this spec tolerates.
+    #[must_use]
+    pub fn of(spec: &TaskSpec) -> Self {
+        Self {
+            // Kubernetes judges a container by its exit code alone.
+            oom_kill: spec.expect_oom_kills || spec.is_ordinary_pod(),
+            // A Mesos executor has no result of its own, and a request is its normal way to end.
+            stop_request: spec
+                .mesos
+                .as_ref()
+                .is_some_and(|mesos| mesos.executor.is_some()),
+        }
+    }
+}
+
 /// Added to a signal's number in an exit code, as shells do.
 const SIGNAL_BASE: i32 = 128;
 
@@ -134,6 +162,7 @@ impl RunExit {
         Self {
             cause,
             stopped: None,
+            before_stop: false,
             host_out_of_memory: false,
             started_us,
             finished_us: now_us,
@@ -153,27 +182,29 @@ impl RunExit {
         matches!(self.cause, ExitCause::Exited { code: 0, .. })
     }
 
-    /// Returns the terminal status. If this agent stopped the run, `killed` holds the reason.
+    /// Decides the result of a run, for every kind of task. If this agent stopped the run, `killed`
+    /// holds the reason.
     ///
-    /// A command that exits with 0 counts as finished even if a user requested the stop
-    /// ([`lifecycle::state_after_exit`]). A command that only exited because its agent stopped
-    /// counts as incomplete, whatever its exit code.
+    /// A program that saves a checkpoint on SIGTERM exits with 0, and so does a script whose program was
+    /// killed for memory. Neither has done its work, so why a run was stopped outranks its exit code.
     #[must_use]
-    pub fn terminal_status(&self, killed: Option<StopReason>) -> TerminalStatus {
-        let status = self.cause.terminal_status(self.host_out_of_memory);
-        let Some(stop) = killed.or_else(|| self.stop_reason()) else {
+    pub fn terminal_status(
+        &self,
+        killed: Option<StopReason>,
+        tolerated: ToleratedInterruptions,
+    ) -> TerminalStatus {
+        let status = self
+            .cause
+            .terminal_status(self.host_out_of_memory, tolerated);
+        let Some(stop) = self.effective_stop(killed) else {
             return status;
         };
-        let state = match stop {
-            StopReason::Requested => lifecycle::state_after_exit(status.exit_code, true),
-            StopReason::SpecChanged | StopReason::AgentStopped | StopReason::AgentRebooted => {
-                TaskState::Killed
-            }
-            StopReason::Unhealthy
-            | StopReason::DeadlineExceeded
-            | StopReason::Evicted
-            | StopReason::DiskLimit
-            | StopReason::ExecutorTerminated => TaskState::Failed,
+        let state = if stop.is_failure() {
+            TaskState::Failed
+        } else if stop == StopReason::Requested && tolerated.stop_request && self.is_success() {
+            TaskState::Finished
+        } else {
+            TaskState::Killed
         };
         let message = if matches!(self.cause, ExitCause::KilledBeforeStart { .. }) {
             stop.message_before_start()
@@ -186,6 +217,14 @@ impl RunExit {
             message: Some(message.to_owned()),
             ..status
         }
+    }
+
+    /// Returns the stop that has ended the run. One that came after the command's exit changes nothing.
+    #[must_use]
+    pub fn effective_stop(&self, killed: Option<StopReason>) -> Option<StopReason> {
+        // In a shutdown, the init system may signal the command before the supervisor knows of any stop.
+        let has_effect = |stop: &StopReason| !self.before_stop || *stop == StopReason::AgentStopped;
+        killed.filter(has_effect).or_else(|| self.stop_reason())
     }
 
     /// Returns why the run was stopped, as far as the exit record shows.
@@ -220,15 +259,18 @@ impl RunExit {
 }
 
 impl ExitCause {
-    fn terminal_status(&self, host_out_of_memory: bool) -> TerminalStatus {
+    fn terminal_status(
+        &self,
+        host_out_of_memory: bool,
+        tolerated: ToleratedInterruptions,
+    ) -> TerminalStatus {
         let host_scope = host_out_of_memory.then_some(OomScope::Host);
         let scope = |limit: bool| limit.then_some(OomScope::Limit).or(host_scope);
         match self {
-            Self::Exited { code: 0, .. } => TerminalStatus {
-                state: TaskState::Finished,
-                exit_code: Some(0),
-                ..TerminalStatus::default()
-            },
+            Self::Exited {
+                code: 0,
+                out_of_memory,
+            } => exited_with_zero(scope(*out_of_memory), tolerated),
             Self::Exited {
                 code,
                 out_of_memory,
@@ -293,6 +335,31 @@ fn failed(reason: &'static str, message: &str) -> TerminalStatus {
         reason: Some(reason),
         message: Some(message.to_owned()),
         ..TerminalStatus::default()
+    }
+}
+
+fn exited_with_zero(
+    oom_scope: Option<OomScope>,
+    tolerated: ToleratedInterruptions,
+) -> TerminalStatus {
+    let mut status = TerminalStatus {
+        state: TaskState::Finished,
+        ..TerminalStatus::default()
+    };
+    if oom_scope.is_some() {
+        status = command_failure(
+            "exited with code 0, but one of its processes was killed",
+            oom_scope,
+            OOM_KILLED,
+        );
+        if tolerated.oom_kill {
+            status.state = TaskState::Finished;
+            status.reason = Some(OOM_KILLED);
+        }
+    }
+    TerminalStatus {
+        exit_code: Some(0),
+        ..status
     }
 }
 

@@ -213,6 +213,11 @@ impl ProcessSet {
         times.chain(self.restart_all_due_ms()).min()
     }
 
+    /// Whether the run is being stopped, or has ended on its own apart from its sidecars.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.stop_deadline_ms.is_some() || self.should_stop()
+    }
+
     /// Whether no process is left and none will start.
     #[must_use]
     pub(crate) fn is_over(&self) -> bool {

@@ -252,6 +252,7 @@ impl LifecycleState {
             Some(pod) if pod.active_deadline == Some(limit) => {
                 format!("the Pod was active for longer than its deadline of {limit}")
             }
+            Some(pod) if pod.array => format!("ran longer than its time limit of {limit}"),
             Some(_) => format!("the Pod was active for longer than its pool's limit of {limit}"),
             None => format!("ran longer than the {limit} that its maxRunTime or its pool allows"),
         };

@@ -3,6 +3,7 @@
 use manifests::kinds::{RestartPolicy, TaskStatus};
 use manifests::lifecycle::TaskState;
 use manifests::restore::PodOrigin;
+use runtime::exit::ToleratedInterruptions;
 use runtime::{DEFAULT_GRACE_MS, RunId, RunSpec, StopReason};
 use serde_json::Value;
 
@@ -73,6 +74,7 @@ struct StoredStatus {
     /// The stop reason, if the run must be stopped.
     stop: Option<StopReason>,
     is_pod: bool,
+    tolerated: ToleratedInterruptions,
 }
 
 /// One run, and its task's stored status.
@@ -191,6 +193,7 @@ impl RunEntry {
             version: observed.version,
             status,
             stop: observed.stop,
+            tolerated: ToleratedInterruptions::of(&observed.task.spec),
             is_pod: observed.task.spec.pod.is_some(),
         });
         true
@@ -263,6 +266,7 @@ impl RunEntry {
         let stored_state = StoredTaskState {
             state: stored.status.state,
             stop: stored.stop,
+            tolerated: stored.tolerated,
             pod_policy: self.spec.pod().map(|pod| pod.restart_policy),
         };
         let Some(observed) = ObservedStatus::from_run(&self.run, &self.notes, stored_state, now_ms)

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use manifests::condition::{self, Condition};
 use manifests::kinds::{RestartPolicy, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
-use runtime::exit::TerminalStatus;
+use runtime::exit::{TerminalStatus, ToleratedInterruptions};
 use runtime::stop::KillStage;
 use runtime::{RunExit, StartBlocker, StopReason};
 use serde_json::{Value, json};
@@ -105,6 +105,7 @@ pub(super) struct StoredTaskState {
     pub(super) stop: Option<StopReason>,
     /// The Pod's restart policy, if the task runs a Pod.
     pub(super) pod_policy: Option<RestartPolicy>,
+    pub(super) tolerated: ToleratedInterruptions,
 }
 
 /// Everything that the agent reports about a run.
@@ -358,13 +359,13 @@ fn final_status(
     // of the stop, because the agent died or its disk was full. If no user requested the stop, its
     // cause was an agent shutdown.
     let is_killing = stored.state == TaskState::Killing;
-    let is_known = is_killing && !end.is_success();
+    let is_known = is_killing && (killed.is_some() || !end.is_success());
     let stored_reason = is_known.then(|| stored.stop.unwrap_or(StopReason::AgentStopped));
-    // The servers reject a failure report for a task in the Killing state.
+    // Killing also shows that a request has followed any stop for a fault. The request is final.
     let local_reason = killed.filter(|stop| !(is_killing && stop.is_failure()));
     let stop_reason = local_reason.or(stored_reason);
-    let status = end.terminal_status(stop_reason);
-    let cause = stop_reason.or(end.stop_reason());
+    let status = end.terminal_status(stop_reason, stored.tolerated);
+    let cause = end.effective_stop(stop_reason);
     if let (Some(fault), Some(true)) = (&notes.failure, cause.map(StopReason::is_failure)) {
         let message = Some(fault.clone());
         return TerminalStatus { message, ..status };

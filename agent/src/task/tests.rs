@@ -11,6 +11,7 @@ mod restored;
 
 use std::fmt::Write;
 
+use runtime::exit::ToleratedInterruptions;
 use runtime::stop::KillStage;
 use runtime::{
     DowntimeCause, Kill, RunDiskState, RunSpec, StartBlocker, StopReason, lost_exit,
@@ -360,7 +361,7 @@ fn exits_map_to_terminal_statuses() {
         (exited(3, false), None, "Failed CommandFailed Some(3)"),
         (exited(3, true), None, "Failed MemoryLimit Some(3)"),
         (signaled(9, true), None, "Failed MemoryLimit Some(137)"),
-        (exited(0, false), person, "Finished KillRequested Some(0)"),
+        (exited(0, false), person, "Killed KillRequested Some(0)"),
         (exited(0, false), change, "Killed SpecChanged Some(0)"),
         (exited(0, false), agent, "Killed AgentStopped Some(0)"),
         (
@@ -422,7 +423,7 @@ fn exits_map_to_terminal_statuses() {
         (unfetched, None, "Failed FetchFailed None"),
     ];
     let brief = |end: &RunExit, killed| {
-        let verdict = end.terminal_status(killed);
+        let verdict = end.terminal_status(killed, ToleratedInterruptions::default());
         let reason = verdict.reason.unwrap_or("-");
         format!("{} {reason} {:?}", verdict.state, verdict.exit_code)
     };
@@ -479,7 +480,11 @@ fn exits_during_agent_downtime_are_reinterpreted() {
             "AgentRebooted: AgentRebooted AgentRebooted CommandSignaled - AgentRebooted MachineOutOfMemory",
         ),
     ];
-    let reason = |end: RunExit| end.terminal_status(None).reason.unwrap_or("-");
+    let reason = |end: RunExit| {
+        end.terminal_status(None, ToleratedInterruptions::default())
+            .reason
+            .unwrap_or("-")
+    };
     for (absence, wanted) in table {
         let found = ends
             .clone()

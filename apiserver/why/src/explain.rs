@@ -23,6 +23,7 @@ pub(crate) mod references;
 pub(crate) mod reservation;
 pub mod service;
 pub(crate) mod settings;
+pub(crate) mod stopped_runs;
 pub(crate) mod storage;
 pub(crate) mod webhook;
 pub mod workload;
@@ -101,6 +102,7 @@ pub fn task(task: &Task) -> Vec<String> {
     let none = TaskStatus::default();
     let status = task.status.as_ref().unwrap_or(&none);
     let mut lines = vec![format!("{} {}", label(task), headline(task, status))];
+    lines.extend(stopped_runs::tolerated_kill(status));
     if task.spec.pod.is_some() {
         lines.extend(status.containers.iter().filter_map(pod::container_problem));
     }
@@ -291,13 +293,14 @@ pub(crate) fn format_condition(condition: &Value) -> String {
 
 /// Formats the known parts of `: Reason, message, exit code N`.
 pub fn reason_suffix(status: &TaskStatus) -> String {
+    let (reason, message) = status.cause();
     // The message often includes the exit code already.
-    let message = status.message.clone().unwrap_or_default();
+    let message = message.unwrap_or_default().to_owned();
     let exit = status.exit_code.map(|code| format!("code {code}"));
     let exit = exit
         .filter(|exit| !message.contains(exit.as_str()))
         .map(|e| format!("exit {e}"));
-    let all = [status.reason.clone(), Some(message), exit];
+    let all = [reason.map(str::to_owned), Some(message), exit];
     let parts: Vec<_> = all
         .into_iter()
         .flatten()

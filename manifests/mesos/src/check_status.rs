@@ -42,6 +42,7 @@ pub(crate) fn add(status: &mut MesosTaskStatus, from: &TaskStatus, info: &Value)
     if from.state == TaskState::Failed && reason == Some("Unhealthy") {
         (status.state, status.healthy) = ("TASK_KILLED".into(), Some(false));
     } else if from.state == TaskState::Finished && reason == Some(KILL_REQUESTED) {
+        // An agent up to release 0.4.0 reports this for a command that exits with 0 on the signal.
         status.state = "TASK_KILLED".into();
     } else if from.state == TaskState::Failed
         && from.started_at.is_none()

@@ -116,7 +116,13 @@ impl RunTerms {
             .unwrap_or_default()
             .for_job(spec.job_deadline());
         let imposed = pool.imposed(spec.own_time_limit(), spec.is_service());
-        process.max_run_time = imposed.or(spec.max_run_time);
+        // The deadline of an ordinary Pod can never be raised, so no extension needs a record of it.
+        let own = if spec.is_ordinary_pod() {
+            None
+        } else {
+            spec.own_time_limit()
+        };
+        process.max_run_time = imposed.or(own);
         // Other work is planned around this grace period, so the task cannot raise it later.
         process.max_grace_period = Some(spec.grace_period().min(pool.grace_bound()));
         process.backfill_until.clone_from(&self.backfill_until);
@@ -125,6 +131,12 @@ impl RunTerms {
 }
 
 impl TaskSpec {
+    /// Whether the task runs a Pod that is no index of an array, and so follows Kubernetes' rules.
+    #[must_use]
+    pub fn is_ordinary_pod(&self) -> bool {
+        self.pod.as_ref().is_some_and(|pod| !pod.array)
+    }
+
     /// Returns the deadline of the Job that the task's Pod belongs to.
     #[must_use]
     pub fn job_deadline(&self) -> Option<Span> {

@@ -174,6 +174,10 @@ pub struct TaskSpec {
     /// process (pid 1) counts too.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub limits: ResourceList,
+    /// If true, exit code 0 is a success even after the kernel has killed one of the task's processes
+    /// for memory. By default such a run fails.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub expect_oom_kills: bool,
     /// The Tasks, TaskGroups and Jobs of this namespace that must end before the task starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<Box<After>>,

@@ -160,6 +160,10 @@ pub const CHANGES: &[SpecChangeRule] = &[
     next_run("revocable"),
     next_run("after"),
     SpecChangeRule {
+        ended: Effect::NextRun,
+        ..task_field("expectOomKills")
+    },
+    SpecChangeRule {
         ended: Effect::Reevaluated,
         ..task_field("restartPolicy")
     },

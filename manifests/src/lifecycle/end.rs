@@ -23,6 +23,9 @@ pub const AGENT_REBOOTED: &str = "AgentRebooted";
 /// Reason for a run that was replaced because its spec changed.
 pub const SPEC_CHANGED: &str = "SpecChanged";
 
+/// Reason for a run that has succeeded although one of its processes was killed for memory.
+pub const OOM_KILLED: &str = "OOMKilled";
+
 /// Returns true if the task succeeded.
 #[must_use]
 pub fn is_success(state: TaskState) -> bool {

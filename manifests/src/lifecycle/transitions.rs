@@ -106,9 +106,10 @@ fn from_non_terminal(state: TaskState, event: &TaskEvent) -> Option<TaskState> {
         E::KillRequested if is_out_of_contact => Some(state),
         E::KillRequested => placed.then_some(S::Killing),
         // Staging, Starting, Running, Killing → Finished, Failed, Killed
+        // A task can be Killing although its command had exited before the signal.
         E::Exited {
             code, on_request, ..
-        } => placed.then(|| state_after_exit(code, on_request || state == S::Killing)),
+        } => placed.then(|| state_after_exit(code, on_request)),
         // Staging, Starting → Failed; Killing → Killed
         E::LaunchFailed if state == S::Killing => Some(S::Killed),
         E::LaunchFailed => (placed && state != S::Running).then_some(S::Failed),
@@ -135,13 +136,10 @@ fn from_non_terminal(state: TaskState, event: &TaskEvent) -> Option<TaskState> {
     }
 }
 
-/// Returns the state for an exit. As in Mesos, code 0 is Finished even after a stop request. Any
-/// other exit is Killed if a stop was requested, and Failed otherwise.
-#[must_use]
-pub fn state_after_exit(code: Option<i32>, on_request: bool) -> TaskState {
+const fn state_after_exit(code: Option<i32>, on_request: bool) -> TaskState {
     match (code, on_request) {
-        (Some(0), _) => TaskState::Finished,
-        (Some(_) | None, true) => TaskState::Killed,
+        (_, true) => TaskState::Killed,
+        (Some(0), false) => TaskState::Finished,
         (Some(_) | None, false) => TaskState::Failed,
     }
 }

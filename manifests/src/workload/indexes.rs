@@ -29,15 +29,20 @@ impl IndexSet {
         Self::from_ranges(ranges.collect())
     }
 
+    /// Returns the indexes that a Job with this metadata runs.
+    #[must_use]
+    pub fn run_by(job: &ObjectMeta, completions: i32) -> Self {
+        let annotations = job.annotations.as_ref();
+        match annotations.and_then(|all| all.get(INDEXES_ANNOTATION)) {
+            Some(text) => Self::parse(Some(text), completions),
+            None => Self::from_ranges(vec![(0, completions)]),
+        }
+    }
+
     /// Returns the indexes that a Job with this metadata does not run.
     #[must_use]
     pub fn skipped_by(job: &ObjectMeta, completions: i32) -> Self {
-        let annotations = job.annotations.as_ref();
-        let Some(text) = annotations.and_then(|all| all.get(INDEXES_ANNOTATION)) else {
-            return Self::default();
-        };
-        let named = Self::parse(Some(text), completions);
-        Self::from_ranges(named.gaps(completions).collect())
+        Self::from_ranges(Self::run_by(job, completions).gaps(completions).collect())
     }
 
     fn from_ranges(mut ranges: Vec<(i32, i32)>) -> Self {
@@ -64,6 +69,28 @@ impl IndexSet {
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         Self::from_ranges([&self.0[..], &other.0[..]].concat())
+    }
+
+    /// Returns the indexes that `other` lacks.
+    #[must_use]
+    pub fn without(&self, other: &Self) -> Self {
+        self.complement().union(other).complement()
+    }
+
+    /// Returns the indexes that both sets have.
+    #[must_use]
+    pub fn intersection(&self, other: &Self) -> Self {
+        self.without(&other.complement())
+    }
+
+    fn complement(&self) -> Self {
+        Self::from_ranges(self.gaps(i32::MAX).collect())
+    }
+
+    /// Whether the set has no index.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Returns the number of indexes.

@@ -18,6 +18,7 @@ use mesos_listener::{
 };
 use runtime::RunId;
 use runtime::edge::process::follow;
+use runtime::exit::ToleratedInterruptions;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
@@ -276,7 +277,10 @@ impl MesosAgentApi {
                 if follow::is_supervised(&claim).ok()? {
                     follow::wait_for_claimant_exit(&claim).await.ok()?;
                 }
-                dir.exit().ok()??.terminal_status(None).exit_code
+                dir.exit()
+                    .ok()??
+                    .terminal_status(None, ToleratedInterruptions::default())
+                    .exit_code
             }
         }
     }

@@ -361,6 +361,7 @@ impl EffectRunner {
             // only lost if the agent restarts.
             if let Err(error) = dir.write_kill(&kill) {
                 warn!(%run, %error, "cannot write the run's kill record");
+                follow::interrupt_supervisor(&dir)?;
             }
             // A Mesos executor gets a SHUTDOWN event instead of a signal.
             if let Some(started) = started

@@ -14,6 +14,7 @@ use futures::{Stream, StreamExt};
 use manifests::lifecycle::TaskState;
 use runtime::edge::files::run::RunDir;
 use runtime::edge::process::follow;
+use runtime::exit::ToleratedInterruptions;
 use runtime::{RunExit, StopReason};
 use tokio::net::unix::pipe;
 use tokio::task::spawn_blocking;
@@ -66,10 +67,12 @@ pub(super) async fn run(
 /// Converts the run's exit record and stop reason into the final status. `end` is `None` if the
 /// run's records were already deleted.
 fn exec_result(end: Option<&RunExit>, stop: Option<StopReason>) -> ExecResult {
-    let status = end.map(|end| end.terminal_status(stop)).unwrap_or_default();
+    let status = end
+        .map(|end| end.terminal_status(stop, ToleratedInterruptions::default()))
+        .unwrap_or_default();
     let unknown = || "the task's exit status is no longer available on this agent".to_owned();
     match status.exit_code {
-        Some(code) if code != 0 || status.state != TaskState::Failed => ExecResult::Exit(code),
+        Some(code) if code != 0 || status.state == TaskState::Finished => ExecResult::Exit(code),
         Some(_) | None => ExecResult::Failed(status.message.unwrap_or_else(unknown)),
     }
 }
@@ -168,7 +171,11 @@ mod tests {
         for (cause, stop, expected) in [
             (Some(exited(0)), None, Ok(0)),
             (Some(exited(3)), None, Ok(3)),
-            (Some(exited(0)), Some(StopReason::Requested), Ok(0)),
+            (
+                Some(exited(0)),
+                Some(StopReason::Requested),
+                Err("on request"),
+            ),
             (Some(exited(0)), Some(StopReason::Evicted), Err("")),
             (Some(ExitCause::SupervisorLost), None, Err("supervisor")),
             (None, None, Err("no longer available")),

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::Task;
+use runtime::exit::ToleratedInterruptions;
 use runtime::stop::KillStage;
 use runtime::{ExitCause, RunId, StopReason};
 
@@ -263,7 +264,9 @@ impl TaskManager {
             else {
                 return None;
             };
-            let how = end.terminal_status(*killed).message?;
+            let how = end
+                .terminal_status(*killed, ToleratedInterruptions::default())
+                .message?;
             Some((end.started_us.is_none() && end.stop_reason().is_none(), how))
         });
         let Some(entry) = self.runs.get_mut(task) else {

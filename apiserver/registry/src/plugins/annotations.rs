@@ -5,7 +5,9 @@ use manifests::kinds::namespace_uid::UID_ANNOTATION;
 use manifests::kinds::pool::POOLS_ANNOTATION;
 use manifests::kinds::{GROUP, PodGang, PodSettings};
 use manifests::storage::{AWAITS_IMPORT_ANNOTATION, RESTORED_FROM_ANNOTATION};
-use manifests::workload::{INDEXES_ANNOTATION, RERUN_ANNOTATION};
+use manifests::workload::{
+    ARRAY_ANNOTATION, INDEXES_ANNOTATION, JobCancellation, RERUN_ANNOTATION,
+};
 use objects::registry::builtin::admission::RAISE_LIMITS_ANNOTATION;
 use objects::status::StatusError;
 use serde_json::Value;
@@ -25,11 +27,16 @@ fn kinds_of(key: &str) -> Option<&'static [&'static str]> {
         | PodAnnotations::HOST_PORTS
         | PodGang::NAME_ANNOTATION
         | PodGang::SIZE_ANNOTATION
+        | ARRAY_ANNOTATION
+        | PodSettings::EXPECT_OOM_KILLS_ANNOTATION
         | PodSettings::JOB_DEADLINE_ANNOTATION => &["Pod"],
         PodGang::REQUIRED_TOPOLOGY_ANNOTATION | PodGang::PREFERRED_TOPOLOGY_ANNOTATION => {
             &["Pod", "Job", "Task"]
         }
-        PodGang::JOB_ANNOTATION | INDEXES_ANNOTATION | RERUN_ANNOTATION => &["Job"],
+        PodGang::JOB_ANNOTATION
+        | INDEXES_ANNOTATION
+        | RERUN_ANNOTATION
+        | JobCancellation::ANNOTATION => &["Job"],
         cron::START_ANNOTATION | cron::RUNS_ANNOTATION => &["CronJob"],
         POOLS_ANNOTATION | UID_ANNOTATION | URI_HOSTS_ANNOTATION => &["Namespace"],
         RAISE_LIMITS_ANNOTATION => &["LimitRange"],

@@ -94,6 +94,9 @@ impl<'a> Diagnosis<'a> {
         self.now = now;
         if let Some(workload) = WorkloadView::read(object) {
             let mut lines = self.workload(&workload).await;
+            if workload.kind == PodOwnerKind::Job {
+                lines.extend(Box::pin(self.stopped_runs(&workload)).await);
+            }
             if workload.phase() == WorkloadPhase::Done {
                 lines.extend(Box::pin(self.unreachable_services(&workload)).await);
                 if workload.kind != PodOwnerKind::Job && !workload.health(now).is_problem() {

@@ -96,6 +96,9 @@ pub struct PodSettings {
     /// (`supplementalGroupsPolicy: Strict`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub strict_groups: bool,
+    /// If true, the Pod runs an index of an array. Its result and its time limit follow a Task's rules.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub array: bool,
     /// The gang that the Pod starts with, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gang: Option<PodGang>,
@@ -104,6 +107,8 @@ pub struct PodSettings {
 impl PodSettings {
     /// The annotation in which the Job controller passes `job_deadline` to a Pod.
     pub const JOB_DEADLINE_ANNOTATION: &str = "stoa.dev/job-deadline";
+    /// The annotation of a Pod that sets its task's `expectOomKills`.
+    pub const EXPECT_OOM_KILLS_ANNOTATION: &str = "stoa.dev/expect-oom-kills";
 }
 
 /// Pods of one namespace that start together or not at all.

@@ -168,6 +168,19 @@ pub struct RunSummary {
 }
 
 impl TaskStatus {
+    /// Returns the reason and the message of the state. For an evicted run, they are the eviction's: its
+    /// agent reports only that it was told to stop.
+    #[must_use]
+    pub fn cause(&self) -> (Option<&str>, Option<&str>) {
+        if let Some(eviction) = &self.eviction
+            && eviction.attempt == self.attempt
+            && self.state == TaskState::Killed
+        {
+            return (Some(&eviction.reason), eviction.message.as_deref());
+        }
+        (self.reason.as_deref(), self.message.as_deref())
+    }
+
     /// Describes the current run, which may still wait.
     #[must_use]
     pub fn run_summary(&self) -> RunSummary {
@@ -177,10 +190,11 @@ impl TaskStatus {
             Some(previous) => previous.requeued_at.clone(),
             None => self.queued_at.clone().filter(|_| self.attempt == 0),
         };
+        let (reason, _) = self.cause();
         RunSummary {
             attempt: self.attempt,
             state: self.state,
-            reason: self.reason.clone().filter(|_| has_ended),
+            reason: reason.map(str::to_owned).filter(|_| has_ended),
             exit_code: self.exit_code.filter(|_| has_ended),
             queued_at,
             started_at: self.started_at.clone(),
@@ -195,7 +209,7 @@ impl TaskStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Eviction {
-    /// `Preempted`, `Reclaimed`, `Drained` or `Moved`.
+    /// `Preempted`, `Reclaimed`, `Drained` or `Moved`, or `Evicted` for another disruption of a Job's Pod.
     pub reason: String,
     /// A human-readable explanation, which names what needs the capacity.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -201,7 +201,7 @@ impl ContainerTermination {
             },
             &Self::Terminated(ProcessExit::Exited(code)) => ExitCause::Exited {
                 code,
-                out_of_memory: out_of_memory && code != 0,
+                out_of_memory,
             },
         }
     }

@@ -195,9 +195,19 @@ pub fn kill_claimant(claim: &RunClaim) -> io::Result<()> {
 /// Makes a supervisor read its directives again. A supervisor that has not claimed the run
 /// yet will read them anyway.
 pub fn notify_supervisor(dir: &RunDir) -> io::Result<()> {
+    signal_supervisor(dir, Signal::USR1)
+}
+
+/// Tells a supervisor of a stop that has no kill record. It would otherwise take the command's exit for
+/// its own result.
+pub fn interrupt_supervisor(dir: &RunDir) -> io::Result<()> {
+    signal_supervisor(dir, Signal::TERM)
+}
+
+fn signal_supervisor(dir: &RunDir, signal: Signal) -> io::Result<()> {
     let claim = dir.read_claim()?;
     let descriptor = claim.as_ref().map(claimant_pidfd).transpose()?.flatten();
-    match descriptor.map(|descriptor| pidfd_send_signal(&descriptor, Signal::USR1)) {
+    match descriptor.map(|descriptor| pidfd_send_signal(&descriptor, signal)) {
         None | Some(Ok(()) | Err(Errno::SRCH)) => Ok(()),
         Some(Err(e)) => Err(e.into()),
     }

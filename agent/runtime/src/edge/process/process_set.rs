@@ -70,6 +70,10 @@ pub(super) struct SupervisedRun<'a> {
     hooks: Vec<(usize, HookKind)>,
     /// The run's OOM kill count at the previous process exit.
     oom_kills: u64,
+    /// Whether any container has had an OOM kill.
+    pub(super) has_oom_kill: bool,
+    /// Whether a stop from outside began before the run had its result.
+    pub(super) was_stopped: bool,
     policy: &'static LifecyclePolicy,
     directed: DirectedRun,
     /// The standard streams of a Mesos task, which has one process.
@@ -153,6 +157,8 @@ impl<'a> SupervisedRun<'a> {
             stop_at_ms: None,
             hooks: Vec::new(),
             oom_kills: 0,
+            has_oom_kill: false,
+            was_stopped: false,
             policy,
             directed: DirectedRun::default(),
         };

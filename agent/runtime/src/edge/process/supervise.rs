@@ -18,6 +18,7 @@ use nix::sys::signal::Signal;
 use rustix::io::Errno;
 use rustix::process::{WaitOptions, getpid, set_child_subreaper, setsid, wait};
 
+use super::container::ContainerTermination;
 use super::process_set::{ForkedChild, SupervisedRun};
 use super::{cgroup, enter, fork_server, kill};
 use crate::edge::files::is_disk_full;
@@ -180,19 +181,27 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
         .lifecycle
         .deciding_process()
         .and_then(|index| process_set.containers.get(index));
+    let termination = last.and_then(|last| last.termination.as_ref());
+    let is_success = termination.is_some_and(ContainerTermination::is_success);
     let is_limit = match last {
+        // A kill in any container casts doubt on a success, but explains only that container's failure.
+        Some(_) if is_success && process_set.has_oom_kill => true,
         Some(last) if process_set.has_plans => last.record.out_of_memory,
         Some(_) | None => oom == Some(OomScope::Limit),
     };
-    let cause = last.and_then(|last| Some(last.termination.as_ref()?.cause(is_limit)));
+    let cause = termination.map(|termination| termination.cause(is_limit));
     let cause = cause.unwrap_or_else(|| ExitCause::NotPrepared {
         message: "the run has no main process".to_owned(),
     });
+    // The agent may send SIGKILL without a kill record, for example under resource pressure.
+    let is_forced =
+        matches!(cause, ExitCause::Signaled { signal, .. } if signal == Signal::SIGKILL as i32);
     let started_us = process_set.started.as_ref().map(|started| started.at_us);
     let end = RunExit {
         stopped: process_set
             .is_interrupted()
             .then_some(StopReason::AgentStopped),
+        before_stop: !process_set.was_stopped && !is_forced,
         host_out_of_memory: oom == Some(OomScope::Host),
         peak_memory_bytes,
         ..RunExit::new(cause, started_us, clock::now_us())

@@ -66,6 +66,16 @@ pub(crate) fn updated_task_spec(pod: &Pod, old: &TaskSpec) -> TaskSpec {
     if let (Some(new), Some(old)) = (&mut spec.pod, &old.pod) {
         new.runtime_handler.clone_from(&old.runtime_handler);
         new.gang.clone_from(&old.gang);
+        // The run of an index that release 0.4.0 has bound has no recorded time limit. A later deadline
+        // would take effect without the checks of an extension.
+        if spec.agent.is_some() && !old.array {
+            new.array = false;
+            new.active_deadline = new
+                .active_deadline
+                .into_iter()
+                .chain(old.active_deadline)
+                .min();
+        }
         let gate = |own| task::gate(own, &spec.framework);
         new.gated = pod.spec.as_ref().and_then(gate).is_some();
     }

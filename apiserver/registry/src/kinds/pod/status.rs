@@ -5,10 +5,11 @@ use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus,
     HostIP, Pod, PodCondition, PodIP, PodSpec, PodStatus,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use manifests::kinds::{AgentStatus, TaskSpec, TaskStatus};
 use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, TaskState};
 use manifests::ports;
+use manifests::workload::is_array_pod;
 
 use super::{containers, is_sidecar, resources};
 use crate::kinds::{node, quantity};
@@ -65,7 +66,7 @@ pub(crate) fn derive(
         status.allocated_resources = Some(charged).filter(|all| !all.is_empty());
     }
     set_containers(&mut status, spec, run);
-    set_phase(&mut status, spec, run);
+    set_phase(&mut status, &pod.metadata, spec, run);
     conditions.set_all(&mut status, spec, run);
     let resize = resize_condition(spec, (task, run), agent);
     let is_current = |type_: &str| resize.is_some_and(|(own, ..)| own == type_);
@@ -240,23 +241,32 @@ fn mark_unknown(container: &mut ContainerStatus) {
     (container.ready, container.started) = (false, Some(false));
 }
 
-fn set_phase(status: &mut PodStatus, spec: &PodSpec, run: &TaskStatus) {
+fn set_phase(status: &mut PodStatus, metadata: &ObjectMeta, spec: &PodSpec, run: &TaskStatus) {
     if has_ended(status) {
         return;
     }
     let main = status.container_statuses.as_deref().unwrap_or_default();
     let reason = run.reason.as_deref().unwrap_or_default();
+    // In Kubernetes, a Pod whose containers exit with 0 on SIGTERM has succeeded. An index that has
+    // only saved a checkpoint must not complete its array, so it takes the result of its Task.
+    let is_interrupted = if is_array_pod(metadata, spec) {
+        run.state != TaskState::Finished
+    } else {
+        POD_REASONS.contains(&reason)
+    };
     let phase = if !run.state.is_terminal() {
         let has_begun = uninitialized(status, spec).is_empty() && main.iter().all(has_started);
         if has_begun { "Running" } else { "Pending" }
-    } else if main.iter().all(has_succeeded) && !POD_REASONS.contains(&reason) {
+    } else if main.iter().all(has_succeeded) && !is_interrupted {
         "Succeeded"
     } else {
         // The failure of a container is reported in that container's state.
         let mut all = status.init_container_statuses.iter().flatten().chain(main);
         let has_failed = all.any(|one| terminated(one).is_some() && !has_succeeded(one));
         if POD_REASONS.contains(&reason) || !has_failed || run.state == TaskState::GoneByOperator {
-            (status.reason, status.message) = (run.reason.clone(), run.message.clone());
+            let (reason, message) = run.cause();
+            status.reason = reason.map(str::to_owned);
+            status.message = message.map(str::to_owned);
         }
         "Failed"
     };

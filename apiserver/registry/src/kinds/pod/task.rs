@@ -11,6 +11,7 @@ use manifests::kinds::{
 };
 use manifests::sizes;
 use manifests::validate::container::is_confining_label;
+use manifests::workload::is_array_pod;
 
 pub(crate) use self::annotations::PodAnnotations;
 use super::volumes::ephemeral_claim_name;
@@ -80,6 +81,7 @@ pub(crate) fn task_spec(pod: &Pod) -> TaskSpec {
         killed: pod.metadata.deletion_timestamp.is_some(),
         pod: Some(Box::new(settings)),
         bid: annotations.bid,
+        expect_oom_kills: annotations.expects_oom_kills,
         revocable: annotations.is_revocable,
         expected_duration: annotations.expected_duration,
         uris: annotations.uris,
@@ -214,6 +216,7 @@ fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
         no_service_links: spec.enable_service_links == Some(false),
         sysctls: security.sysctls.unwrap_or_default(),
         strict_groups: security.supplemental_groups_policy.as_deref() == Some("Strict"),
+        array: is_array_pod(&pod.metadata, spec),
         gang: annotations.gang,
         job_deadline: annotations.job_deadline,
     }

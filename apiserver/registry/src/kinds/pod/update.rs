@@ -6,8 +6,10 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::{
     Affinity, NodeSelectorRequirement, Pod, PodSpec, PodStatus, ResourceRequirements, Toleration,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::names;
 use manifests::validate::causes::{NameRule, indexed};
+use manifests::workload::is_array_pod;
 
 use super::task::PodAnnotations;
 use super::{containers, containers_mut, default_tolerations, resources};
@@ -50,6 +52,7 @@ pub(super) fn prepare(pod: &mut Pod, old: &Pod, subresource: &str, causes: &mut 
             if spec.preemption_policy.is_none() {
                 spec.preemption_policy.clone_from(&before.preemption_policy);
             }
+            check_deadline(&old.metadata, spec, before, causes);
             check_spec(spec, before, causes);
         }
     }
@@ -102,19 +105,31 @@ fn status_problems(status: &PodStatus) -> Vec<(String, &str, String)> {
         .collect()
 }
 
+fn check_deadline(
+    metadata: &ObjectMeta,
+    spec: &PodSpec,
+    before: &PodSpec,
+    causes: &mut FieldCauses,
+) {
+    let Some(earlier) = before.active_deadline_seconds else {
+        return;
+    };
+    let deadline = spec.active_deadline_seconds;
+    // An index may request more time, as a Task may. The controllers decide whether its run gets it.
+    if deadline.is_none_or(|deadline| deadline > earlier && !is_array_pod(metadata, before)) {
+        causes.invalid(
+            "spec.activeDeadlineSeconds",
+            deadline,
+            "must be less than or equal to previous value",
+        );
+    }
+}
+
 fn check_spec(spec: &PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
     if spec.containers.len() != before.containers.len() {
         return causes.forbidden(
             "spec.containers",
             "pod updates may not add or remove containers",
-        );
-    }
-    let (deadline, earlier) = (spec.active_deadline_seconds, before.active_deadline_seconds);
-    if earlier.is_some_and(|earlier| deadline.is_none_or(|deadline| deadline > earlier)) {
-        causes.invalid(
-            "spec.activeDeadlineSeconds",
-            deadline,
-            "must be less than or equal to previous value",
         );
     }
     let tolerations: BTreeSet<_> = spec
@@ -149,7 +164,7 @@ fn check_spec(spec: &PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
         causes.forbidden("spec.schedulingGates", "only deletion is allowed");
     }
     let mut allowed = PodSpec {
-        active_deadline_seconds: deadline,
+        active_deadline_seconds: spec.active_deadline_seconds,
         tolerations: spec.tolerations.clone(),
         scheduling_gates: spec.scheduling_gates.clone(),
         ..before.clone()

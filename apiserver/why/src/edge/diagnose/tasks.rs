@@ -9,8 +9,9 @@ use super::Diagnosis;
 use crate::edge::read::{self, ReadResult};
 use crate::explain;
 use crate::explain::framework::{FrameworkOffers, lacks_gpu_capability};
+use crate::explain::stopped_runs::StoppedRuns;
 use crate::url::with_query;
-use crate::workload::is_owned_by;
+use crate::workload::{WorkloadView, is_owned_by};
 
 impl Diagnosis<'_> {
     /// Explains a task, starting with a one-line summary.
@@ -41,6 +42,18 @@ impl Diagnosis<'_> {
             );
         }
         lines
+    }
+
+    /// Describes the runs of a Job that were interrupted.
+    pub(super) async fn stopped_runs(self, job: &WorkloadView) -> Vec<String> {
+        let path = with_query(
+            &self.path("apis/stoa.dev/v1", "tasks"),
+            &[("labelSelector", &job.selector())],
+        );
+        let mut runs = StoppedRuns::default();
+        let _may_be_forbidden =
+            read::for_each(self.client, &path, |task: Task| runs.add(&task)).await;
+        runs.lines()
     }
 
     /// Returns the reason that the task's external scheduler gives for its wait.

@@ -15,6 +15,10 @@ use crate::edge::process::supervise::log_error;
 
 impl SupervisedRun<'_> {
     pub(super) fn on_container_exit(&mut self, index: usize, status: ProcessExit) {
+        // The agent signals a plain command itself, but records the kill first.
+        if !matches!(self.dir.kill_record(), Ok(None)) {
+            self.note_stop();
+        }
         // The process may have reported a launch error just before exiting.
         self.check_launch(index);
         let container = &mut self.containers[index];
@@ -61,7 +65,8 @@ impl SupervisedRun<'_> {
         container.record.refused = termination.start_error().map(str::to_owned);
         if self.has_plans {
             let is_oom = container.release_cgroups(&mut self.oom_kills);
-            container.record.out_of_memory = !termination.is_success() && is_oom;
+            container.record.out_of_memory = is_oom;
+            self.has_oom_kill |= is_oom;
         }
         self.end_instance(index);
         let container = &mut self.containers[index];

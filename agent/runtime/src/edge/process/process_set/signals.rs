@@ -30,6 +30,7 @@ impl SupervisedRun<'_> {
     /// Handles a stop signal. The agent writes a kill record before it sends the signal. A signal
     /// without a kill record therefore means that the host or service is shutting down.
     fn on_stop_signal(&mut self) {
+        self.note_stop();
         if self.has_plans
             && let Ok(Some(kill)) = self.dir.kill_record()
         {
@@ -39,6 +40,11 @@ impl SupervisedRun<'_> {
             self.is_shutting_down = true;
             self.stop_at_ms = Some(clock::now_ms() + self.policy.shutdown_delay_ms);
         }
+    }
+
+    /// Notes a stop from outside, unless the containers that decide the result have already exited.
+    pub(super) fn note_stop(&mut self) {
+        self.was_stopped |= !self.lifecycle.is_ending();
     }
 
     /// Whether a shutdown is stopping the run, with or without the agent's help.

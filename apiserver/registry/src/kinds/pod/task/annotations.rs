@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::duration::Span;
 use manifests::kinds::{PodGang, PodSettings, Uri};
+use manifests::workload::ARRAY_ANNOTATION;
 use manifests::{codec, names, validate};
 use serde_json::json;
 
@@ -16,6 +17,7 @@ pub(crate) struct PodAnnotations {
     pub pool: Option<String>,
     pub(super) bid: Option<f64>,
     pub(super) is_revocable: bool,
+    pub(super) expects_oom_kills: bool,
     pub(super) expected_duration: Option<Span>,
     pub(super) job_deadline: Option<Span>,
     pub(super) uris: Vec<Uri>,
@@ -33,7 +35,8 @@ impl PodAnnotations {
     pub(crate) const HOST_PORTS: &str = "stoa.dev/host-ports";
 
     /// The annotations that take effect when the Pod is created.
-    pub(in crate::kinds::pod) const IMMUTABLE: [&str; 8] = [
+    pub(in crate::kinds::pod) const IMMUTABLE: [&str; 9] = [
+        ARRAY_ANNOTATION,
         Self::POOL,
         Self::REVOCABLE,
         Self::URIS,
@@ -113,7 +116,9 @@ impl PodAnnotations {
             PodGang::REQUIRED_TOPOLOGY_ANNOTATION | PodGang::PREFERRED_TOPOLOGY_ANNOTATION => {
                 names::label_key(text).map_or(Ok(()), Err)?
             }
-            Self::REVOCABLE => self.is_revocable = text.parse().or(Err("must be true or false"))?,
+            Self::REVOCABLE => self.is_revocable = parse_bool(text)?,
+            PodSettings::EXPECT_OOM_KILLS_ANNOTATION => self.expects_oom_kills = parse_bool(text)?,
+            ARRAY_ANNOTATION => _ = parse_bool(text)?,
             Self::URIS => self.uris = parse_uris(text)?,
             Self::HOST_PORTS => {
                 self.host_ports = text.split(',').map(|name| name.trim().to_owned()).collect()
@@ -122,6 +127,10 @@ impl PodAnnotations {
         }
         Ok(())
     }
+}
+
+fn parse_bool(text: &str) -> Result<bool, &'static str> {
+    text.parse().or(Err("must be true or false"))
 }
 
 /// Parses URLs that are separated by white space, or a Task's `uris` as JSON.
