@@ -41,6 +41,9 @@ pub fn run(
         };
         primary.action = WriteAction::Delete(options.clone());
         let result = run(staged, &primary, &options, context)?;
+        if write.is_task() {
+            paired::run_record::withdraw(staged, &write.key());
+        }
         let warnings = [warnings, result.warnings].concat();
         return Ok(PlannedResult::stored(write, 200, write.key(), warnings));
     }
@@ -111,6 +114,9 @@ pub(super) fn mark_or_remove(
     metadata::set_finalizers(&mut object, &finalizers);
     if is_first {
         mark_deleting(&mut object, write, context);
+        if write.resource.is::<Pod>() {
+            paired::run_record::request_for_pod(staged, old);
+        }
     }
     let mut deletion = ObjectDeletion {
         staged,

@@ -7,6 +7,8 @@ pub mod pod;
 pub mod pod_framework;
 pub mod pod_group;
 
+pub(super) mod run_record;
+
 pub mod pod_block;
 
 pub mod node;
@@ -114,7 +116,7 @@ pub(super) fn primary_of(
 ) -> Result<Option<ObjectWrite>, StatusError> {
     let (group, plural) = if write.resource.is::<Node>() {
         (GROUP, "agents")
-    } else if write.is_task() && is_pod_task(object) {
+    } else if write.is_task() && is_pod_task(object) && !run_record::is_record(object) {
         let attributes = RequestAttributes {
             verb: "delete".to_owned(),
             version: "v1".to_owned(),

@@ -201,6 +201,13 @@ fn started_ms(status: &kinds::TaskStatus, now_ms: u64) -> u64 {
     started.map_or(now_ms, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms))
 }
 
+/// The server removes a Pod's task itself, so the garbage collector must not see that owner.
+fn hide_pod_owner(metadata: &mut ObjectMeta, spec: &kinds::TaskSpec) {
+    if spec.pod.is_some() && !manifests::derived::is_run_record(metadata) {
+        metadata.owner_references = None;
+    }
+}
+
 /// The parts of a cached task that the tasks of one workload have in common.
 #[derive(Clone, Debug)]
 struct CommonTaskParts {
@@ -218,10 +225,7 @@ impl CommonTaskParts {
         let key = key(&task.metadata);
         let (resources, request_error) = request(&spec.resources);
         spec.revocable |= runs_revocably(status);
-        // The server removes a Pod's task itself, so the garbage collector must not see its owner.
-        if spec.pod.is_some() {
-            task.metadata.owner_references = None;
-        }
+        hide_pod_owner(&mut task.metadata, spec);
         Self {
             group: join_group(&key, &mut task.metadata, spec),
             labels: Arc::new(task.metadata.labels.take().unwrap_or_default()),

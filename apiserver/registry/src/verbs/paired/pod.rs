@@ -17,7 +17,7 @@ use objects::status::{GroupResource, StatusError};
 use serde_json::{Value, json};
 
 use super::derived::mark_task;
-use super::{RemovedObjects, new_metadata, pod_framework, pod_group, remove};
+use super::{RemovedObjects, new_metadata, pod_framework, pod_group, remove, run_record};
 use crate::kinds::pod::pair::{read_task_at, task_key, updated_task_spec};
 use crate::kinds::pod::{DEFAULT_SCHEDULER, status, task};
 use crate::plugins::{pod, workload};
@@ -63,10 +63,7 @@ pub fn sync(
         task_key(namespace, name),
     );
     let Some(stored) = staged.read_encoded(&pod_key) else {
-        if staged
-            .read(&task_key)
-            .is_some_and(|task| is_pod_task(&task))
-        {
+        if run_record::release(staged, &task_key) {
             remove(staged, &task_key, removed);
         }
         return Ok(());
@@ -108,7 +105,9 @@ pub fn sync(
             staged.keep_revision(&pod_key);
         }
         remove(staged, &pod_key, removed);
-        remove(staged, &task_key, removed);
+        if run_record::release(staged, &task_key) {
+            remove(staged, &task_key, removed);
+        }
     }
     Ok(())
 }
@@ -189,7 +188,7 @@ fn sync_both(
     };
     let is_reassigned = !is_new && reassign(staged, context, &pod, &mut task)?;
     let mut is_changed =
-        start_eviction(&mut pod, &task, context) || is_reassigned || staged.is_written(pod_key);
+        start_eviction(&mut pod, &mut task, context) || is_reassigned || staged.is_written(pod_key);
     if is_changed {
         if !is_new {
             update_spec(&mut task, &pod);
@@ -299,7 +298,7 @@ fn update_status(
 
 /// Starts to delete a Pod whose Task the controllers have evicted, because a Pod never moves.
 /// Returns true if it did.
-fn start_eviction(pod: &mut Pod, task: &Task, context: &WriteContext<'_>) -> bool {
+fn start_eviction(pod: &mut Pod, task: &mut Task, context: &WriteContext<'_>) -> bool {
     let run = task
         .status
         .as_ref()
@@ -322,6 +321,7 @@ fn start_eviction(pod: &mut Pod, task: &Task, context: &WriteContext<'_>) -> boo
     let grace_s = grace_s.clamp(1, i32::MAX.into());
     pod.metadata.deletion_timestamp = Some(Time(context.now + SignedDuration::from_secs(grace_s)));
     pod.metadata.deletion_grace_period_seconds = Some(grace_s);
+    run_record::request(task, pod);
     true
 }
 

@@ -7,7 +7,7 @@ use manifests::codec;
 use manifests::kinds::{Task, TaskStatus};
 use serde_json::Result;
 
-use super::CommonTaskParts;
+use super::{CommonTaskParts, hide_pod_owner};
 use crate::model::from::topology::has_topology;
 use crate::model::{Cacheable, CachedTask};
 
@@ -74,11 +74,14 @@ const VARYING_FIELDS: &[VaryingField<TaskInParts>] = &[
         it.common.labels = Arc::new(labels.unwrap_or_default());
         Ok(())
     }),
-    ("metadata.ownerReferences", |it, text| {
-        match it.task.spec.pod {
-            Some(_) => Ok(()),
-            None => decode_into(&mut it.task.metadata.owner_references, text),
+    ("metadata.ownerReferences", |parts, text| {
+        let Task { metadata, spec, .. } = &mut parts.task;
+        // Only a Task that was killed can have outlived its Pod.
+        if spec.pod.is_none() || spec.killed {
+            decode_into(&mut metadata.owner_references, text)?;
+            hide_pod_owner(metadata, spec);
         }
+        Ok(())
     }),
     ("spec.network.hostname", |it, text| {
         let network = it.task.spec.network.as_mut();
