@@ -134,7 +134,9 @@ impl GroupReconciler {
         // Tasks that exist follow the spec at once. The cache keeps them pending for the parents.
         let is_due = |group: &&Arc<CachedGroup>| {
             let is_early = group.awaits_parents() && group.status.members.is_empty();
-            !group.meta.deleting && !is_early
+            // A cancelled group must end now, and its tasks will not start.
+            let is_cancelled = group.spec.tasks.iter().all(|member| member.spec.killed);
+            !group.meta.deleting && (!is_early || is_cancelled)
         };
         let Some(group) = cache.groups.get(key).filter(is_due) else {
             return false;

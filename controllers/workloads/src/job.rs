@@ -13,12 +13,14 @@ mod progress;
 mod sync;
 #[cfg(test)]
 mod tests;
+mod time_limits;
 mod tracking;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::dependency;
+use manifests::workload::JobCancellation;
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
@@ -63,7 +65,9 @@ impl WorkloadController for JobController {
         if is_finished(job) {
             return expire(job, context).unwrap_or_default();
         }
-        if !is_managed(job) || dependency::job_awaits_parents(job) {
+        // A cancelled Job must end now, and creates no Pods.
+        let is_cancelled = JobCancellation::of(&job.metadata) == JobCancellation::All;
+        if !is_managed(job) || (dependency::job_awaits_parents(job) && !is_cancelled) {
             return WritePlan::default();
         }
         match claim(job, &selector(job), &context.cache.pods) {

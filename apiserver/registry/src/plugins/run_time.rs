@@ -48,24 +48,49 @@ pub(crate) fn check_task(request: &mut AdmissionAttributes<'_>) -> Result<(), St
 /// Checks the `activeDeadlineSeconds` of a new Pod.
 pub(crate) fn check_pod(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let pod = request.object.typed::<Pod>()?;
-    let spec = pod.spec.as_ref().filter(|it| other_scheduler(it).is_none());
-    let Some(seconds) = spec.and_then(|it| it.active_deadline_seconds) else {
-        return Ok(());
-    };
     let namespace = request.namespace();
-    let pool = PodAnnotations::of(pod).pool;
-    let pool = pool.or_else(|| pool_access::default_pool(request.staged, namespace));
-    let limit = (
-        "spec.activeDeadlineSeconds".to_owned(),
-        Span::from_secs(seconds.unsigned_abs()),
-    );
-    let cause = cause(
-        request.staged,
-        pool.as_deref().unwrap_or(DEFAULT_POOL),
-        limit,
-    );
+    let cause = pod_cause(request.staged, namespace, pod, "spec");
     let resource = &request.write.resource;
     resource.reject_invalid(&request.object, Vec::from_iter(cause))
+}
+
+/// Checks a raised time limit in a Job's template. All further Pods of the Job would be rejected.
+pub(crate) fn check_raised_template(
+    request: &mut AdmissionAttributes<'_>,
+) -> Result<(), StatusError> {
+    let limit = |job: &Value| job["spec"]["template"]["spec"]["activeDeadlineSeconds"].as_u64();
+    if request
+        .old
+        .is_none_or(|old| limit(&request.object) <= limit(old))
+    {
+        return Ok(());
+    }
+    let pod = codec::from_value::<Pod>(&request.object["spec"]["template"]).unwrap_or_default();
+    let namespace = request.namespace();
+    let cause = pod_cause(request.staged, namespace, &pod, "spec.template.spec");
+    let resource = &request.write.resource;
+    resource.reject_invalid(&request.object, Vec::from_iter(cause))
+}
+
+fn pod_cause(
+    staged: &mut StagedTxn,
+    namespace: &str,
+    pod: &Pod,
+    path: &str,
+) -> Option<StatusCause> {
+    let spec = pod
+        .spec
+        .as_ref()
+        .filter(|spec| other_scheduler(spec).is_none())?;
+    let limit = Span::from_secs(spec.active_deadline_seconds?.unsigned_abs());
+    let pool = PodAnnotations::of(pod).pool;
+    let pool = pool.or_else(|| pool_access::default_pool(staged, namespace));
+    let field = format!("{path}.activeDeadlineSeconds");
+    cause(
+        staged,
+        pool.as_deref().unwrap_or(DEFAULT_POOL),
+        (field, limit),
+    )
 }
 
 /// Warns if the pool's maximum stops the Pods of a workload earlier than its spec suggests.
@@ -113,8 +138,8 @@ pub(crate) fn warn_of_pod_deadline(
             deadline(&request.object["spec"]["template"]).filter(|own| Some(*own) < wanted)
     {
         request.warnings.push(format!(
-            "each Pod still stops after its own {own} s, which cannot be raised; \
-             `stoa rerun --time` repeats the failed ones with more time"
+            "each Pod still stops after its own {own} s; raise spec.template.spec.activeDeadlineSeconds \
+             of an array, or repeat the failed Pods with `stoa rerun --time`"
         ));
     }
     Ok(())

@@ -117,6 +117,12 @@ const CHAIN: &[AdmissionStep] = &[
     step(&[TASKS, GROUPS], Object, pods_only::check),
     step(&[TASKS, GROUPS], Object, run_time::check_task).reads(&[FRAMEWORKS, POOLS]),
     step(&[PODS], Create, run_time::check_pod).reads(&[POOLS]),
+    step(
+        &[("batch", "jobs")],
+        Object,
+        run_time::check_raised_template,
+    )
+    .reads(&[POOLS]),
     step(WORK, Object, dependencies::check).reads_in_any_order(WORK),
     step(PARENT_USERS, Object, dependencies::warn_of_cron_jobs).reads_in_any_order(PARENT_USERS),
     step(&[AGENTS], Object, agent::check_agent),

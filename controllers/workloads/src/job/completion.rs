@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use manifests::workload::IndexSet;
+use manifests::workload::{IndexSet, JobCancellation};
 
 use super::failure_policy::FailureAction;
 use super::progress::JobProgress;
@@ -18,7 +18,8 @@ pub(super) struct JobOutcome {
 }
 
 /// The reasons of the conditions, which are also those of Events.
-const REASONS: [&str; 7] = [
+const REASONS: [&str; 8] = [
+    JobCancellation::REASON,
     "CompletionsReached",
     "SuccessPolicy",
     "PodFailurePolicy",
@@ -56,6 +57,7 @@ pub(super) fn outcome(
     let is_late = deadline.is_some_and(|deadline| deadline <= now);
     recorded(job, "SuccessCriteriaMet", true)
         .or_else(|| recorded(job, "FailureTarget", false))
+        .or_else(|| cancellation(job, progress))
         .or_else(|| failure(progress, is_late))
         .or_else(|| match_success_policy(progress))
         .or_else(|| reached_completions(progress))
@@ -70,6 +72,24 @@ fn recorded(job: &Job, type_: &str, is_success: bool) -> Option<JobOutcome> {
         is_success,
         reason.unwrap_or("SetByClient"),
         message,
+    ))
+}
+
+fn cancellation(job: &Job, progress: &JobProgress<'_>) -> Option<JobOutcome> {
+    if JobCancellation::of(&job.metadata) != JobCancellation::All
+        || reached_completions(progress).is_some()
+    {
+        return None;
+    }
+    // An outcome ends the counting. An array waits for the result of each index that it stops, so that a
+    // rerun repeats none that had succeeded.
+    if progress.is_array && !(progress.active.is_empty() && progress.terminating.is_empty()) {
+        return None;
+    }
+    Some(JobOutcome::new(
+        false,
+        JobCancellation::REASON,
+        "Job was cancelled",
     ))
 }
 

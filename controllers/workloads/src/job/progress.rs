@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 use manifests::kinds::PodGang;
-use manifests::workload::{IndexSet, required_completions};
+use manifests::workload::{IndexSet, JobCancellation, is_array, required_completions};
 
 use super::backoff::{FAILURES_KEY, earlier_failures};
 use super::failure_policy::{FailureAction, is_ignored_disruption, matching_action};
@@ -19,6 +19,7 @@ use crate::pods;
 pub(super) struct JobProgress<'a> {
     pub spec: &'a JobSpec,
     pub is_gang: bool,
+    pub is_array: bool,
     pub all: &'a [&'a CachedPod],
     pub active: Vec<&'a CachedPod>,
     /// The Pods that are being deleted and may still run.
@@ -30,6 +31,7 @@ pub(super) struct JobProgress<'a> {
     pub succeeded_indexes: IndexSet,
     pub failed_indexes: IndexSet,
     skipped_indexes: IndexSet,
+    cancelled_indexes: IndexSet,
     /// How many Pods must succeed.
     pub required: Option<i32>,
     /// With `backoffLimitPerIndex`, the last failed Pod of each index that waits for another Pod.
@@ -70,6 +72,7 @@ impl<'a> JobProgress<'a> {
             disrupted: disrupted.map(|pod| pod.uid()).collect(),
             spec,
             is_gang: job.annotation(PodGang::JOB_ANNOTATION) == Some("true"),
+            is_array: is_array(job),
             all,
             active: select(pods::is_active),
             terminating: select(|pod| pod.is_terminating() && !has_stopped(pod)),
@@ -79,12 +82,14 @@ impl<'a> JobProgress<'a> {
             succeeded_indexes: IndexSet::parse(status.completed_indexes.as_deref(), completions),
             failed_indexes: IndexSet::parse(status.failed_indexes.as_deref(), completions),
             skipped_indexes: IndexSet::skipped_by(&job.metadata, completions),
+            cancelled_indexes: JobCancellation::indexes(&job.metadata, completions),
             required: required_completions(&job.metadata, spec.completions),
             retried: BTreeMap::new(),
         };
         progress.add_uncounted(&tracked);
         progress.failed = progress.limit_failed(status, progress.failed);
         if let Some(limit) = spec.backoff_limit_per_index {
+            progress.fail_cancelled_indexes();
             progress.add_failed_indexes(limit);
         }
         progress
@@ -129,6 +134,27 @@ impl<'a> JobProgress<'a> {
         }
     }
 
+    /// A cancelled index fails once its Pod has stopped. Until then, the agent may still report that
+    /// it had succeeded before the signal.
+    fn fail_cancelled_indexes(&mut self) {
+        let live = self.active.iter().chain(&self.terminating);
+        let spared = self
+            .succeeded_indexes
+            .with(live.filter_map(|pod| self.index(pod)));
+        self.failed_indexes = self
+            .failed_indexes
+            .union(&self.cancelled_indexes.without(&spared));
+    }
+
+    /// Whether the Pod still counts after the controller has deleted it. Only in an array does
+    /// `Succeeded` mean that the signal came too late.
+    pub(super) fn counts_when_deleted(&self, pod: &CachedPod) -> bool {
+        self.is_array
+            && self
+                .index(pod)
+                .is_some_and(|index| self.cancelled_indexes.contains(index))
+    }
+
     fn add_failed_indexes(&mut self, limit: i32) {
         let exhausted = self.failures.iter().filter(|(pod, action)| match action {
             FailureAction::FailIndex => true,
@@ -167,10 +193,12 @@ impl<'a> JobProgress<'a> {
         !self.is_indexed() || self.index(pod).is_some()
     }
 
-    /// Returns the indexes that have succeeded, failed or are skipped, or that one of these Pods has.
+    /// Returns the indexes that have ended, are skipped or cancelled, or that one of these Pods has.
     pub(super) fn ended_or_used_by(&self, pods: &[&CachedPod]) -> IndexSet {
         let ended = self.succeeded_indexes.union(&self.failed_indexes);
-        let ended = ended.union(&self.skipped_indexes);
+        let ended = ended
+            .union(&self.skipped_indexes)
+            .union(&self.cancelled_indexes);
         ended.with(pods.iter().filter_map(|pod| self.index(pod)))
     }
 

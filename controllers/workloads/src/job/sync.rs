@@ -8,18 +8,16 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::bundle::TransactionVerb;
-use manifests::kinds::PodSettings;
 use manifests::workload::RERUN_ANNOTATION;
-use serde_json::json;
 
 use super::backoff::{index_backoff_end, job_backoff_end};
 use super::completion::{JobOutcome, outcome};
 use super::failure_policy::FailureAction;
 use super::gang::rejection_message;
-use super::new_pods::{deadline_annotation, new_pod};
+use super::new_pods::new_pod;
 use super::progress::{JobProgress, is_placed};
 use super::tracking::{is_tracked, set_tracked};
-use super::true_condition;
+use super::{time_limits, true_condition};
 use crate::cached_pod::CachedPod;
 use crate::controller::{BATCH_MAX, SyncContext};
 use crate::object::ApiObject;
@@ -131,25 +129,9 @@ impl<'a> JobSync<'a> {
             self.plan.update_status(&job);
         } else if self.plan.operations.is_empty() {
             // A plan of its own, so that a policy which rejects it cannot hold up the Job.
-            self.pass_on_deadline();
+            time_limits::pass_on(self.job, self.progress, &mut self.plan);
         }
         self.plan
-    }
-
-    /// Passes a changed deadline on to the active Pods, whose runs are then extended.
-    fn pass_on_deadline(&mut self) {
-        // The Pods that a release up to 0.3.0 created have no annotation, and need none until the Job is edited.
-        let is_edited = self.job.metadata.generation > Some(1);
-        let Some(deadline) = deadline_annotation(self.progress).filter(|_| is_edited) else {
-            return;
-        };
-        let key = PodSettings::JOB_DEADLINE_ANNOTATION;
-        let active = self.progress.active.iter();
-        let outdated = active.filter(|pod| pod.annotation(key) != Some(deadline.as_str()));
-        for pod in outdated.take(BATCH_MAX) {
-            let patch = json!({ "metadata": { "annotations": { key: deadline } } });
-            self.plan.patch_latest(*pod, None, patch);
-        }
     }
 
     /// Returns how many Pods one plan may count or delete. A gang is never divided.
@@ -240,7 +222,10 @@ impl<'a> JobSync<'a> {
             let is_first = |index| !ended.contains(index) && indexes.insert(index);
             !progress.is_indexed() || progress.index(pod).is_some_and(is_first)
         });
-        surplus.extend(kept.into_iter().skip(progress.wanted()));
+        // A lower throttle only keeps further indexes from starting, as in Slurm.
+        let spares_placed = progress.is_array && !self.is_suspended();
+        let excess = kept.into_iter().skip(progress.wanted());
+        surplus.extend(excess.filter(|pod| !(spares_placed && is_placed(pod))));
         surplus.truncate(self.batch_max());
         surplus
     }
@@ -287,9 +272,10 @@ impl<'a> JobSync<'a> {
             let last = progress.index(pod).and_then(|it| progress.retried.get(&it));
             let is_needed = last.is_some_and(|last| last.uid() == pod.uid());
             let has_ended = pods::is_finished(pod) || progress.has_failed(pod);
-            let wanted = match pods::is_active(pod) {
-                true => !is_deleted && !self.job.is_terminating(),
-                false => is_tracked(pod) && !is_over && (is_needed || !has_ended),
+            let wanted = if pods::is_active(pod) {
+                (!is_deleted || progress.counts_when_deleted(pod)) && !self.job.is_terminating()
+            } else {
+                is_tracked(pod) && !is_over && (is_needed || !has_ended)
             };
             if is_tracked(pod) == wanted || !(is_deleted || patches_left > 0) {
                 uncounted += usize::from(is_tracked(pod));

@@ -9,7 +9,7 @@ use manifests::dependency;
 use manifests::kinds::PodGang;
 use manifests::names;
 use manifests::selector::matches_labels;
-use manifests::workload::{INDEXES_ANNOTATION, required_completions};
+use manifests::workload::{INDEXES_ANNOTATION, JobCancellation, is_array, required_completions};
 use serde_json::Value;
 
 use super::{
@@ -76,6 +76,8 @@ impl KindStrategy for Job {
                 &annotation(&old.metadata, key),
             );
         }
+        let extended = with_raised_time_limit(old, spec);
+        let before = extended.as_ref().unwrap_or(before);
         causes.below("spec", |causes| check_changes(causes, spec, before, status));
         for type_ in ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"] {
             if is_true(status, type_) && !self.status.iter().any(|new| is_true(new, type_)) {
@@ -210,6 +212,7 @@ pub(super) fn validate_spec(causes: &mut FieldCauses, metadata: &ObjectMeta, spe
         );
     }
     validate_named_indexes(causes, metadata, spec);
+    validate_cancellation(causes, metadata, spec);
     job_policies::validate(causes, spec);
     template::validate(causes, "spec.template", &spec.template);
     const RESTART: &str = "spec.template.spec.restartPolicy";
@@ -239,6 +242,34 @@ fn validate_named_indexes(causes: &mut FieldCauses, metadata: &ObjectMeta, spec:
     if job_policies::count_indexes(text, completions.into()).is_none() {
         let problem = "must be increasing indexes below spec.completions, e.g. 1,3-5";
         causes.invalid(path, text, problem);
+    }
+}
+
+fn validate_cancellation(causes: &mut FieldCauses, metadata: &ObjectMeta, spec: &JobSpec) {
+    let Some(text) = annotation(metadata, JobCancellation::ANNOTATION) else {
+        return;
+    };
+    let path = format!("metadata.annotations[{}]", JobCancellation::ANNOTATION);
+    if rerun::has_other_manager(spec) {
+        return causes.forbidden(
+            path,
+            "another controller manages the Job; delete it instead",
+        );
+    }
+    if text == JobCancellation::ALL {
+        return;
+    }
+    if job_policies::count_indexes(text, i32::MAX.into()).is_none() {
+        causes.invalid(
+            path,
+            text,
+            "must be all, or increasing indexes such as 1,3-5",
+        );
+    } else if spec.backoff_limit_per_index.is_none() {
+        causes.forbidden(
+            path,
+            "an index fails alone only with spec.backoffLimitPerIndex; cancel the whole Job",
+        );
     }
 }
 
@@ -301,6 +332,19 @@ fn generate_selector(causes: &mut FieldCauses, metadata: &ObjectMeta, spec: &mut
     if !matches_labels(selector, &generated) {
         causes.invalid("spec.selector", selector, "`selector` not auto-generated");
     }
+}
+
+/// Returns the old spec of an array with the longer time limit of `new`. That is the one change of its
+/// template that is allowed at any time.
+fn with_raised_time_limit(old: &Job, new: &JobSpec) -> Option<JobSpec> {
+    let limit = |spec: &JobSpec| spec.template.spec.as_ref()?.active_deadline_seconds;
+    let before = old.spec.as_ref()?;
+    if !is_array(old) || limit(new)? <= limit(before)? {
+        return None;
+    }
+    let mut allowed = before.clone();
+    allowed.template.spec.as_mut()?.active_deadline_seconds = limit(new);
+    Some(allowed)
 }
 
 fn check_changes(causes: &mut FieldCauses, spec: &JobSpec, old: &JobSpec, status: &JobStatus) {

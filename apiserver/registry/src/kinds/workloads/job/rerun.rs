@@ -1,8 +1,8 @@
 //! A new value of `stoa.dev/rerun` makes a Job forget its failures, so that its controller runs what
 //! has not succeeded. The status changes in the same write, so no client then sees the old result.
 
-use k8s_openapi::api::batch::v1::Job;
-use manifests::workload::RERUN_ANNOTATION;
+use k8s_openapi::api::batch::v1::{Job, JobSpec};
+use manifests::workload::{JobCancellation, RERUN_ANNOTATION};
 
 use super::{annotation, is_true};
 use crate::kinds::FieldCauses;
@@ -18,6 +18,10 @@ pub(super) fn reopen(job: &mut Job, old: &Job, causes: &mut FieldCauses) -> Opti
         causes.forbidden(format!("metadata.annotations[{RERUN_ANNOTATION}]"), problem);
         return None;
     }
+    job.metadata
+        .annotations
+        .as_mut()?
+        .remove(JobCancellation::ANNOTATION);
     let mut reopened = old.clone();
     let status = reopened.status.as_mut()?;
     if is_true(status, "Failed") {
@@ -34,15 +38,23 @@ pub(super) fn reopen(job: &mut Job, old: &Job, causes: &mut FieldCauses) -> Opti
     Some(reopened)
 }
 
+pub(super) fn has_other_manager(spec: &JobSpec) -> bool {
+    let manager = spec.managed_by.as_deref();
+    manager.is_some_and(|manager| manager != "kubernetes.io/job-controller")
+}
+
 fn obstacle(job: &Job) -> Option<&'static str> {
     let status = job.status.as_ref()?;
-    let manager = job.spec.as_ref()?.managed_by.as_deref();
-    if manager.is_some_and(|it| it != "kubernetes.io/job-controller") {
+    let is_cancelled = annotation(&job.metadata, JobCancellation::ANNOTATION).is_some();
+    if has_other_manager(job.spec.as_ref()?) {
         Some("another controller manages the Job; create another Job instead")
     } else if is_true(status, "Failed") {
         None
     } else if is_true(status, "FailureTarget") {
         Some("the Job is still stopping its Pods; try again when it has failed")
+    } else if is_cancelled && status.terminating > Some(0) {
+        // Those Pods would count as new failures, so their indexes would not run again.
+        Some("cancelled indexes are still stopping; try again when they have stopped")
     } else if is_true(status, "SuccessCriteriaMet") || is_true(status, "Complete") {
         Some("the Job has succeeded; create another Job instead")
     } else {
