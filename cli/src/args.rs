@@ -3,9 +3,9 @@
 use clap::{Parser, Subcommand};
 
 use crate::command::{
-    apply, attach, auth, cluster_info, completion, console, contexts, convert, cordon, cp, create,
-    defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward, get,
-    hello_server, label, logs, man, member, offer, patch, provision, proxy, queue, recovery,
+    apply, attach, auth, cancel, cluster_info, completion, console, contexts, convert, cordon, cp,
+    create, defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward,
+    get, hello_server, label, logs, man, member, offer, patch, provision, proxy, queue, recovery,
     replace, rerun, resources, rollout, run, runs, scale, secrets, set, simulate, snapshot, taint,
     token, top, version, wait, why,
 };
@@ -45,6 +45,8 @@ pub(crate) enum CliCommand {
     Run(Box<run::Args>),
     /// Run again what has failed: a task, a group, or the failed indexes of an array
     Rerun(Box<rerun::Args>),
+    /// Stop a task, a group, an array or some of its indexes, and keep their runs and logs
+    Cancel(cancel::Args),
     /// Create or update objects from manifests
     Apply(Box<apply::Args>),
     /// Show what applying manifests would change (exit code 1 if there are differences)

@@ -6,6 +6,8 @@ pub(crate) mod run;
 
 pub(crate) mod rerun;
 
+pub(crate) mod cancel;
+
 pub(crate) mod runs;
 
 mod job_script;

@@ -10,9 +10,9 @@ use tokio::runtime::{Builder, Runtime};
 use crate::args::{Cli, CliCommand};
 use crate::command::label::MetadataField;
 use crate::command::{
-    apply, attach, auth, cluster_info, completion, console, contexts, convert, cordon, cp, create,
-    defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward, get,
-    hello_server, label, logs, man, member, offer, patch, provision, proxy, queue, recovery,
+    apply, attach, auth, cancel, cluster_info, completion, console, contexts, convert, cordon, cp,
+    create, defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward,
+    get, hello_server, label, logs, man, member, offer, patch, provision, proxy, queue, recovery,
     replace, rerun, resources, rollout, run, runs, scale, secrets, set, simulate, snapshot, taint,
     token, top, version, wait, why,
 };
@@ -108,6 +108,7 @@ fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
         | CliCommand::Status(_)
         | CliCommand::Run(_)
         | CliCommand::Rerun(_)
+        | CliCommand::Cancel(_)
         | CliCommand::Runs(_)
         | CliCommand::Apply(_)
         | CliCommand::Create(_)
@@ -182,6 +183,7 @@ async fn run_command(cli: Cli) -> CliResult {
         CliCommand::Apply(args) => Box::pin(apply::run(*args, &outer)).await,
         CliCommand::Run(args) => Box::pin(run::run(*args, &outer)).await,
         CliCommand::Rerun(args) => Box::pin(rerun::run(*args, &outer)).await,
+        CliCommand::Cancel(args) => Box::pin(cancel::run(args, &outer)).await,
         CliCommand::Runs(args) => Box::pin(runs::run(args, &outer)).await,
         CliCommand::Create(args) => Box::pin(create::run(*args, &outer)).await,
         CliCommand::Expose(args) => Box::pin(expose::run(*args, &outer)).await,

@@ -1,5 +1,6 @@
 //! `stoa logs`.
 
+mod job_runs;
 mod sources;
 
 use std::cell::RefCell;
@@ -28,9 +29,12 @@ use crate::wait::{self, WaitGoal};
 /// The default of `--tail` with a selector, as in kubectl.
 const SELECTOR_TAIL_LINES: i64 = 10;
 
+const TASK_HELP: &str = "NAME of a task or an array, NAME_INDEX, task/NAME, pod/NAME, or one Pod of \
+    deployment/NAME, job/NAME, service/NAME and so on";
+
 /// Flags of `logs`.
 #[derive(Debug, clap::Args)]
-#[command(mut_arg("task", |it| it.index(1).required(false).required_unless_present("selector")))]
+#[command(mut_arg("task", |it| it.index(1).help(TASK_HELP).required(false).required_unless_present("selector")))]
 pub(crate) struct Args {
     #[command(flatten)]
     task: Option<TaskArg>,
@@ -121,7 +125,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         Some(task) => sources::named(&cluster, &args, task).await?,
         None => sources::selected(&cluster, &args).await?,
     };
-    let count = logs.len();
+    let count = logs.iter().filter(|log| !log.has_ended).count();
     match &logs[..] {
         [] => output::note(&format!(
             "No resources found in {} namespace.",
@@ -135,7 +139,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         _ => {}
     }
     let each = futures::stream::iter(&logs).map(|log| print_lines(&cluster, &args, log));
-    let mut results = each.buffer_unordered(if args.follow { count.max(1) } else { 1 });
+    // One more stream than there are logs to follow lets those that have ended pass.
+    let mut results = each.buffer_unordered(if args.follow { count + 1 } else { 1 });
     let mut failure = PartialFailure::default();
     while let Some(result) = results.next().await {
         failure.check(result);

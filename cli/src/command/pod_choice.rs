@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, Service};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct TaskArg {
     /// NAME, task/NAME, pod/NAME, or one Pod of deployment/NAME, job/NAME, service/NAME and so on
     #[arg(value_name = "TASK")]
-    task: String,
+    pub(super) task: String,
     /// How long to wait for a workload or Service to have a Pod that has started
     #[arg(long, default_value = "20s", value_name = "TIME")]
     pod_running_timeout: WaitTimeout,
@@ -44,6 +44,14 @@ pub(super) struct ChosenTasks {
 }
 
 impl TaskArg {
+    /// Returns the same argument for another object.
+    pub(super) const fn with_target(&self, task: String) -> Self {
+        Self {
+            task,
+            pod_running_timeout: self.pod_running_timeout,
+        }
+    }
+
     /// Resolves the argument. `problem` completes the error for a kind that has no Pods.
     pub(super) async fn choose(
         &self,
@@ -125,16 +133,18 @@ async fn require_pod(cluster: &ClusterConnection, name: &str) -> CliResult {
     }
 }
 
+pub(super) fn has_started(container: &ContainerStatus) -> bool {
+    let mut states = container.state.iter().chain(&container.last_state);
+    states.any(|state| state.running.is_some() || state.terminated.is_some())
+}
+
 /// Returns the Pods in which a container has started. Those that are not being deleted come first,
 /// then running ones, ready ones, and the newest, which is the latest attempt of a Job.
 fn by_suitability(mut pods: Vec<Pod>) -> Vec<Pod> {
     pods.retain(|pod| {
         let statuses = pod.status.iter();
         let mut containers = statuses.flat_map(|status| status.container_statuses.iter().flatten());
-        containers.any(|one| {
-            let mut states = one.state.iter().chain(&one.last_state);
-            states.any(|state| state.running.is_some() || state.terminated.is_some())
-        })
+        containers.any(has_started)
     });
     pods.sort_by_cached_key(|pod| {
         let phase = pod

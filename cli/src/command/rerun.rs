@@ -6,7 +6,7 @@ mod changes;
 use k8s_openapi::api::batch::v1::Job;
 use manifests::dependency::{WorkKind, WorkRef};
 use manifests::kinds::{Task, TaskGroup};
-use manifests::workload::RERUN_ANNOTATION;
+use manifests::workload::{RERUN_ANNOTATION, is_array};
 use serde_json::{Value, json};
 
 use self::changes::{RerunChanges, RerunFlags};
@@ -123,7 +123,12 @@ fn group_patch(mut group: TaskGroup, changes: &RerunChanges) -> Result<Value, &'
 }
 
 fn job_patch(job: Job, changes: &RerunChanges) -> Result<Value, &'static str> {
+    let is_array = is_array(&job);
     let mut spec = job.spec.unwrap_or_default();
+    // The manual of release 0.4.0 cancels an array with this deadline, which would stop the rerun too.
+    if is_array && spec.active_deadline_seconds == Some(1) {
+        spec.active_deadline_seconds = None;
+    }
     changes.apply_to_job(&mut spec)?;
     let spec =
         json!({"template": spec.template, "activeDeadlineSeconds": spec.active_deadline_seconds});

@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use client::ApiRequestError;
 use manifests::dependency::{After, WorkKind, WorkRef};
 use manifests::kinds::{API_VERSION, Task};
-use manifests::lifecycle::TaskState;
+use manifests::lifecycle::is_success;
 use serde_json::{Value, json};
 use why::explain;
 
@@ -233,11 +233,10 @@ fn exit_with_task_status(name: &str, task: &Task) -> CliResult {
     }
     let reason = explain::reason_suffix(status);
     match status.exit_code {
-        // A task that was stopped because of a fault has failed, even if it exited with 0.
-        Some(0) if status.state != TaskState::Failed => Ok(()),
+        Some(0) if is_success(status.state) => Ok(()),
         Some(code @ 1..) => {
-            // The command printed its own error, unless it was killed or could not start.
-            if status.signal.is_some() || status.reason.as_deref() == Some("LaunchFailed") {
+            // A command that has failed on its own has printed its own error.
+            if status.reason.as_deref() != Some("CommandFailed") {
                 output::note(&format!("task/{name} is {}{reason}", status.state));
             }
             Err(CliError::exit(u8::try_from(code).unwrap_or(1)))
@@ -307,7 +306,7 @@ mod tests {
     fn failed_task_exits_with_an_error() {
         for (status, is_well) in [
             (json!({"state": "Finished", "exitCode": 0}), true),
-            (json!({"state": "Killed", "exitCode": 0}), true),
+            (json!({"state": "Killed", "exitCode": 0}), false),
             (json!({"state": "Failed", "exitCode": 3}), false),
             (
                 json!({"state": "Failed", "exitCode": 0, "reason": "DeadlineExceeded"}),

@@ -5,14 +5,14 @@ mod rows;
 use k8s_openapi::api::batch::v1::Job;
 use manifests::dependency::{WorkKind, WorkRef};
 use manifests::duration::Span;
-use manifests::kinds::Task;
+use manifests::workload::JOB_NAME_LABEL;
 use serde_json::json;
 
-use self::rows::{JOB_NAME_LABEL, RunRow};
+use self::rows::RunRow;
 use super::top::format_size;
-use super::work;
+use super::work::{self, list_tasks};
 use crate::ambient;
-use crate::cluster::{ClusterConnection, decode, with_query};
+use crate::cluster::{ClusterConnection, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::output::{self, Grid, OutputFormat};
@@ -85,20 +85,6 @@ async fn rows_of(cluster: &ClusterConnection, name: &str) -> CliResult<Vec<RunRo
         }
     };
     Ok(rows::all(tasks, &jobs, ambient::now()))
-}
-
-async fn list_tasks(cluster: &ClusterConnection, selector: &str) -> CliResult<Vec<Task>> {
-    let tasks = work::collection_path(cluster, WorkKind::Task);
-    let path = with_query(&tasks, &[("labelSelector", selector)]);
-    let mut all = Vec::new();
-    let keep = |mut task: Task| {
-        // Each task of an array has a copy of the script.
-        task.spec.containers = Vec::new();
-        all.push(task);
-    };
-    let listed = why::for_each(cluster.client(), &path, keep).await;
-    listed.map_err(|error| cluster.to_cli_error(error))?;
-    Ok(all)
 }
 
 fn print_rows(rows: &[RunRow], headings: &[&str]) -> CliResult {

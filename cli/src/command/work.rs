@@ -1,9 +1,13 @@
-//! Finds the Task, TaskGroup or Job that an argument names.
+//! Finds the Task, TaskGroup or Job that an argument names, and its tasks.
 
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
 use manifests::dependency::{WorkKind, WorkRef};
+use manifests::kinds::Task;
+use manifests::workload::{COMPLETION_INDEX_KEY, IndexSet};
 use serde_json::Value;
 
-use crate::cluster::{ClusterConnection, path_segment};
+use crate::cluster::{ClusterConnection, decode, path_segment, with_query};
 use crate::exit::{CliError, CliExitCode, CliResult};
 
 /// Returns the path of the kind's objects in the connection's namespace.
@@ -41,4 +45,90 @@ pub(super) async fn find(cluster: &ClusterConnection, text: &str) -> CliResult<(
         .with_code(CliExitCode::NotFound)
         .hint("`stoa runs` lists what was submitted")
     })
+}
+
+/// Splits Slurm's notation for indexes of an array: `NAME_7`, `NAME_1,5-9` or `NAME_[1,5-9]`. No name
+/// contains `_`.
+pub(super) fn split_indexes(text: &str) -> CliResult<(&str, Option<IndexSet>)> {
+    let Some((name, list)) = text.split_once('_') else {
+        return Ok((text, None));
+    };
+    let list = list.trim_start_matches('[').trim_end_matches(']');
+    let parse = |list| IndexSet::parse(Some(list), i32::MAX);
+    if list.split(',').any(|range| parse(range).is_empty()) {
+        let error = CliError::usage(format!("{text:?}: expected indexes after _"));
+        return Err(error.hint(format!("write e.g. {name}_7 or {name}_1,5-9")));
+    }
+    Ok((name, Some(parse(list))))
+}
+
+/// Fails unless the object is a Job that has all these indexes.
+pub(super) fn require_indexes(work: &WorkRef, object: &Value, indexes: &IndexSet) -> CliResult {
+    let not_indexed = || CliError::usage(format!("{work} is no array, so it has no indexes"));
+    if work.kind != WorkKind::Job {
+        return Err(not_indexed());
+    }
+    let job: Job = decode(object)?;
+    let spec = job.spec.unwrap_or_default();
+    if spec.completion_mode.as_deref() != Some("Indexed") {
+        return Err(not_indexed());
+    }
+    let known = IndexSet::run_by(&job.metadata, spec.completions.unwrap_or(0));
+    let unknown = indexes.without(&known);
+    if unknown.is_empty() {
+        return Ok(());
+    }
+    let error = CliError::new(format!("{work} has no index {unknown}"));
+    Err(error
+        .with_code(CliExitCode::NotFound)
+        .hint(format!("its indexes are {known}")))
+}
+
+/// Returns the index that a task runs for its Job.
+pub(super) fn index_of(task: &Task) -> Option<i32> {
+    let index = task.labels().get(COMPLETION_INDEX_KEY)?.parse().ok()?;
+    (0..i32::MAX).contains(&index).then_some(index)
+}
+
+/// Lists tasks by label, without the commands of their containers.
+pub(super) async fn list_tasks(
+    cluster: &ClusterConnection,
+    selector: &str,
+) -> CliResult<Vec<Task>> {
+    let tasks = collection_path(cluster, WorkKind::Task);
+    let path = with_query(&tasks, &[("labelSelector", selector)]);
+    let mut all = Vec::new();
+    let keep = |mut task: Task| {
+        // Each task of an array has a copy of the script.
+        task.spec.containers.shrink_to_fit();
+        for container in &mut task.spec.containers {
+            container.command = None;
+        }
+        all.push(task);
+    };
+    let listed = why::for_each(cluster.client(), &path, keep).await;
+    listed.map_err(|error| cluster.to_cli_error(error))?;
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn indexes_follow_the_name_as_in_slurm() {
+        for (text, expected) in [
+            ("a", None),
+            ("a_7", Some("7")),
+            ("a_[9,1-3]", Some("1-3,9")),
+        ] {
+            let (name, indexes) = split_indexes(text).unwrap();
+            assert_eq!(name, "a");
+            assert_eq!(indexes.map(|set| set.to_string()).as_deref(), expected);
+        }
+        // An unset variable in `NAME_$INDEX` must not select the whole array.
+        for text in ["a_", "a_[]", "a_x", "a_5-1", "a_1,", "a_-1", "a_2147483647"] {
+            assert!(split_indexes(text).is_err(), "{text}");
+        }
+    }
 }

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
+use manifests::derived::is_run_record;
 use manifests::kinds::Task;
 
 use super::Args;
+use super::job_runs::JobRuns;
 use crate::cluster::{CliRequest, ClusterConnection, items, with_query};
 use crate::command::pod_choice::TaskArg;
 use crate::command::task_paths::{self, TaskPaths};
-use crate::exit::CliResult;
+use crate::exit::{CliError, CliResult};
+use crate::final_state::task_result;
 use crate::output;
 use crate::selection::refuse_empty_selector;
 
@@ -21,12 +24,17 @@ pub(super) struct ContainerLog {
     pub(super) container: Option<String>,
     /// The text before each line.
     pub(super) prefix: String,
+    /// Whether the log is known to be complete.
+    pub(super) has_ended: bool,
 }
 
 /// The containers of a Pod or Task. It has none if the user may not read it.
 #[derive(Debug, Default)]
 struct LogOwner {
     is_pod: bool,
+    has_ended: bool,
+    /// Whether its lines get a prefix even without a flag.
+    needs_prefix: bool,
     name: String,
     containers: Vec<String>,
     default_container: Option<String>,
@@ -34,6 +42,72 @@ struct LogOwner {
 
 /// Returns the logs of a task, or of the Pods of a workload or Service.
 pub(super) async fn named(
+    cluster: &ClusterConnection,
+    args: &Args,
+    task: &TaskArg,
+) -> CliResult<Vec<ContainerLog>> {
+    let Some(runs) = JobRuns::find(cluster, &task.task).await? else {
+        return of_chosen(cluster, args, task).await;
+    };
+    // `job/NAME` means one Pod, as in kubectl.
+    if task.task.contains('/') && runs.indexes.is_none() {
+        let of_pods = of_chosen(cluster, args, task).await;
+        return with_records(cluster, args, &runs, of_pods).await;
+    }
+
+    let mut started = runs.started(cluster).await?;
+    if started.is_empty() {
+        // This waits for the Job's first Pod, or explains why there is none.
+        task.with_target(runs.job.to_string())
+            .choose(cluster, "has no logs")
+            .await?;
+        started = runs.started(cluster).await?;
+    }
+    if started.is_empty() {
+        let namespace = cluster.namespace_flag(&cluster.namespace);
+        let error = CliError::new(format!(
+            "{} has no run that has started and still exists",
+            task.task
+        ));
+        return Err(error.hint(format!("see `stoa runs {}{namespace}`", runs.job)));
+    }
+    let owners = started.iter().map(|run| LogOwner {
+        needs_prefix: started.len() > 1,
+        ..LogOwner::of_task(run)
+    });
+    Ok(owners.flat_map(|owner| owner.logs(args)).collect())
+}
+
+/// Adds the runs of a Job whose Pods are gone: all of them with `--all-pods`, and otherwise one if no
+/// Pod has a log.
+async fn with_records(
+    cluster: &ClusterConnection,
+    args: &Args,
+    runs: &JobRuns,
+    of_pods: CliResult<Vec<ContainerLog>>,
+) -> CliResult<Vec<ContainerLog>> {
+    if of_pods.is_ok() && !args.all_pods {
+        return of_pods;
+    }
+    // A Role may allow only Pods.
+    let mut records = runs.started(cluster).await.unwrap_or_default();
+    records.retain(|task| is_run_record(&task.metadata));
+    let Some(last) = records.last() else {
+        return of_pods;
+    };
+    if !args.all_pods {
+        return Ok(LogOwner::of_task(last).logs(args));
+    }
+    let mut logs = of_pods.unwrap_or_default();
+    logs.extend(
+        records
+            .iter()
+            .flat_map(|task| LogOwner::of_task(task).logs(args)),
+    );
+    Ok(logs)
+}
+
+async fn of_chosen(
     cluster: &ClusterConnection,
     args: &Args,
     task: &TaskArg,
@@ -109,12 +183,15 @@ impl LogOwner {
             name: pod.metadata.name.clone().unwrap_or_default(),
             containers: task_paths::container_names(pod),
             default_container: task_paths::default_container(pod),
+            ..Self::default()
         }
     }
 
     fn of_task(task: &Task) -> Self {
         Self {
-            is_pod: task.spec.pod.is_some(),
+            is_pod: task.spec.pod.is_some() && !is_run_record(&task.metadata),
+            has_ended: task_result(task).is_some(),
+            needs_prefix: false,
             name: task.metadata.name.clone().unwrap_or_default(),
             containers: task
                 .spec
@@ -139,8 +216,9 @@ impl LogOwner {
         let logs = containers.into_iter().map(|container| ContainerLog {
             task: name.clone(),
             container: container.cloned(),
+            has_ended: self.has_ended,
             prefix: match container {
-                _ if !args.prefix && !args.all_pods => String::new(),
+                _ if !args.prefix && !args.all_pods && !self.needs_prefix => String::new(),
                 Some(container) => format!("[{kind}/{name}/{container}] "),
                 None => format!("[{kind}/{name}] "),
             },

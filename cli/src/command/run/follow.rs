@@ -76,6 +76,11 @@ impl<'a> TaskFollower<'a> {
         self.wait_until(|task| has_ended(task) || runs(task)).await
     }
 
+    /// Waits until the task has terminated.
+    pub(super) async fn wait_until_ended(mut self) -> CliResult<Task> {
+        self.wait_until(has_ended).await
+    }
+
     /// Reads watch events until the predicate holds for the task.
     async fn wait_until(&mut self, predicate: impl Fn(&Task) -> bool) -> CliResult<Task> {
         let mut is_listed = true;

@@ -112,7 +112,10 @@ pub(super) async fn run_interactive(
             failure.text()
         )]);
     }
-    task_stream::exit_with(result?)
+    task_stream::exit_with(result?)?;
+    // The command has exited with 0, but perhaps only because the task was stopped.
+    let task = TaskFollower::new(cluster, name).wait_until_ended().await?;
+    exit_with_task_status(name, &task)
 }
 
 /// Waits for the task to start, then execs the command in it.

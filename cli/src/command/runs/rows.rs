@@ -8,11 +8,13 @@ use kube::ResourceExt;
 use manifests::dependency::job_conditions;
 use manifests::kinds::{RunSummary, Task};
 use manifests::lifecycle::TaskState;
-use manifests::workload::{COMPLETION_INDEX_KEY, IndexSet, required_completions};
+use manifests::workload::{
+    COMPLETION_INDEX_KEY, IndexSet, JOB_NAME_LABEL, JobCancellation, required_completions,
+};
 use serde::Serialize;
 use why::UnmetDependency;
 
-pub(super) const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
+use crate::command::work::index_of;
 
 /// One run, or the Pods that a Job has yet to create.
 #[derive(Debug, Default, Serialize)]
@@ -63,6 +65,7 @@ pub(super) fn all(mut tasks: Vec<Task>, jobs: &[Job], now: Timestamp) -> Vec<Run
         let runs = status.earlier_runs.iter().chain([&current]);
         rows.extend(runs.map(|run| row(task.name_any(), run, now)));
     }
+    rows.extend(unlisted_failures(&tasks, jobs));
     rows.extend(jobs.iter().filter_map(|job| remainder(job, now)));
     rows
 }
@@ -87,6 +90,50 @@ fn row(name: String, run: &RunSummary, now: Timestamp) -> RunRow {
     }
 }
 
+/// Returns rows for the failed indexes that have no task: they were cancelled before they started, or
+/// their tasks were deleted.
+fn unlisted_failures(tasks: &[Task], jobs: &[Job]) -> Vec<RunRow> {
+    let mut listed: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    for task in tasks {
+        if let Some(job) = task.labels().get(JOB_NAME_LABEL) {
+            listed.entry(job).or_default().extend(index_of(task));
+        }
+    }
+
+    let mut rows = Vec::new();
+    for job in jobs {
+        let Some(status) = &job.status else { continue };
+        let name = job.name_any();
+        let with_task =
+            IndexSet::default().with(listed.remove(name.as_str()).into_iter().flatten());
+        let unlisted =
+            IndexSet::parse(status.failed_indexes.as_deref(), i32::MAX).without(&with_task);
+        let cancelled = JobCancellation::indexes(&job.metadata, i32::MAX);
+        for (indexes, state, reason) in [
+            (
+                unlisted.intersection(&cancelled),
+                TaskState::Killed,
+                JobCancellation::REASON,
+            ),
+            (
+                unlisted.without(&cancelled),
+                TaskState::Failed,
+                "TaskDeleted",
+            ),
+        ] {
+            if !indexes.is_empty() {
+                rows.push(RunRow {
+                    name: format!("{name}_{indexes}"),
+                    state,
+                    reason: Some(reason.to_owned()),
+                    ..RunRow::default()
+                });
+            }
+        }
+    }
+    rows
+}
+
 /// Returns the row for what a Job has yet to run, or has given up.
 fn remainder(job: &Job, now: Timestamp) -> Option<RunRow> {
     let status = job.status.as_ref()?;
@@ -102,7 +149,6 @@ fn remainder(job: &Job, now: Timestamp) -> Option<RunRow> {
     };
     match end {
         Some(end) if end.kind == "Complete" => return None,
-        // A Job that fails deletes its running Pods, so they have no rows.
         Some(end) => {
             row.state = TaskState::Failed;
             row.reason = end.reason;

@@ -1,0 +1,155 @@
+//! `stoa cancel`: stops work without deleting it, so that its runs and logs stay, its dependants see
+//! its end, and `stoa rerun` can resume it.
+
+mod plan;
+
+use std::time::Duration;
+
+use kube::ResourceExt;
+use manifests::dependency::{WorkKind, WorkRef};
+use manifests::kinds::Task;
+use manifests::workload::{IndexSet, JOB_NAME_LABEL};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use self::plan::CancelTarget;
+use super::work;
+use crate::apply::MERGE_PATCH;
+use crate::cluster::{CliRequest, ClusterConnection, decode, with_query};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliExitCode, CliResult, PartialFailure};
+use crate::final_state::task_result;
+use crate::output;
+use crate::wait::WaitTimeout;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The status of a busy array changes many times a second, and each change is a conflict.
+const CONFLICTS_MAX: usize = 100;
+
+/// Flags of `cancel`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Tasks, groups, arrays or other Jobs: NAME or KIND/NAME; for indexes of an array, NAME_7 or NAME_1,5-9
+    #[arg(value_name = "NAME", required = true)]
+    names: Vec<String>,
+    /// Wait until the work has stopped
+    #[arg(long, default_value = "true", num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set, value_name = "BOOL")]
+    wait: bool,
+    /// How long to wait; 0s means no limit
+    #[arg(long, default_value = "2min", value_name = "TIME")]
+    timeout: WaitTimeout,
+    #[command(flatten)]
+    connect: ConnectionFlags,
+}
+
+/// Runs `cancel`. All requests come before the first wait, so that the grace periods overlap.
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    let cluster = args.connect.or(outer).cluster().await?;
+    let mut failure = PartialFailure::default();
+    let mut stopping = Vec::new();
+    for name in &args.names {
+        let requested = request(&cluster, name).await;
+        failure.check(requested.map(|target| stopping.extend(target)));
+    }
+
+    let deadline = args.timeout.zero_as_unlimited().deadline();
+    for target in stopping {
+        if args.wait {
+            failure.check(wait_for_end(&cluster, &target, deadline).await);
+        } else {
+            output::line(&format!("{target} is being cancelled"))?;
+        }
+    }
+    failure.result()
+}
+
+/// Requests the stop. Returns `None` if nothing is left to stop.
+async fn request(cluster: &ClusterConnection, name: &str) -> CliResult<Option<CancelTarget>> {
+    let (target, mut object) = resolve(cluster, name).await?;
+    let path = work::object_path(cluster, &target.work);
+    let write_path = with_query(&path, &[("fieldManager", "stoa-cancel")]);
+    let mut conflicts = 0;
+    loop {
+        if target.has_succeeded(&object)?.is_some() {
+            output::note(&format!("{target} has already ended"));
+            return Ok(None);
+        }
+        let patch = CliRequest::patch(&write_path, MERGE_PATCH, &target.patch(&object)?);
+        match cluster.send(patch).await {
+            Ok(response) => {
+                output::warn(&response.warnings);
+                return Ok(Some(target));
+            }
+            Err(error) if error.code() == Some(409) && conflicts < CONFLICTS_MAX => conflicts += 1,
+            Err(error) => return Err(cluster.to_cli_error(error)),
+        }
+        object = cluster.fetch(CliRequest::get(&path)).await?;
+    }
+}
+
+async fn resolve(cluster: &ClusterConnection, text: &str) -> CliResult<(CancelTarget, Value)> {
+    let (name, indexes) = work::split_indexes(text)?;
+    let (work, object) = work::find(cluster, name).await?;
+    if let Some(indexes) = &indexes {
+        work::require_indexes(&work, &object, indexes)?;
+    }
+    if work.kind == WorkKind::Task {
+        let task: Task = decode(&object)?;
+        if task.spec.pod.is_some() && task_result(&task).is_none() {
+            return resolve_pod(cluster, &task).await;
+        }
+    }
+    Ok((CancelTarget { work, indexes }, object))
+}
+
+/// The name that `stoa runs` shows for the run of an index stands for that index.
+async fn resolve_pod(cluster: &ClusterConnection, task: &Task) -> CliResult<(CancelTarget, Value)> {
+    let name = task.name_any();
+    let refusal = || {
+        CliError::new(format!(
+            "task/{name} runs a Pod that is no index of an array"
+        ))
+    };
+    let Some(job) = task.labels().get(JOB_NAME_LABEL) else {
+        return Err(refusal().hint(format!("stop it with `stoa delete pod/{name}`")));
+    };
+    let Some(index) = work::index_of(task) else {
+        return Err(refusal().hint(format!("`stoa cancel job/{job}` stops its whole Job")));
+    };
+    let work = WorkRef {
+        kind: WorkKind::Job,
+        name: job.clone(),
+    };
+    let (work, object) = work::find(cluster, &work.to_string()).await?;
+    let indexes = Some(IndexSet::default().with([index].into_iter()));
+    Ok((CancelTarget { work, indexes }, object))
+}
+
+async fn wait_for_end(
+    cluster: &ClusterConnection,
+    target: &CancelTarget,
+    deadline: Instant,
+) -> CliResult {
+    let path = work::object_path(cluster, &target.work);
+    // `stoa run --rm` deletes a task at its end.
+    while let Some(object) = cluster.find(&path).await? {
+        match target.has_succeeded(&object)? {
+            Some(true) => {
+                return output::line(&format!("{target} succeeded before it was stopped"));
+            }
+            Some(false) => break,
+            None if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
+            None => {
+                let namespace = cluster.namespace_flag(&cluster.namespace);
+                let hint = format!(
+                    "the request stays in effect; see `stoa why {}{namespace}`",
+                    target.work
+                );
+                let error = CliError::new(format!("{target} has not stopped yet"));
+                return Err(error.with_code(CliExitCode::Timeout).hint(hint));
+            }
+        }
+    }
+    output::line(&format!("{target} cancelled"))
+}

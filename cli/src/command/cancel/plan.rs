@@ -1,0 +1,105 @@
+//! What `stoa cancel` writes for each kind, and how it recognises the end.
+
+use std::fmt;
+
+use k8s_openapi::api::batch::v1::Job;
+use manifests::dependency::{WorkKind, WorkRef, job_awaits_parents};
+use manifests::kinds::TaskGroup;
+use manifests::workload::{IndexSet, JobCancellation};
+use serde_json::{Value, json};
+
+use crate::cluster::decode;
+use crate::exit::CliResult;
+use crate::final_state::{FinalResult, StatusFinality, finality};
+use crate::header::ObjectIdentity;
+
+/// A Task, TaskGroup or Job, or some indexes of a Job.
+#[derive(Debug)]
+pub(super) struct CancelTarget {
+    pub(super) work: WorkRef,
+    pub(super) indexes: Option<IndexSet>,
+}
+
+impl CancelTarget {
+    /// Returns the merge patch that stops the target.
+    pub(super) fn patch(&self, object: &Value) -> CliResult<Value> {
+        let mut patch = match (self.work.kind, &self.indexes) {
+            (WorkKind::Task, _) => json!({"spec": {"killed": true}}),
+            (WorkKind::TaskGroup, _) => group_patch(decode(object)?),
+            (WorkKind::Job, None) => {
+                json!({"metadata": {"annotations": {JobCancellation::ANNOTATION: JobCancellation::ALL}}})
+            }
+            (WorkKind::Job, Some(indexes)) => index_patch(&decode(object)?, indexes),
+        };
+        patch["metadata"]["uid"] = json!(ObjectIdentity::of(object).uid);
+        Ok(patch)
+    }
+
+    /// Whether the target has succeeded, or `None` if it runs or may yet run.
+    pub(super) fn has_succeeded(&self, object: &Value) -> CliResult<Option<bool>> {
+        if let Some(indexes) = &self.indexes
+            && let Some(result) = have_succeeded(&decode(object)?, indexes)
+        {
+            return Ok(Some(result));
+        }
+        Ok(
+            match finality(object["kind"].as_str().unwrap_or_default(), object) {
+                StatusFinality::Final(FinalResult::Succeeded, _) => Some(true),
+                StatusFinality::Final(FinalResult::Failed(_), _) => Some(false),
+                // Blocked work starts once its parent is rerun.
+                StatusFinality::Final(FinalResult::Blocked(_), _)
+                | StatusFinality::Open
+                | StatusFinality::Stale => None,
+            },
+        )
+    }
+}
+
+fn group_patch(mut group: TaskGroup) -> Value {
+    for member in &mut group.spec.tasks {
+        member.spec.killed = true;
+    }
+    json!({
+        "metadata": {"resourceVersion": group.metadata.resource_version},
+        "spec": {"tasks": group.spec.tasks},
+    })
+}
+
+/// The version keeps the patch from undoing a concurrent cancellation of other indexes.
+fn index_patch(job: &Job, indexes: &IndexSet) -> Value {
+    let value = match JobCancellation::of(&job.metadata) {
+        JobCancellation::All => JobCancellation::ALL.to_owned(),
+        JobCancellation::Indexes(earlier) => earlier.union(indexes).to_string(),
+    };
+    json!({"metadata": {
+        "resourceVersion": job.metadata.resource_version,
+        "annotations": {JobCancellation::ANNOTATION: value},
+    }})
+}
+
+fn have_succeeded(job: &Job, indexes: &IndexSet) -> Option<bool> {
+    let status = job.status.as_ref()?;
+    let unfinished = indexes.without(&IndexSet::parse(
+        status.completed_indexes.as_deref(),
+        i32::MAX,
+    ));
+    // The status lists no indexes before the Job starts, and the cancelled ones will not start then.
+    let failed = if job_awaits_parents(job) {
+        JobCancellation::indexes(&job.metadata, i32::MAX)
+    } else {
+        IndexSet::parse(status.failed_indexes.as_deref(), i32::MAX)
+    };
+    unfinished
+        .without(&failed)
+        .is_empty()
+        .then_some(unfinished.is_empty())
+}
+
+impl fmt::Display for CancelTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.indexes {
+            Some(indexes) => write!(f, "{}_{indexes}", self.work),
+            None => self.work.fmt(f),
+        }
+    }
+}
