@@ -7,8 +7,12 @@ use serde_json::Value;
 /// YAML, has about half as many.
 pub const VALUES_MAX: usize = 300_000;
 
-/// Maximum values in a transaction, and in most Mesos calls: enough for 10,000 small tasks.
+/// Maximum values in most Mesos calls: enough for 10,000 small tasks.
 pub const BATCH_VALUES_MAX: usize = 2 * VALUES_MAX;
+
+/// Maximum values in a transaction: 100 for each of its 10,000 operations. One that creates a Task
+/// with a few labels, arguments and variables has about 60.
+pub const TRANSACTION_VALUES_MAX: usize = 1_000_000;
 
 /// Maximum values in a call of a Mesos scheduler, which does not split its calls. Release 0.3.0 took
 /// 524,288 and counted a map as one. In a list of task ids, two of three values are maps.

@@ -12,7 +12,7 @@ pub(crate) mod state;
 use manifests::bundle::TransactionOperation;
 use serde::{Deserialize, Serialize};
 
-/// Size limit of a variable or a log entry. In base64 it must fit a store transaction of 8 MiB.
+/// Size limit of a variable or a log entry. In base64 it must fit a store transaction.
 const VALUE_BYTES_MAX: usize = 4 << 20;
 
 /// Size limit of names and versions, which are stored in annotations.

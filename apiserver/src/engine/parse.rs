@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use manifests::bundle::Transaction;
-use manifests::value_budget::{BATCH_VALUES_MAX, SCHEDULER_CALL_VALUES_MAX, VALUES_MAX};
+use manifests::value_budget::{SCHEDULER_CALL_VALUES_MAX, TRANSACTION_VALUES_MAX, VALUES_MAX};
 use objects::body::{self, ParsedBody, RawBody};
 use objects::params::{FieldValidation, Params};
 use objects::status::StatusError;
@@ -28,7 +28,7 @@ pub(crate) fn decode_transaction(
         // The tasks of a Mesos ACCEPT are launched in one transaction.
         SCHEDULER_CALL_VALUES_MAX
     } else {
-        BATCH_VALUES_MAX
+        TRANSACTION_VALUES_MAX
     };
     let input = parse_within(body, TRANSACTION_BYTES_MAX, values_max)?;
     let has_id = input.value["requestId"].is_string();

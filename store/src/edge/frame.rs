@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// Enough for one log entry (at most 8 MiB by default) and others in the same batch.
+/// Enough for one log entry (at most 16 MiB by default) and others in the same batch.
 pub(crate) const FRAME_MAX: usize = 64 << 20;
 const HEADER_BYTES: usize = 12;
 

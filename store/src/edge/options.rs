@@ -131,8 +131,9 @@ impl Default for StoreLimits {
             heartbeat_ms: 100,
             election_ms: (500, 1000),
             request_timeout: Duration::from_secs(10),
-            // A JSON object may have 1.5 MB, and a bundle holds several.
-            txn_bytes_max: 8 << 20,
+            // 10,000 ordinary Tasks take 12 MB. An entry and its headers must fit one segment, and
+            // existing logs keep the size of their segments, so this cannot grow further.
+            txn_bytes_max: (16 << 20) - 4096,
             checkpoint_entries: 20_000,
             checkpoint_bytes: 32 << 20,
             segment_bytes: 16 << 20,

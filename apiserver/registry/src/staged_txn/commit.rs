@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::object;
 use objects::status::StatusError;
-use store::{KvItem, Txn, TxnGuard, TxnOp};
+use objects::{metadata, object};
+use store::{KvItem, StoreLimits, Txn, TxnGuard, TxnOp};
 
 use super::{OBJECT_BYTES_MAX, StagedTxn, StagedValue, TouchedKey};
 use crate::vault::Vault;
 use crate::vault::seal::DataKey;
+
+/// What the store adds to a guard or an operation, at most: a tag, lengths and a revision.
+const FRAMING_BYTES: usize = 24;
 
 impl StagedTxn {
     /// Builds the store transaction for the plan.
@@ -30,22 +33,15 @@ impl StagedTxn {
             .iter()
             .map(|(key, touched)| guard(key, touched.before.as_ref()));
         let guards: Vec<TxnGuard> = epochs.chain(reads).collect();
-        let mut ops = Vec::with_capacity(self.written.len());
-        let mut op_indices = BTreeMap::new();
-        for key in self.written {
-            let Some(touched) = self.touched.get_mut(&key) else {
-                continue;
-            };
-            let sealer = sealer.as_deref().filter(|_| self.vault.covers(&key));
-            if let Some(interim) = &touched.interim {
-                // A state that is too large to store must not prevent the removal.
-                ops.extend(operation(&key, interim, touched, sealer).unwrap_or_default());
-            }
-            if let Some(op) = operation(&key, &touched.after, touched, sealer)? {
-                op_indices.insert(key, ops.len());
-                ops.push(op);
-            }
+
+        let (mut ops, mut op_indices) = self.operations(sealer.as_deref())?;
+        // The client cannot split a transaction without losing its atomicity. managedFields are a
+        // third of a small object, and optional, so new objects go without them instead.
+        if !self.fits_log_entry(&ops) {
+            self.remove_managed_fields_of_new_objects();
+            (ops, op_indices) = self.operations(sealer.as_deref())?;
         }
+
         let untouched = self
             .touched
             .into_iter()
@@ -63,6 +59,53 @@ impl StagedTxn {
                 ops,
             },
         })
+    }
+
+    /// Returns the store's operations, and the index of each key's last one.
+    fn operations(
+        &self,
+        sealer: Option<&DataKey>,
+    ) -> Result<(Vec<TxnOp>, BTreeMap<Bytes, usize>), StatusError> {
+        let mut ops = Vec::with_capacity(self.written.len());
+        let mut op_indices = BTreeMap::new();
+        for key in &self.written {
+            let Some(touched) = self.touched.get(key) else {
+                continue;
+            };
+            let sealer = if self.vault.covers(key) { sealer } else { None };
+            if let Some(interim) = &touched.interim {
+                // A state that is too large to store must not prevent the removal.
+                ops.extend(operation(key, interim, touched, sealer).unwrap_or_default());
+            }
+            if let Some(op) = operation(key, &touched.after, touched, sealer)? {
+                op_indices.insert(key.clone(), ops.len());
+                ops.push(op);
+            }
+        }
+        Ok((ops, op_indices))
+    }
+
+    fn fits_log_entry(&self, ops: &[TxnOp]) -> bool {
+        let guard_sizes = self.touched.keys().map(Bytes::len);
+        let op_sizes = ops.iter().map(|op| match op {
+            TxnOp::Put { key, value } => key.len() + value.len(),
+            TxnOp::Delete { key } => key.len(),
+        });
+        let bytes: usize = guard_sizes
+            .chain(op_sizes)
+            .map(|size| size + FRAMING_BYTES)
+            .sum();
+        bytes <= StoreLimits::default().txn_bytes_max
+    }
+
+    fn remove_managed_fields_of_new_objects(&mut self) {
+        for touched in self.touched.values_mut() {
+            if touched.before.is_none()
+                && let StagedValue::Put(object) = &mut touched.after
+            {
+                metadata::map_mut(Arc::make_mut(object)).remove("managedFields");
+            }
+        }
     }
 }
 

@@ -26,8 +26,9 @@ use crate::write::{ObjectWrite, Options, WriteAction, WriteContext};
 /// Maximum number of operations in one transaction.
 pub const OPERATIONS_MAX: usize = 10_000;
 
-/// What each operation adds to the budget of the stored objects: a small one with its managedFields.
-const OPERATION_VALUES: usize = 150;
+/// What each operation adds to the budget of the stored objects: an ordinary Task with its status
+/// and managedFields.
+const OPERATION_VALUES: usize = 250;
 
 /// A transaction whose resources have been resolved.
 #[derive(Clone, Debug)]

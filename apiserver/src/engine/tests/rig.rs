@@ -94,6 +94,16 @@ pub(crate) fn config_map(name: &str, value: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"v": value}})
 }
 
+/// Each start writes and scans a whole segment.
+fn with_small_log(limits: &StoreLimits) -> StoreLimits {
+    StoreLimits {
+        segment_bytes: 6 << 20,
+        txn_bytes_max: 5 << 20,
+        reserve_bytes: 0,
+        ..*limits
+    }
+}
+
 async fn store(
     directory: &std::path::Path,
     stop: &CancellationToken,
@@ -134,9 +144,13 @@ impl EngineFixture {
         Self::start_with(StoreLimits::default()).await
     }
 
+    pub(crate) async fn start_with(limits: StoreLimits) -> Self {
+        Self::start_with_exact(with_small_log(&limits)).await
+    }
+
     /// Starts an engine with the system objects. Planning them takes longer than most tests, so
     /// all fixtures get a copy of one result.
-    pub(crate) async fn start_with(limits: StoreLimits) -> Self {
+    pub(super) async fn start_with_exact(limits: StoreLimits) -> Self {
         static SYSTEM_OBJECTS: OnceCell<Txn> = OnceCell::const_new();
         let objects = SYSTEM_OBJECTS
             .get_or_init(|| Box::pin(Self::bootstrap()))
@@ -148,7 +162,7 @@ impl EngineFixture {
 
     /// Returns a transaction that writes what the first leader of a cluster does.
     async fn bootstrap() -> Txn {
-        let fixture = Self::start_empty(StoreLimits::default()).await;
+        let fixture = Self::start_empty(with_small_log(&StoreLimits::default())).await;
         ensure_system_objects(&fixture.engine, now(), 1)
             .await
             .unwrap();
@@ -167,13 +181,6 @@ impl EngineFixture {
     async fn start_empty(limits: StoreLimits) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let stop = CancellationToken::new();
-        let limits = StoreLimits {
-            // Each start writes and scans a whole segment.
-            segment_bytes: 6 << 20,
-            txn_bytes_max: 5 << 20,
-            reserve_bytes: 0,
-            ..limits
-        };
         let store = store(directory.path(), &stop, limits).await;
         // No allocator runs, so the leader responds to a review as one of release 0.3.0 does.
         store.set_leader_handler(Arc::new(|_| Box::pin(async { bytes::Bytes::new() })));

@@ -1,11 +1,13 @@
 //! Bodies, objects and transactions stay within the budget of values, and lists of errors are capped.
 
-use manifests::value_budget::{BATCH_VALUES_MAX, MAP_VALUES, PROBLEMS_MAX, VALUES_MAX};
+use manifests::value_budget::{MAP_VALUES, PROBLEMS_MAX, TRANSACTION_VALUES_MAX, VALUES_MAX};
 use objects::body::{self, BodyMediaType, RawBody};
+use objects::strategic::three_way;
 use objects::user::User;
 use objects::{keys, object};
+use registry::verbs::transaction::OPERATIONS_MAX;
 use serde_json::{Map, Value, json};
-use store::{Txn, TxnOp};
+use store::{StoreLimits, Txn, TxnOp};
 
 use super::rig::{EngineFixture, config_map, json_body};
 use crate::engine::decode_transaction;
@@ -28,7 +30,7 @@ fn a_body_with_too_many_values_is_refused() {
 fn only_the_transaction_of_a_mesos_call_has_its_budget() {
     let operation = json!({
         "verb": "create", "apiVersion": "stoa.dev/v1", "resource": "offers", "name": "o",
-        "subresource": "accept", "body": {"tasks": vec![json!({}); BATCH_VALUES_MAX / MAP_VALUES]},
+        "subresource": "accept", "body": {"tasks": vec![json!({}); TRANSACTION_VALUES_MAX / MAP_VALUES]},
     });
     let body = json_body(
         &json!({"apiVersion": "stoa.dev/v1", "kind": "Transaction", "operations": [operation]}),
@@ -39,6 +41,53 @@ fn only_the_transaction_of_a_mesos_call_has_its_budget() {
         decode_transaction(&user, &body, false).unwrap_err().code(),
         413
     );
+}
+
+/// Returns the operation with which `stoa apply --atomic` creates a Task.
+fn create_ordinary_task(index: usize) -> Value {
+    let name = format!("t{index}");
+    let manifest = json!({
+        "apiVersion": "stoa.dev/v1", "kind": "Task",
+        "metadata": {"name": name, "namespace": "default", "labels": {"sweep": "one", "run": name}},
+        "spec": {
+            "framework": "f", "command": ["python3", "fit.py", "--seed", index.to_string()],
+            "env": {"THREADS": "1", "OUT": format!("/shared/out/{index}")},
+            "resources": {"cpus": "1", "mem": "1Gi"},
+            "restartPolicy": "OnFailure", "retry": {"maxAttempts": 3},
+        },
+    });
+    let mut task = Value::Null;
+    three_way::apply("stoa.dev/v1", "Task", &mut task, &manifest);
+    json!({
+        "verb": "create", "apiVersion": "stoa.dev/v1", "resource": "tasks",
+        "namespace": "default", "name": name, "body": task,
+    })
+}
+
+#[tokio::test]
+#[ignore = "system tier: large input"]
+async fn a_transaction_stores_ten_thousand_ordinary_tasks() {
+    let fixture = EngineFixture::start_with_exact(StoreLimits::default()).await;
+    fixture
+        .create("configmaps", config_map("old", "1"))
+        .await
+        .unwrap();
+    let mut operations = Vec::from_iter((1..OPERATIONS_MAX).map(create_ordinary_task));
+    operations.push(json!({
+        "verb": "patch", "apiVersion": "v1", "resource": "configmaps",
+        "namespace": "default", "name": "old", "body": {"data": {"new": ""}},
+    }));
+
+    fixture
+        .transaction(json!({"operations": operations}))
+        .await
+        .unwrap();
+
+    // Only the new objects give up their managedFields to fit the log entry.
+    let new = fixture.get("tasks", "t9999").await.unwrap();
+    assert!(new["metadata"]["managedFields"].is_null());
+    let old = fixture.get("configmaps", "old").await.unwrap();
+    assert!(old["metadata"]["managedFields"].is_array());
 }
 
 #[tokio::test]
