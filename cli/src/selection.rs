@@ -253,7 +253,7 @@ impl Selected<TargetObject> {
         mut action: impl AsyncFnMut(&ClusterConnection, &TargetObject) -> CliResult,
     ) -> CliResult {
         if self.targets.is_empty() && self.failure.result().is_ok() {
-            output::note("No resources found");
+            report_no_match();
         }
         for target in &self.targets {
             self.failure.check(action(&self.cluster, target).await);
@@ -269,6 +269,11 @@ impl Selected<TargetObject> {
         self.failure.result()?;
         Err(CliError::new("no object matches").with_code(CliExitCode::NotFound))
     }
+}
+
+/// Reports that a command succeeds without any object, so that a mistyped label is noticed.
+pub(crate) fn report_no_match() {
+    output::note("No resources found");
 }
 
 /// An empty selector matches every object, and usually comes from an unset variable.

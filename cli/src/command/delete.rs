@@ -8,7 +8,7 @@ use crate::cluster::{CliRequest, ClusterConnection};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::output;
-use crate::selection::SelectionArgs;
+use crate::selection::{SelectionArgs, report_no_match};
 use crate::source::ManifestFlags;
 use crate::target::TargetObject;
 use crate::wait::{self, WaitGoal, WaitTimeout};
@@ -116,6 +116,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     // A listed object may have gone with its owner by the time of its turn.
     let may_be_missing = args.ignore_not_found || args.all || args.selector.is_some();
     let cluster = selected.cluster.clone();
+    let has_targets = !selected.targets.is_empty();
     let mut deleted = Vec::new();
     let outcome = selected.for_each(async |cluster, one| {
         let name = &*one.name;
@@ -133,6 +134,9 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         }
     });
     let outcome = outcome.await;
+    if has_targets && deleted.is_empty() && outcome.is_ok() {
+        report_no_match();
+    }
     if args.wait && args.dry_run == DryRun::None {
         let deadline = args.timeout.zero_as_unlimited().deadline();
         for (one, uid) in deleted {

@@ -13,6 +13,7 @@ use crate::cluster::{CliRequest, ClusterConnection, decode, items};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::output::{self, Grid, OutputFormat};
+use crate::selection::report_no_match;
 
 /// Flags of `recovery`.
 #[derive(Debug, clap::Args)]
@@ -72,6 +73,9 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             output::warn(&Vec::from_iter(unreported.iter().map(|it| {
                 format!("{} has not reported, so it stays in the list", it.id())
             })));
+            if found.is_empty() {
+                report_no_match();
+            }
             decide(&cluster, held, keep, "kept").await
         }
         RecoveryCommand::Keep { names, .. } => {
