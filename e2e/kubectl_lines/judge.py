@@ -133,6 +133,12 @@ class Comparison:
         changed = {key.name for key in self.stoa.changes}
         return self.line.verb.startswith("set") and self.difference() == "output" and ours > theirs >= changed
 
+    def object_template(self) -> bool:
+        form = self.line.value("-o") or ""
+        reads_manifests = self.line.verb == "apply" or (self.line.verb == "get" and self.line.value("-f") == "-")
+        kubectl_finds_nothing = self.kubectl.stdout in ("", "<no value>")
+        return reads_manifests and "{" in form and ".items" not in form and kubectl_finds_nothing and self.difference() == "output"
+
     def expose_several(self) -> bool:
         services = self.stoa.changes
         are_own = all(it and it["metadata"]["labels"].get("app", key.name) == key.name for key, it in services.items())
@@ -173,6 +179,7 @@ LISTED = {
     "no-match": Comparison.no_match,
     "client-dry-run": Comparison.client_dry_run,
     "set-unchanged": Comparison.set_unchanged,
+    "object-template": Comparison.object_template,
     "expose-several": Comparison.expose_several,
     "patch-merge": Comparison.patch_merge,
     "patch-containers": Comparison.patch_containers,

@@ -153,9 +153,23 @@ impl JsonPathExpr {
         }
         Ok(())
     }
+
+    fn may_read(&self, field: &str) -> bool {
+        self.0.first().is_none_or(|step| step.may_read(field))
+    }
 }
 
 impl JsonPathStep {
+    fn may_read(&self, field: &str) -> bool {
+        match self {
+            Self::Field(name) => name == field,
+            Self::Quoted(name, path) => name == field || path.may_read(field),
+            Self::Union(steps) => steps.iter().any(|step| step.may_read(field)),
+            Self::All | Self::Descend | Self::Filter(_) => true,
+            Self::Index(_) | Self::Slice(..) => false,
+        }
+    }
+
     fn index_outside(&self, list: &[Value]) -> Option<i64> {
         let reaches = |n: i64, end| resolve_index(n, list).is_none_or(|index| index >= end);
         match self {

@@ -19,7 +19,7 @@ use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::header::{ObjectHeader, ObjectIdentity};
 use crate::kinds::Kinds;
-use crate::output::{self, OutputFormat, format};
+use crate::output::{self, OutputFormat};
 use crate::progress::{ProgressDisplay, ProgressTarget, TrackedKey};
 use crate::source::{
     FieldValidationArg, LoadedManifests, ManifestFlags, ManifestObject, require_objects,
@@ -207,7 +207,7 @@ fn print(applied: &[Applied], form: &OutputFormat) -> CliResult {
         }
         (OutputFormat::Yaml(_) | OutputFormat::Json(_) | OutputFormat::JsonPath(_), _) => {
             let items: Vec<_> = applied.iter().map(|one| one.object.clone()).collect();
-            form.print(&format::list(&items), "")
+            form.print_manifests(&items)
         }
         (OutputFormat::Wide | OutputFormat::Name, _) => applied
             .iter()

@@ -342,10 +342,11 @@ async fn print_objects(
 ) -> CliResult {
     let found = fetch_targets(cluster, args, targets, "application/json", failure).await;
     let are_lists = targets.iter().all(|target| target.name.is_none());
-    // As in kubectl, standard input and a directory give a List, even of one object.
+    // As in kubectl, standard input and a directory give a List, even of one object. Only a
+    // template that would find nothing in that List gets the object.
     let mut files = args.manifests.files.iter();
     let is_stream = files.any(|file| file.as_os_str() == "-" || file.is_dir());
-    let single = !is_stream && matches!(targets, [ResourceArg { name: Some(_), .. }]);
+    let is_one_object = matches!(targets, [ResourceArg { name: Some(_), .. }]);
     let mut items: Vec<(String, Value)> = Vec::new();
     for (kind, mut value) in found {
         let label = kind.label();
@@ -363,17 +364,20 @@ async fn print_objects(
         sort_by(&mut items, path, |(_, item)| item)?;
     }
     let mut grid = form.grid(args.no_headers);
-    if single
-        || matches!(
-            form,
-            GetFormat::Common(OutputFormat::Name) | GetFormat::Columns(_)
-        )
-    {
+    let prints_each = match form {
+        GetFormat::Common(OutputFormat::Name) | GetFormat::Columns(_) => true,
+        GetFormat::Template(Some(template)) if template.is_for_one_object() => is_one_object,
+        GetFormat::Common(_) | GetFormat::Template(_) => is_one_object && !is_stream,
+    };
+    if prints_each {
         items
             .iter()
             .try_for_each(|(label, item)| form.print(item, label, &mut grid))?;
     } else {
         let items: Vec<_> = items.into_iter().map(|(_, item)| item).collect();
+        if is_one_object && let GetFormat::Common(form) = form {
+            return form.print_manifests(&items);
+        }
         form.print(&output::format::list(&items), "", &mut grid)?;
     }
     output::lines(&grid.drain())

@@ -102,6 +102,22 @@ impl OutputFormat {
         }
     }
 
+    /// Prints the objects of manifests as a List, or one by one if the JSONPath is for one object.
+    pub(crate) fn print_manifests(&self, objects: &[Value]) -> CliResult {
+        // kubectl applies such a path to the List, and prints nothing. Scripts for release 0.3.0
+        // expect each object's value. Neither fails here for an index outside its list.
+        if let Self::JsonPath(template) = self
+            && template.is_for_one_object()
+        {
+            let text: String = objects
+                .iter()
+                .map(|object| template.render(object))
+                .collect();
+            return super::raw(text.as_bytes());
+        }
+        self.print(&list(objects), "")
+    }
+
     /// Renders an object or a List without a trailing newline. `label` is `kind.group`.
     pub(crate) fn render(&self, object: &Value, label: &str) -> String {
         match self {

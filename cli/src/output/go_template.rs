@@ -98,6 +98,20 @@ fn parse_path(text: &str, depth: usize) -> Option<Vec<Value>> {
 }
 
 impl GoTemplate {
+    /// Returns true if the template has paths, and none can reach the `items` of a List.
+    pub(crate) fn is_for_one_object(&self) -> bool {
+        let paths = Vec::from_iter(self.0.iter().filter_map(|part| match part {
+            GoTemplatePart::Text(_) => None,
+            GoTemplatePart::Print(path)
+            | GoTemplatePart::Base64Decode(path)
+            | GoTemplatePart::Range(path, _) => Some(path),
+        }));
+        !paths.is_empty()
+            && paths
+                .iter()
+                .all(|path| path.first().is_some_and(|field| field != "items"))
+    }
+
     /// Appends the template's output for a value.
     pub(crate) fn render(&self, value: &Value, out: &mut Vec<u8>) -> Result<(), String> {
         for part in &self.0 {

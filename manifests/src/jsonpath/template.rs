@@ -65,6 +65,16 @@ impl JsonPathTemplate {
         out
     }
 
+    /// Returns true if the template has paths, and none can reach the `items` of a List.
+    #[must_use]
+    pub fn is_for_one_object(&self) -> bool {
+        let paths = Vec::from_iter(self.0.iter().filter_map(|part| match part {
+            JsonPathTemplatePart::Text(_) => None,
+            JsonPathTemplatePart::Path(path) | JsonPathTemplatePart::Range(path, _) => Some(path),
+        }));
+        !paths.is_empty() && !paths.iter().any(|path| path.may_read("items"))
+    }
+
     /// Checks the indexes of all paths.
     ///
     /// # Errors
