@@ -17,8 +17,12 @@ mod kubectl;
 mod local_cluster;
 #[path = "cli/offers.rs"]
 mod offers;
+#[path = "cli/output.rs"]
+mod output;
 #[path = "cli/rootless.rs"]
 mod rootless;
+#[path = "cli/scripts.rs"]
+mod scripts;
 #[path = "cli/service.rs"]
 mod service;
 #[path = "cli/tour.rs"]

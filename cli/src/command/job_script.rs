@@ -1,13 +1,22 @@
 //! `JobScript`: a local script that becomes a part of a task's command, so that no host needs the file.
 
+mod check;
+mod loader;
+mod needs;
 mod sbatch;
+mod shell;
+mod values;
+pub(super) mod variables;
 
 use std::io::Read;
 use std::path::Path;
 
 use manifests::decode::to_utf8;
 
-pub(super) use self::sbatch::SbatchOptions;
+pub(super) use self::check::ScriptContext;
+use self::needs::{LoadedFiles, ScriptNeeds, base_name, is_in};
+pub(super) use self::sbatch::OverridingFlag;
+use self::sbatch::SbatchOptions;
 use crate::exit::{CliError, CliResult};
 use crate::output;
 use crate::quote::quoted;
@@ -15,12 +24,7 @@ use crate::quote::quoted;
 /// Every task of an array has a copy, and the kernel allows 128 KiB for one argument.
 const BYTES_MAX: usize = 64 << 10;
 
-/// The start of the shell command that runs a script. `$0` is the script's name, `$1` its text and
-/// `$2` the directory to start in. A Pod's image has no sandbox.
-const LOADER: &str = r#"stoa_script=$STOA_SANDBOX/$0; [ -w "$STOA_SANDBOX" ] || stoa_script=/tmp/$0
-printf %s "$1" >"$stoa_script" || exit
-cd "$2" 2>/dev/null || echo "stoa: cannot enter $2 on $STOA_AGENT; starting in $PWD" >&2
-shift 2; exec "#;
+const SHELLS: &str = "sh bash dash ash ksh zsh csh tcsh";
 
 /// Runs a script without `#!`, as its author's shell would.
 const DEFAULT_INTERPRETER: &str = r#""`command -v bash || echo /bin/sh`""#;
@@ -38,10 +42,11 @@ pub(super) struct JobScript {
     /// The task's `command`. Its `args` are the directory to start in, and the script's arguments.
     pub(super) command: Vec<String>,
     pub(super) options: SbatchOptions,
+    name: String,
+    needs: ScriptNeeds,
 }
 
 impl JobScript {
-    /// Reads a script, and warns of what Slurm would treat differently.
     pub(super) fn read(path: &Path) -> CliResult<Self> {
         let place = format!("--script {}", path.display());
         let mut bytes = Vec::new();
@@ -49,29 +54,51 @@ impl JobScript {
             .and_then(|file| file.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
             .map_err(|error| CliError::usage(&place).with_cause(error))?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let script = Self::parse(&name, &bytes).map_err(|text| CliError::usage(text).at(&place))?;
-        let warnings = script.options.warnings.iter();
+        Self::parse(&name, &bytes).map_err(|text| CliError::usage(text).at(&place))
+    }
+
+    /// Fails if the script cannot do what it would under Slurm, and warns of smaller differences.
+    pub(super) fn check(&self, context: &ScriptContext) -> CliResult {
+        let name = &self.name;
+        let findings = context.check(&self.options, &self.needs);
+        if !findings.refusals.is_empty() {
+            let error = CliError::usage(findings.refusals.join("\n  "));
+            return Err(error.at(&format!("--script {name}")));
+        }
+        let warnings = findings.warnings.iter();
         output::warn(&Vec::from_iter(
             warnings.map(|text| format!("{name}: {text}")),
         ));
-        Ok(script)
+        Ok(())
     }
 
     /// Whether a task's command is that of a script.
     pub(super) fn is_command(command: &[String]) -> bool {
         command
             .get(2)
-            .is_some_and(|it| it.starts_with("stoa_script="))
+            .is_some_and(|loader| loader.starts_with("stoa_script="))
     }
 
     fn parse(name: &str, bytes: &[u8]) -> Result<Self, String> {
         let text = decode(bytes)?;
-        let loader = format!(
-            r#"{LOADER}{} "$stoa_script" "$@""#,
-            interpreter(name, &text)
-        );
+        let interpreter = interpreter(name, &text);
+        let options = SbatchOptions::parse(&text);
+        let needs = needs_of(&interpreter, &text);
+
+        // The sandbox has a disk limit, so other scripts keep the host's /tmp.
+        let mut tmp_variables = Vec::new();
+        if text.contains("SLURM_TMPDIR") {
+            tmp_variables.push("SLURM_TMPDIR");
+        }
+        if needs.variables.iter().any(|used| used.name == "TMPDIR") {
+            tmp_variables.push("TMPDIR");
+        }
+
+        let loader = loader::program(&interpreter, &tmp_variables, &options.files);
         Ok(Self {
-            options: SbatchOptions::parse(&text)?,
+            options,
+            needs,
+            name: name.to_owned(),
             command: vec![
                 "/bin/sh".to_owned(),
                 "-c".to_owned(),
@@ -91,10 +118,37 @@ fn decode(bytes: &[u8]) -> Result<String, &'static str> {
     let text = String::from_utf8(to_utf8(bytes).into_owned()).ok();
     let text = text.filter(|text| !text.contains('\0'));
     let text = text.ok_or("it is not UTF-8 text; save it as UTF-8, or name a program after --")?;
-    match text.trim().is_empty() {
-        true => Err("it is empty"),
-        false => Ok(text.replace("\r\n", "\n")),
+    if text.trim().is_empty() {
+        return Err("it is empty");
     }
+
+    // A lone CR may be data, as in `tr -d`. It ends a line only in the header, or in a file without LFs.
+    let text = text.replace("\r\n", "\n");
+    let has_line_feeds = text.contains('\n');
+    let lines = text.split_inclusive('\n').map(|line| {
+        if !has_line_feeds || line.starts_with("#!") || line.contains("#SBATCH") {
+            line.replace('\r', "\n")
+        } else {
+            line.to_owned()
+        }
+    });
+    Ok(lines.collect())
+}
+
+fn needs_of(interpreter: &str, text: &str) -> ScriptNeeds {
+    let words = Vec::from_iter(interpreter.split([' ', '\'']));
+    if !words.iter().any(|word| is_in(SHELLS, base_name(word))) {
+        return ScriptNeeds::of_other_language(text);
+    }
+    let is_login = words
+        .iter()
+        .any(|word| word.starts_with('-') && word.contains('l'));
+    let loaded = if is_login {
+        LoadedFiles::Any
+    } else {
+        LoadedFiles::None
+    };
+    ScriptNeeds::of_shell(text, loaded)
 }
 
 /// Returns the interpreter in shell syntax. The loader calls it, because the sandbox may be `noexec`.
@@ -117,44 +171,4 @@ fn interpreter(name: &str, text: &str) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "only a real shell can check the loader"
-    )]
-    fn output_of(bytes: &[u8]) -> String {
-        let sandbox = tempfile::tempdir().unwrap();
-        let command = JobScript::parse("my job.sh", bytes).unwrap().command;
-        assert!(JobScript::is_command(&command));
-        let mut shell = std::process::Command::new(&command[0]);
-        shell.args(&command[1..]).args(["/", "a b", "$HOME"]);
-        let output = shell.env("STOA_SANDBOX", sandbox.path()).output().unwrap();
-        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
-    }
-
-    #[test]
-    fn a_script_runs_however_it_was_saved() {
-        let body = "echo \"$(pwd)|$1|$2\" '$$ %s'\n";
-        let windows = format!("\u{feff}#!/bin/sh\n{body}").replace('\n', "\r\n");
-        for bytes in [
-            body.trim().as_bytes().to_vec(),
-            format!("#! /usr/bin/env sh \n{body}").into_bytes(),
-            format!("#!/bin/sh -e\n{body}false\necho more").into_bytes(),
-            windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-            windows.into_bytes(),
-        ] {
-            assert_eq!(output_of(&bytes), "/|a b|$HOME $$ %s\n");
-        }
-        assert_eq!(interpreter("fit.R", "x <- 1"), "Rscript");
-    }
-
-    #[test]
-    fn what_is_no_script_is_refused() {
-        let large = vec![b'#'; BYTES_MAX + 1];
-        for bytes in [&b" \n"[..], b"\x7fELF\x02\0", b"# caf\xe9\n", &large] {
-            assert!(decode(bytes).is_err());
-        }
-    }
-}
+mod tests;

@@ -2,6 +2,7 @@
 //! wait for it go on when it succeeds.
 
 mod changes;
+mod script;
 
 use k8s_openapi::api::batch::v1::Job;
 use manifests::dependency::{WorkKind, WorkRef};
@@ -50,6 +51,7 @@ async fn rerun(cluster: &ClusterConnection, name: &str, changes: &RerunChanges) 
     if indexes.is_none() {
         require_failure(&work, &object)?;
     }
+    let object = changes.of_script().prepare(work.kind, object.clone())?;
     let patch = match work.kind {
         WorkKind::Task => task_patch(decode(&object)?, changes),
         WorkKind::TaskGroup => group_patch(decode(&object)?, changes),

@@ -28,6 +28,7 @@ use self::array_job::ArrayRequest;
 use self::follow::TaskFollower;
 use self::manifest::TaskFlags;
 pub(super) use self::manifest::docker_size_to_quantity;
+use self::manifest::script::ScriptSubmission;
 use self::parents::ParentFlags;
 pub(super) use self::references::escaped;
 use self::terminal::InteractiveFlags;
@@ -89,22 +90,47 @@ impl Args {
     async fn task(&self, connect: &ConnectionFlags) -> CliResult<(Value, Option<ArrayRequest>)> {
         let name = self.name.as_deref();
         let script = self.script.as_deref().map(JobScript::read).transpose()?;
-        let mut task = match &script {
-            Some(script) => {
-                manifest::script_manifest(self.shape.clone(), name, script, &self.command)?
-            }
-            None => manifest::task_manifest(&self.shape, name, &self.command)?,
-        };
         let after = self.parents.clone().resolve(connect).await?;
+        let mut array = self.array.clone();
+        let mut task = if let Some(script) = &script {
+            if array.is_none()
+                && let Some((place, text)) = &script.options.array
+            {
+                let request = text.parse::<ArrayRequest>();
+                array = Some(request.map_err(|problem| CliError::usage(problem).at(place))?);
+            }
+            let submission = ScriptSubmission {
+                script,
+                name,
+                arguments: &self.command,
+                has_parents: after != After::default(),
+                is_array: array.is_some(),
+            };
+            submission.manifest(&self.shape)?
+        } else {
+            manifest::task_manifest(&self.shape, name, &self.command)?
+        };
         if after != After::default() {
             task["spec"]["after"] = json!(after);
         }
-        let of_script = script
-            .and_then(|it| it.options.array)
-            .map(|it| it.parse::<ArrayRequest>());
-        let array = self.array.clone().map(Ok).or(of_script).transpose();
-        let array = array.map_err(|problem| CliError::usage(problem).at("#SBATCH --array"))?;
         Ok((task, array))
+    }
+
+    /// Says where a command's files are, because `srun` and a shell would start it here. Nobody expects
+    /// that of an image.
+    fn note_directory(&self, cluster: &ClusterConnection, task: &str) {
+        if self.script.is_some() || self.shape.workdir.is_some() || self.shape.image.is_some() {
+            return;
+        }
+        let files = if self.rm {
+            "--rm deletes its files".to_owned()
+        } else {
+            let namespace = cluster.namespace_flag(&cluster.namespace);
+            format!("`stoa cp {task}:. DIR{namespace}` fetches its files")
+        };
+        output::note(&format!(
+            "the command starts in a sandbox: {files}; -w \"$PWD\" starts it here"
+        ));
     }
 
     fn print_manifest(&self, object: &Value, label: &str) -> CliResult {
@@ -139,6 +165,7 @@ async fn run_array(
     let cluster = connect.cluster().await?;
     check_template(&cluster, &job["spec"]["template"]).await?;
     let created = create(&cluster, WorkKind::Job, &job).await?;
+    args.note_directory(&cluster, "TASK");
     match args.detach {
         true => output::line(&created.to_string()),
         false => array::follow(&cluster, &created).await,
@@ -168,6 +195,7 @@ async fn run_task(args: &Args, mut task: Value, connect: &ConnectionFlags) -> Cl
         ensure_default_framework(&cluster).await?;
     }
     let created = create(&cluster, WorkKind::Task, &task).await?;
+    args.note_directory(&cluster, &created.name);
     if args.detach {
         return output::line(&created.to_string());
     }

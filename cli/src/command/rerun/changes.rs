@@ -10,6 +10,7 @@ use manifests::duration::Span;
 use manifests::kinds::TaskSpec;
 use manifests::resources::{MEM, ResourceList, canonical};
 
+use super::script::ScriptRerun;
 use crate::command::job_script::JobScript;
 use crate::command::run::{docker_size_to_quantity, escaped};
 use crate::exit::CliResult;
@@ -35,7 +36,7 @@ pub(super) struct RerunFlags {
 #[derive(Debug, Default)]
 pub(super) struct RerunChanges {
     pub(super) requested_at: String,
-    command: Option<Vec<String>>,
+    script: Option<JobScript>,
     time: Option<Span>,
     mem: Option<String>,
 }
@@ -45,20 +46,26 @@ impl RerunChanges {
         let script = flags.script.as_deref().map(JobScript::read).transpose()?;
         // The flags of the submission may have overridden those lines.
         if script.as_ref().is_some_and(|it| it.options.has_any) {
-            let text =
-                "a rerun does not apply #SBATCH lines again; --time and --mem change the limits";
+            let text = "of the #SBATCH lines, a rerun applies only those about output; --time and --mem change the limits";
             output::warn(&[text.to_owned()]);
         }
         Ok(Self {
             requested_at: now.to_string(),
-            command: script.map(|it| it.command.iter().map(|word| escaped(word)).collect()),
+            script,
             time: flags.time,
             mem: flags.mem.map(|size| docker_size_to_quantity(&size)),
         })
     }
 
     pub(super) const fn has_any(&self) -> bool {
-        self.command.is_some() || self.time.is_some() || self.mem.is_some()
+        self.script.is_some() || self.time.is_some() || self.mem.is_some()
+    }
+
+    pub(super) fn of_script(&self) -> ScriptRerun<'_> {
+        ScriptRerun {
+            script: self.script.as_ref(),
+            mem: self.mem.as_deref(),
+        }
     }
 
     pub(super) fn apply_to_task(&self, spec: &mut TaskSpec) -> Result<(), &'static str> {
@@ -94,7 +101,7 @@ impl RerunChanges {
     }
 
     fn apply_to_containers(&self, containers: &mut [Container]) -> Result<(), &'static str> {
-        if self.mem.is_none() && self.command.is_none() {
+        if self.mem.is_none() && self.script.is_none() {
             return Ok(());
         }
         let [only] = containers else {
@@ -111,8 +118,10 @@ impl RerunChanges {
     }
 
     fn replace_script(&self, command: &mut Vec<String>) -> Result<(), &'static str> {
-        match &self.command {
-            Some(new) if JobScript::is_command(command) => command.clone_from(new),
+        match &self.script {
+            Some(new) if JobScript::is_command(command) => {
+                *command = new.command.iter().map(|word| escaped(word)).collect();
+            }
             Some(_) => {
                 return Err("it was not submitted with --script, so it has no script to replace");
             }

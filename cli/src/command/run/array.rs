@@ -1,6 +1,7 @@
 //! `stoa run --array`: submits an Indexed Job, and waits for it.
 
 use client::{ApiRequestError, ListWatchUpdate};
+use k8s_openapi::api::authorization::v1::SelfSubjectAccessReview;
 use manifests::dependency::{WorkKind, WorkRef};
 use manifests::kinds::{Framework, Task};
 use serde_json::{Value, json};
@@ -32,8 +33,8 @@ pub(super) async fn manifest(
     job_manifest(&task, array, Some(&framework.spec))
 }
 
-/// Fails if the Pods of this template would be invalid, as with a time limit above the pool's. The
-/// Job would be accepted, and never start. A full quota is no reason: the Job waits for that.
+/// Fails if the Pods of this template would be invalid or forbidden, as with a time limit above the
+/// pool's. The Job would be accepted, and never start.
 pub(crate) async fn check_template(cluster: &ClusterConnection, template: &Value) -> CliResult {
     let mut pod = template.clone();
     pod["apiVersion"] = json!("v1");
@@ -43,12 +44,31 @@ pub(crate) async fn check_template(cluster: &ClusterConnection, template: &Value
         "/api/v1/namespaces/{}/pods?dryRun=All",
         path_segment(&cluster.namespace)
     );
-    match cluster.send(CliRequest::post(path, &pod)).await {
-        Err(ApiRequestError::Status(status)) if status.code == 422 => {
-            Err(cluster.to_cli_error(ApiRequestError::Status(status)))
-        }
-        Ok(_) | Err(_) => Ok(()),
+    let Err(ApiRequestError::Status(status)) = cluster.send(CliRequest::post(path, &pod)).await
+    else {
+        return Ok(());
+    };
+    let is_permanent = match status.code {
+        422 => true,
+        // The Job waits for a full quota. As in Kubernetes, only the message identifies that refusal.
+        403 if status.message.contains("exceeded quota") => false,
+        // The controller creates the Pods, so the user needs no permission for them.
+        403 => may_create_pods(cluster).await?,
+        _ => false,
+    };
+    if is_permanent {
+        return Err(cluster.to_cli_error(ApiRequestError::Status(status)));
     }
+    Ok(())
+}
+
+async fn may_create_pods(cluster: &ClusterConnection) -> CliResult<bool> {
+    let attributes = json!({"verb": "create", "resource": "pods", "namespace": cluster.namespace});
+    let request = json!({"spec": {"resourceAttributes": attributes}});
+    let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+    let review: SelfSubjectAccessReview =
+        decode(&cluster.fetch(CliRequest::post(path, &request)).await?)?;
+    Ok(review.status.is_some_and(|status| status.allowed))
 }
 
 /// Waits until the Job has ended, and prints its runs.

@@ -1,21 +1,28 @@
 //! Parses `--array`, and turns the Task that the other flags describe into an Indexed Job.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use k8s_openapi::api::batch::v1::Job;
 use manifests::accept::POOL_ANNOTATION;
 use manifests::dependency::RequiredEnd;
-use manifests::kinds::{FrameworkSpec, RestartPolicy, Scheduler, Task, TaskSpec};
+use manifests::kinds::{FrameworkSpec, PodSettings, RestartPolicy, Scheduler, Task, TaskSpec};
 use manifests::resources::{CPUS, GPUS, MEM};
-use manifests::workload::{COMPLETION_INDEX_KEY, INDEXES_ANNOTATION, IndexSet};
+use manifests::workload::{ARRAY_ANNOTATION, COMPLETION_INDEX_KEY, INDEXES_ANNOTATION, IndexSet};
+use objects::metadata::ANNOTATION_BYTES_MAX;
 use serde_json::{Value, json};
 
-use crate::command::job_script::SbatchOptions;
+use crate::command::job_script::variables;
 use crate::exit::{CliError, CliResult};
 
 /// The last index of the largest Job that may record each failed index.
 const INDEX_MAX: i32 = 99_999;
+
+/// Ranges may overlap, so this bounds the memory for reading them.
+const LISTED_MAX: usize = 1_000_000;
+
+/// The Job lists its indexes in an annotation, whose key and neighbours need some space too.
+const LIST_BYTES_MAX: usize = ANNOTATION_BYTES_MAX - 64;
 
 /// Pending Pods count against a tenant's quota of 250, which must also admit its other work.
 const DEFAULT_THROTTLE: i32 = 100;
@@ -35,9 +42,13 @@ impl FromStr for ArrayRequest {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::parse(text).ok_or_else(|| {
-            format!("expected indexes up to {INDEX_MAX}, e.g. 1-200, 3,17 or 0-90:10; 1-200%10 runs ten at a time")
-        })
+        let array = Self::parse(text).ok_or_else(|| {
+            format!("expected distinct indexes up to {INDEX_MAX}, e.g. 1-200, 3,17 or 0-90:10; 1-200%10 runs ten at a time")
+        })?;
+        if array.indexes.to_string().len() > LIST_BYTES_MAX {
+            return Err("an array can have about 43,000 indexes that are not consecutive; use a range without a step, and multiply the index in the script".to_owned());
+        }
+        Ok(array)
     }
 }
 
@@ -53,12 +64,15 @@ impl ArrayRequest {
             None => (text, DEFAULT_THROTTLE),
         };
         let mut all: Vec<i32> = Vec::new();
-        for range in ranges.split(',') {
+        for range in BTreeSet::from_iter(ranges.split(',')) {
             let (first, rest) = range.split_once('-').unwrap_or((range, range));
             let (last, step) = rest.split_once(':').unwrap_or((rest, "1"));
             let first = number(first, 0)?;
             let step = usize::try_from(number(step, 1)?).ok()?;
             all.extend((first..=number(last, first)?).step_by(step));
+            if all.len() > LISTED_MAX {
+                return None;
+            }
         }
         Some(Self {
             completions: all.iter().max()? + 1,
@@ -92,9 +106,15 @@ pub(super) fn job_manifest(
     let mut metadata = task.metadata.clone();
     metadata.annotations = Some(annotations(spec, array));
     let is_external = framework.is_some_and(|it| it.scheduler == Scheduler::External);
-    let pool = framework
-        .filter(|_| !is_external)
-        .map(|it| json!({POOL_ANNOTATION: it.pool}));
+    let mut pod_annotations = BTreeMap::from([(ARRAY_ANNOTATION, "true")]);
+    if let Some(framework) = framework
+        && !is_external
+    {
+        pod_annotations.insert(POOL_ANNOTATION, &framework.pool);
+    }
+    if spec.expect_oom_kills {
+        pod_annotations.insert(PodSettings::EXPECT_OOM_KILLS_ANNOTATION, "true");
+    }
     let pod = json!({
         "restartPolicy": "Never",
         "runtimeClassName": spec.image.is_none().then_some("process"),
@@ -115,12 +135,13 @@ pub(super) fn job_manifest(
         // An index that is still stopping counts against the throttle.
         "podReplacementPolicy": "Failed",
         "ttlSecondsAfterFinished": KEPT_S,
-        "template": {"metadata": {"labels": metadata.labels, "annotations": pool}, "spec": pod},
+        "template": {"metadata": {"labels": metadata.labels, "annotations": pod_annotations}, "spec": pod},
     }});
     // Decoding drops the fields that are null.
     let job = serde_json::from_value::<Job>(job);
-    let job =
+    let mut job =
         job.map_err(|error| CliError::usage("the flags describe no valid Job").with_cause(error))?;
+    variables::ensure_for_array(&mut job);
     Ok(json!(job))
 }
 
@@ -152,7 +173,7 @@ fn container(spec: &TaskSpec) -> CliResult<Value> {
             .map(|(name, value)| json!({"name": name, "value": value})),
     );
     let index = json!({"fieldPath": format!("metadata.labels['{COMPLETION_INDEX_KEY}']")});
-    env.push(json!({"name": SbatchOptions::INDEX_VARIABLE, "valueFrom": {"fieldRef": index}}));
+    env.push(json!({"name": variables::INDEX, "valueFrom": {"fieldRef": index}}));
     let mut resources = json!({});
     for (name, amount) in spec.resources.iter() {
         let amount = json!(amount.to_string());
@@ -212,6 +233,14 @@ mod tests {
         for text in ["", "5-1", "1-5%0", "1-5:0", "1:200", "1,", "-1", "0-100000"] {
             assert!(ArrayRequest::parse(text).is_none(), "{text}");
         }
+    }
+
+    #[test]
+    fn long_lists_are_bounded() {
+        let overlapping = Vec::from_iter((0..5_000).map(|first| format!("{first}-99999")));
+        assert!(ArrayRequest::parse(&overlapping.join(",")).is_none());
+        let error = "1-99999:2".parse::<ArrayRequest>().unwrap_err();
+        assert!(error.contains("without a step"), "{error}");
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Builds a Task manifest from Docker- and kubectl-style flags.
 
+pub(super) mod script;
+
 use std::net::IpAddr;
 
 use manifests::duration::Span;
@@ -7,7 +9,6 @@ use manifests::kinds::API_VERSION;
 use serde_json::{Map, Value, json};
 
 use super::DEFAULT_FRAMEWORK;
-use crate::command::job_script::{JobScript, SbatchOptions};
 use crate::exit::{CliError, CliResult};
 
 /// Flags that define the task's command and environment.
@@ -35,6 +36,9 @@ pub(super) struct TaskFlags {
     /// Memory request and limit, e.g. 512m or 2Gi
     #[arg(short, long, visible_alias = "memory", value_name = "SIZE")]
     mem: Option<String>,
+    /// Count exit code 0 as a success even if one of the task's processes was killed for memory
+    #[arg(long)]
+    expect_oom_kills: bool,
     /// Number of whole GPUs
     #[arg(long, value_name = "N")]
     gpus: Option<String>,
@@ -59,7 +63,7 @@ pub(super) struct TaskFlags {
     user: Option<String>,
     /// Working directory
     #[arg(short, long, value_name = "DIR")]
-    workdir: Option<String>,
+    pub(super) workdir: Option<String>,
     /// host, none, bridge, or a CNI configuration [default: bridge with --publish or --port, else host]
     #[arg(long, value_name = "MODE")]
     network: Option<String>,
@@ -144,6 +148,10 @@ pub(super) fn task_manifest(
         runs.map_or(Value::Null, |runs| json!({ "maxAttempts": runs })),
     );
     set("maxRunTime", json!(flags.time));
+    set(
+        "expectOomKills",
+        json!(flags.expect_oom_kills.then_some(true)),
+    );
     let metadata = metadata(flags, name)?;
     Ok(json!({"apiVersion": API_VERSION, "kind": "Task", "metadata": metadata, "spec": spec}))
 }
@@ -158,56 +166,6 @@ fn metadata(flags: &TaskFlags, name: Option<&str>) -> CliResult<Value> {
         metadata["labels"] = Value::Object(labels.into_iter().collect());
     }
     Ok(metadata)
-}
-
-/// Like [`task_manifest`], for a script and its arguments. Flags override its `#SBATCH` lines.
-pub(super) fn script_manifest(
-    mut flags: TaskFlags,
-    name: Option<&str>,
-    script: &JobScript,
-    arguments: &[String],
-) -> CliResult<Value> {
-    let options = &script.options;
-    flags.time = flags.time.or(options.time);
-    flags.cpus = flags.cpus.or_else(|| options.cpus.clone());
-    flags.gpus = flags.gpus.or_else(|| options.gpus.clone());
-    flags.mem = flags.mem.or_else(|| options.mem(flags.cpus.as_deref()));
-    let cpus = SbatchOptions::whole_cpus(flags.cpus.as_deref());
-    flags
-        .env
-        .insert(0, format!("{}={cpus}", SbatchOptions::CPUS_VARIABLE));
-    // As in Slurm, a script starts where it was submitted. An image has other directories.
-    let requested = options.workdir.as_deref().unwrap_or(".");
-    let directory = match (&flags.workdir, &flags.image) {
-        (Some(_), _) => ".".to_owned(),
-        (None, Some(_)) => requested.to_owned(),
-        (None, None) => std::path::absolute(requested)?.display().to_string(),
-    };
-    let mut task = task_manifest(&flags, name, &[])?;
-    // Time for a checkpoint, as in an array's Pods and in Slurm.
-    task["spec"]["killPolicy"] = json!({"gracePeriod": "30s"});
-    task["spec"]["command"] = json!(script.command);
-    task["spec"]["args"] = std::iter::once(&directory)
-        .chain(arguments)
-        .cloned()
-        .collect();
-    // Unlike Slurm's names, ours are unique.
-    if let Some(prefix) = options
-        .name
-        .as_deref()
-        .filter(|_| name.is_none())
-        .and_then(name_prefix)
-    {
-        task["metadata"]["generateName"] = json!(prefix);
-    }
-    Ok(task)
-}
-
-/// Returns the start of a valid name, which is short enough for an array's hostnames.
-fn name_prefix(text: &str) -> Option<String> {
-    let words = text.split(|c: char| !c.is_ascii_alphanumeric());
-    let name = Vec::from_iter(words.filter(|it| !it.is_empty())).join("-");
-    (!name.is_empty()).then(|| format!("{:.40}-", name.to_lowercase()))
 }
 
 /// Parses every value of a repeated flag.
