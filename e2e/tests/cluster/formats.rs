@@ -21,10 +21,24 @@ use sha2::{Digest, Sha256};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The name and the log of a finished task.
-type FinishedTask = (&'static str, &'static str);
+/// What a data directory holds besides its listed objects.
+struct Contents {
+    /// The name and the log of a finished task.
+    finished: (&'static str, &'static str),
+    /// The name and the text of a file in that task's sandbox.
+    sandbox_file: Option<(&'static str, &'static str)>,
+    /// The text of the file in the claim of the Pod `db-0`.
+    claimed: Option<&'static str>,
+    /// The tasks that must stay pending.
+    pending: &'static [&'static str],
+}
 
-const HELLO: FinishedTask = ("hello", "hello from Stoa\n");
+const QUICKSTART: Contents = Contents {
+    finished: ("hello", "hello from Stoa\n"),
+    sandbox_file: None,
+    claimed: None,
+    pending: &[],
+};
 
 /// Maps a line of the list without its last field to that field, the fingerprint.
 type Fingerprints = BTreeMap<String, String>;
@@ -34,14 +48,14 @@ type ListedForm = fn(&str, &DynamicObject) -> DynamicObject;
 
 #[test]
 fn format_1_opens_with_all_objects() {
-    check_opens("1", without_assigned_addresses, HELLO, None, &[]);
+    check_opens("1", without_assigned_addresses, &QUICKSTART);
 }
 
 /// Format 1 as commit cc235a3 wrote it, with container tasks, groups, a reservation, a disruption
 /// budget, a Mesos framework and Services.
 #[test]
 fn data_directory_of_cc235a3_opens_with_all_objects() {
-    check_opens("1-cc235a3", without_assigned_addresses, HELLO, None, &[]);
+    check_opens("1-cc235a3", without_assigned_addresses, &QUICKSTART);
 }
 
 /// Format 1 as commit fb345ab wrote it as root, with a tenant, workloads, an Ingress, a NetworkPolicy
@@ -49,13 +63,11 @@ fn data_directory_of_cc235a3_opens_with_all_objects() {
 #[test]
 #[ignore = "system tier: needs root"]
 fn data_directory_of_fb345ab_opens_with_all_objects() {
-    check_opens(
-        "1-fb345ab",
-        listed_with_kubectl,
-        HELLO,
-        Some("kept-by-fb345ab"),
-        &[],
-    );
+    let contents = Contents {
+        claimed: Some("kept-by-fb345ab"),
+        ..QUICKSTART
+    };
+    check_opens("1-fb345ab", listed_with_kubectl, &contents);
 }
 
 /// Format 1 as release 0.2.0 wrote it as root, with an AgentGroup, a tenant's quota, an Ingress with
@@ -63,14 +75,12 @@ fn data_directory_of_fb345ab_opens_with_all_objects() {
 #[test]
 #[ignore = "system tier: needs root"]
 fn data_directory_of_48f9b3e_opens_with_all_objects() {
-    let finished = ("report", "");
-    check_opens(
-        "1-48f9b3e",
-        listed_with_kubectl,
-        finished,
-        Some("kept-by-48f9b3e"),
-        &[],
-    );
+    let contents = Contents {
+        finished: ("report", ""),
+        claimed: Some("kept-by-48f9b3e"),
+        ..QUICKSTART
+    };
+    check_opens("1-48f9b3e", listed_with_kubectl, &contents);
 }
 
 /// Format 1 as release 0.3.0 wrote it as root, with time limits, a budget, a dependant, a reservation
@@ -78,23 +88,32 @@ fn data_directory_of_48f9b3e_opens_with_all_objects() {
 #[test]
 #[ignore = "system tier: needs root"]
 fn data_directory_of_46ba22b_opens_with_all_objects() {
-    check_opens(
-        "1-46ba22b",
-        listed_with_kubectl,
-        ("load", ""),
-        Some("kept-by-46ba22b"),
-        &["waits"],
-    );
+    let contents = Contents {
+        finished: ("load", ""),
+        sandbox_file: None,
+        claimed: Some("kept-by-46ba22b"),
+        pending: &["waits"],
+    };
+    check_opens("1-46ba22b", listed_with_kubectl, &contents);
 }
 
-/// Opens a stored format, checks every object and a finished task's log, writes, and reopens it.
-fn check_opens(
-    format: &str,
-    form: ListedForm,
-    (task, output): FinishedTask,
-    claimed: Option<&str>,
-    pending: &[&str],
-) {
+/// Format 1 as release 0.4.0 wrote it as root, with a tenant that has a uid, an Ingress of the class
+/// `nginx`, an external Framework with a Reservation, and finished tasks. Its array is not listed,
+/// because an array is deleted a week after its end.
+#[test]
+#[ignore = "system tier: needs root"]
+fn data_directory_of_008af0e_opens_with_all_objects() {
+    let contents = Contents {
+        finished: ("result", "logged-by-008af0e\n"),
+        sandbox_file: Some(("result.txt", "kept\n")),
+        claimed: Some("kept-by-008af0e"),
+        pending: &["waits"],
+    };
+    check_opens("1-008af0e", listed_with_kubectl, &contents);
+}
+
+/// Opens a stored format, checks every object and file, writes, and reopens it.
+fn check_opens(format: &str, form: ListedForm, contents: &Contents) {
     host::run_isolated(async || {
         let files = host::repository_root().join("e2e/tests/cluster/formats");
         let list = fs::read_to_string(files.join(format!("{format}.tsv")))?;
@@ -105,10 +124,7 @@ fn check_opens(
         let up = UnpackedCluster::start(root.path(), "first.log").await?;
         let client = up.client().await?;
         assert_objects_unchanged(&client, &expected, form).await?;
-        if let Some(text) = claimed {
-            up.wait_for_claimed_file(text).await?;
-        }
-        assert_eq!(log(&client, task).await?, output);
+        up.assert_files_kept(&client, contents).await?;
         wait_for_nodes(&client).await?;
         wait_for_cluster_ips(&client).await?;
         wait_for_claim_support(&client).await?;
@@ -118,11 +134,9 @@ fn check_opens(
         let up = UnpackedCluster::start(root.path(), "second.log").await?;
         let client = up.client().await?;
         assert_objects_unchanged(&client, &expected, form).await?;
-        if let Some(text) = claimed {
-            up.wait_for_claimed_file(text).await?;
-        }
+        up.assert_files_kept(&client, contents).await?;
         assert_eq!(log(&client, "later").await?, "written later\n");
-        for task in pending {
+        for task in contents.pending {
             objects::wait_for_state(&client, task, Pending, TIMEOUT).await?;
         }
         let maps: Api<ConfigMap> = Api::default_namespaced(client);
@@ -381,15 +395,29 @@ impl UnpackedCluster {
         connect::from_kubeconfig(&self.root.join("kubeconfig")).await
     }
 
-    /// The claim is a disk image, which only root can mount.
-    async fn wait_for_claimed_file(&self, text: &str) -> TestResult<()> {
-        let (stoa, env) = (
-            host::stoa_binary()?,
-            [("KUBECONFIG", self.root.join("kubeconfig"))],
-        );
-        let args = ["exec", "db-0", "--", "cat", "data/record"];
-        let read = async || command::run(&stoa, &args, &env, &self.root, "").await?.ok();
-        assert_eq!(wait::until("the Pod", TIMEOUT, read).await?.trim(), text);
+    async fn assert_files_kept(&self, client: &Client, contents: &Contents) -> TestResult<()> {
+        let stoa = host::stoa_binary()?;
+        let env = [("KUBECONFIG", self.root.join("kubeconfig"))];
+
+        // The claim is a disk image, which only root can mount.
+        if let Some(text) = contents.claimed {
+            let args = ["exec", "db-0", "--", "cat", "data/record"];
+            let read = async || command::run(&stoa, &args, &env, &self.root, "").await?.ok();
+            assert_eq!(wait::until("the Pod", TIMEOUT, read).await?.trim(), text);
+        }
+
+        let (task, output) = contents.finished;
+        assert_eq!(log(client, task).await?, output);
+
+        if let Some((name, text)) = contents.sandbox_file {
+            let copies = tempfile::tempdir()?;
+            let source = format!("{task}:{name}");
+            let args = ["cp", source.as_str(), name];
+            command::run(&stoa, &args, &env, copies.path(), "")
+                .await?
+                .ok()?;
+            assert_eq!(fs::read_to_string(copies.path().join(name))?, text);
+        }
         Ok(())
     }
 
