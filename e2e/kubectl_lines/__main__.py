@@ -3,7 +3,6 @@ import argparse
 import difflib
 import json
 import shlex
-import shutil
 import sys
 import tempfile
 import textwrap
@@ -12,26 +11,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-from cluster import own_server
+from cluster import Cluster, own_server
 from generator import generate
 from judge import Comparison, check_page
+from options import program, seed_range
 from runner import Result, Runner
 
 EXCERPT_CHARS = 600
 DIFF_LINES = 40
-
-
-def program(name: str) -> str:
-    if path := shutil.which(name):
-        return str(Path(path).absolute())
-    raise argparse.ArgumentTypeError(f"{name} is not an executable file")
-
-
-def seed_range(text: str) -> range:
-    start, end = text.split("..")
-    if seeds := range(int(start), int(end)):
-        return seeds
-    raise argparse.ArgumentTypeError(f"{text} is empty: TO is not included")
 
 
 def parse_options() -> argparse.Namespace:
@@ -85,7 +72,7 @@ def run_job(options: argparse.Namespace, seeds: range) -> list[tuple[str, str]]:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         kubeconfig = options.kubeconfig or stack.enter_context(own_server(options.stoa, directory / "server"))
-        runner = Runner(options.kubectl, kubeconfig, directory)
+        runner = Runner(options.kubectl, Cluster(options.kubectl, kubeconfig, directory))
         return [run_seed(options, runner, seed) for seed in seeds]
 
 

@@ -2,6 +2,7 @@
 import base64
 import http.client
 import json
+import os
 import ssl
 import subprocess
 import time
@@ -18,9 +19,11 @@ from fixture import (
     POD,
     POD_NODE,
     QUOTA,
+    RESOURCES,
     Key,
     Object,
 )
+from generator import FILES, Line
 
 State = dict[Key, Object]
 STOA_API = "/apis/stoa.dev/v1"
@@ -37,11 +40,11 @@ def wait(what: str, condition: Callable[[], bool]) -> None:
 
 
 @contextmanager
-def own_server(stoa: str, directory: Path) -> Iterator[Path]:
+def own_server(stoa: str, directory: Path, usage_history_bytes: int = 0) -> Iterator[Path]:
     """Runs a server without agents, and yields its kubeconfig."""
     kubeconfig = directory / "kubeconfig"
     flags = ["--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0", "--agent-timeout=24h", "--log-level=error"]
-    savings = ["--audit-log-path=off", "--usage-history-bytes=0", "--snapshot-interval=0"]
+    savings = ["--audit-log-path=off", f"--usage-history-bytes={usage_history_bytes}", "--snapshot-interval=0"]
     probe = [stoa, f"--kubeconfig={kubeconfig}", "get", "serviceaccount/default"]
     with subprocess.Popen([stoa, "server", f"--data-dir={directory}", *flags, *savings], env={}) as server:
         try:
@@ -53,7 +56,7 @@ def own_server(stoa: str, directory: Path) -> Iterator[Path]:
 
 
 def collection(kind: str, namespace: str = "") -> str:
-    version, resource = KINDS[kind]
+    version, resource = RESOURCES[kind]
     root = "/api/v1" if version == "v1" else f"/apis/{version}"
     return f"{root}/namespaces/{namespace}/{resource}" if namespace else f"{root}/{resource}"
 
@@ -72,11 +75,19 @@ def is_reconciled(key: Key, state: State) -> bool:
 
 
 class Cluster:
-    """One connection to a cluster that nothing else uses."""
+    """One connection to a cluster that nothing else uses, and the directory in which its clients run."""
 
-    def __init__(self, kubeconfig: Object, directory: Path) -> None:
-        server = kubeconfig["clusters"][0]["cluster"]
-        user = kubeconfig["users"][0]["user"]
+    def __init__(self, kubectl: str, kubeconfig: Path, directory: Path) -> None:
+        self.directory = directory
+        own_kubeconfig = directory / "kubeconfig"
+        self.env = {"PATH": os.environ["PATH"], "HOME": str(directory), "KUBECONFIG": str(own_kubeconfig), "TZ": "UTC", "GOGC": "off"}
+        view = [kubectl, f"--kubeconfig={kubeconfig}", "config", "view", "--flatten", "--minify", "-o=json"]
+        config = json.loads(subprocess.check_output(view, env=self.env))
+        config["contexts"][0]["context"]["namespace"] = "main"
+        own_kubeconfig.write_text(json.dumps(config))
+
+        server = config["clusters"][0]["cluster"]
+        user = config["users"][0]["user"]
         identity = directory / "client.pem"
         identity.write_bytes(base64.b64decode(user["client-certificate-data"]) + base64.b64decode(user["client-key-data"]))
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -85,6 +96,15 @@ class Cluster:
         self.connection = http.client.HTTPSConnection(urlsplit(server["server"]).netloc, context=context, timeout=TIMEOUT_S)
         self.revision = ""
         self.state: State = {}
+
+    def execute(self, command: list[str], stdin: str = "") -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            command, input=stdin, cwd=self.directory, env=self.env, timeout=TIMEOUT_S, check=False, capture_output=True, text=True
+        )
+
+    def write_files(self, files: dict[str, str]) -> None:
+        for name, text in files.items():
+            (self.directory / name).write_text(text)
 
     def request(self, method: str, path: str, body: Object | None = None) -> Object:
         headers = {"Content-Type": "application/merge-patch+json" if method == "PATCH" else "application/json"}
@@ -113,12 +133,18 @@ class Cluster:
         # Lines with --all and -A reach beyond the fixture.
         if used := [key for key in self.read() if key.kind in ("Node", "Pod", "Deployment") or key.name in NAMESPACES]:
             raise RuntimeError(f"the cluster has {used[0]}: use a new one without agents, or omit --kubeconfig")
+        self.write_files(FILES)
         for namespace in NAMESPACES:
             self.request("POST", collection("Namespace"), {"metadata": {"name": namespace}})
             self.request("POST", f"/api/v1/namespaces/{namespace}/resourcequotas", QUOTA)
         wait("the ServiceAccount", lambda: bool(self.request("GET", "/api/v1/namespaces/main/serviceaccounts")["items"]))
         self.read()
         self.restore({Key.of(wanted) for wanted in OBJECTS})
+
+    def prepare(self, line: Line) -> str:
+        """Returns the line's manifests, with the values that only the cluster knows."""
+        saved = self.state[Key("ConfigMap", "main", "a")]["metadata"]
+        return line.manifests.replace("$UID", saved["uid"]).replace("$VERSION", saved["resourceVersion"])
 
     def restore(self, changed: set[Key]) -> None:
         """Deletes these objects, and creates those of the fixture again. An update would keep their field managers."""

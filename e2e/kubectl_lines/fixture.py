@@ -15,6 +15,15 @@ KINDS = {
     "Job": ("batch/v1", "jobs"),
     "Pod": ("v1", "pods"),
 }
+RESOURCES = KINDS | {
+    "LimitRange": ("v1", "limitranges"),
+    "ResourceQuota": ("v1", "resourcequotas"),
+    "RoleBinding": ("rbac.authorization.k8s.io/v1", "rolebindings"),
+    **{
+        kind: ("stoa.dev/v1", f"{kind.lower()}s")
+        for kind in ("TaskGroup", "Task", "Offer", "Reservation", "Framework", "ResourcePool", "Agent", "Throttle", "Revocation")
+    },
+}
 NAMESPACES = ["main", "other"]
 REVISION = "deployment.kubernetes.io/revision"
 
@@ -40,7 +49,7 @@ def manifest(kind: str, name: str, app: str = "web", namespace: str = "", **fiel
     metadata = {"name": name, "labels": {"app": app}, "annotations": {"app": app}}
     if namespace:
         metadata["namespace"] = namespace
-    return {"apiVersion": KINDS[kind][0], "kind": kind, "metadata": metadata, **fields}
+    return {"apiVersion": RESOURCES[kind][0], "kind": kind, "metadata": metadata, **fields}
 
 
 def workload_spec(image: str, **labels: str) -> Object:

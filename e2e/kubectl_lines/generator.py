@@ -2,6 +2,7 @@
 import json
 import random
 from dataclasses import dataclass, field
+from itertools import pairwise
 
 from fixture import PORTS, manifest, workload_spec
 
@@ -75,6 +76,8 @@ class Line:
     flags: list[tuple[str, str | None]] = field(default_factory=list)
     # The content of in.yaml, and of standard input.
     manifests: str = ""
+    # The words after `--`.
+    command: list[str] = field(default_factory=list)
 
     def arguments(self) -> list[str]:
         words = [*self.verb.split(), *self.targets, *self.operands]
@@ -83,7 +86,11 @@ class Line:
                 words.append(name)
             else:
                 words += [f"{name}={value}"] if name.startswith("--") else [name, value]
-        return words
+        return [*words, "--", *self.command] if self.command else words
+
+    def form(self) -> str | None:
+        """Returns the last value of `-o`, also of a recorded line, whose words are all operands."""
+        return dict(pairwise(self.arguments())).get("-o")
 
     def has(self, *names: str) -> bool:
         return any(name in names for name, _ in self.flags)
@@ -96,9 +103,9 @@ class Line:
 class Generator:
     """Has one method for each family of verbs, which adds its arguments to `line`."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, weights: dict[str, int]) -> None:
         self.random = random.Random(seed)
-        self.line = Line(self.random.choices(list(VERBS), [weight for weight, _ in VERBS.values()])[0])
+        self.line = Line(self.random.choices(list(weights), list(weights.values()))[0])
 
     def chance(self, percent: int) -> bool:
         return self.random.random() * 100 < percent
@@ -310,7 +317,7 @@ VERBS = {
 
 
 def generate(seed: int) -> Line:
-    generator = Generator(seed)
+    generator = Generator(seed, {verb: weight for verb, (weight, _) in VERBS.items()})
     _, add_arguments = VERBS[generator.line.verb]
     add_arguments(generator)
     generator.flag(40 if generator.line.has("-f") else 20, "-n", *["main"] * 6, *["other"] * 3, "missing", "")
