@@ -6,6 +6,8 @@
 
 mod work_queue;
 
+mod object_timers;
+
 mod pending_evictions;
 
 mod budgets;
@@ -52,6 +54,8 @@ mod stranded_volumes;
 
 mod taints;
 
+mod task_expiry;
+
 mod tasks;
 
 mod volumes;
@@ -88,6 +92,7 @@ pub(crate) fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
         Box::new(frameworks::FrameworkReconciler::default()),
         Box::new(groups::GroupReconciler::default()),
         Box::new(dependencies::DependencyReconciler::default()),
+        Box::new(task_expiry::TaskExpiryReconciler::default()),
         Box::new(drain::DrainReconciler::default()),
         Box::new(reservations::ReservationReconciler::default()),
         Box::new(resize::ResizeReconciler::default()),

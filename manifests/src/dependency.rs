@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::condition::Condition;
-use crate::kinds::{TaskSpec, TaskStatus};
+use crate::kinds::{TaskGroupStatus, TaskSpec, TaskStatus};
 use crate::lifecycle::{TaskState, is_outdated};
 use crate::names;
 
@@ -296,6 +296,22 @@ impl DependencyState {
 pub fn applies_to_next_run(spec: &TaskSpec, status: &TaskStatus) -> bool {
     status.state == TaskState::Pending
         && (!spec.is_service() || status.process.is_none() || is_outdated(spec, status))
+}
+
+/// Whether a group has succeeded with this generation of its spec, once that has ended.
+#[must_use]
+pub fn group_result(status: &TaskGroupStatus, generation: Option<i64>) -> Option<bool> {
+    if status.observed_generation.is_some() && status.observed_generation < generation {
+        return None;
+    }
+    let is_rejected =
+        |condition: &Condition| condition.kind == "Created" && condition.status != "True";
+    match status.phase.as_deref()? {
+        // If the change of its tasks was rejected, the phase is that of the earlier spec.
+        "Finished" if !status.conditions.iter().any(is_rejected) => Some(true),
+        "Failed" => Some(false),
+        _open => None,
+    }
 }
 
 /// Returns a Job's conditions in the form of Stoa's kinds.

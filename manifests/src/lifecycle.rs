@@ -22,7 +22,7 @@ pub use process::{is_outdated, outdated_process, process_at_bind};
 pub use progress::{
     RECONCILING, RESTARTING, STALLED, is_waiting, progress_condition, task_progress,
 };
-pub use retry::{not_before, overlong_backoff, should_retry};
+pub use retry::{ended_ms, not_before, overlong_backoff, should_retry};
 pub use transitions::{TaskEvent, next_state};
 
 use schemars::JsonSchema;

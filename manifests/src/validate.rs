@@ -241,6 +241,7 @@ impl SemanticValidator {
         self.pool_name(&spec.field("pool"));
         let failover = spec.field("failoverTimeout");
         self.duration(&failover);
+        self.duration(&spec.field("taskTtlAfterFinished"));
         let teardown = spec.field("failoverTeardown");
         if *teardown.value == true && failover.value.is_null() {
             self.invalid(&teardown, "requires spec.failoverTimeout");

@@ -34,6 +34,9 @@ pub const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 /// The label with the ordinal of a StatefulSet's Pod.
 pub const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
+/// The annotation of a Job's Pod with the number of earlier failures of its index.
+pub const INDEX_FAILURES_KEY: &str = "batch.kubernetes.io/job-index-failure-count";
+
 /// The label with the name of a Pod's Job.
 pub const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 

@@ -4,7 +4,7 @@
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::condition::Condition;
-use manifests::dependency::{self, After, Dependency, DependencyState, WorkKind};
+use manifests::dependency::{self, After, Dependency, DependencyState, WorkKind, group_result};
 use manifests::kinds::{TaskGroupStatus, TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
 
@@ -102,20 +102,6 @@ impl Dependant {
 
 fn listed(after: Option<&After>, own: WorkKind) -> Vec<Dependency> {
     after.map(|it| it.dependencies(own)).unwrap_or_default()
-}
-
-/// Whether a group has succeeded with this generation of its spec, once that has ended.
-fn group_result(status: &TaskGroupStatus, generation: Option<i64>) -> Option<bool> {
-    if status.observed_generation.is_some() && status.observed_generation < generation {
-        return None;
-    }
-    let is_rejected = |it: &Condition| it.kind == "Created" && it.status != "True";
-    match status.phase.as_deref()? {
-        // If the change of its tasks was rejected, the phase is that of the earlier spec.
-        "Finished" if !status.conditions.iter().any(is_rejected) => Some(true),
-        "Failed" => Some(false),
-        _open => None,
-    }
 }
 
 impl CachedGroup {

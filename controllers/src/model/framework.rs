@@ -41,6 +41,8 @@ pub struct CachedFramework {
     pub failover_ms: u64,
     /// Whether a framework that does not use the Mesos API ends after `failover_ms`.
     pub failover_teardown: bool,
+    /// How long its ended tasks are kept, unless they set that themselves.
+    pub task_ttl_ms: Option<u64>,
     /// The taints that its tasks and offers tolerate.
     pub tolerations: Vec<Toleration>,
     /// The offers that an external framework wants.
@@ -292,6 +294,9 @@ impl Cacheable for CachedFramework {
             offer_timeout_ms: spec.offer_timeout.map(manifests::duration::Span::ms),
             is_mesos: spec.mesos.is_some(),
             failover_teardown: spec.failover_teardown,
+            task_ttl_ms: spec
+                .task_ttl_after_finished
+                .map(manifests::duration::Span::ms),
             failover_ms: spec
                 .failover_timeout
                 .map_or(0, manifests::duration::Span::ms),

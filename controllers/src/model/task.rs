@@ -43,6 +43,10 @@ pub struct CachedTask {
     pub bid: f64,
     /// Expected duration of a run, if specified.
     pub expected_ms: Option<u64>,
+    /// How long it is kept after its end, if it sets that.
+    pub ttl_ms: Option<u64>,
+    /// When its run ended, or 0 if it has not.
+    pub ended_ms: u64,
     /// The time limit that its agent enforces. Until the task is bound, without that of its pool.
     pub max_run_ms: Option<u64>,
     /// Set if the current run is in held capacity, has a price, or gets less time than its spec requests.

@@ -7,7 +7,7 @@
 mod ancestors;
 mod conditions;
 mod debounce;
-mod work;
+pub(super) mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -15,7 +15,6 @@ mod failover;
 mod history;
 mod schedulers;
 mod servers;
-mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +26,8 @@ use failover::{ConnectionObservation, ENDED, FailoverAction, decide};
 use history::{CompletedHistory, displaced_frameworks};
 use schedulers::SchedulerLeases;
 use servers::ServerLeases;
-use timers::FrameworkTimers;
 
+use super::object_timers::ObjectTimers;
 use super::tasks::remove_agent_finalizer;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::{EventRecord, WriteOutcome};
@@ -44,7 +43,7 @@ const SUSPEND_THRESHOLD_MS: u64 = 2_000;
 #[derive(Debug, Default)]
 pub(super) struct FrameworkReconciler {
     frameworks: WorkQueue<ObjectKey>,
-    timers: FrameworkTimers,
+    timers: ObjectTimers,
     servers: ServerLeases,
     schedulers: SchedulerLeases,
     /// When each framework's current connection state was first observed.
@@ -328,13 +327,13 @@ impl FrameworkReconciler {
 }
 
 /// Whether the task's framework has terminated.
-fn framework_has_ended(cache: &ObjectCache, task: &CachedTask) -> bool {
+pub(super) fn framework_has_ended(cache: &ObjectCache, task: &CachedTask) -> bool {
     let framework = cache.frameworks.get(&task.framework);
     framework.is_some_and(|framework| framework.has_ended())
 }
 
 /// Whether the framework has recorded that it has acknowledged all of the task's status updates.
-fn is_acknowledged(cache: &ObjectCache, task: &CachedTask) -> bool {
+pub(super) fn is_acknowledged(cache: &ObjectCache, task: &CachedTask) -> bool {
     let framework = cache.frameworks.get(&task.framework);
     let revision = framework.and_then(|it| it.status.acknowledged_revision);
     revision.is_some_and(|it| task.meta.version <= it)

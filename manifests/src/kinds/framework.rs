@@ -67,6 +67,10 @@ pub struct FrameworkSpec {
     /// ends permanently and its tasks are killed once that Lease has been expired for `failoverTimeout`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failover_teardown: bool,
+    /// The `ttlAfterFinished` of its tasks that have none, except those of Pods. If unset, they do not
+    /// expire.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task_ttl_after_finished: Option<Span>,
     /// The queue order of its pending tasks. Overrides the pool's policy. A Mesos framework has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<QueuePolicy>,

@@ -193,6 +193,10 @@ pub struct TaskSpec {
     /// longer is evicted only from capacity that is held for others; `maxRunTime` always stops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_duration: Option<Span>,
+    /// How long the task is kept after its last run: at least 5s, and while other work needs it. Applying
+    /// it after that runs it again. Default: its framework's `taskTtlAfterFinished`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl_after_finished: Option<Span>,
     /// If true, the task may be preempted for any task that is not revocable, and is preempted
     /// first. If no unallocated CPUs fit it, it may run at idle priority on the revocable CPUs of an
     /// agent: those that other tasks have requested and leave idle.

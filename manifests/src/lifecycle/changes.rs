@@ -159,6 +159,7 @@ pub const CHANGES: &[SpecChangeRule] = &[
     next_run("expectedDuration"),
     next_run("revocable"),
     next_run("after"),
+    task_field("ttlAfterFinished"),
     SpecChangeRule {
         ended: Effect::NextRun,
         ..task_field("expectOomKills")
@@ -296,6 +297,11 @@ pub const CHANGES: &[SpecChangeRule] = &[
         ended: Effect::Applies,
         note: "It also applies to a scheduler that is already lost.",
         ..immutable("Framework", "failoverTeardown")
+    },
+    SpecChangeRule {
+        kind: "Framework",
+        note: "It also applies to tasks that have already ended.",
+        ..task_field("taskTtlAfterFinished")
     },
     SpecChangeRule {
         note: "Create another reservation.",

@@ -103,7 +103,8 @@ fn was_interrupted(status: &TaskStatus) -> bool {
 
 /// Returns when the run ended. The agent's timestamp is clamped between the bind time, which the
 /// server recorded, and `now`, so that a slow agent clock cannot cancel the backoff.
-fn ended_ms(status: &TaskStatus, now_ms: u64) -> u64 {
+#[must_use]
+pub fn ended_ms(status: &TaskStatus, now_ms: u64) -> u64 {
     let ms = |at: Option<&MicroTime>| at.and_then(|at| u64::try_from(at.0.as_millisecond()).ok());
     let bound_ms = ms(status.bound_at.as_ref()).unwrap_or(0);
     let reported_ms = ms(status.finished_at.as_ref()).unwrap_or(now_ms);

@@ -35,6 +35,7 @@ impl SemanticValidator {
         self.duration(&spec.field("killPolicy").field("gracePeriod"));
         self.unreachable(&spec.field("unreachable"));
         self.time_limit(&spec.field("maxRunTime"));
+        self.duration(&spec.field("ttlAfterFinished"));
         let (first, longest) = (
             spec.field("retry").field("backoff"),
             spec.field("retry").field("maxBackoff"),

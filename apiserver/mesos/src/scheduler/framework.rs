@@ -155,6 +155,7 @@ pub(crate) fn spec(
         pool: default_pool,
         scheduler: Scheduler::External,
         failover_teardown: false,
+        task_ttl_after_finished: before.and_then(|before| before.task_ttl_after_finished),
         policy: None,
         failover_timeout: Some(Span::from_ms(timeout_ms)),
         offer_timeout: before.and_then(|before| before.offer_timeout),

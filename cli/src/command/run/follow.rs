@@ -103,8 +103,13 @@ impl<'a> TaskFollower<'a> {
                     (self.task, self.was_seen) = (Some(task), true);
                 }
                 ListWatchUpdate::Deleted(_) => return Err(self.deleted_error()),
-                ListWatchUpdate::Synced(_) if self.was_seen && self.task.is_none() => {
-                    return Err(self.deleted_error());
+                ListWatchUpdate::Synced(_) if self.task.is_none() => {
+                    // A short task can end and expire before the first list. No event would follow.
+                    let path = format!("{}/{}", collection_path(self.cluster, "tasks"), self.name);
+                    if self.was_seen || matches!(self.cluster.find(&path).await, Ok(None)) {
+                        return Err(self.deleted_error());
+                    }
+                    is_listed = true;
                 }
                 ListWatchUpdate::Synced(_) => is_listed = true,
             }

@@ -196,6 +196,13 @@ fn grace_ms(spec: &kinds::TaskSpec) -> Option<u64> {
     Some(spec.kill_policy.as_ref()?.grace_period?.ms())
 }
 
+fn ended_ms(status: &kinds::TaskStatus, now_ms: u64) -> u64 {
+    if !status.state.is_terminal() {
+        return 0;
+    }
+    lifecycle::ended_ms(status, now_ms)
+}
+
 fn started_ms(status: &kinds::TaskStatus, now_ms: u64) -> u64 {
     let started = status.started_at.as_ref().or(status.bound_at.as_ref());
     started.map_or(now_ms, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms))
@@ -282,6 +289,8 @@ impl CachedTask {
             priority: spec.priority,
             bid: spec.bid.unwrap_or(0.0),
             expected_ms: spec.expected_duration.map(Span::ms),
+            ttl_ms: spec.ttl_after_finished.map(Span::ms),
+            ended_ms: ended_ms(status, now_ms),
             labels: common.labels,
             restarts: spec.restart_policy != RestartPolicy::Never,
             has_process_status: status.process.is_some(),

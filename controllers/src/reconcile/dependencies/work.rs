@@ -9,11 +9,11 @@ use crate::model::{
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
 
 /// Identifies a Task, TaskGroup or Job.
-pub(super) type WorkKey = (WorkKind, ObjectKey);
+pub(in crate::reconcile) type WorkKey = (WorkKind, ObjectKey);
 
 /// A Task, TaskGroup or Job.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Work<'a> {
+pub(in crate::reconcile) enum Work<'a> {
     Task(&'a CachedTask),
     Group(&'a CachedGroup),
     Job(&'a CachedJob),
@@ -47,7 +47,7 @@ impl<'a> Work<'a> {
         clippy::wildcard_enum_match_arm,
         reason = "other kinds have no dependencies"
     )]
-    pub(super) fn versions(change: &'a CacheChange) -> Option<[Option<Self>; 2]> {
+    pub(in crate::reconcile) fn versions(change: &'a CacheChange) -> Option<[Option<Self>; 2]> {
         fn both<T>(delta: &ObjectDelta<T>) -> [Option<&T>; 2] {
             [delta.old.as_deref(), delta.new.as_deref()]
         }
@@ -59,7 +59,7 @@ impl<'a> Work<'a> {
         }
     }
 
-    pub(super) fn key(self) -> WorkKey {
+    pub(in crate::reconcile) fn key(self) -> WorkKey {
         match self {
             Self::Task(task) => (WorkKind::Task, task.key.clone()),
             Self::Group(group) => (WorkKind::TaskGroup, group.key.clone()),
@@ -84,7 +84,7 @@ impl<'a> Work<'a> {
     }
 
     /// Returns its state as a dependant, unless it is being deleted or killed.
-    pub(super) fn dependant(self) -> Option<&'a Dependant> {
+    pub(in crate::reconcile) fn dependant(self) -> Option<&'a Dependant> {
         let dependant = match self {
             Self::Task(task) => task.dependant.as_deref().filter(|_| !task.killed),
             Self::Group(group) => group.dependant.as_deref(),
@@ -99,7 +99,7 @@ impl<'a> Work<'a> {
     }
 
     /// Returns the key of one of its parents.
-    pub(super) fn parent_key(self, dependency: &Dependency) -> WorkKey {
+    pub(in crate::reconcile) fn parent_key(self, dependency: &Dependency) -> WorkKey {
         let parent = &dependency.parent;
         (parent.kind, self.key().1.sibling(&parent.name))
     }
@@ -116,7 +116,7 @@ impl<'a> Work<'a> {
     }
 
     /// If it has succeeded, returns the parents whose success that has needed.
-    pub(super) fn used_parents(self) -> impl Iterator<Item = WorkKey> {
+    pub(in crate::reconcile) fn used_parents(self) -> impl Iterator<Item = WorkKey> {
         let dependant = self
             .dependant()
             .filter(|_| self.has_succeeded() == Some(true));
@@ -126,7 +126,7 @@ impl<'a> Work<'a> {
     }
 
     /// Whether its current spec has succeeded, once it has ended permanently.
-    fn has_succeeded(self) -> Option<bool> {
+    pub(in crate::reconcile) fn has_succeeded(self) -> Option<bool> {
         match self {
             Self::Task(task) => Some(task.final_state()? == TaskState::Finished && !task.outdated),
             Self::Group(group) => group.has_succeeded(),

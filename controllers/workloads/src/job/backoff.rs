@@ -13,7 +13,7 @@ use crate::object::ApiObject;
 use crate::pods;
 
 /// The annotations that hold the counted and the ignored failures of a Pod's index before the Pod.
-pub(super) const FAILURES_KEY: &str = "batch.kubernetes.io/job-index-failure-count";
+pub(super) const FAILURES_KEY: &str = manifests::workload::INDEX_FAILURES_KEY;
 pub(super) const IGNORED_KEY: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
 /// The delay after the first failure, and the longest delay, as in Kubernetes.

@@ -95,3 +95,16 @@ pub(super) fn taints(from: &mut CommandFields<'_>) -> Value {
     });
     taints.into_iter().collect()
 }
+
+/// Parses a constraint: `rack:r1,r2` means `In`, and `rack!:r1` means `NotIn`.
+pub(super) fn constraint(text: &str) -> Result<Value, ScenarioProblem> {
+    let (attribute, values) = text
+        .split_once(':')
+        .ok_or_else(|| invalid_value(text, "an attribute and its values, as in `rack:r1,r2`"))?;
+    let (attribute, operator) = match attribute.strip_suffix('!') {
+        Some(attribute) => (attribute, "NotIn"),
+        None => (attribute, "In"),
+    };
+    let values: Vec<&str> = values.split(',').collect();
+    Ok(json!({ "attribute": attribute, "operator": operator, "values": values }))
+}

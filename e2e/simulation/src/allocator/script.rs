@@ -27,6 +27,7 @@
 //! | `task NAME max=1m grace=5s success=a,b failure=c end=taskgroup/d` | a time limit, a grace period, and dependencies. A group takes the dependencies as a whole |
 //! | `volume NAME agent= pool= size=1Gi` | writes a volume |
 //! | `pool NAME preempts fair lend defrag halflife=1h` | enables preemption by priority or down to fair shares, lending of the guarantee, or defragmentation; sets the half-life of past usage |
+//! | `task NAME ttl=1m`, `framework NAME ttl=1m` | the lifetime after the end, and its default |
 //! | `task NAME revocable` | a task that uses revocable resources |
 //! | `budget NAME min=1 max=50% select=app:web` | writes a disruption budget |
 //! | `namespace NAME pools=a,b label=team:a` | writes a namespace that is confined to these pools. Objects are in `default` unless named `NAMESPACE/NAME` |
@@ -56,7 +57,7 @@ use super::agent_groups::{ProvisionCommand, agent_group};
 use super::budget::budget;
 use super::fields::{CommandFields, invalid_value, parse_number};
 use super::mesos::MesosSimEvent;
-use super::placement_rules::{placement_rules, taints};
+use super::placement_rules::{constraint, placement_rules, taints};
 use super::pools::{framework, namespace, pool, volume};
 use super::problem::{Error, ScenarioProblem};
 use super::task_groups::group;
@@ -153,6 +154,7 @@ fn command(
         "provision" => ScenarioCommand::Provision(ProvisionCommand::new(name, from)?),
         "framework" => {
             let mut spec = framework(from)?;
+            spec["taskTtlAfterFinished"] = from.text("ttl").into();
             spec["failoverTeardown"] = from.flag("teardown").into();
             write("frameworks", "Framework", name, &spec)
         }
@@ -334,6 +336,7 @@ pub(super) fn task(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProble
         "resources": from.resources()?,
         "priority": from.number("priority", 0)?,
         "bid": from.text("bid").map(parse_number::<f64>).transpose()?,
+        "ttlAfterFinished": from.text("ttl"),
         "expectedDuration": from.text("lasts"),
         "revocable": from.flag("revocable"),
         "network": from.flag("bridge").then(|| json!({ "mode": "Bridge" })),
@@ -341,19 +344,6 @@ pub(super) fn task(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProble
         "restartPolicy": from.text("restart").unwrap_or("Never"),
         "unreachable": unreachable,
     }))
-}
-
-/// Parses a constraint: `rack:r1,r2` means `In`, and `rack!:r1` means `NotIn`.
-fn constraint(text: &str) -> Result<Value, ScenarioProblem> {
-    let (attribute, values) = text
-        .split_once(':')
-        .ok_or_else(|| invalid_value(text, "an attribute and its values, as in `rack:r1,r2`"))?;
-    let (attribute, operator) = match attribute.strip_suffix('!') {
-        Some(attribute) => (attribute, "NotIn"),
-        None => (attribute, "In"),
-    };
-    let values: Vec<&str> = values.split(',').collect();
-    Ok(json!({ "attribute": attribute, "operator": operator, "values": values }))
 }
 
 /// Builds the command that writes tasks. With `count=`, their names are `NAME-1`, `NAME-2`, and so

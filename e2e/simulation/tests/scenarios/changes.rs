@@ -86,7 +86,7 @@ fn different_value(field: &str) -> Value {
         "constraints" => json!([rack]),
         "priority" => json!(7),
         "bid" => json!(2.5),
-        "expectedDuration" => json!("1h"),
+        "expectedDuration" | "ttlAfterFinished" => json!("1h"),
         "affinity" => json!({ "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": {
             "nodeSelectorTerms": [{ "matchExpressions": [{ "key": "rack", "operator": "In", "values": ["r2"] }] }],
         } } }),
@@ -106,7 +106,7 @@ fn different_value(field: &str) -> Value {
         "workingDir" => json!("/srv"),
         "user" => json!("nobody"),
         "securityContext" => json!({ "readOnlyRootFilesystem": true }),
-        "hostUsers" | "initProcess" => json!(true),
+        "hostUsers" | "initProcess" | "expectOomKills" => json!(true),
         "namespaceUser" => json!(false),
         "network" => json!({ "mode": "Bridge" }),
         "ports" => json!([{ "containerPort": 8080 }]),
@@ -788,6 +788,21 @@ const SCENARIOS: &[(&str, &str, &str, &str)] = &[
          show status kind=frameworks name=e fields=endedAt",
         "null
          \"1970-01-01T00:17:10.000000Z\"",
+    ),
+    (
+        "Framework",
+        "taskTtlAfterFinished",
+        "pool p
+         agent n1 cpus=4
+         framework f pool=p
+         task t framework=f cpus=1
+         finish t
+         pass 20000
+         show tasks
+         framework f pool=p ttl=10s
+         pass 10000
+         show tasks",
+        "t Finished -",
     ),
     (
         "Framework",

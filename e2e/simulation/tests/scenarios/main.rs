@@ -40,6 +40,7 @@ mod rules;
 mod scheduler_leases;
 mod sharing;
 mod stories;
+mod task_expiry;
 mod tenants;
 mod time_limits;
 mod topology;

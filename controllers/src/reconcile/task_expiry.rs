@@ -1,0 +1,182 @@
+//! Deletes a Task when its `ttlAfterFinished`, or its Framework's default, has passed since its end.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use manifests::dependency::WorkKind;
+use manifests::kinds::recovery::HoldScope;
+use manifests::lifecycle::TaskState;
+
+use super::dependencies::work::{Work, WorkKey};
+use super::frameworks::{framework_has_ended, is_acknowledged};
+use super::object_timers::ObjectTimers;
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use crate::effect::WriteOutcome;
+use crate::model::{CachedTask, ObjectKey, ObjectRef};
+use crate::object_cache::{CacheChange, ObjectCache, object_ref};
+use crate::txn;
+
+/// The shortest lifetime. Whoever has just started a short task needs a moment to read its result and log.
+const TTL_MIN_MS: u64 = 5_000;
+
+/// How often an expired task that is still needed is checked again.
+const RECHECK_INTERVAL_MS: u64 = 5_000;
+
+#[derive(Debug, Default)]
+pub(super) struct TaskExpiryReconciler {
+    work_queue: WorkQueue<ObjectKey>,
+    timers: ObjectTimers,
+    /// The frameworks whose default has changed.
+    changed_frameworks: BTreeSet<ObjectKey>,
+    /// The dependants of each parent, and the members of each group, that have not ended.
+    awaited: WorkReferences,
+    /// The dependants that have succeeded after the success of each parent.
+    used: WorkReferences,
+}
+
+/// How many objects refer to each one.
+#[derive(Debug, Default)]
+struct WorkReferences(BTreeMap<WorkKey, isize>);
+
+impl Reconciler for TaskExpiryReconciler {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
+        if let CacheChange::Framework(delta) = change
+            && let Some(new) = &delta.new
+            && delta.old.as_ref().and_then(|old| old.task_ttl_ms) != new.task_ttl_ms
+        {
+            self.changed_frameworks.insert(new.key.clone());
+        }
+        let Some([old, new]) = Work::versions(change) else {
+            return;
+        };
+        if let Some(old) = old {
+            self.count_references(old, -1);
+        }
+        if let Some(new) = new {
+            self.count_references(new, 1);
+        }
+
+        if let Some(Work::Task(task)) = old {
+            self.timers.set(&task.key, None);
+        }
+        if let Some(Work::Task(task)) = new {
+            self.timers.set(&task.key, expiry_ms(cache, task));
+        }
+    }
+
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let cache = cluster.cache;
+        let changed = std::mem::take(&mut self.changed_frameworks);
+        if !changed.is_empty() {
+            for task in cache
+                .tasks
+                .iter()
+                .filter(|task| changed.contains(&task.framework))
+            {
+                self.timers.set(&task.key, expiry_ms(cache, task));
+            }
+        }
+        while let Some(key) = self.timers.pop_expired(now_ms) {
+            self.work_queue.mark(key);
+        }
+
+        let mut result = ReconcileResult::default();
+        for key in self.work_queue.take_due(now_ms) {
+            let Some(task) = cache.tasks.get(&key) else {
+                continue;
+            };
+            if expiry_ms(cache, task).is_none_or(|at_ms| now_ms < at_ms) {
+                continue;
+            }
+            if self.is_needed(cache, task) {
+                self.timers.set(&key, Some(now_ms + RECHECK_INTERVAL_MS));
+                continue;
+            }
+            // With the version as a precondition, a rerun or a longer lifetime wins.
+            let delete = txn::delete("tasks", &key, &task.meta.uid, Some(task.meta.version));
+            result.writes.push(ReconcileWrite {
+                object: object_ref(&**task),
+                operations: vec![delete],
+            });
+            self.work_queue.write_started(key);
+        }
+        let times = [self.timers.next_ms(), self.work_queue.next_ms()];
+        result.wake_ms = times.into_iter().flatten().min();
+        result
+    }
+
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+        self.work_queue
+            .write_completed(&about.key, outcome.is_ok(), now_ms);
+    }
+}
+
+impl TaskExpiryReconciler {
+    fn count_references(&mut self, work: Work<'_>, step: isize) {
+        if work.has_succeeded().is_some() {
+            for parent in work.used_parents() {
+                self.used.add(parent, step);
+            }
+            return;
+        }
+        for dependency in work
+            .dependant()
+            .iter()
+            .flat_map(|dependant| &dependant.dependencies)
+        {
+            self.awaited.add(work.parent_key(dependency), step);
+        }
+        if let Work::Task(task) = work
+            && let Some(group) = &task.group
+        {
+            self.awaited.add((WorkKind::TaskGroup, group.clone()), step);
+        }
+    }
+
+    fn is_needed(&self, cache: &ObjectCache, task: &CachedTask) -> bool {
+        let key = Work::Task(task).key();
+        // A step whose second run has failed blocks everything after the dependants of its first run.
+        let blocks_chain = task.state != TaskState::Finished && self.used.contains(&key);
+        let is_in_live_group = task.group.as_ref().is_some_and(|key| {
+            let is_open = cache
+                .groups
+                .get(key)
+                .is_some_and(|group| group.has_succeeded().is_none());
+            is_open || self.awaited.contains(&(WorkKind::TaskGroup, key.clone()))
+        });
+        let has_unacknowledged_updates = task.mesos.is_some_and(|updates| !updates.all_acked)
+            && !is_acknowledged(cache, task)
+            && !framework_has_ended(cache, task);
+        // After a restore, an agent may yet report a later run of the task, or a dependant.
+        let is_recovering = cache.recovery.held_by(HoldScope::Cluster).is_some();
+
+        self.awaited.contains(&key)
+            || blocks_chain
+            || is_in_live_group
+            || has_unacknowledged_updates
+            || is_recovering
+    }
+}
+
+impl WorkReferences {
+    fn add(&mut self, key: WorkKey, step: isize) {
+        let count = self.0.remove(&key).unwrap_or(0) + step;
+        if count > 0 {
+            self.0.insert(key, count);
+        }
+    }
+
+    fn contains(&self, key: &WorkKey) -> bool {
+        self.0.contains_key(key)
+    }
+}
+
+/// Returns when the task expires, if it has ended permanently and has a lifetime.
+fn expiry_ms(cache: &ObjectCache, task: &CachedTask) -> Option<u64> {
+    // A Pod follows Kubernetes' rules, whichever framework runs it.
+    if task.final_state().is_none() || task.meta.deleting || task.pod.is_some() {
+        return None;
+    }
+    let default_ms = || cache.frameworks.get(&task.framework)?.task_ttl_ms;
+    let ttl_ms = task.ttl_ms.or_else(default_ms)?;
+    Some(task.ended_ms.saturating_add(ttl_ms.max(TTL_MIN_MS)))
+}
