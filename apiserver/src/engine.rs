@@ -51,6 +51,7 @@ use objects::keys;
 use objects::object::ResponseObject;
 use objects::registry::ResourceRegistry;
 use objects::status::StatusError;
+use registry::admission::quota::displacement_plan::FullNamespaces;
 use registry::admission::snapshot::AdmissionSnapshot;
 use registry::authorize::{AuthorizationMode, Authorizer};
 use registry::rbac::RbacIndex;
@@ -96,6 +97,7 @@ pub(crate) struct ApiEngine {
     /// A cache of its own, so that evictions in many namespaces do not displace the agents' indexes.
     label_indexes: Arc<field_indexes::FieldIndexCache>,
     quota_locks: Arc<quota_locks::QuotaLocks>,
+    full_namespaces: FullNamespaces,
     local_turns: Arc<keyed_locks::FairKeyLocks>,
     pub(crate) leader_turns: Arc<leader_turns::LeaderTurns>,
     webhooks: webhooks::WebhookClient,
@@ -120,6 +122,7 @@ impl ApiEngine {
             field_indexes: Arc::default(),
             label_indexes: Arc::default(),
             quota_locks: Arc::default(),
+            full_namespaces: FullNamespaces::default(),
             local_turns: Arc::default(),
             leader_turns: Arc::default(),
             allocator: Default::default(),

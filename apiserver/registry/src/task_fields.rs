@@ -8,6 +8,9 @@ use objects::{partial, partial_structs};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
+/// Finalizer that keeps a bound task until its agent has stopped it.
+pub(crate) const AGENT_FINALIZER: &str = "stoa.dev/agent";
+
 partial_structs! {
     pub struct TaskFields<'a> {
         #[serde(borrow)]

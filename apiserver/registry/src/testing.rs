@@ -30,6 +30,23 @@ pub(crate) fn record_read(key: &[u8]) {
     });
 }
 
+/// While it lives, reads need no declaration. They concern only stored work that may give way, so
+/// they impose no order on the objects of a file.
+pub(crate) struct UnorderedReads;
+
+impl UnorderedReads {
+    pub(crate) fn enter() -> Self {
+        READS.with_borrow_mut(|plugins| plugins.push(Vec::new()));
+        Self
+    }
+}
+
+impl Drop for UnorderedReads {
+    fn drop(&mut self) {
+        READS.with_borrow_mut(Vec::pop);
+    }
+}
+
 /// Records that this thread has decoded or built a value of the named type.
 pub(crate) fn count(type_name: &'static str) {
     BUILT.with_borrow_mut(|all| all.push(type_name));

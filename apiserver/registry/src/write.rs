@@ -18,6 +18,7 @@ use objects::{keys, metadata, partial};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::admission::quota::displacement_plan::DisplacementPlan;
 use crate::admission::snapshot::AdmissionSnapshot;
 use crate::admission::webhook_calls::AdmissionContext;
 use crate::authorize::{self, Authorizer};
@@ -190,6 +191,8 @@ pub struct WriteContext<'a> {
     pub admission: AdmissionContext<'a>,
     /// Replaces the snapshot of `admission` once the request has itself written a policy or binding.
     pub staged_admission: Option<AdmissionSnapshot>,
+    /// What gives way to this request under full quotas.
+    pub displacement: DisplacementPlan,
 }
 
 impl<'a> WriteContext<'a> {
@@ -228,6 +231,7 @@ impl<'a> WriteContext<'a> {
                 dry_run: false,
             },
             staged_admission: None,
+            displacement: DisplacementPlan::default(),
         }
     }
 

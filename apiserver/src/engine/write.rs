@@ -15,6 +15,7 @@ use objects::managed::field_manager::FieldManager;
 use objects::registry::ResourceRegistry;
 use objects::status::StatusError;
 use objects::user::User;
+use registry::admission::quota::displacement_plan::DisplacementPlan;
 use registry::admission::snapshot::AdmissionSnapshot;
 use registry::admission::webhook_calls::{AdmissionContext, WebhookCalls};
 use registry::authorize::Authorizer;
@@ -201,20 +202,22 @@ impl ApiEngine {
         Self::plan_with(job, view, derived, authorizer, &self.vault, Some(self))
     }
 
-    /// Plans with what has been derived from the view. It needs no store.
+    /// Plans with what has been derived from the view. It needs no store, but uses the indexes of an engine.
     pub(crate) fn plan_with(
         job: &WriteJob<'_>,
         view: StoreView,
         (registry, snapshot): (Arc<ResourceRegistry>, Arc<AdmissionSnapshot>),
         authorizer: Authorizer,
         vault: &Arc<Vault>,
-        label_lookup: Option<&dyn LabelLookup>,
+        engine: Option<&Self>,
     ) -> (StagedTxn, Result<Vec<PlannedResult>, StatusError>) {
         let request = job.request;
+        let full_namespaces = engine.map(|engine| engine.full_namespaces.clone());
         let mut context = WriteContext {
             is_redefined: job.replans.contains(&ReplanReason::Redefined),
             field_manager: request.field_manager,
-            label_lookup,
+            label_lookup: engine.map(|engine| engine as &dyn LabelLookup),
+            displacement: DisplacementPlan::new(full_namespaces.unwrap_or_default()),
             launch_terms: job.launch_terms.clone(),
             admission: AdmissionContext {
                 snapshot: request.runs_admission.then_some(&*snapshot),

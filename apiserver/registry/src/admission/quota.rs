@@ -1,8 +1,13 @@
 //! ResourceQuota: limits on what a namespace may contain, and its current usage.
 //!
 //! A transaction that creates a counted object also adds it to the quota's `status.used`, so two
-//! clients cannot both take the last unit. Usage is never decremented. A recount picks up what was
-//! released, so nothing can be released twice (docs/decisions/017-admission.md).
+//! clients cannot both take the last unit. A recount picks up what was released, so nothing can be
+//! released twice (docs/decisions/017-admission.md). Only `displacement.rs` decrements the usage, in the
+//! transaction that removes the object.
+
+pub(crate) mod displacement;
+
+pub mod displacement_plan;
 
 pub(crate) mod measure;
 
@@ -12,11 +17,18 @@ pub(crate) mod scopes;
 
 pub mod stored_bytes;
 
+mod usage;
+
 mod usage_by_key;
+
+mod work_index;
+
+pub(crate) mod work_record;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use displacement::NewWork;
 use k8s_openapi::api::core::v1::ScopeSelector;
 use manifests::kinds::GROUP;
 use manifests::resources::Milli;
@@ -25,14 +37,16 @@ use measure::ClaimQuotaUsage;
 use objects::registry::builtin::admission::QUOTAS;
 use objects::{keys, metadata, object, partial, partial_structs};
 use scopes::QuotaScopes;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use store::{KvItem, StoreView};
-use usage_by_key::UsageByKey;
+use usage::stored_usage;
 
 use super::limits::Amounts;
 use crate::staged_txn::StagedTxn;
 
 pub(crate) use measure::{QuotaMeasure, TaskQuotaUsage};
+pub(crate) use usage::status;
+pub use usage::{QuotaUsageCache, recount};
 
 const SERVICES: &str = "services";
 
@@ -114,7 +128,11 @@ fn counts_volumes(namespace: &str) -> bool {
 ///
 /// # Errors
 /// Returns the text that follows `is forbidden: ` in the response.
-pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result<(), String> {
+pub(crate) fn charge(
+    staged: &mut StagedTxn,
+    change: &QuotaChange<'_>,
+    work: &NewWork<'_>,
+) -> Result<(), String> {
     // Objects are counted when they are created. Later changes matter only for a task's resources,
     // a Service's ports, and the size and class of storage.
     let can_grow = change.is_task() || change.is_service() || change.storage_usage().is_some();
@@ -144,11 +162,46 @@ pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result
             continue;
         }
         if let Some(quota) = staged.read(&key) {
-            let charged = apply_charges(&quota, &wanted)?;
+            let charged = apply_charges(&quota, &wanted, &[])
+                .or_else(|_exceeded| charge_full_quota(staged, &key, &wanted, work))?;
             staged.put(&key, charged);
         }
     }
     Ok(())
+}
+
+/// Like [`apply_charges`], after other work has given way.
+fn charge_full_quota(
+    staged: &mut StagedTxn,
+    key: &Bytes,
+    wanted: &QuotaCharges,
+    work: &NewWork<'_>,
+) -> Result<Value, String> {
+    let current = |staged: &mut StagedTxn| staged.read(key).unwrap_or_default();
+    if exceeded_limits(&current(staged), wanted)
+        .iter()
+        .any(|entry| entry.measure.is_of_tasks())
+    {
+        work.recount(staged, key);
+    }
+    let before = current(staged);
+
+    let mut excused = Vec::new();
+    loop {
+        let quota = current(staged);
+        // A waiting Pod that gives way also frees a place in the counts, so those come last.
+        let next = exceeded_limits(&quota, wanted)
+            .into_iter()
+            .filter(|entry| !excused.contains(&entry.name))
+            .min_by_key(|entry| !entry.measure.is_of_tasks());
+        let Some(entry) = next else {
+            return apply_charges(&quota, wanted, &excused);
+        };
+        if let Err(advice) = work.make_space(staged, key, &entry) {
+            return apply_charges(&before, wanted, &excused).map_err(|text| text + &advice);
+        }
+        excused.push(entry.name);
+    }
 }
 
 type QuotaCharges = BTreeMap<String, (QuotaMeasure, Milli)>;
@@ -213,29 +266,40 @@ struct ExceededLimit<'a> {
     limit: Milli,
 }
 
-/// Returns the quota with the charges added to `status.used`.
-fn apply_charges(quota: &Value, wanted: &QuotaCharges) -> Result<Value, String> {
-    let (mut charged, mut over) = (quota.clone(), Vec::new());
+/// Returns an entry of `spec.hard` or `status.used`.
+fn amount_in(list: &Amounts, name: &str, measure: &QuotaMeasure) -> Milli {
+    let amount = list
+        .get(name)
+        .and_then(|value| measure.parse_amount(value).ok());
+    amount.unwrap_or_default()
+}
+
+fn exceeded_limits<'a>(quota: &Value, wanted: &'a QuotaCharges) -> Vec<ExceededLimit<'a>> {
     let QuotaFields { spec, status } = partial::read(quota);
-    for (name, (measure, added)) in wanted {
-        let amount = |list: &Amounts| {
-            list.get(name)
-                .and_then(|value| measure.parse_amount(value).ok())
-                .unwrap_or_default()
-        };
-        let (used, limit) = (amount(&status.used), amount(&spec.hard));
-        match used.checked_add(*added).filter(|sum| *sum <= limit) {
-            Some(sum) => set_status_amount(&mut charged, "used", name, measure.format(name, sum)),
-            None => over.push(ExceededLimit {
-                name,
-                measure,
-                added: *added,
-                used,
-                limit,
-            }),
-        }
-    }
+    wanted
+        .iter()
+        .map(|(name, (measure, added))| ExceededLimit {
+            name,
+            measure,
+            added: *added,
+            used: amount_in(&status.used, name, measure),
+            limit: amount_in(&spec.hard, name, measure),
+        })
+        .filter(|entry| entry.added > entry.limit.saturating_sub(entry.used))
+        .collect()
+}
+
+/// Returns the quota with the charges added to `status.used`. The `excused` entries may exceed their limits.
+fn apply_charges(quota: &Value, wanted: &QuotaCharges, excused: &[&str]) -> Result<Value, String> {
+    let mut over = exceeded_limits(quota, wanted);
+    over.retain(|entry| !excused.contains(&entry.name));
     if over.is_empty() {
+        let QuotaFields { status, .. } = partial::read(quota);
+        let mut charged = quota.clone();
+        for (name, (measure, added)) in wanted {
+            let total = sum([amount_in(&status.used, name, measure), *added].into_iter());
+            set_status_amount(&mut charged, "used", name, measure.format(name, total));
+        }
         return Ok(charged);
     }
     let list = |which: fn(&ExceededLimit<'_>) -> Milli| {
@@ -261,124 +325,10 @@ fn set_status_amount(quota: &mut Value, field: &str, name: &str, text: String) {
     place[name] = text.into();
 }
 
-/// Usage cached from the last recount, so that the next one parses only changed objects.
-#[derive(Debug, Default)]
-pub struct QuotaUsageCache {
-    tasks: UsageByKey<TaskQuotaUsage>,
-    claims: UsageByKey<ClaimQuotaUsage>,
-    volumes: UsageByKey<ClaimQuotaUsage>,
-}
-
-/// The status of a quota for the objects in a view.
-#[must_use]
-pub(crate) fn status(
-    view: &StoreView,
-    quota: &Value,
-    namespace: &str,
-    cache: &mut QuotaUsageCache,
-) -> Value {
-    let QuotaFields { spec, .. } = partial::read(quota);
-    let measures: Vec<(&String, QuotaMeasure)> = spec
-        .hard
-        .keys()
-        .filter_map(|name| Some((name, QuotaMeasure::in_quota(name, &spec.hard)?)))
-        .collect();
-    if measures.iter().any(|(_, measure)| measure.is_of_tasks()) {
-        let prefix = keys::object(GROUP, "tasks", Some(namespace), "");
-        cache
-            .tasks
-            .refresh(view, &prefix, |item| stored_usage(view, item));
-    }
-    if measures.iter().any(|(_, measure)| measure.is_of_claims()) {
-        let prefix = keys::object("", CLAIMS, Some(namespace), "");
-        let read = |item: &KvItem| ClaimQuotaUsage::from_claim(&object::decode(item));
-        cache.claims.refresh(view, &prefix, read);
-        if counts_volumes(namespace) {
-            let prefix = keys::object(GROUP, VOLUMES, Some(namespace), "");
-            let read = |item: &KvItem| ClaimQuotaUsage::from_volume(&object::decode(item));
-            cache.volumes.refresh(view, &prefix, read);
-        }
-    }
-    let (scopes, mut used) = (QuotaScopes::of(&spec), Map::new());
-    for (name, measure) in measures {
-        let amount = match &measure {
-            QuotaMeasure::Count(group, plural) => count(view, group, plural, namespace),
-            QuotaMeasure::StoredBytes => stored_bytes::rounded(stored_bytes::used(view, namespace)),
-            QuotaMeasure::LoadBalancers | QuotaMeasure::NodePorts => {
-                let prefix = keys::object("", SERVICES, Some(namespace), "");
-                let services = view.prefix(&prefix).map(|item| object::decode(&item));
-                sum(services.map(|service| measure.usage_of_service(&service)))
-            }
-            QuotaMeasure::ClaimsOfClass(_) | QuotaMeasure::Storage(_) => {
-                let claims = cache.claims.values().chain(cache.volumes.values());
-                sum(claims.map(|usage| measure.usage_of_claim(usage)))
-            }
-            QuotaMeasure::Tasks
-            | QuotaMeasure::Pods
-            | QuotaMeasure::Requests(_)
-            | QuotaMeasure::Limits(_)
-            | QuotaMeasure::Unsupported => {
-                let tasks = cache.tasks.values().filter(|usage| scopes.cover(usage));
-                sum(tasks.map(|usage| measure.usage_of(GROUP, "tasks", Some(usage))))
-            }
-        };
-        used.insert(name.clone(), measure.format(name, amount).into());
-    }
-    json!({"hard": spec.hard, "used": used})
-}
-
-fn count(view: &StoreView, group: &str, plural: &str, namespace: &str) -> Milli {
-    let prefix = keys::object(group, plural, Some(namespace), "");
-    measure::units(view.prefix(&prefix).count())
-}
-
 fn sum(amounts: impl Iterator<Item = Milli>) -> Milli {
     amounts.fold(Milli::ZERO, |sum, one| {
         sum.checked_add(one).unwrap_or(Milli::MAX)
     })
-}
-
-fn stored_usage(view: &StoreView, item: &KvItem) -> TaskQuotaUsage {
-    let task = object::decode(item);
-    let mut usage = TaskQuotaUsage::from_task(&task);
-    let [namespace, name] = ["namespace", "name"].map(|field| metadata::text(&task, field));
-    if usage.is_pod
-        && let Some(pod) = view.get(&keys::object("", "pods", Some(namespace), name))
-    {
-        let class = &object::decode(&pod)["spec"]["priorityClassName"];
-        usage.priority_class = class.as_str().map(str::to_owned);
-    }
-    usage
-}
-
-/// Recounts the quotas of a namespace, or `only` one of them. Every charged creation modifies its quota, so if the quota
-/// is unchanged since the view was taken, the count has missed no creation.
-pub fn recount(
-    staged: &mut StagedTxn,
-    namespace: &str,
-    only: Option<&str>,
-    cache: &mut QuotaUsageCache,
-) {
-    let key_of = |name| keys::object("", QUOTAS, Some(namespace), name);
-    let found = match only {
-        Some(name) => vec![key_of(name)],
-        None => staged
-            .view()
-            .keys(&key_of(""))
-            .map(|(key, _)| key)
-            .collect(),
-    };
-    for key in found {
-        let Some(quota) = staged.read(&key) else {
-            continue;
-        };
-        let status = status(staged.view(), &quota, namespace, cache);
-        if quota.get("status") != Some(&status) {
-            let mut counted = (*quota).clone();
-            counted["status"] = status;
-            staged.put(&key, counted);
-        }
-    }
 }
 
 /// True if the namespace has a quota, including staged changes.

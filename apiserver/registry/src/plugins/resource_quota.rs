@@ -2,9 +2,12 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use manifests::kinds::GROUP;
+use objects::keys;
 use objects::status::StatusError;
 use serde_json::json;
 
+use crate::admission::quota::displacement::{NewWork, NewWorkClass};
+use crate::admission::quota::work_record::RUN_MANAGER;
 use crate::admission::quota::{self, QuotaChange, QuotaUsageCache};
 use crate::kinds::pod::pair::read_task;
 use crate::plugins::AdmissionAttributes;
@@ -35,12 +38,14 @@ pub(crate) fn charge(request: &mut AdmissionAttributes<'_>) -> Result<(), Status
         new: &request.object,
         priority_class: None,
     };
+    let work = new_work(request)?;
+    work.announce(&change);
     let charged = match request.write.subresource.as_str() {
-        "" => quota::charge(request.staged, &change)
-            .and_then(|()| quota::stored_bytes::charge(request.staged, &change)),
+        "" => quota::charge(request.staged, &change, &work)
+            .and_then(|()| quota::stored_bytes::charge(request.staged, &change, &work)),
         // Scaling down is how a full namespace gets rid of Pods.
         "scale" => Ok(()),
-        _ => quota::stored_bytes::charge(request.staged, &change),
+        _ => quota::stored_bytes::charge(request.staged, &change, &work),
     };
     charged.map_err(|text| request.forbidden(&text))
 }
@@ -77,5 +82,43 @@ pub(crate) fn charge_pod_task(request: &mut AdmissionAttributes<'_>) -> Result<(
         new: &new,
         priority_class: pod.and_then(|pod| pod.priority_class_name.as_deref()),
     };
-    quota::charge(request.staged, &change).map_err(|text| request.forbidden(&text))
+    let work = new_work(request)?;
+    quota::charge(request.staged, &change, &work).map_err(|text| request.forbidden(&text))
+}
+
+fn new_work<'a>(request: &AdmissionAttributes<'a>) -> Result<NewWork<'a>, StatusError> {
+    let context = request.context;
+    let mut work = NewWork {
+        plan: &context.displacement,
+        namespace: request.namespace(),
+        class: NewWorkClass::Run,
+        job: None,
+    };
+    // An update, such as a rollout or a rerun, adds no object to the history.
+    if request.old.is_some() {
+        return Ok(work);
+    }
+
+    if request.write.is_pod() {
+        let pod = request.object.typed::<Pod>()?;
+        let mut owners = pod.metadata.owner_references.iter().flatten();
+        let job = owners.find(|owner| owner.kind == "Job");
+        work.job = job.map(|job| keys::object("batch", "jobs", Some(work.namespace), &job.name));
+        if pod
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.restart_policy.as_deref())
+            == Some("Always")
+        {
+            work.class = NewWorkClass::Service;
+        }
+        return Ok(work);
+    }
+
+    let is_mesos =
+        request.write.resource.group == GROUP && request.object["spec"].get("mesos").is_some();
+    if !is_mesos && !context.user.is_system() && context.field_manager.name != RUN_MANAGER {
+        work.class = NewWorkClass::Applied;
+    }
+    Ok(work)
 }

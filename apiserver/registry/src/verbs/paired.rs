@@ -27,6 +27,8 @@ pub mod attachment;
 
 pub mod derived;
 
+mod displaced;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -61,6 +63,7 @@ pub fn complete(
     mut results: Vec<PlannedResult>,
 ) -> Result<Vec<PlannedResult>, StatusError> {
     pod_block::check_writes(staged)?;
+    displaced::remove(staged, context)?;
     for (gang, offer) in &context.launched_gangs {
         gang.check(staged, offer)?;
     }

@@ -14,8 +14,9 @@ use serde::Deserialize;
 use serde_json::Value;
 use store::StoreView;
 
+use super::displacement::NewWork;
 use super::measure::units;
-use super::{QuotaChange, QuotaMeasure, set_status_amount};
+use super::{ExceededLimit, QuotaChange, QuotaMeasure, set_status_amount};
 use crate::staged_txn::StagedTxn;
 
 /// `status.used` is rounded up to this, so that few writes change it.
@@ -45,7 +46,11 @@ struct StoredBytesEntry {
 ///
 /// # Errors
 /// Returns the text that follows `is forbidden: ` in the response.
-pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result<(), String> {
+pub(crate) fn charge(
+    staged: &mut StagedTxn,
+    change: &QuotaChange<'_>,
+    work: &NewWork<'_>,
+) -> Result<(), String> {
     // The quota of a full namespace can be raised.
     if (change.group, change.plural) == ("", QUOTAS) {
         return Ok(());
@@ -58,16 +63,30 @@ pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result
     if added == 0 {
         return Ok(());
     }
-    let used = staged.add_namespace_bytes(change.namespace, added, used);
+    let freed = work
+        .plan
+        .with(change.namespace, |planned| planned.freed_bytes);
+    let used = staged
+        .add_namespace_bytes(change.namespace, added, used)
+        .saturating_sub(freed);
     // A full namespace must keep its leaders, and be able to stop its workloads.
     let is_small_update = change.old.is_some() && added <= SMALL_UPDATE_BYTES;
     let margin = if is_small_update { limit / 10 } else { 0 };
-    if used + added > limit + margin {
+    let entry = ExceededLimit {
+        name: QUOTA_ENTRY,
+        measure: &QuotaMeasure::StoredBytes,
+        added: units(added),
+        used: units(used),
+        limit: units(limit + margin),
+    };
+    if used + added > limit + margin
+        && let Err(advice) = make_space(staged, change, work, &key, &entry)
+    {
         let name = keys::parse(&key).map_or("", |parts| parts.name);
         let [added, used, limit] = [added, used, limit].map(|bytes| units(bytes).bytes_text());
         return Err(format!(
             "exceeded quota: {name}, requested: {QUOTA_ENTRY}={added}, used: {QUOTA_ENTRY}={used}, \
-             limited: {QUOTA_ENTRY}={limit}; delete objects of any kind, or have the quota raised"
+             limited: {QUOTA_ENTRY}={limit}; delete objects of any kind, or have the quota raised{advice}"
         ));
     }
     // Large writes conflict on the quota, so that simultaneous ones cannot all take the same space.
@@ -84,6 +103,20 @@ pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result
         staged.put(&key, charged);
     }
     Ok(())
+}
+
+fn make_space(
+    staged: &mut StagedTxn,
+    change: &QuotaChange<'_>,
+    work: &NewWork<'_>,
+    quota: &Bytes,
+    entry: &ExceededLimit<'_>,
+) -> Result<(), String> {
+    // New work may need an object of any kind, such as a Secret, but it never needs an Event.
+    if change.plural == "events" {
+        return Err(String::new());
+    }
+    work.make_space(staged, quota, entry)
 }
 
 /// Returns the namespace's limit in bytes, and the key of the quota that sets it.

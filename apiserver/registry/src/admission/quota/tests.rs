@@ -99,7 +99,7 @@ fn outcome(quota: &Value, old: Option<&Value>, new: &Value) -> Result<Value, Str
     let usage = TaskQuotaUsage::from_task(new);
     let before = old.map(TaskQuotaUsage::from_task);
     let wanted = charges_for(quota, &change, Some(&usage), before.as_ref())?;
-    apply_charges(quota, &wanted).map(|charged| charged["status"]["used"].clone())
+    apply_charges(quota, &wanted, &[]).map(|charged| charged["status"]["used"].clone())
 }
 
 #[test]

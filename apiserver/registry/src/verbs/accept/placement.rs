@@ -14,9 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::kinds::task::progress;
-
-/// Finalizer that keeps a bound task until its agent has stopped it.
-pub(crate) const AGENT_FINALIZER: &str = "stoa.dev/agent";
+pub(crate) use crate::task_fields::AGENT_FINALIZER;
 
 /// Where a task is bound.
 #[derive(Clone, Copy, Debug)]

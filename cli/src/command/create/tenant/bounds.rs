@@ -16,7 +16,7 @@ const NONE: &str = "none";
 
 const DEFAULT_OBJECTS_MAX: u32 = 1_000;
 
-/// Ended Tasks count too, and a sweep leaves hundreds. The entry `pods` bounds the others.
+/// This is how many ended runs are kept before the oldest give way. The entry `pods` bounds the others.
 const DEFAULT_TASKS_MAX: &str = "10000";
 
 const RESERVATIONS: &str = "count/reservations.stoa.dev";

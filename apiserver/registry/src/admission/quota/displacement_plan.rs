@@ -1,0 +1,102 @@
+//! What a request displaces, and the caches with which a server finds it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use store::StoreView;
+
+use super::work_index::WorkIndex;
+use super::{QuotaUsageCache, has_quota};
+
+/// What a server knows about the namespaces that have reached a limit. Clones share it. It only saves
+/// work: a plan is the same with an empty one.
+#[derive(Clone, Debug, Default)]
+pub struct FullNamespaces(Arc<Mutex<BTreeMap<String, Arc<Mutex<FullNamespace>>>>>);
+
+#[derive(Debug, Default)]
+pub(super) struct FullNamespace {
+    pub(super) work: WorkIndex,
+    pub(super) usage: QuotaUsageCache,
+}
+
+/// The victims of one request. Admission chooses them, and `verbs/paired/displaced.rs` removes them.
+#[derive(Debug, Default)]
+pub struct DisplacementPlan {
+    pub(super) cache: FullNamespaces,
+    namespaces: Mutex<BTreeMap<String, NamespaceDisplacement>>,
+}
+
+/// The part of a [`DisplacementPlan`] in one namespace.
+#[derive(Debug, Default)]
+pub(crate) struct NamespaceDisplacement {
+    pub(crate) victims: Vec<DisplacedWork>,
+    /// The parents of the objects that the request writes.
+    pub(crate) needed: BTreeSet<Bytes>,
+    /// The stored work without the victims, from the first shortage on.
+    pub(super) index: Option<WorkIndex>,
+    /// How many Pods the request creates for each Job.
+    pub(super) new_pods: BTreeMap<Bytes, usize>,
+    pub(super) freed_bytes: usize,
+}
+
+/// An object that gives way.
+#[derive(Debug)]
+pub(crate) struct DisplacedWork {
+    pub(crate) key: Bytes,
+    /// The key of a Task's Pod.
+    pub(crate) pod: Option<Bytes>,
+    /// The key of the quota that was full.
+    pub(crate) quota: Bytes,
+    /// False for a waiting index.
+    pub(crate) has_ended: bool,
+}
+
+impl FullNamespaces {
+    pub(super) fn with<T>(
+        &self,
+        view: &StoreView,
+        namespace: &str,
+        action: impl FnOnce(&mut FullNamespace) -> T,
+    ) -> T {
+        let mut all = lock(&self.0);
+        if !all.contains_key(namespace) {
+            all.retain(|name, _| has_quota(view, name));
+        }
+        let cached = Arc::clone(all.entry(namespace.to_owned()).or_default());
+        // The first use parses the whole namespace, which must not delay the others.
+        drop(all);
+        action(&mut lock(&cached))
+    }
+}
+
+impl DisplacementPlan {
+    /// Starts without victims.
+    #[must_use]
+    pub fn new(cache: FullNamespaces) -> Self {
+        Self {
+            cache,
+            namespaces: Mutex::default(),
+        }
+    }
+
+    pub(super) fn with<T>(
+        &self,
+        namespace: &str,
+        action: impl FnOnce(&mut NamespaceDisplacement) -> T,
+    ) -> T {
+        action(
+            lock(&self.namespaces)
+                .entry(namespace.to_owned())
+                .or_default(),
+        )
+    }
+
+    pub(crate) fn take(&self) -> BTreeMap<String, NamespaceDisplacement> {
+        std::mem::take(&mut lock(&self.namespaces))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,133 @@
+//! Counts what the stored objects use of a quota.
+
+use manifests::kinds::GROUP;
+use manifests::resources::Milli;
+use objects::registry::builtin::admission::QUOTAS;
+use objects::{keys, metadata, object, partial};
+use serde_json::{Map, Value, json};
+use store::{KvItem, StoreView};
+
+use super::measure::{self, ClaimQuotaUsage, QuotaMeasure, TaskQuotaUsage};
+use super::scopes::QuotaScopes;
+use super::usage_by_key::UsageByKey;
+use super::{CLAIMS, QuotaFields, SERVICES, VOLUMES, counts_volumes, stored_bytes, sum};
+use crate::staged_txn::StagedTxn;
+
+/// Usage cached from the last recount, so that the next one parses only changed objects.
+#[derive(Debug, Default)]
+pub struct QuotaUsageCache {
+    tasks: UsageByKey<TaskQuotaUsage>,
+    claims: UsageByKey<ClaimQuotaUsage>,
+    volumes: UsageByKey<ClaimQuotaUsage>,
+}
+
+/// The status of a quota for the objects in a view.
+#[must_use]
+pub(crate) fn status(
+    view: &StoreView,
+    quota: &Value,
+    namespace: &str,
+    cache: &mut QuotaUsageCache,
+) -> Value {
+    let QuotaFields { spec, .. } = partial::read(quota);
+    let measures: Vec<(&String, QuotaMeasure)> = spec
+        .hard
+        .keys()
+        .filter_map(|name| Some((name, QuotaMeasure::in_quota(name, &spec.hard)?)))
+        .collect();
+    let all_tasks = QuotaMeasure::Count(GROUP.to_owned(), "tasks".to_owned());
+    let reads_tasks = measures.iter().any(|(_, measure)| measure.is_of_tasks());
+    if reads_tasks {
+        let prefix = keys::object(GROUP, "tasks", Some(namespace), "");
+        cache.tasks.refresh(view, &prefix, |item| {
+            Some(stored_usage(view, item)).filter(|usage| usage.live)
+        });
+    }
+    if measures.iter().any(|(_, measure)| measure.is_of_claims()) {
+        let prefix = keys::object("", CLAIMS, Some(namespace), "");
+        let read = |item: &KvItem| Some(ClaimQuotaUsage::from_claim(&object::decode(item)));
+        cache.claims.refresh(view, &prefix, read);
+        if counts_volumes(namespace) {
+            let prefix = keys::object(GROUP, VOLUMES, Some(namespace), "");
+            let read = |item: &KvItem| Some(ClaimQuotaUsage::from_volume(&object::decode(item)));
+            cache.volumes.refresh(view, &prefix, read);
+        }
+    }
+    let (scopes, mut used) = (QuotaScopes::of(&spec), Map::new());
+    for (name, measure) in measures {
+        let amount = match &measure {
+            QuotaMeasure::Count(..) if reads_tasks && measure == all_tasks => {
+                measure::units(cache.tasks.object_count())
+            }
+            QuotaMeasure::Count(group, plural) => count(view, group, plural, namespace),
+            QuotaMeasure::StoredBytes => stored_bytes::rounded(stored_bytes::used(view, namespace)),
+            QuotaMeasure::LoadBalancers | QuotaMeasure::NodePorts => {
+                let prefix = keys::object("", SERVICES, Some(namespace), "");
+                let services = view.prefix(&prefix).map(|item| object::decode(&item));
+                sum(services.map(|service| measure.usage_of_service(&service)))
+            }
+            QuotaMeasure::ClaimsOfClass(_) | QuotaMeasure::Storage(_) => {
+                let claims = cache.claims.values().chain(cache.volumes.values());
+                sum(claims.map(|usage| measure.usage_of_claim(usage)))
+            }
+            QuotaMeasure::Tasks
+            | QuotaMeasure::Pods
+            | QuotaMeasure::Requests(_)
+            | QuotaMeasure::Limits(_)
+            | QuotaMeasure::Unsupported => {
+                let tasks = cache.tasks.values().filter(|usage| scopes.cover(usage));
+                sum(tasks.map(|usage| measure.usage_of(GROUP, "tasks", Some(usage))))
+            }
+        };
+        used.insert(name.clone(), measure.format(name, amount).into());
+    }
+    json!({"hard": spec.hard, "used": used})
+}
+
+fn count(view: &StoreView, group: &str, plural: &str, namespace: &str) -> Milli {
+    let prefix = keys::object(group, plural, Some(namespace), "");
+    measure::units(view.sizes(&prefix).count())
+}
+
+pub(super) fn stored_usage(view: &StoreView, item: &KvItem) -> TaskQuotaUsage {
+    let task = object::decode(item);
+    let mut usage = TaskQuotaUsage::from_task(&task);
+    let [namespace, name] = ["namespace", "name"].map(|field| metadata::text(&task, field));
+    if usage.is_pod
+        && let Some(pod) = view.get(&keys::object("", "pods", Some(namespace), name))
+    {
+        let class = &object::decode(&pod)["spec"]["priorityClassName"];
+        usage.priority_class = class.as_str().map(str::to_owned);
+    }
+    usage
+}
+
+/// Recounts the quotas of a namespace, or `only` one of them. Every charged creation modifies its quota, so if the quota
+/// is unchanged since the view was taken, the count has missed no creation.
+pub fn recount(
+    staged: &mut StagedTxn,
+    namespace: &str,
+    only: Option<&str>,
+    cache: &mut QuotaUsageCache,
+) {
+    let key_of = |name| keys::object("", QUOTAS, Some(namespace), name);
+    let found = match only {
+        Some(name) => vec![key_of(name)],
+        None => staged
+            .view()
+            .keys(&key_of(""))
+            .map(|(key, _)| key)
+            .collect(),
+    };
+    for key in found {
+        let Some(quota) = staged.read(&key) else {
+            continue;
+        };
+        let status = status(staged.view(), &quota, namespace, cache);
+        if quota.get("status") != Some(&status) {
+            let mut counted = (*quota).clone();
+            counted["status"] = status;
+            staged.put(&key, counted);
+        }
+    }
+}
