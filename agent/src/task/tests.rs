@@ -11,6 +11,7 @@ mod restored;
 
 use std::fmt::Write;
 
+use manifests::lifecycle::TaskState;
 use runtime::exit::ToleratedInterruptions;
 use runtime::stop::KillStage;
 use runtime::{
@@ -1346,6 +1347,35 @@ fn a_user_request_is_the_reported_reason() {
         fixture.run(0, RunEvent::Ended(exited(3)));
         let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
         assert_eq!(batch[0].status["reason"], "KillRequested");
+    }
+}
+
+#[test]
+fn a_run_that_ended_before_the_signal_keeps_its_result() {
+    for stop in [
+        StopReason::Requested,
+        StopReason::SpecChanged,
+        StopReason::DeadlineExceeded,
+    ] {
+        for (code, wanted) in [(0, TaskState::Finished), (3, TaskState::Failed)] {
+            let mut fixture = ManagerFixture::running();
+            fixture.run(
+                0,
+                RunEvent::Kill {
+                    grace_ms: 1_000,
+                    stop,
+                },
+            );
+            fixture.report(13);
+            let end = RunExit {
+                before_stop: true,
+                ..exited(code)
+            };
+            fixture.run(0, RunEvent::Ended(end));
+            let batch = fixture.manager.take_reports(fixture.now_ms).unwrap();
+            assert_eq!(batch[0].state(), wanted, "{stop:?}");
+            assert_ne!(batch[0].status["reason"], stop.reason());
+        }
     }
 }
 

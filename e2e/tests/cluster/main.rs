@@ -7,6 +7,7 @@
 
 mod agent_groups;
 mod agent_reset;
+mod arrays;
 mod bad_input;
 mod blocking_admission;
 mod campaign;
@@ -23,6 +24,7 @@ mod formats;
 mod framework_library;
 mod gangs;
 mod growth_cases;
+mod interruptions;
 mod isolation;
 mod jobs;
 mod load_balancer;

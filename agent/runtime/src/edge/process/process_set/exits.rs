@@ -34,7 +34,8 @@ impl SupervisedRun<'_> {
             let _nothing_left = kill_process_group(process.pid, Signal::KILL);
         }
         let termination = process.termination(status);
-        let is_unhealthy = self.lifecycle.is_unhealthy(index) && !self.policy.reports_as_kubelet;
+        let is_ordinary_pod = self.spec.pod().is_some_and(|pod| !pod.array);
+        let is_unhealthy = self.lifecycle.is_unhealthy(index) && !is_ordinary_pod;
         let termination = if !self.has_plans {
             termination.diagnosed(&container.plan)
         } else if (fs::remove_file(self.dir.failure_marker(&container.plan.name)).is_ok()

@@ -1,0 +1,207 @@
+//! Cancels, resumes, throttles and extends arrays, as a user does.
+
+use std::time::Duration;
+
+use harness::{ClusterConfig, TestCluster, TestResult, error, host, wait};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+const SETUP: &str = "
+{apiVersion: stoa.dev/v1, kind: ResourcePool, metadata: {name: lab}, spec: {runTime: {max: 2h}}}
+---
+{apiVersion: stoa.dev/v1, kind: Framework, metadata: {name: lab}, spec: {pool: lab}}
+---
+{apiVersion: stoa.dev/v1, kind: TaskGroup, metadata: {name: late-group},
+  spec: {framework: lab, after: {success: [task/parent]}, tasks: [{name: a, spec: {command: ['true']}}]}}
+";
+
+#[test]
+fn arrays_keep_their_runs_through_cancellations_and_changes() {
+    host::run_test(async || {
+        let cluster =
+            TestCluster::start(ClusterConfig::new(1, 1).resources("cpus=4;mem=4Gi")).await?;
+        cluster
+            .stoa_with_stdin(&["apply", "-f", "-"], SETUP)
+            .await?
+            .ok()?;
+        futures::try_join!(
+            Box::pin(cancel_and_rerun(&cluster)),
+            Box::pin(cancel_before_the_parent(&cluster)),
+            Box::pin(throttle_and_extend(&cluster)),
+            Box::pin(repeat_an_evicted_index(&cluster)),
+        )?;
+        cluster.finish();
+        Ok(())
+    });
+}
+
+async fn stoa(cluster: &TestCluster, line: &str) -> TestResult<String> {
+    cluster.stoa(&Vec::from_iter(line.split(' '))).await?.ok()
+}
+
+async fn expect_output(cluster: &TestCluster, line: &str, wanted: &str) -> TestResult<()> {
+    wait::until(line, TIMEOUT, async || {
+        let text = stoa(cluster, line).await?;
+        error::ensure(text.trim() == wanted, || {
+            format!("{text} instead of {wanted}")
+        })
+    })
+    .await
+}
+
+async fn expect_states(cluster: &TestCluster, name: &str, wanted: &str) -> TestResult<()> {
+    expect_output(
+        cluster,
+        &format!("runs {name} -o jsonpath={{.items[*].state}}"),
+        wanted,
+    )
+    .await
+}
+
+async fn expect_success(cluster: &TestCluster, work: &str) -> TestResult<()> {
+    stoa(
+        cluster,
+        &format!("wait {work} --for=condition=Complete --timeout=90s"),
+    )
+    .await
+    .map(drop)
+}
+
+/// Submits an array whose indexes run until [`release`], and exit with 0 on SIGTERM.
+async fn submit(cluster: &TestCluster, name: &str, indexes: &str) -> TestResult<()> {
+    let file = cluster.root().join(name);
+    let script = format!(
+        "exec 2>&-; trap 'exit 0' TERM; echo began $JOB_COMPLETION_INDEX; until [ -e {} ]; do sleep 0.2; done",
+        file.display()
+    );
+    let args = [
+        "run",
+        name,
+        "-d",
+        "--framework=lab",
+        "--time=10min",
+        "--array",
+        indexes,
+        "--",
+        "sh",
+        "-c",
+        &script,
+    ];
+    cluster.stoa(&args).await?.ok().map(drop)
+}
+
+fn release(cluster: &TestCluster, name: &str) -> TestResult<()> {
+    Ok(std::fs::write(cluster.root().join(name), "")?)
+}
+
+async fn cancel_and_rerun(cluster: &TestCluster) -> TestResult<()> {
+    submit(cluster, "scan", "1-4%1").await?;
+    stoa(cluster, "run cleanup -d --after-end scan -- true").await?;
+    expect_output(cluster, "logs scan", "began 1").await?;
+    let unknown = stoa(cluster, "cancel scan_0,4-5").await.unwrap_err();
+    assert!(unknown.to_string().contains("no index 0,5"), "{unknown}");
+    assert_eq!(
+        stoa(cluster, "cancel scan_2 scan_1").await?,
+        "job/scan_2 cancelled\njob/scan_1 cancelled\n"
+    );
+    expect_output(cluster, "logs scan_3", "began 3").await?;
+
+    stoa(cluster, "cancel scan").await?;
+    expect_success(cluster, "task/cleanup").await?;
+    expect_output(cluster, "get pods -l job-name=scan -o name", "").await?;
+    expect_states(cluster, "scan", "Killed Killed Killed").await?;
+    assert!(stoa(cluster, "runs scan").await?.contains("scan_2,4"));
+    for line in ["logs scan", "logs -f scan", "logs job/scan --all-pods"] {
+        assert_eq!(
+            stoa(cluster, line).await?.matches("] began").count(),
+            2,
+            "{line}"
+        );
+    }
+
+    release(cluster, "scan")?;
+    stoa(cluster, "rerun scan").await?;
+    expect_success(cluster, "job/scan").await?;
+    expect_states(
+        cluster,
+        "scan",
+        "Killed Killed Finished Finished Finished Finished",
+    )
+    .await?;
+    stoa(cluster, "delete job/scan").await?;
+    expect_output(cluster, "get tasks -l job-name=scan -o name", "").await
+}
+
+async fn cancel_before_the_parent(cluster: &TestCluster) -> TestResult<()> {
+    stoa(
+        cluster,
+        "run late-array -d --array 1-2 --after task/parent -- true",
+    )
+    .await?;
+    stoa(cluster, "run late-task -d --after task/parent -- true").await?;
+    let names = "job/late-array task/late-task taskgroup/late-group";
+    assert_eq!(
+        stoa(cluster, &format!("cancel {names}"))
+            .await?
+            .matches(" cancelled")
+            .count(),
+        3
+    );
+
+    // They wait for the parent again.
+    stoa(cluster, &format!("rerun {names}")).await?;
+    expect_states(cluster, names, "Pending Killed Pending Killed Pending").await?;
+    stoa(cluster, "run parent -d -- true").await?;
+    expect_success(cluster, names).await
+}
+
+async fn throttle_and_extend(cluster: &TestCluster) -> TestResult<()> {
+    submit(cluster, "wide", "1-3%2").await?;
+    expect_states(cluster, "wide", "Running Running Pending").await?;
+    stoa(cluster, r#"patch job/wide -p {"spec":{"parallelism":1}}"#).await?;
+
+    let extend = |seconds: u32| {
+        format!(
+            r#"patch job/wide -p {{"spec":{{"template":{{"spec":{{"activeDeadlineSeconds":{seconds}}}}}}}}}"#
+        )
+    };
+    let refusal = stoa(cluster, &extend(9_000)).await.unwrap_err();
+    assert!(
+        refusal.to_string().contains("allows at most 2h"),
+        "{refusal}"
+    );
+    stoa(cluster, &extend(3_600)).await?;
+    let limits = "get tasks -l job-name=wide -o jsonpath={.items[*].status.process.maxRunTime}";
+    expect_output(cluster, limits, "1h 1h").await?;
+
+    release(cluster, "wide")?;
+    expect_success(cluster, "job/wide").await?;
+    expect_states(cluster, "wide", "Finished Finished Finished").await?;
+    expect_output(cluster, limits, "1h 1h 1h").await
+}
+
+async fn repeat_an_evicted_index(cluster: &TestCluster) -> TestResult<()> {
+    submit(cluster, "saves", "1").await?;
+    expect_output(cluster, "logs saves", "began 1").await?;
+    let name = stoa(cluster, "runs saves -o jsonpath={.items[0].name}").await?;
+    let name = name.trim();
+    let path = format!("/api/v1/namespaces/default/pods/{name}/eviction");
+    let eviction = serde_json::json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
+    harness::connect::write_json(&cluster.client("s1").await?, "POST", &path, &eviction).await?;
+    // `kubectl drain` waits for this.
+    stoa(
+        cluster,
+        &format!("wait pod/{name} --for=delete --timeout=90s"),
+    )
+    .await?;
+    expect_states(cluster, "saves", "Killed Running").await?;
+
+    // Deleting a task removes it, whether its Pod is gone or runs.
+    stoa(cluster, "delete tasks -l job-name=saves").await?;
+    expect_output(
+        cluster,
+        "runs saves -o jsonpath={.items[*].reason}",
+        "TaskDeleted",
+    )
+    .await
+}
