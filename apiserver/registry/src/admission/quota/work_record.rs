@@ -146,10 +146,13 @@ impl WorkRecord {
             return Some(record);
         }
 
-        if !derived::is_run_record(&task.metadata) {
-            record.kind = WorkRecordKind::Pod;
-        }
         record.owner = (task.labels().get(JOB_NAME_LABEL)).map(|name| key("batch", "jobs", name));
+        // Nothing creates the record of a run again, so it gives way even if its Job was applied.
+        if derived::is_run_record(&task.metadata) {
+            record.is_one_off = true;
+            return Some(record);
+        }
+        record.kind = WorkRecordKind::Pod;
         record.follows_owner = true;
         if status.state == TaskState::Pending && task.spec.agent.is_none() && !task.spec.killed {
             let failures = task.annotations().get(INDEX_FAILURES_KEY);

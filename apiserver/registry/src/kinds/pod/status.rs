@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use manifests::kinds::{AgentStatus, TaskSpec, TaskStatus};
-use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, TaskState};
+use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, TaskState};
 use manifests::ports;
 use manifests::workload::is_array_pod;
 
@@ -250,7 +250,8 @@ fn set_phase(status: &mut PodStatus, metadata: &ObjectMeta, spec: &PodSpec, run:
     // In Kubernetes, a Pod whose containers exit with 0 on SIGTERM has succeeded. An index that has
     // only saved a checkpoint must not complete its array, so it takes the result of its Task.
     let is_interrupted = if is_array_pod(metadata, spec) {
-        run.state != TaskState::Finished
+        // An agent up to release 0.4.0 reports Finished with this reason.
+        run.state != TaskState::Finished || reason == KILL_REQUESTED
     } else {
         POD_REASONS.contains(&reason)
     };

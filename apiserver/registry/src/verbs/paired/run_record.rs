@@ -1,4 +1,4 @@
-//! Keeps the Task of a Job's Pod that is deleted while it runs.
+//! Keeps the Task of a Job's Pod that is evicted, or deleted while it runs.
 //!
 //! A preemption, a drain and a cancellation all delete the Pod, and tools wait until it is gone. Its Task
 //! then stays as the record of the run, with its result and its log, until the Job is deleted.
@@ -33,17 +33,21 @@ pub(super) fn request(task: &mut Task, pod: &Pod) -> bool {
     let Some(run) = &mut task.status else {
         return false;
     };
-    if !is_of_job || !run.state.is_active() {
-        return false;
-    }
-
-    // Only the Pod knows of an eviction through the API, such as that of `kubectl drain`.
     let mut conditions = pod
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
-    if let Some(disruption) = conditions
-        .find(|condition| condition.type_ == "DisruptionTarget" && condition.status == "True")
+    let disruption = conditions
+        .find(|condition| condition.type_ == "DisruptionTarget" && condition.status == "True");
+    // Whoever deletes an ended Pod wants it gone, but `kubectl drain` evicts ended Pods too.
+    let is_evicted_after_end = run.state.is_terminal() && disruption.is_some();
+    if !is_of_job || !(run.state.is_active() || is_evicted_after_end) {
+        return false;
+    }
+
+    // Only the Pod knows of an eviction through the API.
+    if let Some(disruption) = disruption
+        && run.state.is_active()
     {
         run.eviction.get_or_insert_with(|| Eviction {
             reason: "Evicted".to_owned(),
@@ -119,5 +123,6 @@ fn into_record(mut task: Task) -> Option<Task> {
     };
     task.metadata.owner_references = Some(vec![job]);
     task.metadata.finalizers = None;
+    task.spec.killed = true;
     Some(task)
 }
