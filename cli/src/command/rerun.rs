@@ -11,7 +11,7 @@ use manifests::workload::{RERUN_ANNOTATION, is_array};
 use serde_json::{Value, json};
 
 use self::changes::{RerunChanges, RerunFlags};
-use super::run::check_template;
+use super::run::{check_template, is_interactive};
 use super::work;
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, decode, with_query};
@@ -45,6 +45,10 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 }
 
 async fn rerun(cluster: &ClusterConnection, name: &str, changes: &RerunChanges) -> CliResult {
+    if let (array, Some(_)) = work::split_indexes(name)? {
+        let hint = format!("`stoa rerun {array}` runs all its failed and cancelled indexes");
+        return Err(CliError::usage(format!("{name}: single indexes cannot be rerun")).hint(hint));
+    }
     let (work, object) = work::find(cluster, name).await?;
     let indexes = failed_indexes(&object);
     // The failed indexes of a Job need not wait for the others.
@@ -105,6 +109,9 @@ fn require_failure(work: &WorkRef, object: &Value) -> CliResult {
 fn task_patch(mut task: Task, changes: &RerunChanges) -> Result<Value, &'static str> {
     if task.spec.pod.is_some() {
         return Err("it is a Pod, which runs only once; rerun its Job");
+    }
+    if is_interactive(&task) {
+        return Err("it was interactive; start it again with `stoa run`");
     }
     if task.spec.mesos.is_some() {
         return Err("only its Mesos framework can launch it again");

@@ -32,6 +32,7 @@ use self::manifest::script::ScriptSubmission;
 use self::parents::ParentFlags;
 pub(super) use self::references::escaped;
 use self::terminal::InteractiveFlags;
+pub(super) use self::terminal::is_interactive;
 use super::job_script::JobScript;
 use super::work;
 use crate::apply::MERGE_PATCH;

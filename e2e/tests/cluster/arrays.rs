@@ -29,6 +29,7 @@ fn arrays_keep_their_runs_through_cancellations_and_changes() {
             Box::pin(cancel_before_the_parent(&cluster)),
             Box::pin(throttle_and_extend(&cluster)),
             Box::pin(repeat_an_evicted_index(&cluster)),
+            Box::pin(limit_an_interactive_command(&cluster)),
         )?;
         cluster.finish();
         Ok(())
@@ -92,6 +93,20 @@ async fn submit(cluster: &TestCluster, name: &str, indexes: &str) -> TestResult<
 
 fn release(cluster: &TestCluster, name: &str) -> TestResult<()> {
     Ok(std::fs::write(cluster.root().join(name), "")?)
+}
+
+/// Does what `kubectl drain` does with a Pod, whether that runs or has ended.
+async fn evict_first_run(cluster: &TestCluster, array: &str) -> TestResult<()> {
+    let name = stoa(
+        cluster,
+        &format!("runs {array} -o jsonpath={{.items[0].name}}"),
+    )
+    .await?;
+    let name = name.trim();
+    let path = format!("/api/v1/namespaces/default/pods/{name}/eviction");
+    let eviction = serde_json::json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
+    harness::connect::write_json(&cluster.client("s1").await?, "POST", &path, &eviction).await?;
+    expect_output(cluster, &format!("get pod/{name} --ignore-not-found"), "").await
 }
 
 async fn cancel_and_rerun(cluster: &TestCluster) -> TestResult<()> {
@@ -176,6 +191,7 @@ async fn throttle_and_extend(cluster: &TestCluster) -> TestResult<()> {
 
     release(cluster, "wide")?;
     expect_success(cluster, "job/wide").await?;
+    evict_first_run(cluster, "wide").await?;
     expect_states(cluster, "wide", "Finished Finished Finished").await?;
     expect_output(cluster, limits, "1h 1h 1h").await
 }
@@ -183,17 +199,7 @@ async fn throttle_and_extend(cluster: &TestCluster) -> TestResult<()> {
 async fn repeat_an_evicted_index(cluster: &TestCluster) -> TestResult<()> {
     submit(cluster, "saves", "1").await?;
     expect_output(cluster, "logs saves", "began 1").await?;
-    let name = stoa(cluster, "runs saves -o jsonpath={.items[0].name}").await?;
-    let name = name.trim();
-    let path = format!("/api/v1/namespaces/default/pods/{name}/eviction");
-    let eviction = serde_json::json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
-    harness::connect::write_json(&cluster.client("s1").await?, "POST", &path, &eviction).await?;
-    // `kubectl drain` waits for this.
-    stoa(
-        cluster,
-        &format!("wait pod/{name} --for=delete --timeout=90s"),
-    )
-    .await?;
+    evict_first_run(cluster, "saves").await?;
     expect_states(cluster, "saves", "Killed Running").await?;
 
     // Deleting a task removes it, whether its Pod is gone or runs.
@@ -204,4 +210,31 @@ async fn repeat_an_evicted_index(cluster: &TestCluster) -> TestResult<()> {
         "TaskDeleted",
     )
     .await
+}
+
+async fn limit_an_interactive_command(cluster: &TestCluster) -> TestResult<()> {
+    stoa(
+        cluster,
+        "create tenant blue --user ann --security-level privileged",
+    )
+    .await?;
+    let stopped = stoa(
+        cluster,
+        "run shell -n blue -i --mem 2Gi --time 10s -- sleep 600",
+    )
+    .await
+    .unwrap_err();
+    expect_output(
+        cluster,
+        "get task/shell -n blue -o jsonpath={.spec.limits.mem}",
+        "2Gi",
+    )
+    .await?;
+    assert!(
+        stopped.to_string().contains("DeadlineExceeded"),
+        "{stopped}"
+    );
+    let refusal = stoa(cluster, "rerun shell -n blue").await.unwrap_err();
+    assert!(refusal.to_string().contains("interactive"), "{refusal}");
+    Ok(())
 }

@@ -137,6 +137,15 @@ impl<'a> ShellLexer<'a> {
         for document in documents {
             document.command.get_or_insert(self.commands.len());
         }
+        if command.is_label {
+            // In the pattern `a|b)`, what looked like a pipe separates alternatives.
+            let earlier = self.commands.iter_mut().rev();
+            for alternative in
+                earlier.take_while(|earlier| earlier.is_piped && earlier.words.len() == 1)
+            {
+                alternative.is_label = true;
+            }
+        }
         command.is_captured = self.depth > 0;
         self.commands.push(take(command));
     }
@@ -358,5 +367,20 @@ impl<'a> ShellLexer<'a> {
         self.line += taken.matches('\n').count();
         self.rest = rest;
         taken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_alternatives_of_a_pattern_are_no_commands() {
+        let all = commands("case $1 in\nsrun|sbatch) date | cat;;\nesac", 1);
+        let labels = all.iter().filter(|command| command.is_label);
+        assert_eq!(
+            Vec::from_iter(labels.map(|label| &label.words[0].text)),
+            ["srun", "sbatch"]
+        );
     }
 }

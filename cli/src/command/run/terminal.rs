@@ -4,7 +4,10 @@
 //! waits for an exit code on stdin. The command runs through exec, and its exit code is then sent
 //! to that shell.
 
+use std::time::Duration;
+
 use client::channel::{ChannelFrame, ERROR, ExecResult, STDIN};
+use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
 use serde_json::{Map, Value, json};
 use tokio::signal::unix::{SignalKind, signal};
@@ -22,6 +25,9 @@ const PLACEHOLDER: [&str; 3] = ["/bin/sh", "-c", r#"read -r code && exit "$code"
 
 /// The default command in an image, because the client does not know the image's entrypoint.
 const SHELL: &str = "sh";
+
+/// How long a task whose placeholder cannot be reached may take to report its end.
+const RESULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Exit code after SIGINT, as in shells.
 const EXIT_SIGINT: u8 = 130;
@@ -79,6 +85,13 @@ pub(super) fn install_placeholder(spec: &mut Map<String, Value>) -> CliResult<Ve
         let env = env.map(|(name, value)| json!({"name": name, "value": value}));
         placeholder.insert("env".to_owned(), Value::Array(env.collect()));
     }
+    // A namespace's default limit for containers would otherwise replace that of `--mem`.
+    if let Some(size) = spec.get("resources").and_then(|all| all.get("mem")) {
+        placeholder.insert(
+            "resources".to_owned(),
+            json!({"requests": {"memory": size}, "limits": {"memory": size}}),
+        );
+    }
     spec.insert("containers".to_owned(), json!([placeholder]));
     Ok(words)
 }
@@ -99,12 +112,15 @@ pub(super) async fn run_interactive(
         () = interrupted.cancelled() => Err(CliError::exit(EXIT_SIGINT)),
         _ = hung_up.recv() => Err(CliError::exit(EXIT_SIGHUP)),
     };
-    let is_reported = match &result {
-        Ok(ExecResult::Exit(code)) => send_exit_code(cluster, name, *code).await.is_ok(),
-        Ok(ExecResult::Failed(_)) | Err(_) => false,
+    let task = match &result {
+        Ok(ExecResult::Exit(code)) => Box::pin(finish(cluster, name, *code)).await,
+        Ok(ExecResult::Failed(_)) | Err(_) => None,
     };
-    if !is_reported
-        && let Err(failure) = stop_task(cluster, name).await
+    if let Some(task) = task {
+        return exit_with_task_status(name, &task);
+    }
+
+    if let Err(failure) = stop_task(cluster, name).await
         && failure.code() != CliExitCode::NotFound
     {
         output::warn(&[format!(
@@ -113,9 +129,29 @@ pub(super) async fn run_interactive(
         )]);
     }
     task_stream::exit_with(result?)?;
-    // The command has exited with 0, but perhaps only because the task was stopped.
-    let task = TaskFollower::new(cluster, name).wait_until_ended().await?;
-    exit_with_task_status(name, &task)
+    Err(CliError::new(format!(
+        "the command exited with 0, but task/{name} was stopped"
+    )))
+}
+
+/// Ends the task with the command's exit code. Returns the task once it has its result.
+async fn finish(cluster: &ClusterConnection, name: &str, code: i32) -> Option<Task> {
+    let ended = TaskFollower::new(cluster, name).wait_until_ended();
+    if send_exit_code(cluster, name, code).await.is_ok() {
+        return ended.await.ok();
+    }
+    // The command has probably exited because its task was stopped. Stopping it too would hide why.
+    tokio::time::timeout(RESULT_TIMEOUT, ended).await.ok()?.ok()
+}
+
+/// Whether the task was created for an interactive command, which its spec does not contain.
+pub(crate) fn is_interactive(task: &Task) -> bool {
+    let mut commands = task
+        .spec
+        .containers
+        .iter()
+        .flat_map(|container| &container.command);
+    commands.any(|command| *command == PLACEHOLDER)
 }
 
 /// Waits for the task to start, then execs the command in it.
