@@ -228,10 +228,6 @@ fn a_pull_without_root_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-#[expect(
-    clippy::too_many_lines,
-    reason = "one scenario that covers an image's whole lifecycle"
-)]
 #[ignore = "system tier: needs root"]
 async fn as_root_concurrent_pulls_download_once_and_check_credentials() {
     let pushed = Arc::new(TestImage::new("one"));

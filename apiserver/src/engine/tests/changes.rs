@@ -236,7 +236,6 @@ async fn changed(fixture: &EngineFixture, changes: &[(&str, Value)]) -> (TaskSpe
 }
 
 #[tokio::test]
-#[expect(clippy::too_many_lines, reason = "most of it is a table")]
 async fn a_change_that_needs_a_restart_shows_in_the_status() {
     let state = |state: &str| ("status", json!({"status": {"state": state}}));
     let spec = |change: Value| ("", json!({"spec": change}));

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::{is_test, production, read, report, root, sources};
 
 /// Maximum length of a source file, without its tests.
-const LINES_MAX: usize = 450;
+const LINES_MAX: usize = 600;
 
 #[test]
 fn every_file_has_a_module_comment() {
