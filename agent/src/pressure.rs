@@ -139,9 +139,10 @@ impl RunPressureUsage {
     /// Returns the usage above the request.
     fn excess(&self, resource: PressureResource) -> u64 {
         let UsageAndRequest { used, requested } = self.usage(resource);
-        match resource == PressureResource::Memory && self.scope.is_revocable {
-            true => used,
-            false => used.saturating_sub(requested),
+        if resource == PressureResource::Memory && self.scope.is_revocable {
+            used
+        } else {
+            used.saturating_sub(requested)
         }
     }
 
@@ -349,9 +350,10 @@ impl PressureManager {
             Some(PressureVictimState::Frozen { .. }) => freezing_failed,
             Some(PressureVictimState::Evicted) => false,
         })?;
-        Some(match freezing_failed {
-            true => self.evict(resource, run, PressureAction::Evict),
-            false => self.freeze(resource, run, now_ms),
+        Some(if freezing_failed {
+            self.evict(resource, run, PressureAction::Evict)
+        } else {
+            self.freeze(resource, run, now_ms)
         })
     }
 

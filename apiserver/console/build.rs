@@ -22,11 +22,14 @@ fn entries(dir: &str) -> io::Result<String> {
         }
     }
     paths.sort();
-    let entry = |path: &String| match Path::new("static").join(path).is_dir() {
-        true => entries(&format!("{path}/")),
-        false => Ok(format!(
-            "({path:?}, include_bytes!(concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/static/\", {path:?}))),\n"
-        )),
+    let entry = |path: &String| {
+        if Path::new("static").join(path).is_dir() {
+            entries(&format!("{path}/"))
+        } else {
+            Ok(format!(
+                "({path:?}, include_bytes!(concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/static/\", {path:?}))),\n"
+            ))
+        }
     };
     paths.iter().map(entry).collect()
 }

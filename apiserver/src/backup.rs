@@ -214,9 +214,10 @@ pub async fn of_stopped_server(
     dirs: &KeyDirs,
 ) -> Result<impl Iterator<Item = io::Result<Bytes>> + use<>, SnapshotError> {
     let backup = store::backup::backup_of_stopped(&data_dir.join("store")).await?;
-    let attachment = match dirs.backup_key().exists() {
-        true => Some(BackupKey::read(&dirs.backup_key())?.seal(&ClusterKeys::read(dirs)?)),
-        false => None,
+    let attachment = if dirs.backup_key().exists() {
+        Some(BackupKey::read(&dirs.backup_key())?.seal(&ClusterKeys::read(dirs)?))
+    } else {
+        None
     };
     Ok(backup
         .into_chunks(attachment)

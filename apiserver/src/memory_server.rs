@@ -276,12 +276,13 @@ impl MemoryApiServer {
 
     fn complete_calls(&self, calls: &WebhookCalls) {
         for call in calls.take_pending() {
-            let result = match self.are_webhooks_down {
-                true => WebhookResult::Failed("connection refused".to_owned()),
-                false => WebhookResult::Responded(AdmissionResponse {
+            let result = if self.are_webhooks_down {
+                WebhookResult::Failed("connection refused".to_owned())
+            } else {
+                WebhookResult::Responded(AdmissionResponse {
                     allowed: true,
                     ..AdmissionResponse::default()
-                }),
+                })
             };
             calls.record(call.key, result);
         }

@@ -348,9 +348,10 @@ fn options(args: Args) -> CliResult<::agent::Options> {
             ..NetworkOptions::default()
         },
         kill_tasks_on_exit: args.kill_tasks_on_exit || args.borrowed,
-        exit_grace_max: match args.full_grace_on_exit {
-            true => ::agent::GRACE_MAX_DEFAULT,
-            false => defaults.exit_grace_max,
+        exit_grace_max: if args.full_grace_on_exit {
+            ::agent::GRACE_MAX_DEFAULT
+        } else {
+            defaults.exit_grace_max
         },
         hidden_dir: args.hidden_dir,
         is_borrowed: args.borrowed,

@@ -107,9 +107,10 @@ fn hint(words: &[OsString], flags: &[&str]) -> String {
             None => argument(word),
         });
     }
-    let condition = match secrets.is_empty() {
-        true => String::new(),
-        false => format!(", once you set {} to the secret text", secrets.join(", ")),
+    let condition = if secrets.is_empty() {
+        String::new()
+    } else {
+        format!(", once you set {} to the secret text", secrets.join(", "))
     };
     format!("kubectl does this{condition}:\n  {}", line.join(" "))
 }

@@ -103,9 +103,10 @@ impl<'a> SelectionArgs<'a> {
         connect: &ConnectionFlags,
     ) -> CliResult<Selected<ResourceArg>> {
         let form = self.check()?;
-        let cluster = match self.is_read_only {
-            true => connect.cluster_for_reading().await?,
-            false => connect.cluster().await?,
+        let cluster = if self.is_read_only {
+            connect.cluster_for_reading().await?
+        } else {
+            connect.cluster().await?
         };
         let kinds = Kinds::discover(&cluster).await?;
         let mut failure = PartialFailure::default();

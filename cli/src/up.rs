@@ -106,9 +106,10 @@ pub(crate) async fn run(args: Args) -> CliResult {
     if let Ok(Err(failure)) = termination::watch(&layout, &signals, cleaning).await {
         output::warn(&[failure.to_string()]);
     }
-    match signals[1].is_cancelled() {
-        true => Err(CliError::exit(runtime::EXIT_SIGINT)),
-        false => outcome,
+    if signals[1].is_cancelled() {
+        Err(CliError::exit(runtime::EXIT_SIGINT))
+    } else {
+        outcome
     }
 }
 
@@ -155,9 +156,12 @@ fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult
         .as_mut()
         .map(|saved| saved.reserve_ports(|port| ports.pick(port)));
     let mut notices = moved.transpose()?.unwrap_or_default();
-    let free = |preferred, taken: &BTreeSet<u16>| match taken.contains(&preferred) {
-        true => ports.pick(0),
-        false => ports.pick(preferred),
+    let free = |preferred, taken: &BTreeSet<u16>| {
+        if taken.contains(&preferred) {
+            ports.pick(0)
+        } else {
+            ports.pick(preferred)
+        }
     };
     let mut plan = LocalClusterPlan::build(saved, args.replicas, args.agents, random, free)?;
     plan.choose_name(layout.root(), random);
@@ -250,9 +254,10 @@ impl UpSession<'_> {
             output::warn(&[failure.to_string()]);
         }
         if agents::lack_limits(&clusters[0], self.plan).await {
-            let remedy = match is_delegated {
-                true => "see `stoa doctor`",
-                false => delegation::REMEDY,
+            let remedy = if is_delegated {
+                "see `stoa doctor`"
+            } else {
+                delegation::REMEDY
             };
             output::line(&format!(
                 "  limits      on CPU and memory are not enforced; {remedy}"

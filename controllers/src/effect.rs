@@ -73,9 +73,10 @@ impl QueuedWrite {
     #[must_use]
     pub fn background(tag: WriteTag, operations: Vec<TransactionOperation>) -> Self {
         let is_admitted = tag != WriteTag::Recovery && operations.iter().any(may_call_webhook);
-        let lane = match is_admitted {
-            true => WriteLane::Admitted,
-            false => WriteLane::Background,
+        let lane = if is_admitted {
+            WriteLane::Admitted
+        } else {
+            WriteLane::Background
         };
         Self {
             tag,

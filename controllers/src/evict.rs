@@ -65,9 +65,10 @@ pub fn evict(
     now_ms: u64,
 ) -> Vec<TransactionOperation> {
     // A preemption also shortens the grace period of a stop in progress.
-    let is_needless = match matches!(cause, EvictionCause::Drained | EvictionCause::Moved) {
-        true => task.is_stopping(),
-        false => task.is_stopping_promptly(),
+    let is_needless = if matches!(cause, EvictionCause::Drained | EvictionCause::Moved) {
+        task.is_stopping()
+    } else {
+        task.is_stopping_promptly()
     };
     if !task.is_active() || is_needless {
         return Vec::new();

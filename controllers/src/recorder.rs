@@ -161,9 +161,10 @@ impl EventBatcher {
         };
         let (source, now) = (event_source(component, None), txn::timestamp(now_ms));
         let event = self.recorder.record(report, source, now)?;
-        let verb = match event.count > Some(1) {
-            true => TransactionVerb::Patch,
-            false => TransactionVerb::Create,
+        let verb = if event.count > Some(1) {
+            TransactionVerb::Patch
+        } else {
+            TransactionVerb::Create
         };
         Some(QueuedWrite {
             tag: WriteTag::Event(record.uid, record.reason),

@@ -112,9 +112,10 @@ fn translate(pattern: &str) -> Result<String, Error> {
     while !reader.rest.is_empty() {
         reader.step()?;
     }
-    match reader.outer.is_empty() {
-        true => Ok(reader.out),
-        false => Err(Error::new(MISSING_PAREN, pattern)),
+    if reader.outer.is_empty() {
+        Ok(reader.out)
+    } else {
+        Err(Error::new(MISSING_PAREN, pattern))
     }
 }
 
@@ -331,9 +332,10 @@ fn skip_capture_name<'a>(start: &str, rest: &'a str) -> Result<&'a str, Error> {
         return Err(Error::new(NAMED_CAPTURE, start));
     };
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    match !name.is_empty() && name.chars().all(is_word) {
-        true => Ok(after),
-        false => Err(Error::new(NAMED_CAPTURE, between(start, after))),
+    if !name.is_empty() && name.chars().all(is_word) {
+        Ok(after)
+    } else {
+        Err(Error::new(NAMED_CAPTURE, between(start, after)))
     }
 }
 

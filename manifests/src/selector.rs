@@ -156,9 +156,10 @@ pub fn node_label<'a>(
     labels: &'a BTreeMap<String, String>,
     key: &str,
 ) -> Option<&'a str> {
-    match HOST_TOPOLOGY_KEYS.contains(&key) {
-        true => Some(name),
-        false => labels.get(key).map(String::as_str),
+    if HOST_TOPOLOGY_KEYS.contains(&key) {
+        Some(name)
+    } else {
+        labels.get(key).map(String::as_str)
     }
 }
 

@@ -189,9 +189,10 @@ fn parse_ip_literal(host_port: &str) -> Result<String, String> {
 
 /// Validates what follows a host: nothing, or a colon and optional digits.
 fn check_port(text: &str) -> Result<(), String> {
-    match text.is_empty() || text.strip_prefix(':').is_some_and(is_port) {
-        true => Ok(()),
-        false => Err(format!("invalid port {text:?} after host")),
+    if text.is_empty() || text.strip_prefix(':').is_some_and(is_port) {
+        Ok(())
+    } else {
+        Err(format!("invalid port {text:?} after host"))
     }
 }
 
@@ -208,9 +209,12 @@ fn escaped_path(path: &str) -> Result<String, String> {
     if path.chars().all(is_valid) {
         return Ok(path.to_owned());
     }
-    let escape = |byte: u8| match byte.is_ascii_alphanumeric() || UNESCAPED_CHARS.contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let escape = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || UNESCAPED_CHARS.contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     Ok(bytes.into_iter().map(escape).collect())
 }

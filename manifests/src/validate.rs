@@ -231,9 +231,10 @@ impl SemanticValidator {
     }
 
     fn report(&mut self, violation: FieldError, is_harmless: bool) {
-        match is_harmless {
-            true => violation.add_to(&mut self.harmless),
-            false => violation.add_to(&mut self.errors),
+        if is_harmless {
+            violation.add_to(&mut self.harmless)
+        } else {
+            violation.add_to(&mut self.errors)
         }
     }
 

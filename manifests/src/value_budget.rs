@@ -72,9 +72,10 @@ impl ValueBudget {
     /// The budget is exceeded, now or since an earlier call.
     pub const fn charge(&mut self, values: usize) -> Result<(), TooManyValues> {
         self.used = self.used.saturating_add(values);
-        match self.is_exceeded() {
-            true => Err(TooManyValues(self.max)),
-            false => Ok(()),
+        if self.is_exceeded() {
+            Err(TooManyValues(self.max))
+        } else {
+            Ok(())
         }
     }
 

@@ -166,9 +166,10 @@ pub(crate) mod tests {
 
     impl ReadAt for InMemory {
         fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-            match self.read_at(buffer, offset)? == buffer.len() {
-                true => Ok(()),
-                false => Err(io::ErrorKind::UnexpectedEof.into()),
+            if self.read_at(buffer, offset)? == buffer.len() {
+                Ok(())
+            } else {
+                Err(io::ErrorKind::UnexpectedEof.into())
             }
         }
 

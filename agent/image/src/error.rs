@@ -242,9 +242,12 @@ impl ImageErrorKind {
 
     /// Returns a function that wraps an I/O error from the local operation that `what` describes.
     pub(crate) fn host(what: &str) -> impl FnOnce(std::io::Error) -> Self {
-        move |error| match is_disk_full(&error) {
-            true => Self::NoSpace { free: 0 },
-            false => Self::Host(format!("the agent cannot {what}: {error}")),
+        move |error| {
+            if is_disk_full(&error) {
+                Self::NoSpace { free: 0 }
+            } else {
+                Self::Host(format!("the agent cannot {what}: {error}"))
+            }
         }
     }
 }

@@ -81,9 +81,10 @@ pub(crate) fn parse_pax_time(text: &str) -> Option<(i64, i64)> {
     let seconds: i64 = whole.parse().ok()?;
     let digits: String = part.chars().chain("000000000".chars()).take(9).collect();
     let nanos: i64 = digits.parse().ok()?;
-    match whole.starts_with('-') && nanos > 0 {
-        true => Some((seconds.checked_sub(1)?, 1_000_000_000 - nanos)),
-        false => Some((seconds, nanos)),
+    if whole.starts_with('-') && nanos > 0 {
+        Some((seconds.checked_sub(1)?, 1_000_000_000 - nanos))
+    } else {
+        Some((seconds, nanos))
     }
 }
 

@@ -17,9 +17,10 @@ pub fn service_variables(
         let name = format!("{prefix}_{suffix}");
         env.entry(name).or_insert_with(|| value.to_string());
     };
-    let in_url = match host.contains(':') {
-        true => format!("[{host}]"),
-        false => host.to_owned(),
+    let in_url = if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host.to_owned()
     };
     for spec in ports {
         let (port, protocol) = (spec.port, spec.protocol.as_str());

@@ -136,9 +136,10 @@ impl ProxyFrontend {
         let warning = self.event("ProxyListenFailed", message);
         // Pods reach a cluster IP without the proxy, and most Services have a port below 1024.
         let is_outage = self.kind != FrontendKind::ClusterIp || error == ErrorKind::AddrInUse;
-        Some(match is_outage {
-            true => about_part(warning, self.field_path()),
-            false => warning,
+        Some(if is_outage {
+            about_part(warning, self.field_path())
+        } else {
+            warning
         })
     }
 

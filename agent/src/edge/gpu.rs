@@ -180,15 +180,11 @@ impl GpuAllocator {
         if all.iter().any(Gpu::has_spec) && !self.spec_marker.exists() {
             let _repeated_next_time = fs::write(&self.spec_marker, "");
         }
-        self.condition.set(match all.iter().all(Gpu::has_spec) {
-            true => edits_problem(&edits_for(&Vec::from_iter(&all))).map(|it| ("SpecUnusable", it)),
-            false => {
-                let invalid = parse_cdi_files(&self.paths).find_map(Result::err);
-                Some(
-                    invalid
-                        .map_or_else(|| ("NoSpec", NO_SPEC.to_owned()), |it| ("SpecInvalid", it)),
-                )
-            }
+        self.condition.set(if all.iter().all(Gpu::has_spec) {
+            edits_problem(&edits_for(&Vec::from_iter(&all))).map(|it| ("SpecUnusable", it))
+        } else {
+            let invalid = parse_cdi_files(&self.paths).find_map(Result::err);
+            Some(invalid.map_or_else(|| ("NoSpec", NO_SPEC.to_owned()), |it| ("SpecInvalid", it)))
         });
         self.is_detecting.then_some(all.len())
     }

@@ -127,13 +127,14 @@ async fn serve_connection(
         .and_then(<[_]>::first);
     let is_server = certificate.is_some_and(|certificate| is_server_certificate(certificate));
     // Agents and users have certificates from the same CA, so a valid certificate is not enough.
-    let (router, lifetime, _slot) = match is_server {
-        true => (routers.servers, Duration::MAX, None),
-        false => (
+    let (router, lifetime, _slot) = if is_server {
+        (routers.servers, Duration::MAX, None)
+    } else {
+        (
             routers.others,
             OTHER_CONNECTION_LIFETIME,
             Some(other_slots.try_acquire().map_err(io::Error::other)?),
-        ),
+        )
     };
     let builder = Builder::new(TokioExecutor::new());
     let served = builder

@@ -38,9 +38,10 @@ pub(super) fn evicted(resource: PressureResource, usage: UsageAndRequest) -> Str
 /// Returns the `status.message` of a run whose files exceed its limit. A Pod's starts like the kubelet's.
 pub(crate) fn disk_limit_exceeded(is_pod: bool, used: u64, limit: u64) -> String {
     let [used, limit] = [used, limit].map(disk_space::format_bytes);
-    let start = match is_pod {
-        true => "Pod ephemeral local storage usage exceeds the total limit of containers",
-        false => "The task exceeds its disk limit of",
+    let start = if is_pod {
+        "Pod ephemeral local storage usage exceeds the total limit of containers"
+    } else {
+        "The task exceeds its disk limit of"
     };
     format!("{start} {limit}. Its writable layers, sandbox, logs and emptyDirs use {used}")
 }

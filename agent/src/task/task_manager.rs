@@ -290,9 +290,10 @@ impl TaskManager {
             return;
         };
         let is_overdue = failure.stop == StopReason::DeadlineExceeded;
-        let grace_ms = failure.grace_ms.unwrap_or(match is_overdue {
-            true => entry.bounded_grace_ms(),
-            false => entry.grace_ms,
+        let grace_ms = failure.grace_ms.unwrap_or(if is_overdue {
+            entry.bounded_grace_ms()
+        } else {
+            entry.grace_ms
         });
         // The time limit, and an eviction without a grace period, also shorten a stop in progress.
         if let RunState::Killing { kill, .. } = entry.run

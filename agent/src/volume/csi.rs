@@ -125,9 +125,10 @@ pub(crate) fn next_step(
     if status.csi.is_none() {
         ProvisionStep::Create(bytes)
     } else if volume.metadata.deletion_timestamp.is_some() {
-        match is_attached {
-            true => ProvisionStep::AwaitDetach("it is deleted once it is detached"),
-            false => ProvisionStep::Delete,
+        if is_attached {
+            ProvisionStep::AwaitDetach("it is deleted once it is detached")
+        } else {
+            ProvisionStep::Delete
         }
     } else if size >= Some(wanted) {
         ProvisionStep::Keep

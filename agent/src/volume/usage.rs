@@ -29,9 +29,10 @@ impl VolumeAmounts {
     }
 
     fn free_min(self) -> u64 {
-        match self.is_measured() {
-            true => self.total / (100 / FREE_PERCENT_MIN),
-            false => 0,
+        if self.is_measured() {
+            self.total / (100 / FREE_PERCENT_MIN)
+        } else {
+            0
         }
     }
 }

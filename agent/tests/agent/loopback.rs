@@ -210,9 +210,10 @@ pub(crate) fn ids_do_not_make_a_task_an_executor() {
         let send = format!("send {port} 'POST /api/v1/executor' '{message}'");
         let info = json!({"executor_id": {"value": "E"}, "framework_id": {"value": "f"}});
         // An executor need not be the agent's user.
-        let user = match rustix::process::geteuid().is_root() {
-            true => "setpriv --reuid 54321",
-            false => "",
+        let user = if rustix::process::geteuid().is_root() {
+            "setpriv --reuid 54321"
+        } else {
+            ""
         };
         let script = format!(r#"{user} bash -c "$SCRIPT"; exec sleep 600"#);
         let spec = json!({

@@ -182,9 +182,10 @@ impl<'a> Evaluator<'_, 'a> {
     ) -> Result<Value<'a>, Error> {
         if let Some(found) = self.qualified(operand, field, scope) {
             let found = found?;
-            return Ok(match optional {
-                true => Value::Optional(Some(Arc::new(found))),
-                false => found,
+            return Ok(if optional {
+                Value::Optional(Some(Arc::new(found)))
+            } else {
+                found
             });
         }
         let value = self.eval(operand, scope)?;

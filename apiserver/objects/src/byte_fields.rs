@@ -22,12 +22,11 @@ pub fn decode(value: &Value) -> Result<Vec<u8>, String> {
         Value::Null => Ok(Vec::new()),
         Value::String(text) => {
             let kept: String;
-            let text = match text.contains(['\r', '\n']) {
-                true => {
-                    kept = text.replace(['\r', '\n'], "");
-                    &kept
-                }
-                false => text,
+            let text = if text.contains(['\r', '\n']) {
+                kept = text.replace(['\r', '\n'], "");
+                &kept
+            } else {
+                text
             };
             LENIENT.decode(text).map_err(|error| error.to_string())
         }

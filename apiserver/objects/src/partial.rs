@@ -34,9 +34,10 @@ macro_rules! partial_structs {
 /// continue after an error.
 #[must_use]
 pub fn read<'a, T: Deserialize<'a> + Default>(object: &'a Value) -> T {
-    match object.is_object() {
-        true => codec::from_value(object).unwrap_or_default(),
-        false => T::default(),
+    if object.is_object() {
+        codec::from_value(object).unwrap_or_default()
+    } else {
+        T::default()
     }
 }
 

@@ -28,9 +28,10 @@ impl ValidationRules {
     /// # Errors
     /// All errors in the rules.
     pub fn compile(schema: &Json, field: &str) -> Result<Option<Self>, Vec<StatusCause>> {
-        match has_rules(schema) {
-            true => Self::compile_shared(&Arc::new(schema.clone()), field),
-            false => Ok(None),
+        if has_rules(schema) {
+            Self::compile_shared(&Arc::new(schema.clone()), field)
+        } else {
+            Ok(None)
         }
     }
 

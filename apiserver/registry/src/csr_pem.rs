@@ -71,8 +71,9 @@ pub fn check_certificates(pem: &[u8]) -> Result<(), String> {
         block.parse_x509().map_err(|error| error.to_string())?;
         is_empty = false;
     }
-    match is_empty {
-        true => Err("must contain at least one CERTIFICATE PEM block".to_owned()),
-        false => Ok(()),
+    if is_empty {
+        Err("must contain at least one CERTIFICATE PEM block".to_owned())
+    } else {
+        Ok(())
     }
 }

@@ -233,9 +233,10 @@ pub fn continue_token(
 
 /// Returns true if the selector matches a stored object.
 pub fn matches(item: &KvItem, selector: &Selector) -> bool {
-    let decode = match selector.fields.is_empty() {
-        true => object::decode_labels,
-        false => object::decode,
+    let decode = if selector.fields.is_empty() {
+        object::decode_labels
+    } else {
+        object::decode
     };
     selector.is_everything()
         || (selector.may_match(object::stored_json(item)) && selector.matches(&decode(item)))

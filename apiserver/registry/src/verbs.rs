@@ -118,12 +118,11 @@ fn authorize_and_plan(
     context: &mut WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
     let refreshed;
-    let write = match context.is_redefined {
-        true => {
-            refreshed = write.with_current_resource(context.registry)?;
-            &refreshed
-        }
-        false => write,
+    let write = if context.is_redefined {
+        refreshed = write.with_current_resource(context.registry)?;
+        &refreshed
+    } else {
+        write
     };
     // The author is still that of the template.
     let template = context.pod_template.take();

@@ -274,9 +274,12 @@ impl<'a> WriteContext<'a> {
         resource: &ResourceDescriptor,
         object: &Value,
     ) -> Result<(), StatusError> {
-        let owns = |staged| match resource.is::<Event>() {
-            true => self.owns_event(staged, object),
-            false => self.authorizer.owns(self.user, object),
+        let owns = |staged| {
+            if resource.is::<Event>() {
+                self.owns_event(staged, object)
+            } else {
+                self.authorizer.owns(self.user, object)
+            }
         };
         if !self.user.is_in(AGENTS) || owns(staged) {
             return Ok(());
@@ -295,9 +298,10 @@ pub fn check_read_owner(
     resource: &ResourceDescriptor,
     object: &Value,
 ) -> Result<(), StatusError> {
-    match !user.is_in(AGENTS) || authorizer.owns(user, object) {
-        true => Ok(()),
-        false => Err(not_owner_error(user, resource, object)),
+    if !user.is_in(AGENTS) || authorizer.owns(user, object) {
+        Ok(())
+    } else {
+        Err(not_owner_error(user, resource, object))
     }
 }
 

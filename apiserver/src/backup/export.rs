@@ -228,9 +228,10 @@ fn resolve<'a>(
         }
     }
     found.retain(|(own, _)| group.is_empty() || *own == group);
-    match found.is_empty() {
-        true => Err(SnapshotError::UnknownKind(word.to_owned())),
-        false => Ok(found),
+    if found.is_empty() {
+        Err(SnapshotError::UnknownKind(word.to_owned()))
+    } else {
+        Ok(found)
     }
 }
 

@@ -134,9 +134,10 @@ pub(crate) async fn respond<S: LiveSource>(
     let is_watch = info.verb == "watch";
     let upgrade = is_watch.then(|| websocket::upgrade_request(&request));
     let upgrade = upgrade.transpose()?.flatten();
-    let permit = match is_watch {
-        true => Some(context.watches.try_acquire(flow_name(&info.user))?),
-        false => current::acquire_permit().await?,
+    let permit = if is_watch {
+        Some(context.watches.try_acquire(flow_name(&info.user))?)
+    } else {
+        current::acquire_permit().await?
     };
     let permits = (
         permit,

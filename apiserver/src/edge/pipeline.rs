@@ -239,9 +239,12 @@ async fn authenticate_and_dispatch(
     }
     let request = Request::from_parts(head, body);
     let is_exempt = request.extensions().get::<RateLimitExemption>().is_some();
-    let work = user.as_ref().map(|user| match is_exempt {
-        true => context.flows.admit(user, summary.labels.route(), None),
-        false => context.admit(user, summary.labels.route()),
+    let work = user.as_ref().map(|user| {
+        if is_exempt {
+            context.flows.admit(user, summary.labels.route(), None)
+        } else {
+            context.admit(user, summary.labels.route())
+        }
     });
     let caller = (user, authentication);
     let handler = dispatch(

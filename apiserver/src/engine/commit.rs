@@ -54,9 +54,12 @@ impl ApiEngine {
         // An earlier attempt has used this id if the outcome is older than the plan, or equally old
         // although the plan creates something. The store then returns that attempt's outcome.
         let creates = results.iter().any(|response| response.code == 201);
-        let is_earlier = |revision| match creates {
-            true => revision <= commit.view_revision,
-            false => revision < commit.view_revision,
+        let is_earlier = |revision| {
+            if creates {
+                revision <= commit.view_revision
+            } else {
+                revision < commit.view_revision
+            }
         };
         match self.store.txn(txn).await.map_err(commit_failure)? {
             TxnOutcome::Applied {

@@ -109,12 +109,13 @@ impl ApiEngine {
             return codec::from_slice(&response).map_err(StatusError::internal);
         }
         let refusals = launches.check_for_earlier_leader(job.request.now);
-        Ok(match refusals.is_empty() {
-            true => LaunchVerdict::Allowed {
+        Ok(if refusals.is_empty() {
+            LaunchVerdict::Allowed {
                 epoch: leadership.epoch,
                 terms: Default::default(),
-            },
-            false => LaunchVerdict::Refused(refusals),
+            }
+        } else {
+            LaunchVerdict::Refused(refusals)
         })
     }
 }

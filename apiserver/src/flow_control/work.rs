@@ -75,9 +75,12 @@ impl RequestWork {
         self: Arc<Self>,
         mut handler: BoxFuture<'static, Result<T, StatusError>>,
     ) -> Result<T, StatusError> {
-        let inline = poll_fn(|cx| match self.needs_thread() {
-            true => Poll::Ready(None),
-            false => self.measure(|| handler.poll_unpin(cx)).map(Some),
+        let inline = poll_fn(|cx| {
+            if self.needs_thread() {
+                Poll::Ready(None)
+            } else {
+                self.measure(|| handler.poll_unpin(cx)).map(Some)
+            }
         });
         if let Some(outcome) = inline.await {
             return self.finish(outcome);
@@ -153,9 +156,10 @@ impl RequestWork {
         let woken = Arc::new(PollWakeup::default());
         let can_block = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         loop {
-            let thread = match can_block && self.needs_thread() {
-                true => self.acquire(&self.capacity.threads, 1).await,
-                false => None,
+            let thread = if can_block && self.needs_thread() {
+                self.acquire(&self.capacity.threads, 1).await
+            } else {
+                None
             };
             if needs_space && self.flow.responses.is_exceeded() {
                 drop(thread);

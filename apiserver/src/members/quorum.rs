@@ -72,10 +72,11 @@ impl VoterCount {
     /// Returns how many more voters may fail before the writes stop.
     #[must_use]
     pub fn tolerated(&self) -> usize {
-        match self.has_leader {
-            true => self.working.saturating_sub(self.needed()),
+        if self.has_leader {
+            self.working.saturating_sub(self.needed())
+        } else {
             // Nothing is replicated, so no voter has shown that it works.
-            false => 0,
+            0
         }
     }
 

@@ -231,9 +231,10 @@ impl ClusterCa {
         sans: &[String],
         now_s: u64,
     ) -> Result<CertAndKey, PkiError> {
-        let key = match matches!(subject, CertSubject::Admin) {
-            true => super::keys::generate_rsa(),
-            false => KeyPair::generate(),
+        let key = if matches!(subject, CertSubject::Admin) {
+            super::keys::generate_rsa()
+        } else {
+            KeyPair::generate()
         };
         let key = key.map_err(failed_to("make a key"))?;
         let params = leaf_params(subject, sans, now_s, key.public_key_raw())?;

@@ -157,9 +157,10 @@ impl CaRotation {
     /// a replayed log says.
     #[must_use]
     pub(crate) fn not_behind(self, present: &TrustState) -> Self {
-        match present.trusts(&self.to) && !present.trusts(&self.from) {
-            true => self.with_stage(CaRotationStage::Done),
-            false => self,
+        if present.trusts(&self.to) && !present.trusts(&self.from) {
+            self.with_stage(CaRotationStage::Done)
+        } else {
+            self
         }
     }
 

@@ -27,11 +27,12 @@ pub(super) fn check_flags(options: &super::Options) -> Result<(), String> {
     let pods = pods.map_err(|problem| format!("--pod-cidr: {problem}"))?;
     let services = options.service_flags.cidr.unwrap_or_default();
     let (network, prefix_length) = services.parts();
-    match pods.overlaps(network, prefix_length) {
-        true => Err(format!(
+    if pods.overlaps(network, prefix_length) {
+        Err(format!(
             "--pod-cidr {pods} overlaps --service-cidr {services}; change one of them"
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

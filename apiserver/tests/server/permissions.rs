@@ -71,9 +71,10 @@ async fn send_request(
         ("impersonate-user", user),
         ("content-type", content_type(method)),
     ];
-    let body = match body.is_null() {
-        true => String::new(),
-        false => body.to_string(),
+    let body = if body.is_null() {
+        String::new()
+    } else {
+        body.to_string()
     };
     raw(admin, method, path, &headers, body).await
 }
@@ -145,9 +146,10 @@ fn resource_requests(root: &str, resource: &Value, namespace: &str) -> Vec<(&'st
     let name = resource["name"].as_str().unwrap();
     let (plural, sub) = name.split_once('/').unwrap_or((name, ""));
     let namespaced = resource["namespaced"] == true;
-    let scope = match namespaced {
-        true => format!("/namespaces/{namespace}"),
-        false => String::new(),
+    let scope = if namespaced {
+        format!("/namespaces/{namespace}")
+    } else {
+        String::new()
     };
     let collection = format!("{root}{scope}/{plural}");
     let everywhere = format!("{root}/{plural}");
@@ -195,9 +197,10 @@ async fn a_user_without_permissions_is_rejected_everywhere() {
     all.extend(EXTRAS.map(|(method, path)| (method, path.to_owned())));
     for (method, path) in &all {
         let (code, response) = send_request(&admin, "nobody", method, path, &Value::Null).await;
-        let expected = match is_own(path) {
-            true => matches!(code, 201 | 400 | 422),
-            false => code == 403,
+        let expected = if is_own(path) {
+            matches!(code, 201 | 400 | 422)
+        } else {
+            code == 403
         };
         assert!(expected, "{method} {path}: {code} {response}");
     }

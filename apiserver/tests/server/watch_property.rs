@@ -121,9 +121,10 @@ fn version(object: &Value) -> u64 {
 
 /// A collection with random selectors.
 fn query(random: &mut StdRng) -> String {
-    let place = match random.random_bool(0.75) {
-        true => format!("/namespaces/{}", NAMESPACES.choose(random).unwrap()),
-        false => String::new(),
+    let place = if random.random_bool(0.75) {
+        format!("/namespaces/{}", NAMESPACES.choose(random).unwrap())
+    } else {
+        String::new()
     };
     let mut term = |field: &str, values: &[&str], chance: f64| {
         let operator = ["%3D", "%3D%3D", "!%3D"].choose(random).unwrap();

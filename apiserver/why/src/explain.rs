@@ -169,9 +169,10 @@ pub(crate) fn health_notes(task: &Task, health: &Health, now: Timestamp) -> Vec<
 /// Formats `, but is failing (CrashLoopBackOff)`, to follow a state that looks healthy.
 pub(crate) fn health_suffix(health: &Health) -> String {
     let level = format!("{:?}", health.level).to_lowercase();
-    match health.is_problem() {
-        true => format!(", but is {level} ({})", health.reason),
-        false => String::new(),
+    if health.is_problem() {
+        format!(", but is {level} ({})", health.reason)
+    } else {
+        String::new()
     }
 }
 

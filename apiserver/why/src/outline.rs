@@ -71,9 +71,10 @@ impl ObjectOutline {
 
     /// Returns its kind. That of a custom resource has its API version, as it may be `Volume` too.
     pub(crate) fn qualified_kind(&self) -> Cow<'_, str> {
-        match self.is_custom() {
-            true => format!("{}.{}", self.kind, self.api_version).into(),
-            false => self.kind.as_str().into(),
+        if self.is_custom() {
+            format!("{}.{}", self.kind, self.api_version).into()
+        } else {
+            self.kind.as_str().into()
         }
     }
 

@@ -217,15 +217,13 @@ fn plan_create(prepared: &PreparedObject, wanted: Value) -> PlannedApply<'_> {
 }
 
 fn plan_update<'a>(prepared: &'a PreparedObject, live: Value, wanted: &Value) -> PlannedApply<'a> {
-    let (action, body) = match *wanted == live {
-        true => (ApplyAction::Unchanged, Value::Null),
-        false => {
-            let mut patch = Value::from(three_way::merge_patch(&live, wanted));
-            // The patch is only valid for the resourceVersion that it was computed against.
-            patch["metadata"]["resourceVersion"] =
-                ObjectIdentity::of(&live).resource_version.into();
-            (ApplyAction::Configured, patch)
-        }
+    let (action, body) = if *wanted == live {
+        (ApplyAction::Unchanged, Value::Null)
+    } else {
+        let mut patch = Value::from(three_way::merge_patch(&live, wanted));
+        // The patch is only valid for the resourceVersion that it was computed against.
+        patch["metadata"]["resourceVersion"] = ObjectIdentity::of(&live).resource_version.into();
+        (ApplyAction::Configured, patch)
     };
     PlannedApply {
         prepared,

@@ -62,9 +62,10 @@ impl FromStr for ForwardedPort {
             Some((local, remote)) => (Some(number(local)?), remote),
             None => (None, text),
         };
-        let remote = match remote.contains(|c: char| c.is_ascii_lowercase()) {
-            true => IntOrString::String(remote.to_owned()),
-            false => IntOrString::Int(number(remote)?.into()),
+        let remote = if remote.contains(|c: char| c.is_ascii_lowercase()) {
+            IntOrString::String(remote.to_owned())
+        } else {
+            IntOrString::Int(number(remote)?.into())
         };
         Ok(Self { local, remote })
     }

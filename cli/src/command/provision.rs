@@ -153,10 +153,11 @@ async fn check_permission(home: &ClusterConnection) -> CliResult {
             &review,
         ))
         .await?;
-    match review["status"]["allowed"] == true {
-        true => Ok(()),
-        false => Err(CliError::new("this user may not start agents")
-            .hint("bind the ClusterRole stoa:provisioner to it")),
+    if review["status"]["allowed"] == true {
+        Ok(())
+    } else {
+        Err(CliError::new("this user may not start agents")
+            .hint("bind the ClusterRole stoa:provisioner to it"))
     }
 }
 
@@ -218,12 +219,13 @@ fn unknown_field(given: &Value, kept: &Value) -> Option<String> {
         .flatten()
         .enumerate()
         .map(|(at, value)| (format!("[{at}]"), value, &kept[at]));
-    fields
-        .chain(items)
-        .find_map(|(path, given, kept)| match kept.is_null() {
-            true => (!given.is_null()).then_some(path),
-            false => Some(path + &unknown_field(given, kept)?),
-        })
+    fields.chain(items).find_map(|(path, given, kept)| {
+        if kept.is_null() {
+            (!given.is_null()).then_some(path)
+        } else {
+            Some(path + &unknown_field(given, kept)?)
+        }
+    })
 }
 
 #[cfg(test)]

@@ -81,9 +81,12 @@ fn table(listing: &QueueListing, args: &Args) -> String {
     for (index, item) in listing.items.iter().enumerate() {
         let cells = cells(item, listing.time.0, is_wide).into_iter();
         let cells = cells.filter(|(heading, _)| is_shown(heading));
-        let cells = cells.map(|(heading, text)| match text.is_empty() {
-            true => (heading.to_owned(), "-".to_owned()),
-            false => (heading.to_owned(), text),
+        let cells = cells.map(|(heading, text)| {
+            if text.is_empty() {
+                (heading.to_owned(), "-".to_owned())
+            } else {
+                (heading.to_owned(), text)
+            }
         });
         let (headings, row) = cells.unzip();
         if index == 0 && !args.no_headers {

@@ -186,9 +186,10 @@ impl RolloutSubject<'_> {
                 .with_code(CliExitCode::Timeout),
         };
         let causes = self.diagnosis().causes(&self.view).await;
-        Err(match causes.is_empty() {
-            true => failure,
-            false => failure.hint(causes.join("\n")),
+        Err(if causes.is_empty() {
+            failure
+        } else {
+            failure.hint(causes.join("\n"))
         })
     }
 
@@ -273,9 +274,10 @@ impl RolloutSubject<'_> {
     }
 
     async fn set_paused(&self, paused: bool) -> CliResult {
-        let (done, unchanged) = match paused {
-            true => ("paused", "is already paused"),
-            false => ("resumed", "is not paused"),
+        let (done, unchanged) = if paused {
+            ("paused", "is already paused")
+        } else {
+            ("resumed", "is not paused")
         };
         let label = self.one.label();
         if self.view.kind != PodOwnerKind::Deployment {

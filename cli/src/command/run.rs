@@ -167,9 +167,10 @@ async fn run_array(
     check_template(&cluster, &job["spec"]["template"]).await?;
     let created = create(&cluster, WorkKind::Job, &job).await?;
     args.note_directory(&cluster, "TASK");
-    match args.detach {
-        true => output::line(&created.to_string()),
-        false => array::follow(&cluster, &created).await,
+    if args.detach {
+        output::line(&created.to_string())
+    } else {
+        array::follow(&cluster, &created).await
     }
 }
 

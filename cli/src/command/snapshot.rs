@@ -204,9 +204,10 @@ async fn read_stopped(dir: PathBuf, pki_dir: Option<PathBuf>) -> CliResult<Snaps
 
 fn verify(file: &Path, key_file: Option<&Path>) -> CliResult<BackupSummary> {
     let (summary, has_keys) = backup::verify(file, key_file).map_err(|error| {
-        let problem = match matches!(error, SnapshotError::Damaged(_)) {
-            true => "is not a valid snapshot",
-            false => "cannot be restored with this key",
+        let problem = if matches!(error, SnapshotError::Damaged(_)) {
+            "is not a valid snapshot"
+        } else {
+            "cannot be restored with this key"
         };
         CliError::new(format!("{} {problem}", file.display())).with_cause(error)
     })?;

@@ -112,9 +112,10 @@ pub(crate) async fn fetch_problems(
 pub(crate) fn render_problems(list: &ProblemList, namespace: Option<&str>) -> Vec<String> {
     let mut lines = Vec::new();
     for problem in &list.items {
-        let place = match namespace.is_none() && !problem.namespace.is_empty() {
-            true => format!(" in namespace {}", problem.namespace),
-            false => String::new(),
+        let place = if namespace.is_none() && !problem.namespace.is_empty() {
+            format!(" in namespace {}", problem.namespace)
+        } else {
+            String::new()
         };
         lines.extend(render(
             &problem.why,

@@ -61,9 +61,10 @@ impl FromStr for GoTemplate {
             }
         }
         parts.push(GoTemplatePart::Text(rest.to_owned()));
-        match open.is_empty() {
-            true => Ok(Self(parts)),
-            false => Err("`range` without an `end`".to_owned()),
+        if open.is_empty() {
+            Ok(Self(parts))
+        } else {
+            Err("`range` without an `end`".to_owned())
         }
     }
 }

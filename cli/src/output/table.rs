@@ -69,9 +69,12 @@ fn label_cells(object: &Value, style: TableStyle<'_>) -> Vec<String> {
         return Vec::new();
     }
     let labels = object_meta(object).labels.unwrap_or_default();
-    let all = style.show_labels.then(|| match labels.is_empty() {
-        true => "<none>".to_owned(),
-        false => format_labels(&labels),
+    let all = style.show_labels.then(|| {
+        if labels.is_empty() {
+            "<none>".to_owned()
+        } else {
+            format_labels(&labels)
+        }
     });
     let keys = style.label_columns.iter();
     let values = keys.map(|key| labels.get(key).cloned().unwrap_or_default());

@@ -30,9 +30,10 @@ struct TrackedWorkload {
 
 impl TrackedWorkload {
     fn phase(&self) -> WorkloadPhase {
-        match self.is_deleted {
-            true => WorkloadPhase::Failed,
-            false => self.view.phase(),
+        if self.is_deleted {
+            WorkloadPhase::Failed
+        } else {
+            self.view.phase()
         }
     }
 
@@ -48,9 +49,10 @@ impl TrackedWorkload {
     }
 
     fn state(&self) -> String {
-        match self.is_deleted {
-            true => "was deleted".to_owned(),
-            false => self.view.state(),
+        if self.is_deleted {
+            "was deleted".to_owned()
+        } else {
+            self.view.state()
         }
     }
 

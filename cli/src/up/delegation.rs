@@ -59,9 +59,10 @@ async fn call_systemd(verb: &str, words: &str) -> io::Result<()> {
     command.args(["--user", verb]).args(manager);
     command.args(words.split(' ')).stdin(Stdio::null());
     let output = command.kill_on_drop(true).output().await?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(io::ErrorKind::NotConnected.into()),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(io::ErrorKind::NotConnected.into())
     }
 }
 

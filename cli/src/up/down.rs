@@ -28,9 +28,10 @@ pub(crate) struct Args {
 
 /// Runs `down`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    let layout = match args.delete_data {
-        true => args.dir.find_to_delete(outer)?,
-        false => args.dir.find(outer)?,
+    let layout = if args.delete_data {
+        args.dir.find_to_delete(outer)?
+    } else {
+        args.dir.find(outer)?
     };
     let [interrupted, forced] = runtime::signal_tokens()?;
     let first = interrupted.clone().cancelled_owned();
@@ -99,11 +100,12 @@ fn stop_deleted(layout: &UpDataDir, deletes: bool) -> CliResult<String> {
         let _has_other_files = fs::remove_dir(layout.root());
         return Ok(format!("deleted the rest of the cluster in {root}"));
     }
-    match was_running {
-        true => Ok(format!(
+    if was_running {
+        Ok(format!(
             "stopped the cluster whose files were deleted from {root}"
-        )),
-        false => Err(no_cluster(layout)),
+        ))
+    } else {
+        Err(no_cluster(layout))
     }
 }
 

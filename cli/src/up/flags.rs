@@ -193,9 +193,10 @@ impl Args {
             no_user_namespace: self.no_user_namespace,
             registries: self.registries.to_args()?,
         };
-        Ok(match self.forget_flags {
-            true => given.or(&RememberedFlags::default()),
-            false => given.or(saved),
+        Ok(if self.forget_flags {
+            given.or(&RememberedFlags::default())
+        } else {
+            given.or(saved)
         })
     }
 }

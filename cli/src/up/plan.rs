@@ -225,10 +225,11 @@ impl LocalClusterPlan {
         let saved = self.service_cidr;
         let suits = |range: &ClusterIpRange| range.parts().0.is_loopback() != has_nftables;
         let others = (0..256).map(|n| random % (256 * 254) + n).filter_map(|n| {
-            let range = match has_nftables {
-                true => format!("10.{}.{}.0/20", 96 + n % 16, n / 16 % 16 * 16),
+            let range = if has_nftables {
+                format!("10.{}.{}.0/20", 96 + n % 16, n / 16 % 16 * 16)
+            } else {
                 // 127.0.0.0/16 has the addresses that hosts use themselves.
-                false => format!("127.{}.0.0/16", 1 + n % 254),
+                format!("127.{}.0.0/16", 1 + n % 254)
             };
             range.parse().ok()
         });

@@ -52,9 +52,10 @@ impl ReservedPorts {
                 break;
             }
             let block = first..=first + PORTS_PER_AGENT - 1;
-            match self.claim(&format!("task-ports-{first}")) {
-                true => free.push(block),
-                false => shared.push(block),
+            if self.claim(&format!("task-ports-{first}")) {
+                free.push(block)
+            } else {
+                shared.push(block)
             }
         }
         free.into_iter().chain(shared).take(agents).collect()

@@ -127,9 +127,10 @@ async fn print_running(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult
     if problems.is_empty() || !is_healthy {
         output::lines(&render_problems(&list, None))?;
     }
-    match is_healthy && problems.is_empty() {
-        true => Ok(()),
-        false => Err(CliError::silent(CliExitCode::Failure)),
+    if is_healthy && problems.is_empty() {
+        Ok(())
+    } else {
+        Err(CliError::silent(CliExitCode::Failure))
     }
 }
 

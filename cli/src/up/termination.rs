@@ -37,9 +37,10 @@ impl StopTimeout {
     }
 
     pub(super) fn has_expired(&mut self) -> bool {
-        self.elapsed = match terminating(&self.agent_dirs).is_empty() {
-            true => self.elapsed + Self::STEP,
-            false => Duration::ZERO,
+        self.elapsed = if terminating(&self.agent_dirs).is_empty() {
+            self.elapsed + Self::STEP
+        } else {
+            Duration::ZERO
         };
         self.elapsed >= self.limit
     }

@@ -328,9 +328,10 @@ impl<'a> GroupView<'a> {
                 .iter()
                 .any(|one| one == HOST_FINALIZER)
         });
-        match self.blocker.is_none() && is_protected {
-            true => self.bounds.1.saturating_sub(self.state.size()),
-            false => 0,
+        if self.blocker.is_none() && is_protected {
+            self.bounds.1.saturating_sub(self.state.size())
+        } else {
+            0
         }
     }
 

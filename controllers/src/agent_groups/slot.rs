@@ -104,11 +104,12 @@ impl<'a> PlanSlot<'a> {
             let mut own = member.tasks.iter();
             own.any(|task| sharing == Sharing::OnePerAgent && task.framework == other.framework)
         };
-        match self.planned.iter().any(conflicts)
+        if self.planned.iter().any(conflicts)
             || sharing == Sharing::Exclusive && !self.is_empty(cache)
         {
-            true => Err(PlacementObstacle::Insufficient),
-            false => Ok(source),
+            Err(PlacementObstacle::Insufficient)
+        } else {
+            Ok(source)
         }
     }
 

@@ -138,9 +138,10 @@ fn unreachable(view: &GroupView<'_>) -> Option<Finding> {
         Some(cause) => format!("nothing is replaced for now, because {}", cause.describe()),
         None => "its host is stopped once no task waits for it, unless it has a volume".to_owned(),
     };
-    let remedy = match view.checks_hosts() {
-        true => "its provider has not reported its end",
-        false => "`stoa provision --status` would notice an ended host at once",
+    let remedy = if view.checks_hosts() {
+        "its provider has not reported its end"
+    } else {
+        "`stoa provision --status` would notice an ended host at once"
     };
     let name = &agent.name;
     let text = format!(

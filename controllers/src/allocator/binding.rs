@@ -149,9 +149,10 @@ impl AllocationRound<'_> {
             let starvation = &round.allocator.starvation;
             context.bypass = starvation.full_bypass(unit, context.run_time, round.now_ms);
             context.bypass.guarantees = true;
-            context.cause = match nomination.has_victims {
-                true => PlacementCause::Preemption,
-                false => PlacementCause::Nomination,
+            context.cause = if nomination.has_victims {
+                PlacementCause::Preemption
+            } else {
+                PlacementCause::Nomination
             };
             let agent_of = |member: &ColocatedRequest<'_>| agents.get(&member.tasks.first()?.key);
             let assigned: Vec<&ObjectName> = context.members.iter().filter_map(agent_of).collect();

@@ -161,9 +161,10 @@ impl Allocator {
             missing_abilities: described.map_or_else(Vec::new, |of| of.abilities.missing_names()),
             reservation: target.source.as_ref().map(ToString::to_string),
             reserved: self.offered_reservations(cache, offer),
-            volumes: match framework.is_some_and(|framework| framework.is_mesos) {
-                true => self.offerable_volumes(cache, offer),
-                false => Vec::new(),
+            volumes: if framework.is_some_and(|framework| framework.is_mesos) {
+                self.offerable_volumes(cache, offer)
+            } else {
+                Vec::new()
             },
             maintenance: agent.and_then(|of| self.next_unavailability(of, now_ms)),
             run_time: Some(cache.run_time_of(&offer.pool)).filter(|it| it.sets_terms()),

@@ -148,9 +148,10 @@ impl StartForecast {
             return Some(now_ms);
         }
         let plan_ms = self.allocator.starvation.next_ms().unwrap_or(u64::MAX);
-        let step_ms = match self.work > WORK_MAX / 2 {
-            true => (now_ms - self.began_ms) / COARSE_STEP_DIVISOR,
-            false => 0,
+        let step_ms = if self.work > WORK_MAX / 2 {
+            (now_ms - self.began_ms) / COARSE_STEP_DIVISOR
+        } else {
+            0
         };
         let next_ms = self.next_event_ms()?.min(plan_ms).max(now_ms + step_ms);
         (next_ms - self.began_ms <= HORIZON_MS).then_some(next_ms)

@@ -70,12 +70,13 @@ impl CheckedLaunch {
         request: &PlacementRequest<'_>,
         found: PlacementObstacle,
     ) -> LaunchObstacle {
-        match matches!(
+        if matches!(
             found,
             PlacementObstacle::Insufficient | PlacementObstacle::TooLarge
         ) {
-            true => LaunchObstacle::Shortfall(request.shortfalls(&self.capacity.usable(account))),
-            false => LaunchObstacle::Placement(found),
+            LaunchObstacle::Shortfall(request.shortfalls(&self.capacity.usable(account)))
+        } else {
+            LaunchObstacle::Placement(found)
         }
     }
 }
@@ -147,9 +148,10 @@ impl Allocator {
         let mut terms = BTreeMap::new();
         let refused = self.assume_all(state, launches, &mut terms);
         for key in &offers {
-            match refused.is_empty() && !dry_run {
-                true => self.await_commit(key),
-                false => drop(self.take_launches(key)),
+            if refused.is_empty() && !dry_run {
+                self.await_commit(key)
+            } else {
+                drop(self.take_launches(key))
             }
         }
         for launch in earlier {

@@ -131,9 +131,10 @@ impl AllocationRound<'_> {
             .offers
             .get(&key)
             .is_some_and(|it| !it.resources.ports().is_empty());
-        let amount = match has_ports && !to.framework.is_mesos {
-            true => amount.clone(),
-            false => self.with_ports(&target, amount),
+        let amount = if has_ports && !to.framework.is_mesos {
+            amount.clone()
+        } else {
+            self.with_ports(&target, amount)
         };
         self.extend_draft(&key, &amount, &ReservedParts::from_iter(reserved));
         key

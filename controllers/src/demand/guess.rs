@@ -32,9 +32,10 @@ pub(super) fn size(
         let is_share = source == DemandSource::Share;
         let evicts = is_share && may_preempt(view.cache, &pool.name);
         let agent = largest_agent(view, framework, pool, evicts);
-        let mut size = match is_share {
-            true => share(view, pool, offered, &agent)?,
-            false => with_cpus(&agent, agent.get(CPUS)),
+        let mut size = if is_share {
+            share(view, pool, offered, &agent)?
+        } else {
+            with_cpus(&agent, agent.get(CPUS))
         };
         let headroom = view
             .shares
@@ -77,9 +78,12 @@ fn share(
         let is_used_up = |name| !level.guarantees.get(name).is_zero() && left.get(name).is_zero();
         let is_usable = !left.is_zero() && !is_used_up(CPUS) && !is_used_up(MEM);
         // A task needs memory, whether or not that is guaranteed.
-        is_usable.then(|| match left.get(MEM).is_zero() {
-            true => Resources::max(&left, &with_cpus(agent, left.get(CPUS))),
-            false => left,
+        is_usable.then(|| {
+            if left.get(MEM).is_zero() {
+                Resources::max(&left, &with_cpus(agent, left.get(CPUS)))
+            } else {
+                left
+            }
         })
     });
     guaranteed.or_else(|| {

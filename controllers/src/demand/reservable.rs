@@ -143,9 +143,10 @@ impl<'a> GuaranteeHeadroom<'a> {
         let is_outside = |it: &CachedReservation| {
             selects(it) && !self_and_ancestors(&it.pool).any(is_guaranteed)
         };
-        let peaks = match owed.is_zero() {
-            true => ReservedPeaks::default(),
-            false => ReservedPeaks::new(cache, ledger, is_outside),
+        let peaks = if owed.is_zero() {
+            ReservedPeaks::default()
+        } else {
+            ReservedPeaks::new(cache, ledger, is_outside)
         };
         Self {
             ledger,

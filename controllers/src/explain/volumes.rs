@@ -86,12 +86,13 @@ fn volume_problem(
     };
     let is_unreachable =
         (cache.agents.get(name)).is_some_and(|it| it.phase == AgentPhase::Unreachable);
-    let remedy = match is_unreachable && &*key.namespace == VOLUME_NAMESPACE {
-        true => format!(
+    let remedy = if is_unreachable && &*key.namespace == VOLUME_NAMESPACE {
+        format!(
             "if the host is permanently gone, run `stoa delete agent {name}`, and restore a backup \
              with `stoa claim import`"
-        ),
-        false => "the data cannot move to another agent".to_owned(),
+        )
+    } else {
+        "the data cannot move to another agent".to_owned()
     };
     Some((
         format!("is on agent {name}, which is {state}"),

@@ -120,9 +120,10 @@ impl Shares {
         let levels = self.self_and_ancestors(pool).chain(self.pools.get(""));
         let others = levels.filter_map(|node| {
             let child = node.pools.overtakable.as_ref()?;
-            match *child == node.name {
-                true => Some((node.next_framework.clone()?, child.clone())),
-                false => self.next_in(child),
+            if *child == node.name {
+                Some((node.next_framework.clone()?, child.clone()))
+            } else {
+                self.next_in(child)
             }
         });
         others.chain(sibling).filter(|it| it != next).collect()

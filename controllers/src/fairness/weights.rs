@@ -89,9 +89,10 @@ impl WeightAndUsage {
         reason = "the cast saturates for a pool without usage, and its range then bounds the weight"
     )]
     fn adjusted_milli(self, all: Self) -> u64 {
-        let factor = match all.usage > 0.0 {
-            true => self.weight / all.weight / (self.usage / all.usage),
-            false => 1.0,
+        let factor = if all.usage > 0.0 {
+            self.weight / all.weight / (self.usage / all.usage)
+        } else {
+            1.0
         };
         (self.weight * factor).round() as u64
     }

@@ -109,9 +109,10 @@ impl AffinityIndex {
     ) -> bool {
         // The task may be bound before its nomination ends, so the two have separate entries.
         let id = format!("nominated/{}", task.meta.uid);
-        match is_nominated {
-            true => self.insert(agent, task, id, true),
-            false => self.remove(agent, &id),
+        if is_nominated {
+            self.insert(agent, task, id, true)
+        } else {
+            self.remove(agent, &id)
         }
     }
 

@@ -56,9 +56,10 @@ impl AgentAccount {
 
     /// Returns what one of the bookings keeps from others.
     pub(crate) fn taken_by<'a>(&'a self, booking: &'a Booking) -> &'a Resources {
-        match booking.exclusive {
-            true => self.total(),
-            false => &booking.resources,
+        if booking.exclusive {
+            self.total()
+        } else {
+            &booking.resources
         }
     }
 }

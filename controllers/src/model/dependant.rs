@@ -77,9 +77,10 @@ impl Dependant {
             let was_met = is_retry || awaited.contains(one);
             one.is_optional = was_met && one.recorded(&status.conditions).is_none();
         }
-        let cause = match is_retry {
-            true => NextRunCause::Retry,
-            false => NextRunCause::of_spec(metadata),
+        let cause = if is_retry {
+            NextRunCause::Retry
+        } else {
+            NextRunCause::of_spec(metadata)
         };
         Self::new(dependencies, &status.conditions, Some(cause))
     }

@@ -210,9 +210,10 @@ impl Cacheable for CachedOffer {
         } else {
             &status.accepted
         };
-        let resources = match spec.revocable {
-            true => exact_resources(resources).into_revocable(),
-            false => exact_resources(resources),
+        let resources = if spec.revocable {
+            exact_resources(resources).into_revocable()
+        } else {
+            exact_resources(resources)
         };
         Self {
             meta: meta(&kind.metadata),

@@ -51,9 +51,10 @@ impl Period {
         let mut peak = Resources::default();
         let mut sum = Resources::default();
         for (_, is_start, amount) in changes {
-            sum = match is_start {
-                true => sum.saturating_add(amount),
-                false => sum.saturating_sub(amount),
+            sum = if is_start {
+                sum.saturating_add(amount)
+            } else {
+                sum.saturating_sub(amount)
             };
             peak = Resources::max(&peak, &sum);
         }

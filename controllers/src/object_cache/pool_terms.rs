@@ -44,18 +44,20 @@ impl ObjectCache {
     pub(crate) fn bid_max(&self, pool: &CachedPool, namespace: &ObjectName) -> Option<i64> {
         let is_empty = pool.budget?.amount <= 0.0;
         let account = (pool.name.clone(), namespace.clone());
-        Some(match is_empty || self.spent_budgets.contains(&account) {
-            true => to_millionths(pool.reserve_price),
-            false => i64::MAX,
+        Some(if is_empty || self.spent_budgets.contains(&account) {
+            to_millionths(pool.reserve_price)
+        } else {
+            i64::MAX
         })
     }
 }
 
 /// Returns the task's bid. One that cannot state any bids the reserve price.
 fn bid_millionths(pool: &CachedPool, task: &CachedTask) -> i64 {
-    match task.mesos.is_some() || task.is_placeholder() {
-        true => to_millionths(task.bid.max(pool.reserve_price)),
-        false => to_millionths(task.bid),
+    if task.mesos.is_some() || task.is_placeholder() {
+        to_millionths(task.bid.max(pool.reserve_price))
+    } else {
+        to_millionths(task.bid)
     }
 }
 

@@ -233,9 +233,10 @@ impl<'a> AgentSearch<'a> {
     }
 
     fn strategy(&self, tier: Option<AgentTier>) -> Strategy {
-        match tier.is_some_and(|tier| tier.is_removable) {
-            true => Strategy::Pack,
-            false => self.request.strategy,
+        if tier.is_some_and(|tier| tier.is_removable) {
+            Strategy::Pack
+        } else {
+            self.request.strategy
         }
     }
 

@@ -32,9 +32,10 @@ impl PreemptionContext<'_> {
     pub(super) fn fingerprint(&self, policy_changes: u64) -> [u64; 4] {
         let last_overrun = self.cache.overrun_tasks(self.now_ms).last();
         // Whether an offer may be rescinded changes with time.
-        let time_ms = match self.offers.is_empty() {
-            true => last_overrun.map_or(0, |(at_ms, _)| at_ms),
-            false => self.now_ms,
+        let time_ms = if self.offers.is_empty() {
+            last_overrun.map_or(0, |(at_ms, _)| at_ms)
+        } else {
+            self.now_ms
         };
         let churn = self.cache.task_churn();
         [self.ledger.stamp(), churn, policy_changes, time_ms]

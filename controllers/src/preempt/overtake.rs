@@ -58,9 +58,10 @@ impl Preemptor {
             }
             // Its own nomination must not count against its guarantee.
             nomination.release(hold, context.ledger, context.shares);
-            match is_guaranteed(context, pool, unit) || replaces_guaranteed(context, nomination) {
-                true => nomination.add_holds(hold, context.ledger, context.shares),
-                false => released.push(hold.clone()),
+            if is_guaranteed(context, pool, unit) || replaces_guaranteed(context, nomination) {
+                nomination.add_holds(hold, context.ledger, context.shares)
+            } else {
+                released.push(hold.clone())
             }
         }
         released

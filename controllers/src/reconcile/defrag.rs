@@ -254,12 +254,13 @@ impl DefragReconciler {
                     .request_eviction(&[&one.task], cause, &message, now_ms, result);
             }
         }
-        let (stage, timeout_ms) = match replaces {
-            true => (
+        let (stage, timeout_ms) = if replaces {
+            (
                 DefragStage::Placing { since_ms: now_ms },
                 PLACEMENT_TIMEOUT_MS,
-            ),
-            false => (DefragStage::Evicting, PLAN_TIMEOUT_MS),
+            )
+        } else {
+            (DefragStage::Evicting, PLAN_TIMEOUT_MS)
         };
         self.marks.mark(agent.clone());
         let active = ActiveDefragPlan {

@@ -155,9 +155,10 @@ impl Reconciler for ReservationReconciler {
                 .min();
             self.forget_assumed(cache, cluster.ledger);
             self.enlarged.shrink(&cluster, &mut result, now_ms);
-            let changed = match result.writes.is_empty() {
-                true => reconcile_all(&cluster, &self.scope, &mut result, now_ms),
-                false => None,
+            let changed = if result.writes.is_empty() {
+                reconcile_all(&cluster, &self.scope, &mut result, now_ms)
+            } else {
+                None
             };
             if result.writes.is_empty() {
                 self.scope.clear();

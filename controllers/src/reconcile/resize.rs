@@ -52,9 +52,10 @@ fn is_resizing(task: &CachedTask) -> bool {
 
 /// Returns the task's requests, with the kind of CPUs that its run has.
 fn wanted_charge(task: &CachedTask) -> Resources {
-    match task.charged_resources().has_revocable() {
-        true => task.shape.resources.clone().into_revocable(),
-        false => task.shape.resources.clone(),
+    if task.charged_resources().has_revocable() {
+        task.shape.resources.clone().into_revocable()
+    } else {
+        task.shape.resources.clone()
     }
 }
 

@@ -65,9 +65,10 @@ impl RestoreGate {
             restore.first_heartbeat_at.get_or_insert(now.clone());
         }
         // Agents that the snapshot does not know get the time to register.
-        let wait_ms = match self.awaited.is_empty() {
-            true => silent_after_ms(self.timeout_ms),
-            false => self.timeout_ms,
+        let wait_ms = if self.awaited.is_empty() {
+            silent_after_ms(self.timeout_ms)
+        } else {
+            self.timeout_ms
         };
         let since_ms = restore.first_heartbeat_at.as_ref().map(unix_ms);
         self.until_ms =
@@ -103,9 +104,10 @@ impl RestoreGate {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        let names = match examples.is_empty() {
-            true => "an agent that is newer than the snapshot".to_owned(),
-            false => examples.join(", "),
+        let names = if examples.is_empty() {
+            "an agent that is newer than the snapshot".to_owned()
+        } else {
+            examples.join(", ")
         };
         let until = self
             .until_ms

@@ -195,9 +195,10 @@ fn unreachable_status(
     let message = unreachable_message(cache, agent, task);
     let is_current =
         task.state == TaskState::Unreachable && task.status_text.as_ref() == Some(&message);
-    let reason = match task.mesos.is_some() && is_withheld(agent) {
-        true => MOST_AGENTS_SILENT,
-        false => "AgentUnreachable",
+    let reason = if task.mesos.is_some() && is_withheld(agent) {
+        MOST_AGENTS_SILENT
+    } else {
+        "AgentUnreachable"
     };
     (!is_current).then(|| {
         json!({

@@ -169,9 +169,10 @@ impl<'a> EarliestFitInput<'a> {
         let capacity = account
             .total()
             .saturating_sub(&sum_scalars(permanent.map(|(held, _)| held)));
-        let capacity = match self.awaits_bookings {
-            true => self.bypass.leave_soft_holds(account, pool, &capacity),
-            false => self.bypass.leave(account, pool, &capacity),
+        let capacity = if self.awaits_bookings {
+            self.bypass.leave_soft_holds(account, pool, &capacity)
+        } else {
+            self.bypass.leave(account, pool, &capacity)
         };
         PackingSlot::new(agent, capacity, self.members, |member| {
             let request = member.placement(self.cache, self.pool, self.bypass);
@@ -205,9 +206,12 @@ impl<'a> EarliestFitInput<'a> {
         let booked = bookings.filter(|_| self.awaits_bookings);
         let booked = booked.map(move |it| {
             let reservation = self.cache.reservations.get(&it.reservation);
-            let usable_ms = reservation.and_then(|one| match is_others(&one.pool) {
-                true => one.expires_ms,
-                false => one.starts_ms,
+            let usable_ms = reservation.and_then(|one| {
+                if is_others(&one.pool) {
+                    one.expires_ms
+                } else {
+                    one.starts_ms
+                }
             });
             (account.taken_by(it), usable_ms)
         });

@@ -300,9 +300,10 @@ impl WorkloadCore {
             random: &self.random,
         };
         let controller = &mut self.controllers[key.0];
-        let mut plan = match self.has_seen_restore && key.0 < self.owner_count {
-            true => WritePlan::default(),
-            false => controller.reconcile(&key.1, &context),
+        let mut plan = if self.has_seen_restore && key.0 < self.owner_count {
+            WritePlan::default()
+        } else {
+            controller.reconcile(&key.1, &context)
         };
         if let Some(state) = context.recovery.relied_on() {
             plan.require(state);

@@ -245,9 +245,10 @@ impl<'a> CronJobSync<'a> {
         let missed = runs.skip(1).take_while(|run| *run < due);
         let missed: Vec<_> = missed.take(MISSED_MAX + 1).collect();
         if let Some(first) = missed.first() {
-            let reason = match missed.len() > MISSED_MAX {
-                true => "TooManyMissedTimes",
-                false => "MissSchedule",
+            let reason = if missed.len() > MISSED_MAX {
+                "TooManyMissedTimes"
+            } else {
+                "MissSchedule"
             };
             let message = format!("Missed the runs from {first} on; starting only that of {due}");
             self.warn(reason, message);

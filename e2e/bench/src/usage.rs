@@ -93,9 +93,10 @@ impl ThreadCpuTimes {
                 times.insert(path, time_ns);
             }
         }
-        match times.is_empty() {
-            true => Err(TestError::new("this kernel has no /proc/PID/schedstat")),
-            false => Ok(Self(times)),
+        if times.is_empty() {
+            Err(TestError::new("this kernel has no /proc/PID/schedstat"))
+        } else {
+            Ok(Self(times))
         }
     }
 

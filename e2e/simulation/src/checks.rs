@@ -150,9 +150,10 @@ impl InvariantChecker {
             text(&pod["metadata"]["uid"]),
             PodFacts::new(pod, change.is_removal),
         );
-        let old = match change.is_removal {
-            true => self.pods.remove(&uid),
-            false => self.pods.insert(uid.clone(), new.clone()),
+        let old = if change.is_removal {
+            self.pods.remove(&uid)
+        } else {
+            self.pods.insert(uid.clone(), new.clone())
         };
         let old = old.unwrap_or_default();
         PodTransition { uid, old, new }

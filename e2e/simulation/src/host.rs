@@ -143,9 +143,10 @@ impl SimulatedHost {
 
     /// Returns from when messages pass between this agent and a server that is up.
     pub(crate) const fn connected_from_ms(&self) -> u64 {
-        match self.is_lost || self.is_off {
-            true => NEVER_MS,
-            false => self.cut_off_until_ms,
+        if self.is_lost || self.is_off {
+            NEVER_MS
+        } else {
+            self.cut_off_until_ms
         }
     }
 

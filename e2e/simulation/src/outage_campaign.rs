@@ -186,9 +186,10 @@ impl OutageRun {
             self.is_noticed |= is_down || self.partition_ms.is_some_and(is_watched);
             let is_blind = is_down || self.is_noticed && self.partition_ms.is_some();
             self.world.server.api.are_webhooks_down = self.is_webhook_down();
-            let next_ms = match self.world.replicas.is_down(now_ms) {
-                true => self.world.replicas.down_until_ms,
-                false => now_ms + 1_000,
+            let next_ms = if self.world.replicas.is_down(now_ms) {
+                self.world.replicas.down_until_ms
+            } else {
+                now_ms + 1_000
             };
             let step_ms = next_ms.min(until_ms) - now_ms;
             self.world.checker.pass(step_ms, is_blind);

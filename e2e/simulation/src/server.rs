@@ -243,9 +243,10 @@ impl SimulatedServer {
         &mut self,
         now: Timestamp,
     ) -> Result<Vec<KeyChange>, StatusError> {
-        match std::mem::take(&mut self.has_changed_system_objects) {
-            true => MemoryReconcilers::ensure_system_objects(&mut self.api, now),
-            false => Ok(Vec::new()),
+        if std::mem::take(&mut self.has_changed_system_objects) {
+            MemoryReconcilers::ensure_system_objects(&mut self.api, now)
+        } else {
+            Ok(Vec::new())
         }
     }
 
@@ -314,9 +315,10 @@ impl SimulatedServer {
         let changes: Vec<_> = changes.into_iter().filter_map(StoredChange::new).collect();
         for StoredChange { object, is_removal } in &changes {
             let all = self.objects.entry(object.plural.clone()).or_default();
-            match is_removal {
-                true => all.remove(&object.key),
-                false => all.insert(object.key.clone(), Arc::clone(object)),
+            if *is_removal {
+                all.remove(&object.key)
+            } else {
+                all.insert(object.key.clone(), Arc::clone(object))
             };
         }
         changes

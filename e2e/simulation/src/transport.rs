@@ -269,9 +269,10 @@ impl SimulatedNetwork {
         let watches = self.watches.keys().copied();
         let watches = watches.filter(|(client, watched)| *watched == plural && selects(*client));
         for watch in watches.collect::<Vec<_>>() {
-            match self.chance(self.fault_rate / 4.0) {
-                true => self.relist(watch),
-                false => self.send_updates(watch, vec![update.clone()]),
+            if self.chance(self.fault_rate / 4.0) {
+                self.relist(watch)
+            } else {
+                self.send_updates(watch, vec![update.clone()])
             }
         }
     }

@@ -400,9 +400,10 @@ impl<C: CommitChecker> SimulatedWorld<C> {
         self.checker.check_commit(client, &changes, &self.server)?;
         for change in changes {
             let object = Arc::clone(&change.object);
-            let update = match change.is_removal {
-                true => ListWatchUpdate::Deleted(change.object),
-                false => ListWatchUpdate::Item(change.object),
+            let update = if change.is_removal {
+                ListWatchUpdate::Deleted(change.object)
+            } else {
+                ListWatchUpdate::Item(change.object)
             };
             let selects = |client| self.server.selects(client, &object);
             self.network.broadcast(&object.plural, &update, selects);

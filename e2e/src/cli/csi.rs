@@ -30,9 +30,10 @@ pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let all = CsiFault::value_variants();
-    let rounds: Vec<&[CsiFault]> = match args.fault.is_empty() {
-        true => all.chunks(1).chain([all]).collect(),
-        false => vec![&args.fault],
+    let rounds: Vec<&[CsiFault]> = if args.fault.is_empty() {
+        all.chunks(1).chain([all]).collect()
+    } else {
+        vec![&args.fault]
     };
     let mut campaign = Box::pin(CsiCampaign::start(3)).await?;
     for faults in rounds {

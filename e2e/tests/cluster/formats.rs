@@ -350,13 +350,15 @@ fn python_json(value: &Value) -> String {
             format!("{{{}}}", joined(fields.iter().map(field).collect()))
         }
         Value::String(_) => {
-            let escaped = |c: char| match c.is_ascii() {
-                true => c.to_string(),
-                false => c
-                    .encode_utf16(&mut [0; 2])
-                    .iter()
-                    .map(|unit| format!("\\u{unit:04x}"))
-                    .collect(),
+            let escaped = |c: char| {
+                if c.is_ascii() {
+                    c.to_string()
+                } else {
+                    c.encode_utf16(&mut [0; 2])
+                        .iter()
+                        .map(|unit| format!("\\u{unit:04x}"))
+                        .collect()
+                }
             };
             value.to_string().chars().map(escaped).collect()
         }

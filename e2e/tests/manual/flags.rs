@@ -63,9 +63,10 @@ impl HelpPage {
         };
         let mut heading = "";
         for line in rest.lines().filter(|line| !line.trim().is_empty()) {
-            let entries = match heading.to_lowercase().ends_with("commands:") {
-                true => &mut page.commands,
-                false => &mut page.flags,
+            let entries = if heading.to_lowercase().ends_with("commands:") {
+                &mut page.commands
+            } else {
+                &mut page.flags
             };
             let text = line.trim_start();
             match line.len() - text.len() {

@@ -157,9 +157,12 @@ pub(crate) fn trials() -> Vec<Trial> {
             }
             false => Prerequisite::program("curl"),
         };
-        client.trial(&name, move |_| match has_namespaces {
-            true => tutorial.follow_in_namespaces(),
-            false => tutorial.run(false),
+        client.trial(&name, move |_| {
+            if has_namespaces {
+                tutorial.follow_in_namespaces()
+            } else {
+                tutorial.run(false)
+            }
         })
     };
     TUTORIALS.map(trial).into()

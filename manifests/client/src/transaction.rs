@@ -51,11 +51,12 @@ impl TransactionResponseBody for WrittenObjects {
         let results = JsonFields::of(json).value_of("results");
         let mut items = JsonItems::of(results.unwrap_or_default());
         let all: serde_json::Result<_> = items.by_ref().map(WrittenObject::decode).collect();
-        match items.is_complete() {
-            true => all.map(Self),
-            false => Err(serde::de::Error::custom(
+        if items.is_complete() {
+            all.map(Self)
+        } else {
+            Err(serde::de::Error::custom(
                 "the response has no list of results",
-            )),
+            ))
         }
     }
 }

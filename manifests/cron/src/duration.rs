@@ -6,9 +6,10 @@ const SECOND_NS: u128 = 1_000_000_000;
 pub(crate) fn period_s(text: &str) -> Option<i64> {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let nanoseconds = i64::try_from(parse_ns(unsigned)?).ok()?;
-    match text.starts_with('-') {
-        true => Some(1),
-        false => Some((nanoseconds / 1_000_000_000).max(1)),
+    if text.starts_with('-') {
+        Some(1)
+    } else {
+        Some((nanoseconds / 1_000_000_000).max(1))
     }
 }
 

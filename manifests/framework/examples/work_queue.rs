@@ -76,9 +76,10 @@ impl QueueScheduler {
         let is_overdue =
             self.stalled_since.is_some() && round.now().duration_since(since) >= LOCALITY_WAIT;
         for unit in remote {
-            match is_overdue {
-                true => _ = unit.best_fit(&mut round.offers),
-                false => round.wait(unit, "waits for the agent that has its data"),
+            if is_overdue {
+                _ = unit.best_fit(&mut round.offers);
+            } else {
+                round.wait(unit, "waits for the agent that has its data")
             }
         }
     }
@@ -128,8 +129,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         queue.jobs.len() - queue.failed.len(),
         queue.jobs.len()
     );
-    match queue.failed.is_empty() {
-        true => Ok(()),
-        false => Err(format!("failed: {}", queue.failed.join(" ")).into()),
+    if queue.failed.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("failed: {}", queue.failed.join(" ")).into())
     }
 }

@@ -275,9 +275,10 @@ impl Driver {
     ) -> Duration {
         let now = Timestamp::now();
         let started = Instant::now();
-        let scores = match session.wants_scores(now) {
-            true => self.read_scores().await.unwrap_or_default(),
-            false => PlacementScores::default(),
+        let scores = if session.wants_scores(now) {
+            self.read_scores().await.unwrap_or_default()
+        } else {
+            PlacementScores::default()
         };
         let scored = Instant::now();
         let mut requests = session.step(scheduler, scores, now);

@@ -99,9 +99,10 @@ pub trait FrameworkScheduler {
     /// Called with the server's warnings, each at most once a minute, and with the driver's, such as for a round
     /// that has outlasted its offers. By default they go to `tracing`, or without a subscriber to standard error.
     fn on_warning(&mut self, message: &str) {
-        match tracing::dispatcher::has_been_set() {
-            true => tracing::warn!("{message}"),
-            false => eprintln!("warning: {message}"),
+        if tracing::dispatcher::has_been_set() {
+            tracing::warn!("{message}")
+        } else {
+            eprintln!("warning: {message}")
         }
     }
 }

@@ -24,9 +24,10 @@ pub(crate) fn problem(container: &ContainerStatus, now: Timestamp) -> Option<Hea
     if let Some(end) = &state.terminated {
         let is_interrupted =
             is_interruption(end) || last_end(container).is_some_and(is_interruption);
-        let reason = match container.restart_count == 0 || is_interrupted {
-            true => end.reason.as_deref().unwrap_or("Error"),
-            false => crash_reason(end),
+        let reason = if container.restart_count == 0 || is_interrupted {
+            end.reason.as_deref().unwrap_or("Error")
+        } else {
+            crash_reason(end)
         };
         return (end.exit_code != 0).then(|| Health::problem(reason));
     }

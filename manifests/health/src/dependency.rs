@@ -77,9 +77,10 @@ impl UnmetDependency {
     /// Returns a CamelCase reason.
     #[must_use]
     pub fn reason(&self) -> &'static str {
-        match self.is_unneeded() {
-            true => "NotNeeded",
-            false => self.state.reason(),
+        if self.is_unneeded() {
+            "NotNeeded"
+        } else {
+            self.state.reason()
         }
     }
 

@@ -20,8 +20,8 @@ const VALUES_MAX: usize = 256;
 /// Converts a list of `[field, operator, value]`, or of objects with these three.
 pub(crate) fn convert(pod: &mut TemplateBuilder, list: &SourceField<'_>) {
     for item in list.items() {
-        let parts = match item.is_object() {
-            true => vec![
+        let parts = if item.is_object() {
+            vec![
                 item.get(if item.has("attribute") {
                     "attribute"
                 } else {
@@ -29,8 +29,9 @@ pub(crate) fn convert(pod: &mut TemplateBuilder, list: &SourceField<'_>) {
                 }),
                 item.get("operator"),
                 item.get("value"),
-            ],
-            false => item.items(),
+            ]
+        } else {
+            item.items()
         };
         let ([field, operator] | [field, operator, _]) = parts.as_slice() else {
             item.error("must be [FIELD, OPERATOR] or [FIELD, OPERATOR, VALUE]");

@@ -70,9 +70,10 @@ impl DeploymentSources<'_> {
             annotations: Some(annotations),
             ..ObjectMeta::default()
         };
-        let workload = match pod.claims.is_empty() {
-            true => json!(self.deployment(metadata, pod)),
-            false => json!(self.stateful_set(metadata, pod)),
+        let workload = if pod.claims.is_empty() {
+            json!(self.deployment(metadata, pod))
+        } else {
+            json!(self.stateful_set(metadata, pod))
         };
         ConvertedApp { workload, network }
     }

@@ -141,12 +141,14 @@ pub(crate) fn volumes(
         } else if secret.is_set() {
             pod.add_secret(&secret)
         } else {
-            host.required_text()
-                .and_then(|source| match claimed.contains(&source) {
+            host.required_text().and_then(|source| {
+                if claimed.contains(&source) {
                     // A second volume gives a persistent one an absolute path.
-                    true => Some(path_name(&source)),
-                    false => pod.add_host_path(&host, source),
-                })
+                    Some(path_name(&source))
+                } else {
+                    pod.add_host_path(&host, source)
+                }
+            })
         };
         if let Some(name) = name {
             template::mount(container, name, path, read_only);

@@ -59,9 +59,10 @@ impl<'a> GroupTree<'a> {
         if field.required_text().is_some() && id.is_root() {
             field.error("must name the app, e.g. /web");
         }
-        let converted = match source.has("containers") {
-            true => pod::convert(source, &id),
-            false => app::convert(source, &id),
+        let converted = if source.has("containers") {
+            pod::convert(source, &id)
+        } else {
+            app::convert(source, &id)
         };
         let needs = dependencies(source, (group, &id), inherited);
         if self.apps.insert(id.clone(), (converted, needs)).is_some() {

@@ -111,9 +111,10 @@ impl<'a> RequestedPort<'a> {
 
 /// Reads `"udp,tcp"`, or the list of a pod's endpoint. TCP comes first.
 fn read_protocols(field: &SourceField<'_>) -> Vec<&'static str> {
-    let text = match field.is_list() {
-        true => field.texts().join(","),
-        false => field.text().unwrap_or_default(),
+    let text = if field.is_list() {
+        field.texts().join(",")
+    } else {
+        field.text().unwrap_or_default()
     };
     let words = text
         .split(',')

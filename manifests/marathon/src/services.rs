@@ -70,9 +70,10 @@ pub(crate) fn manifests(
 
 fn add_port(all: &mut Vec<ServicePort>, port: &ConvertedPort<'_>, number: i32) {
     for (index, protocol) in port.request.protocols.iter().enumerate() {
-        let name = match all.iter().any(|one| one.name.as_ref() == Some(&port.name)) {
-            true => format!("{}-{}-{number}", port.name, protocol.to_ascii_lowercase()),
-            false => port.name.clone(),
+        let name = if all.iter().any(|one| one.name.as_ref() == Some(&port.name)) {
+            format!("{}-{}-{number}", port.name, protocol.to_ascii_lowercase())
+        } else {
+            port.name.clone()
         };
         let protocol = Some((*protocol).to_owned());
         if all

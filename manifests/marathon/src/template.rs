@@ -216,9 +216,10 @@ impl TemplateBuilder {
 
     /// Returns where a container with an image has its sandbox. Call [`Self::fetch`] first.
     pub(crate) fn sandbox(&self) -> &'static str {
-        match self.uris.is_empty() {
-            true => MESOS_SANDBOX,
-            false => STOA_SANDBOX,
+        if self.uris.is_empty() {
+            MESOS_SANDBOX
+        } else {
+            STOA_SANDBOX
         }
     }
 
@@ -412,9 +413,12 @@ impl MesosAmounts {
             default
         };
         let list = |cpus: f64, mem: f64, disk: f64| {
-            let bytes = |mib: f64| match mib.fract() == 0.0 {
-                true => format!("{mib}Mi"),
-                false => format!("{}Ki", (mib * 1024.0).ceil()),
+            let bytes = |mib: f64| {
+                if mib.fract() == 0.0 {
+                    format!("{mib}Mi")
+                } else {
+                    format!("{}Ki", (mib * 1024.0).ceil())
+                }
             };
             let all = [
                 (

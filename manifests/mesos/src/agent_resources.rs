@@ -208,9 +208,10 @@ impl AgentResources {
             if !resource.amount.get(CPUS).is_zero()
                 && resource.is_revocable != self.has_revocable_cpus
             {
-                let (offered, used) = match self.has_revocable_cpus {
-                    true => ("revocable", "not"),
-                    false => ("not revocable", "revocable"),
+                let (offered, used) = if self.has_revocable_cpus {
+                    ("revocable", "not")
+                } else {
+                    ("not revocable", "revocable")
                 };
                 return Err(format!(
                     "the offered 'cpus' are {offered}, and those requested are {used}"
@@ -279,9 +280,12 @@ impl AgentResources {
     fn take(&mut self, wanted: &MesosResource) -> Result<Vec<(Option<String>, Resources)>, String> {
         let is_exact = |part: &SourcePart| part.resource.stack == wanted.stack;
         let has_exact = self.parts.iter().any(is_exact);
-        let matches = |part: &&mut SourcePart| match has_exact {
-            true => is_exact(part),
-            false => part.is_plain && part.resource.stack.role() == wanted.stack.role(),
+        let matches = |part: &&mut SourcePart| {
+            if has_exact {
+                is_exact(part)
+            } else {
+                part.is_plain && part.resource.stack.role() == wanted.stack.role()
+            }
         };
         let mut parts: Vec<&mut SourcePart> = self.parts.iter_mut().filter(matches).collect();
         parts.sort_by_key(|part| part.resource.stack.is_static() != wanted.stack.is_static());

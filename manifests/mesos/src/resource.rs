@@ -67,9 +67,10 @@ impl PartialEq for ReservationStack {
 impl ReservationStack {
     /// Returns the stack of a reservation without a principal or labels.
     pub(crate) fn for_role(role: &str, is_static: bool) -> Self {
-        let kind = match is_static {
-            true => ReservationType::Static,
-            false => ReservationType::Dynamic,
+        let kind = if is_static {
+            ReservationType::Static
+        } else {
+            ReservationType::Dynamic
         };
         let info = (role != "*").then(|| ReservationInfo {
             kind,

@@ -35,9 +35,10 @@ impl FrameworkCapabilities {
     /// Returns the format in which the framework expects reservations.
     #[must_use]
     pub const fn resource_format(self) -> crate::resource::ResourceFormat {
-        match self.reservation_refinement {
-            true => crate::resource::ResourceFormat::Stack,
-            false => crate::resource::ResourceFormat::Role,
+        if self.reservation_refinement {
+            crate::resource::ResourceFormat::Stack
+        } else {
+            crate::resource::ResourceFormat::Role
         }
     }
 

@@ -218,9 +218,10 @@ impl ProtoDecoder<'_> {
         wire: ProtoWireValue<'_>,
     ) -> Result<Option<Value>, ProtoDecodeError> {
         let many = || ProtoDecodeError::new(self.rules.too_many_values);
-        let values = match matches!(type_, ProtoFieldType::Message(_)) {
-            true => self.rules.message_values,
-            false => 1,
+        let values = if matches!(type_, ProtoFieldType::Message(_)) {
+            self.rules.message_values
+        } else {
+            1
         };
         self.values_left = self.values_left.checked_sub(values).ok_or_else(many)?;
         Ok(match (type_, wire) {

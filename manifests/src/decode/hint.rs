@@ -75,9 +75,10 @@ pub(super) fn explain_syntax_error(text: &str, error: &ScanError, redact: bool) 
     });
     found.unwrap_or_else(|| {
         let shows = matches!(error.kind(), ErrorKind::UnexpectedCharacter { .. });
-        let info = match redact && shows {
-            true => "unexpected character".to_owned(),
-            false => error.info(),
+        let info = if redact && shows {
+            "unexpected character".to_owned()
+        } else {
+            error.info()
         };
         let help = help(error.kind());
         let message = format!("is not YAML: {info}, at column {column}{help}");

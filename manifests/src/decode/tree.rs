@@ -236,9 +236,10 @@ impl YamlTreeBuilder<'_> {
 
     /// Warns about an unquoted scalar that is probably a mistake.
     fn warn_if_suspicious(&mut self, text: &str, line: usize) {
-        let reason = match scalar::is_false_octal(text) {
-            true => Some("starts with 0 but is not octal, so it is read as decimal".to_owned()),
-            false => hint::suspicious_text_warning(text).map(|reason| reason.to_string()),
+        let reason = if scalar::is_false_octal(text) {
+            Some("starts with 0 but is not octal, so it is read as decimal".to_owned())
+        } else {
+            hint::suspicious_text_warning(text).map(|reason| reason.to_string())
         };
         if let Some(reason) = reason {
             self.warn(line, format!("{} {reason}", self.redacted(text)));
@@ -379,9 +380,10 @@ impl YamlTreeBuilder<'_> {
             self.set_key(YamlKey::Name(name.clone()), node.line);
             return;
         }
-        let template = match !self.has_enough_errors() && self.text.contains("{{") {
-            true => "; render templates, {{...}}, first",
-            false => "",
+        let template = if !self.has_enough_errors() && self.text.contains("{{") {
+            "; render templates, {{...}}, first"
+        } else {
+            ""
         };
         self.error(
             node.line,

@@ -41,9 +41,10 @@ pub fn task_progress(spec: &TaskSpec, status: &TaskStatus) -> Option<Condition> 
         return Some(progress_condition(RECONCILING, state.as_str()));
     }
     // The current time affects only when a retry happens, not whether it does.
-    let runs_again = match state.is_terminal() {
-        true => should_retry(spec, status, 0).is_some(),
-        false => !spec.killed && is_outdated(spec, status),
+    let runs_again = if state.is_terminal() {
+        should_retry(spec, status, 0).is_some()
+    } else {
+        !spec.killed && is_outdated(spec, status)
     };
     if runs_again {
         return Some(progress_condition(RECONCILING, RESTARTING));

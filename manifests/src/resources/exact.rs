@@ -320,9 +320,10 @@ pub fn amount_text(name: &str, amount: Milli) -> String {
 /// Like [`amount_text`], as Kubernetes writes it: `200m` instead of `0.2`.
 #[must_use]
 pub fn quantity_text(name: &str, amount: Milli) -> String {
-    match is_byte_resource(name) {
-        true => amount.bytes_text(),
-        false => amount.text_with(["m", "", "k", "M", "G", "T", "P"]),
+    if is_byte_resource(name) {
+        amount.bytes_text()
+    } else {
+        amount.text_with(["m", "", "k", "M", "G", "T", "P"])
     }
 }
 

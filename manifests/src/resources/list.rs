@@ -118,9 +118,10 @@ impl ResourceList {
     ) -> Result<(), String> {
         validate_name(key)?;
         if name != key && self.0.contains_key(name) {
-            return match canonical_in_0_1(key) == name {
-                true => Err(alias_message(name)),
-                false => Ok(()),
+            return if canonical_in_0_1(key) == name {
+                Err(alias_message(name))
+            } else {
+                Ok(())
             };
         }
         if name == PORTS {

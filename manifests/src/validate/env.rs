@@ -190,9 +190,10 @@ pub(super) fn resource_field_ref(
         "" => causes.required(format!("{path}.resource"), ""),
         resource => causes.one_of(format!("{path}.resource"), Some(resource), &RESOURCE_FIELDS),
     });
-    let divisors: &[&str] = match matches!(name, Some("cpu" | CPUS)) {
-        true => &["0", "1", "1m"],
-        false => &BYTE_DIVISORS,
+    let divisors: &[&str] = if matches!(name, Some("cpu" | CPUS)) {
+        &["0", "1", "1m"]
+    } else {
+        &BYTE_DIVISORS
     };
     let divisor = field.divisor.as_ref().map(|divisor| &*divisor.0);
     let is_quantity = divisor.is_some_and(|text| text.parse::<Milli>().is_ok());

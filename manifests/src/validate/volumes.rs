@@ -372,17 +372,19 @@ pub(super) fn without_parent(path: &str) -> Option<String> {
 /// Checks a path of the host.
 #[must_use]
 pub fn absolute_path(path: &str) -> Option<String> {
-    match path.starts_with('/') {
-        true => without_parent(path),
-        false => Some("must be an absolute path".to_owned()),
+    if path.starts_with('/') {
+        without_parent(path)
+    } else {
+        Some("must be an absolute path".to_owned())
     }
 }
 
 /// Checks that a path stays inside its directory.
 pub(super) fn relative_path(path: &str) -> Option<String> {
-    match path.starts_with('/') {
-        true => Some("must be a relative path".to_owned()),
-        false => without_parent(path),
+    if path.starts_with('/') {
+        Some("must be a relative path".to_owned())
+    } else {
+        without_parent(path)
     }
 }
 

@@ -107,9 +107,10 @@ fn cpus_to_poll() -> usize {
     let affinity = rustix::thread::sched_getaffinity(None);
     let cpus = affinity.map_or(0, |set| set.count() as usize);
     let granted = thread::available_parallelism().map_or(0, usize::from);
-    match cpus <= CPUS_MAX && granted == cpus {
-        true => cpus,
-        false => 0,
+    if cpus <= CPUS_MAX && granted == cpus {
+        cpus
+    } else {
+        0
     }
 }
 

@@ -116,9 +116,12 @@ impl DelayedAppend {
         let waits =
             entries.len() < DELAYED_ENTRIES_MAX && entries.iter().all(is_lone) && can_wait();
         let lag = self.queued_at + COMMITTED_SEND_DELAY;
-        waits.then(|| match self.is_committed() {
-            true => lag,
-            false => lag.min(self.uncommitted_since + SEND_DELAY),
+        waits.then(|| {
+            if self.is_committed() {
+                lag
+            } else {
+                lag.min(self.uncommitted_since + SEND_DELAY)
+            }
         })
     }
 

@@ -35,9 +35,10 @@ pub(crate) enum RetrySafety {
 impl RetrySafety {
     /// A transfer can outlast an attempt. At the new leader, its repetition has no effect.
     pub(crate) const fn of_change(change: &MemberChange) -> Self {
-        match matches!(change, MemberChange::Transfer(_)) {
-            true => Self::Always,
-            false => Self::Unsent,
+        if matches!(change, MemberChange::Transfer(_)) {
+            Self::Always
+        } else {
+            Self::Unsent
         }
     }
 }

@@ -275,9 +275,10 @@ async fn announce(core: Arc<ReplicaCore>) {
             )
             .await;
         }
-        let interval = match membership.get_node(&core.id) == Some(&core.me) {
-            true => ANNOUNCE_INTERVAL,
-            false => ANNOUNCE_RETRY,
+        let interval = if membership.get_node(&core.id) == Some(&core.me) {
+            ANNOUNCE_INTERVAL
+        } else {
+            ANNOUNCE_RETRY
         };
         if let Ok(Err(_ended)) = tokio::time::timeout(interval, leadership.changed()).await {
             return;

@@ -117,9 +117,10 @@ async fn run(options: Options) -> Result<RunningReplica, StartError> {
 
     let fault = Arc::new(StopCause::default());
     let metrics = Metrics::default();
-    let idle_poll = match options.limits.idle_poll {
-        true => IdlePoll::start(&metrics),
-        false => IdlePoll::default(),
+    let idle_poll = if options.limits.idle_poll {
+        IdlePoll::start(&metrics)
+    } else {
+        IdlePoll::default()
     };
     let log = open_log(&dir, &options.faults, &fault, &metrics).await?;
     let log = log.with_idle_poll(idle_poll.clone());

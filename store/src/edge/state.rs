@@ -187,9 +187,10 @@ impl StateDir {
             let name = entry.file_name().to_string_lossy().into_owned();
             if name != manifest::FILE && !listed.contains(&name) {
                 let path = entry.path();
-                match self.value_files.is_in_use(&path) {
-                    true => fs::remove_file(&path)?,
-                    false => files::remove_in_steps(&path, |took| self.throttle.sleep_after(took))?,
+                if self.value_files.is_in_use(&path) {
+                    fs::remove_file(&path)?
+                } else {
+                    files::remove_in_steps(&path, |took| self.throttle.sleep_after(took))?
                 }
             }
         }

@@ -246,9 +246,10 @@ async fn as_root_concurrent_pulls_download_once_and_check_credentials() {
                 path.ends_with("?service=s&scope=repository:team/app:pull"),
                 "{path}"
             );
-            return match head.contains(&user) {
-                true => ("200 OK", String::new(), br#"{"token": "T"}"#.to_vec()),
-                false => ("401 Unauthorized", String::new(), vec![]),
+            return if head.contains(&user) {
+                ("200 OK", String::new(), br#"{"token": "T"}"#.to_vec())
+            } else {
+                ("401 Unauthorized", String::new(), vec![])
             };
         }
         if !head.contains("Bearer T\r\n") {
@@ -256,13 +257,14 @@ async fn as_root_concurrent_pulls_download_once_and_check_credentials() {
                 format!("WWW-Authenticate: Bearer realm=\"http://{own}/token\",service=\"s\"\r\n");
             return ("401 Unauthorized", wanted, vec![]);
         }
-        match path.contains("/blobs/") {
-            true => (
+        if path.contains("/blobs/") {
+            (
                 "307 Temporary Redirect",
                 format!("Location: http://{storage}{path}\r\n"),
                 vec![],
-            ),
-            false => pushed.response(path),
+            )
+        } else {
+            pushed.response(path)
         }
     })
     .await;

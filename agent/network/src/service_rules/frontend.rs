@@ -174,9 +174,10 @@ impl FrontendBuilder<'_> {
         if range.offset(address).is_some() {
             return;
         }
-        let frontends = match address.is_loopback() {
-            true => vec![(TrafficOrigin::Internal, self.on_loopback())],
-            false => self.by_origin().into(),
+        let frontends = if address.is_loopback() {
+            vec![(TrafficOrigin::Internal, self.on_loopback())]
+        } else {
+            self.by_origin().into()
         };
         for (origin, mut frontend) in frontends {
             frontend.sources = sources.cloned();

@@ -56,9 +56,10 @@ impl FrontendMaps {
 
     fn key(self) -> &'static [PacketField] {
         use PacketField::{Destination, Port, Protocol};
-        match self.has_address {
-            true => &[Destination, Protocol, Port],
-            false => &[Protocol, Port],
+        if self.has_address {
+            &[Destination, Protocol, Port]
+        } else {
+            &[Protocol, Port]
         }
     }
 

@@ -30,9 +30,10 @@ pub(crate) fn route(name: &str, number: u32, endpoints: &[&str]) -> ServicePortR
         };
         RouteEndpoint {
             address,
-            proximity: match text.starts_with("10.192.0.") {
-                true => EndpointProximity::Node,
-                false => EndpointProximity::Cluster,
+            proximity: if text.starts_with("10.192.0.") {
+                EndpointProximity::Node
+            } else {
+                EndpointProximity::Cluster
             },
             host: Arc::new(host),
         }

@@ -184,9 +184,10 @@ impl ProxyListener {
             return;
         }
         let mut ports = self.context.handle.ports_in_use();
-        match is_in_use {
-            true => ports.insert(self.frontend.port.clone(), self.frontend.address),
-            false => ports.remove(&self.frontend.port),
+        if is_in_use {
+            ports.insert(self.frontend.port.clone(), self.frontend.address)
+        } else {
+            ports.remove(&self.frontend.port)
         };
     }
 

@@ -111,9 +111,10 @@ impl LogStream {
                         .map_or(end.len(), |at| at + 1)
                 };
                 let text = after(b' ')..after(b'\n');
-                end.drain(match excess < text.len() {
-                    true => text.start..text.start + excess,
-                    false => 0..text.end,
+                end.drain(if excess < text.len() {
+                    text.start..text.start + excess
+                } else {
+                    0..text.end
                 });
             }
         }

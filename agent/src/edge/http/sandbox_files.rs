@@ -32,11 +32,12 @@ pub(super) async fn handle(
         return Err((StatusCode::NOT_FOUND, message.to_owned()));
     }
     let scope = SandboxScope::Listed([("/".into(), sandbox)].into());
-    let response = match is_archive {
-        true => sandbox_archive::handle(scope, uri.query()).await,
-        false => files::handle(scope, &page, uri.query())
+    let response = if is_archive {
+        sandbox_archive::handle(scope, uri.query()).await
+    } else {
+        files::handle(scope, &page, uri.query())
             .await
-            .map(Body::new),
+            .map(Body::new)
     };
     Ok(response.map(|body| {
         let chunks = body.into_data_stream().inspect(move |_| {

@@ -283,9 +283,12 @@ async fn http_get(
 ) -> Result<(u16, Option<HttpProbeUrl>), String> {
     let host_port = url.address.to_string();
     let response = dialler::get(stream, (&host_port, &url.path), PROBE_USER_AGENT, headers).await;
-    let response = response.map_err(|error| match error.kind() == io::ErrorKind::InvalidInput {
-        true => format!("invalid request to {url}: {error}"),
-        false => format!("no response from {url}: {}", error_chain(&error)),
+    let response = response.map_err(|error| {
+        if error.kind() == io::ErrorKind::InvalidInput {
+            format!("invalid request to {url}: {error}")
+        } else {
+            format!("no response from {url}: {}", error_chain(&error))
+        }
     })?;
     let status = response.status();
     let location = response

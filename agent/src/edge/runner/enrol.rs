@@ -126,9 +126,10 @@ impl Enrolment {
             let jitter = Duration::from_millis(RENEWAL_DELAY_MS + random_u64() % RENEWAL_JITTER_MS);
             // A CA rotation cannot finish until this agent has renewed, so retry soon if the
             // certificate is still outdated.
-            let interval = match identity.is_outdated(&ca_version.borrow()) {
-                true => jitter,
-                false => identity.check_interval(),
+            let interval = if identity.is_outdated(&ca_version.borrow()) {
+                jitter
+            } else {
+                identity.check_interval()
             };
             tokio::select! {
                 () = sleep(interval) => {}

@@ -65,9 +65,10 @@ impl Service {
                     .is_none_or(|it| it.get(GPUS).is_zero()),
             client: client.clone(),
             hidden_dir: self.options.hidden_dir.clone(),
-            services: Arc::new(match self.options.is_borrowed {
-                true => ServiceNetwork::default(),
-                false => ServiceNetwork::new(&self.options.name),
+            services: Arc::new(if self.options.is_borrowed {
+                ServiceNetwork::default()
+            } else {
+                ServiceNetwork::new(&self.options.name)
             }),
         };
         RunPreparer::open(self.data_dir.clone(), events.clone(), config)

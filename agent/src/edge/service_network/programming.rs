@@ -80,9 +80,10 @@ impl ServiceNetwork {
                 node_port_ip: config.listen_ip,
             };
             let (routes, client) = (routes.clone(), client.clone());
-            let listeners = tokio::spawn(match is_proxy {
-                true => services::run_proxy(routes, client, options),
-                false => services::run_health_checks(routes, client, options).boxed(),
+            let listeners = tokio::spawn(if is_proxy {
+                services::run_proxy(routes, client, options)
+            } else {
+                services::run_health_checks(routes, client, options).boxed()
             });
             (is_proxy, AbortOnDropHandle::new(listeners))
         };

@@ -159,9 +159,12 @@ pub(super) fn start(
             container: process,
         });
     }
-    let end = |is_wanted: bool| match is_wanted {
-        true => Stdio::piped(),
-        false => Stdio::null(),
+    let end = |is_wanted: bool| {
+        if is_wanted {
+            Stdio::piped()
+        } else {
+            Stdio::null()
+        }
     };
     enter
         .stdin(end(streams.stdin))

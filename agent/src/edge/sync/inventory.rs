@@ -156,9 +156,10 @@ impl InventoryUploader {
         let volumes = volumes.map_err(io::Error::other).flatten();
         let volumes = volumes.map_err(|error| kube::Error::Service(error.into()))?;
         let is_first = self.synced.borrow().is_empty();
-        let query = match is_first {
-            true => RunListQuery::Inventory,
-            false => RunListQuery::InventoryAfterRestore,
+        let query = if is_first {
+            RunListQuery::Inventory
+        } else {
+            RunListQuery::InventoryAfterRestore
         };
         let Some(runs) = self.query(query).await else {
             return Ok(());

@@ -65,9 +65,10 @@ pub(super) fn resolve_provisioned(
     volume: PersistentVolumeSpec,
     group: Option<u32>,
 ) -> Result<PathBuf, String> {
-    let (type_, group) = match is_block_volume(&volume) {
-        true => ("BlockDevice", None),
-        false => ("Directory", group),
+    let (type_, group) = if is_block_volume(&volume) {
+        ("BlockDevice", None)
+    } else {
+        ("Directory", group)
     };
     let Some(local) = volume.local else {
         return resolve(&volume.host_path.unwrap_or_default());

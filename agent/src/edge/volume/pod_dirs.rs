@@ -194,9 +194,10 @@ fn plugin_of(volume: &Volume) -> Option<&'static str> {
 }
 
 fn component(name: &str) -> io::Result<&str> {
-    match Path::new(name).file_name().is_some_and(|last| last == name) {
-        true => Ok(name),
-        false => Err(io::Error::other(format!("{name:?} is not a file name"))),
+    if Path::new(name).file_name().is_some_and(|last| last == name) {
+        Ok(name)
+    } else {
+        Err(io::Error::other(format!("{name:?} is not a file name")))
     }
 }
 

@@ -33,13 +33,16 @@ fn client(store: &FakeConfigStore) -> LazyClient {
                 "{:?}",
                 objects.values().map(|one| &one.text).collect::<Vec<_>>()
             );
-            let events = |seen: &str| match seen == version {
-                true => TaskConfigResult::Unchanged,
-                false => TaskConfigResult::Changed {
-                    version: version.clone(),
-                    labels: BTreeMap::new(),
-                    annotations: BTreeMap::new(),
-                },
+            let events = |seen: &str| {
+                if seen == version {
+                    TaskConfigResult::Unchanged
+                } else {
+                    TaskConfigResult::Changed {
+                        version: version.clone(),
+                        labels: BTreeMap::new(),
+                        annotations: BTreeMap::new(),
+                    }
+                }
             };
             let tasks = requested
                 .tasks

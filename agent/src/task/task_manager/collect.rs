@@ -53,9 +53,10 @@ impl TaskManager {
     /// Forgets a run whose retention has ended.
     pub(super) fn collect(&mut self, id: RunId) -> Option<Effect> {
         let entry = self.runs.remove(&id)?;
-        Some(match entry.is_deleted_pod {
-            true => Effect::KeepOutput(id, entry.spec.namespace, entry.spec.name),
-            false => Effect::Remove(id),
+        Some(if entry.is_deleted_pod {
+            Effect::KeepOutput(id, entry.spec.namespace, entry.spec.name)
+        } else {
+            Effect::Remove(id)
         })
     }
 

@@ -59,9 +59,10 @@ fn in_zone(time: Timestamp, zone_name: &str) -> Result<Zoned, Error> {
         return zone_by_name(zone_name).map(|zone| time.to_zoned(zone));
     };
     let (hours, minutes) = (parse_i32(hours)?, parse_i32(minutes)?);
-    let minutes = match zone_name.starts_with('-') {
-        true => hours * 60 - minutes,
-        false => hours * 60 + minutes,
+    let minutes = if zone_name.starts_with('-') {
+        hours * 60 - minutes
+    } else {
+        hours * 60 + minutes
     };
     let shifted = time.checked_add(SignedDuration::from_secs(minutes * 60));
     let shifted = shifted.map_err(|_error| Error::other("timestamp overflow"))?;

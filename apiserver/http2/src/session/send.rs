@@ -58,9 +58,10 @@ impl Http2Session {
         let end = if is_last { frame::END_STREAM } else { 0 };
         frame::write(out, frame::DATA, end, stream, &chunk[..bytes]);
         // An empty slice would keep the whole original buffer alive.
-        match bytes == chunk.len() {
-            true => *chunk = Bytes::new(),
-            false => *chunk = chunk.slice(bytes..),
+        if bytes == chunk.len() {
+            *chunk = Bytes::new();
+        } else {
+            *chunk = chunk.slice(bytes..);
         }
         if is_last {
             self.end_response(stream);

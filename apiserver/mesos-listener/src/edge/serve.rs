@@ -321,9 +321,10 @@ impl MesosListener {
     ) -> MesosResponse {
         let (mut head, mut body) = request.into_parts();
         let is_streamed = self.service.streams_body(&head.headers);
-        let read = match is_streamed {
-            true => Ok(BufferedBody::default()),
-            false => self.body_reader.read(&mut body).await,
+        let read = if is_streamed {
+            Ok(BufferedBody::default())
+        } else {
+            self.body_reader.read(&mut body).await
         };
         let (bytes, _budget) = match read {
             Ok(buffered) => buffered.into_parts(),

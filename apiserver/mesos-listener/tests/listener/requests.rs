@@ -58,9 +58,10 @@ async fn requests_of_all_forms_are_understood() {
         let (head, sent) = response.split_once("\r\n\r\n").expect(request);
         assert!(head.contains(&format!(" {status} ")), "{request}{response}");
         assert_eq!(sent, *body, "{request}");
-        let length = match request.starts_with("HEAD") {
-            true => "GET /a - 0".len(),
-            false => body.len(),
+        let length = if request.starts_with("HEAD") {
+            "GET /a - 0".len()
+        } else {
+            body.len()
         };
         let length = format!("\r\nContent-Length: {length}");
         assert!(head.contains(&length), "{request}{response}");

@@ -201,9 +201,10 @@ impl SchedulerCallContext<'_> {
         let read = |name: String| {
             let api = &api;
             async move {
-                match names::is_object_name(&name) {
-                    true => api.get_opt(&name).await,
-                    false => Ok(None),
+                if names::is_object_name(&name) {
+                    api.get_opt(&name).await
+                } else {
+                    Ok(None)
                 }
             }
         };

@@ -163,9 +163,10 @@ async fn register(
                 let spec = framework::spec(info, &options, Some(&known.spec), revived);
                 // Webhooks do not see the server's updates. One that is down must not keep a
                 // scheduler away until its failover timeout ends its tasks.
-                let writer = match framework::is_same_registration(&known.spec, &spec) {
-                    true => &context.client,
-                    false => &caller.client,
+                let writer = if framework::is_same_registration(&known.spec, &spec) {
+                    &context.client
+                } else {
+                    &caller.client
                 };
                 known.spec = spec;
                 Api::namespaced(writer.clone(), &caller.namespace)

@@ -146,9 +146,10 @@ impl MesosTaskSummary {
                 .filter_map(|one| Some(one.persistent.as_ref()?.name.clone()))
                 .collect(),
             timestamp_s: mesos_status.timestamp.unwrap_or_default(),
-            updates_revision: match status.updates.is_empty() {
-                true => 0,
-                false => revision_of(task),
+            updates_revision: if status.updates.is_empty() {
+                0
+            } else {
+                revision_of(task)
             },
             status: Value::from(mesos_status).to_string().into(),
             details: details.to_string().into(),

@@ -175,9 +175,10 @@ impl AcceptPlanner<'_> {
 
     fn reject(&mut self, info: &TaskInfo, reason: &str, message: &str) {
         let ids = (&*info.task_id, Some(&*info.agent_id));
-        let (state, reason) = match self.is_dropped {
-            true => ("TASK_DROPPED", "REASON_INVALID_OFFERS"),
-            false => ("TASK_ERROR", reason),
+        let (state, reason) = if self.is_dropped {
+            ("TASK_DROPPED", "REASON_INVALID_OFFERS")
+        } else {
+            ("TASK_ERROR", reason)
         };
         let status = mesos::status::from_master(ids, state, reason, message, self.now_s);
         let status =

@@ -102,9 +102,10 @@ impl FieldIndex {
 /// Returns the same as `field::value_at`, but from a stored object.
 #[must_use]
 pub fn stored_value(item: &KvItem, path: &str) -> String {
-    match path.starts_with("spec.") || path.starts_with("status.") {
-        true => value_in(&object::json_without_metadata(item), path),
-        false => value_in(object::stored_json(item), path),
+    if path.starts_with("spec.") || path.starts_with("status.") {
+        value_in(&object::json_without_metadata(item), path)
+    } else {
+        value_in(object::stored_json(item), path)
     }
 }
 

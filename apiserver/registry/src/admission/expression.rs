@@ -183,9 +183,10 @@ fn check_type(wanted: ExpectedType, given: &str) -> Result<(), String> {
         ),
     };
     let given = if given == "null" { "null_type" } else { given };
-    match fits {
-        true => Ok(()),
-        false => Err(format!("must evaluate to {expected} but got {given}")),
+    if fits {
+        Ok(())
+    } else {
+        Err(format!("must evaluate to {expected} but got {given}"))
     }
 }
 

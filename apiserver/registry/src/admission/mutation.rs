@@ -33,9 +33,10 @@ impl From<String> for MutationFailure {
 
 impl From<StatusError> for MutationFailure {
     fn from(failure: StatusError) -> Self {
-        match failure.is_webhook_pending() {
-            true => Self::Undecided,
-            false => Self::Failed(failure.message().to_owned()),
+        if failure.is_webhook_pending() {
+            Self::Undecided
+        } else {
+            Self::Failed(failure.message().to_owned())
         }
     }
 }

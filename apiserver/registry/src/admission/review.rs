@@ -128,9 +128,10 @@ pub fn parse_response(
         return Err(format!("expected response.uid={uid:?}, got {echoed:?}"));
     }
     // A missing `allowed` means false, as in Go.
-    let allowed = match response.allowed.is_null() {
-        true => Some(false),
-        false => response.allowed.as_bool(),
+    let allowed = if response.allowed.is_null() {
+        Some(false)
+    } else {
+        response.allowed.as_bool()
     };
 
     Ok(AdmissionResponse {

@@ -117,9 +117,10 @@ fn prepare_status(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result
     let new = object.edit(|request: &mut CertificateSigningRequest| {
         let new = request.status.get_or_insert_default();
         new.conditions.take_if(|all| all.is_empty());
-        match decides {
-            true => new.certificate.clone_from(&old.certificate),
-            false => conditions::keep_decisions(&old, new),
+        if decides {
+            new.certificate.clone_from(&old.certificate)
+        } else {
+            conditions::keep_decisions(&old, new)
         }
         conditions::stamp(&old, new, change.now);
         new.clone()

@@ -83,9 +83,10 @@ fn validate(namespace: &Namespace, causes: &mut FieldCauses) {
         .and_then(|own| own.phase.as_deref());
     let is_deleting = namespace.metadata.deletion_timestamp.is_some();
     if phase.is_some_and(|phase| is_deleting == (phase == "Active")) {
-        let text = match is_deleting {
-            true => "may only be 'Terminating' if `deletionTimestamp` is not empty",
-            false => "may only be 'Active' if `deletionTimestamp` is empty",
+        let text = if is_deleting {
+            "may only be 'Terminating' if `deletionTimestamp` is not empty"
+        } else {
+            "may only be 'Active' if `deletionTimestamp` is empty"
         };
         causes.invalid("status.Phase", phase, text);
     }

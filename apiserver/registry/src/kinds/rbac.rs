@@ -143,9 +143,10 @@ fn check_binding(
 ) -> Vec<StatusCause> {
     let BindingFields { role_ref, subjects } = partial::read(object);
     let mut causes = FieldCauses::default();
-    let kinds: &[&str] = match resource.namespaced {
-        true => &["ClusterRole", "Role"],
-        false => &["ClusterRole"],
+    let kinds: &[&str] = if resource.namespaced {
+        &["ClusterRole", "Role"]
+    } else {
+        &["ClusterRole"]
     };
     causes.one_of("roleRef.apiGroup", role_ref.api_group.as_deref(), &[GROUP]);
     causes.one_of("roleRef.kind", Some(&role_ref.kind), kinds);

@@ -36,11 +36,12 @@ const PROTECTED_VOLUME_FIELDS: [&str; 6] = [
 pub(crate) fn check_owner(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let resource = &request.write.resource;
     let is_new = request.old.is_none() && resource.origin == ResourceOrigin::Definition;
-    match is_new || resource.is::<Event>() {
-        true => request
+    if is_new || resource.is::<Event>() {
+        request
             .context
-            .check_owner(request.staged, resource, &request.object),
-        false => Ok(()),
+            .check_owner(request.staged, resource, &request.object)
+    } else {
+        Ok(())
     }
 }
 
@@ -80,11 +81,10 @@ pub(crate) fn check_agent(request: &mut AdmissionAttributes<'_>) -> Result<(), S
 /// Pods and volumes adopted long after a restore.
 pub(crate) fn check_cluster(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let before = &request.old.unwrap_or_default()["status"]["cluster"];
-    match request.context.user.is_in(AGENTS) && *before != request.object["status"]["cluster"] {
-        true => {
-            Err(request.forbidden("an agent sets status.cluster only by sending its inventory"))
-        }
-        false => Ok(()),
+    if request.context.user.is_in(AGENTS) && *before != request.object["status"]["cluster"] {
+        Err(request.forbidden("an agent sets status.cluster only by sending its inventory"))
+    } else {
+        Ok(())
     }
 }
 

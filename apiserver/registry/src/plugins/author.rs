@@ -26,14 +26,15 @@ struct AuthoredGroupStatusJson {
 /// Sets `status.author` of a TaskGroup to the user if the spec changes, and otherwise keeps it.
 pub(crate) fn record(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let user = request.context.user;
-    let author = match request.changes_spec() && !user.is_system() {
-        true => Some(json!(Author {
+    let author = if request.changes_spec() && !user.is_system() {
+        Some(json!(Author {
             username: user.name.clone(),
             groups: user.groups.clone()
-        })),
-        false => request
+        }))
+    } else {
+        request
             .old
-            .and_then(|old| old["status"].get("author").cloned()),
+            .and_then(|old| old["status"].get("author").cloned())
     };
     let object = request.object.json_mut();
     if let Some(author) = author {

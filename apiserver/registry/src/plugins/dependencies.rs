@@ -91,9 +91,10 @@ pub(crate) fn reset_conditions(request: &mut AdmissionAttributes<'_>) -> Result<
     if fields.all(|field| old["spec"][field] == object["spec"][field]) {
         return Ok(());
     }
-    let kind = match request.write.is_task() {
-        true => WorkKind::Task,
-        false => WorkKind::TaskGroup,
+    let kind = if request.write.is_task() {
+        WorkKind::Task
+    } else {
+        WorkKind::TaskGroup
     };
     let namespace = request.write.namespace.as_deref();
     let before = codec::from_value::<DependantJson>(old).unwrap_or_default();

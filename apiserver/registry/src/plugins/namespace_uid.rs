@@ -108,9 +108,10 @@ pub(crate) fn set_on_task(request: &mut AdmissionAttributes<'_>) -> Result<(), S
         return resource.reject_invalid(&request.object, vec![set_by_server("spec")]);
     }
     if let Some(Value::Object(spec)) = request.object.json_mut().get_mut("spec") {
-        match wanted.is_null() {
-            true => spec.remove(FIELD),
-            false => spec.insert(FIELD.to_owned(), wanted),
+        if wanted.is_null() {
+            spec.remove(FIELD)
+        } else {
+            spec.insert(FIELD.to_owned(), wanted)
         };
     }
     Ok(())

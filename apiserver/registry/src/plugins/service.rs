@@ -45,9 +45,10 @@ pub(crate) fn check_endpoints(request: &mut AdmissionAttributes<'_>) -> Result<(
     if context.user.is_system() || ["subsets", "endpoints", "ports"].into_iter().all(is_kept) {
         return Ok(());
     }
-    let addresses = match write.resource.is::<Endpoints>() {
-        true => addresses_of_endpoints(object.typed()?),
-        false => addresses_of_slice(object.typed()?),
+    let addresses = if write.resource.is::<Endpoints>() {
+        addresses_of_endpoints(object.typed()?)
+    } else {
+        addresses_of_slice(object.typed()?)
     };
     permissions::check_endpoints(request.staged, write, context, object, &addresses)
 }

@@ -96,9 +96,10 @@ pub(crate) fn check_request(request: &mut AdmissionAttributes<'_>) -> Result<(),
 /// 403.
 pub(crate) fn check_volume_size(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let size = volume_size(&request.object);
-    match request.is_enforced() && request.old.map(volume_size) != Some(size) {
-        true => check_size(request, size),
-        false => Ok(()),
+    if request.is_enforced() && request.old.map(volume_size) != Some(size) {
+        check_size(request, size)
+    } else {
+        Ok(())
     }
 }
 

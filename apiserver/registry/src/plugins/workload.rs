@@ -98,9 +98,10 @@ pub(crate) fn act_for_author(
     if is_new && write.subresource.is_empty() {
         let new = codec::from_value::<OwnedObjectJson>(&write.input.value);
         let new = new.map_err(|error| StatusError::bad_request(error.to_string()))?;
-        return match is_claim {
-            true => act_for_claim_owner(staged, context, &new.metadata),
-            false => act_for_owner(staged, context, namespace, &new.metadata),
+        return if is_claim {
+            act_for_claim_owner(staged, context, &new.metadata)
+        } else {
+            act_for_owner(staged, context, namespace, &new.metadata)
         };
     }
     if is_workload && let Some(old) = staged.peek::<OwnedObjectJson>(&write.key()) {

@@ -15,9 +15,12 @@ pub(crate) fn effective_rules<'a>(
     roles: impl Iterator<Item = &'a RbacRole>,
 ) -> BTreeMap<&'a str, Arc<[PolicyRule]>> {
     let roles: BTreeMap<&str, &RbacRole> = roles.map(|role| (role.name.as_str(), role)).collect();
-    let resolve = |role: &RbacRole| match role.selectors.is_empty() {
-        true => Arc::clone(&role.rules),
-        false => aggregate(role, &roles),
+    let resolve = |role: &RbacRole| {
+        if role.selectors.is_empty() {
+            Arc::clone(&role.rules)
+        } else {
+            aggregate(role, &roles)
+        }
     };
     roles
         .iter()

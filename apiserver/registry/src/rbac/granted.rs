@@ -74,12 +74,13 @@ mod tests {
             "roleRef": {"kind": pick(0, ["Role", "ClusterRole"]), "name": pick(1, NAMES)},
             "subjects": [{"kind": pick(2, ["User", "Group"]), "name": "a"}, {"kind": "User", "name": pick(3, NAMES)}],
         });
-        match bits[3] && bits[4] {
-            true => TxnOp::Delete { key },
-            false => TxnOp::Put {
+        if bits[3] && bits[4] {
+            TxnOp::Delete { key }
+        } else {
+            TxnOp::Put {
                 key,
                 value: object::encode(&object),
-            },
+            }
         }
     }
 

@@ -130,9 +130,10 @@ impl RbacIndex {
         subject: &RbacSubject,
         edit: impl FnOnce(&mut Vec<Arc<SubjectBinding>>),
     ) {
-        let subjects = match subject.is_group {
-            true => &mut self.groups,
-            false => &mut self.users,
+        let subjects = if subject.is_group {
+            &mut self.groups
+        } else {
+            &mut self.users
         };
         let scope = binding.namespace.clone().unwrap_or_default();
         let mut scopes = subjects.remove(&subject.name).unwrap_or_default();
@@ -211,17 +212,19 @@ impl RbacIndex {
 }
 
 fn missing_role_text(binding: &RbacBinding) -> String {
-    let kind = match binding.is_cluster_role {
-        true => "clusterrole",
-        false => "role",
+    let kind = if binding.is_cluster_role {
+        "clusterrole"
+    } else {
+        "role"
     };
     format!("{kind}.{} {:?} not found", super::GROUP, binding.role)
 }
 
 fn reason(binding: &RbacBinding, subject: &RbacSubject) -> String {
-    let kind = match binding.is_cluster_role {
-        true => "ClusterRole",
-        false => "Role",
+    let kind = if binding.is_cluster_role {
+        "ClusterRole"
+    } else {
+        "Role"
     };
     let (binder, name) = match &binding.namespace {
         None => ("ClusterRoleBinding", binding.name.clone()),

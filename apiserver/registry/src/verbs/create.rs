@@ -214,9 +214,10 @@ pub(crate) fn store(
         };
         if !generated || attempt + 1 == NAME_ATTEMPTS {
             let gr = write.resource.group_resource();
-            let failure = match metadata::is_deleting(&present) {
-                true => StatusError::being_deleted(&gr, &name),
-                false => StatusError::already_exists(&gr, &name),
+            let failure = if metadata::is_deleting(&present) {
+                StatusError::being_deleted(&gr, &name)
+            } else {
+                StatusError::already_exists(&gr, &name)
             };
             return Err(if generated {
                 failure.retry_after(1)

@@ -188,9 +188,10 @@ pub(crate) fn with_manager<T>(
     with: impl FnOnce(&ManagerWrite<'_>) -> T,
 ) -> T {
     with(&ManagerWrite {
-        manager: match !context.field_manager.tracked && write.subresource == "scale" {
-            true => AUTOSCALER,
-            false => context.field_manager.name,
+        manager: if !context.field_manager.tracked && write.subresource == "scale" {
+            AUTOSCALER
+        } else {
+            context.field_manager.name
         },
         api_version: &write.resource.api_version(),
         subresource: &write.subresource,

@@ -84,15 +84,12 @@ pub(crate) fn write(
     // An apply that omits the number does not come to own it.
     let applies_number = write.action == WriteAction::Patch(BodyMediaType::Apply)
         && !write.input.value["spec"]["replicas"].is_null();
-    let result = match applies_number {
-        true => {
-            apply_verb::merge_into(staged, write, &old, &configuration(write, &scale)?, context)?
-        }
-        false => {
-            let mut new = Value::clone(&old);
-            json_patch::merge(&mut new, &changed_fields(write, &scale)?);
-            update::replace(staged, write, &old, new, Vec::new(), context)?
-        }
+    let result = if applies_number {
+        apply_verb::merge_into(staged, write, &old, &configuration(write, &scale)?, context)?
+    } else {
+        let mut new = Value::clone(&old);
+        json_patch::merge(&mut new, &changed_fields(write, &scale)?);
+        update::replace(staged, write, &old, new, Vec::new(), context)?
     };
     let mut after = before;
     after["spec"]["replicas"] = replicas(write, &scale)?.into();

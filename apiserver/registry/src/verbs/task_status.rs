@@ -41,9 +41,10 @@ pub(super) fn try_patch(
         || text
             .metadata_text("managedFields")
             .contains(r#""subresource":"status""#);
-    let metadata: &[&str] = match has_owners {
-        true => &["managedFields", "name", "uid"],
-        false => &["name", "uid"],
+    let metadata: &[&str] = if has_owners {
+        &["managedFields", "name", "uid"]
+    } else {
+        &["name", "uid"]
     };
     let parsed = FieldNames {
         metadata,
@@ -63,9 +64,10 @@ pub(super) fn try_patch(
         return Some(PlannedResult::stored(write, 200, key, Vec::new()));
     }
     let mut new = patched(write, media, &old)?;
-    let pod_spec: Option<TaskSpec> = match text.has_spec_field("pod") {
-        true => Some(text.spec(&UNREAD_TASK_FIELDS).ok()?),
-        false => None,
+    let pod_spec: Option<TaskSpec> = if text.has_spec_field("pod") {
+        Some(text.spec(&UNREAD_TASK_FIELDS).ok()?)
+    } else {
+        None
     };
     new["kind"] = "Task".into();
     new["spec"] = match pod_spec.as_ref().filter(|spec| spec.mesos.is_none()) {

@@ -247,9 +247,10 @@ fn resolve_write(
     if target.name.is_empty() && operation.verb != TransactionVerb::Create {
         return Err(StatusError::bad_request("a name is required"));
     }
-    let action = match is_rewrite {
-        true => WriteAction::RewriteMember,
-        false => action(operation.verb, &operation.body)?,
+    let action = if is_rewrite {
+        WriteAction::RewriteMember
+    } else {
+        action(operation.verb, &operation.body)?
     };
     let input = match action {
         WriteAction::Delete(_) => ParsedBody::default(),

@@ -266,9 +266,10 @@ fn with_labels_and_annotations(
 /// Replaces the spec or the status. Null removes it.
 fn set_part(object: &mut Value, part: &str, value: Value) {
     if let Some(map) = object.as_object_mut() {
-        match value.is_null() {
-            true => map.remove(part),
-            false => map.insert(part.into(), value),
+        if value.is_null() {
+            map.remove(part)
+        } else {
+            map.insert(part.into(), value)
         };
     }
 }

@@ -109,9 +109,10 @@ fn remove_met_dependencies(object: &mut Value, kind: WorkKind) {
         if let Some(text) = object["metadata"]["annotations"][key].as_str() {
             let unmet =
                 Vec::from_iter(annotation_entries(text).filter(|parent| !is_met(parent))).join(",");
-            match unmet.is_empty() {
-                true => remove(object, "/metadata/annotations", &[key]),
-                false => object["metadata"]["annotations"][key] = unmet.into(),
+            if unmet.is_empty() {
+                remove(object, "/metadata/annotations", &[key])
+            } else {
+                object["metadata"]["annotations"][key] = unmet.into();
             }
         }
     }

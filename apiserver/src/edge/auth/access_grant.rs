@@ -298,12 +298,13 @@ pub(crate) fn check_certificate(
         ));
     }
     let revoked = context.engine.revoked();
-    match revoked.revokes_certificate(
+    if revoked.revokes_certificate(
         &certificate.serial,
         &certificate.user.name,
         certificate.issued_s,
     ) {
-        true => Err(token_auth::revoked_error()),
-        false => Ok(()),
+        Err(token_auth::revoked_error())
+    } else {
+        Ok(())
     }
 }

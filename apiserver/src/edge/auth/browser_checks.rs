@@ -30,12 +30,13 @@ fn host_and_port(head: &Parts) -> (&str, Option<u16>) {
 pub(crate) fn check_loopback_host(head: &Parts) -> Result<(), StatusError> {
     let (name, _) = host_and_port(head);
     let address = name.trim_matches(['[', ']']).parse::<IpAddr>();
-    match name.eq_ignore_ascii_case("localhost") || address.is_ok_and(|ip| ip.is_loopback()) {
-        true => Ok(()),
-        false => Err(StatusError::forbidden_text(
+    if name.eq_ignore_ascii_case("localhost") || address.is_ok_and(|ip| ip.is_loopback()) {
+        Ok(())
+    } else {
+        Err(StatusError::forbidden_text(
             "the console's HTTP port serves only `localhost` and loopback addresses; use the API's \
              HTTPS port for other host names",
-        )),
+        ))
     }
 }
 
@@ -53,11 +54,12 @@ pub(crate) fn check_same_origin(head: &Parts) -> Result<(), StatusError> {
         Some(site) => site == "same-origin",
         None => head.headers.get(header::ORIGIN).is_none_or(is_own),
     };
-    match is_allowed {
-        true => Ok(()),
-        false => Err(StatusError::forbidden_text(
+    if is_allowed {
+        Ok(())
+    } else {
+        Err(StatusError::forbidden_text(
             "only the console's own pages may start or use a console session",
-        )),
+        ))
     }
 }
 

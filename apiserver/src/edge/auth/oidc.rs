@@ -98,13 +98,14 @@ impl OidcVerifier {
         let is_signed = self.decode(&header, token).is_some_and(|decoded| {
             !decoded.is_err_and(|it| *it.kind() == ErrorKind::InvalidSignature)
         });
-        let (mut last, age_max) = match is_signed {
+        let (mut last, age_max) = if is_signed {
             // A known key does not wait for a read that is under way.
-            true => match self.last_fetch.try_lock() {
+            match self.last_fetch.try_lock() {
                 Ok(last) => (last, KEYS_AGE_MAX),
                 Err(_busy) => return Ok(()),
-            },
-            false => (self.last_fetch.lock().await, FETCH_INTERVAL_MIN),
+            }
+        } else {
+            (self.last_fetch.lock().await, FETCH_INTERVAL_MIN)
         };
         if last.as_ref().is_none_or(|(at, _)| at.elapsed() > age_max) {
             let fetched = timeout(FETCH_TIMEOUT, Box::pin(self.fetch_keys(engine))).await;

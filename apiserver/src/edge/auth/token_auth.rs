@@ -141,13 +141,14 @@ fn check_audiences(
 fn verify_unrevoked(context: &ApiContext, token: &str) -> Result<VerifiedToken, TokenRejection> {
     let verified = verify_cached(context, token)?;
     let (id, user) = (verified.id.as_deref(), verified.user.name.as_str());
-    match context
+    if context
         .engine
         .revoked()
         .revokes_token(id, user, verified.issued_s)
     {
-        true => Err(TokenRejection::Invalid(revoked_error())),
-        false => Ok(verified),
+        Err(TokenRejection::Invalid(revoked_error()))
+    } else {
+        Ok(verified)
     }
 }
 

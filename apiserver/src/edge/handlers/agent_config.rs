@@ -266,11 +266,12 @@ pub(super) fn refuse_borrowed(context: &ApiContext, agent: &str) -> Result<(), S
         .view()
         .get(&keys::object(GROUP, "agents", None, agent));
     let stored = item.and_then(|item| object::decode_as::<Agent>(&item.value));
-    match stored.is_some_and(|stored| is_borrowed(&stored.spec.taints)) {
-        true => Err(StatusError::forbidden_text(format!(
+    if stored.is_some_and(|stored| is_borrowed(&stored.spec.taints)) {
+        Err(StatusError::forbidden_text(format!(
             "agent {agent:?} is borrowed from another cluster, and serves no Ingress or CSI volume"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

@@ -112,9 +112,10 @@ pub(crate) async fn openapi_v2(
         .and_then(|value| value.to_str().ok());
     let is_protobuf = accept.is_some_and(|accept| accept.contains("proto-openapi.spec.v2"));
     let documents = context.documents();
-    let (media, document) = match is_protobuf {
-        true => (PROTOBUF, documents.openapi_v2_protobuf.clone()),
-        false => (JSON, documents.openapi_v2_json.clone()),
+    let (media, document) = if is_protobuf {
+        (PROTOBUF, documents.openapi_v2_protobuf.clone())
+    } else {
+        (JSON, documents.openapi_v2_json.clone())
     };
     let mut response = with_etag(media, document.await?, &documents.etag(), headers);
     response
@@ -179,9 +180,10 @@ fn with_etag(media: &'static str, bytes: Bytes, tag: &str, headers: &HeaderMap) 
         .get(header::IF_NONE_MATCH)
         .and_then(|value| value.to_str().ok());
     let same = known.is_some_and(|known| known.split(',').any(|one| one.trim() == tag));
-    let mut response = match same {
-        true => response::bytes(304, media, Body::empty()),
-        false => response::bytes(200, media, bytes),
+    let mut response = if same {
+        response::bytes(304, media, Body::empty())
+    } else {
+        response::bytes(200, media, bytes)
     };
     if let Ok(tag) = HeaderValue::from_str(tag) {
         response.headers_mut().insert(header::ETAG, tag);

@@ -291,13 +291,14 @@ impl LiveSource for OverviewSource {
                 self.tasks.as_mut().map(|one| &mut one.feed),
                 self.events.as_mut().map(|(feed, ..)| feed),
             ];
-            match feeds
+            if feeds
                 .into_iter()
                 .flatten()
                 .any(|feed| feed.poll_changed(cx).is_ready())
             {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
+                Poll::Ready(())
+            } else {
+                Poll::Pending
             }
         })
         .await;

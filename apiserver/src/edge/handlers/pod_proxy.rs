@@ -82,9 +82,10 @@ pub(super) async fn handle(
         object: json!({"kind": kind, "path": path}),
     });
     Box::pin(admitted).await?;
-    let to = match info.path.is_pod() {
-        true => pod_port(context, &info, name, port).await?,
-        false => service_port(context, &info, name, port).await?,
+    let to = if info.path.is_pod() {
+        pod_port(context, &info, name, port).await?
+    } else {
+        service_port(context, &info, name, port).await?
     };
     if path.is_empty() && matches!(*request.method(), Method::GET | Method::HEAD) {
         // Relative links in the page would otherwise lead out of the proxy.

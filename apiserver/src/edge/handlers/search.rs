@@ -127,9 +127,10 @@ fn parse(params: &Params) -> Result<(String, String), StatusError> {
 
 impl NameSearch {
     fn run<'a>(mut self, resources: impl Iterator<Item = &'a ResourceDescriptor>) -> SearchResults {
-        let namespaces = match self.namespace.is_empty() {
-            true => bound_namespaces(&self.authorizer, &self.user, &self.view),
-            false => Vec::new(),
+        let namespaces = if self.namespace.is_empty() {
+            bound_namespaces(&self.authorizer, &self.user, &self.view)
+        } else {
+            Vec::new()
         };
         let mut seen = BTreeSet::new();
         // The name of an Event only repeats that of its object.

@@ -75,9 +75,10 @@ fn manages_all_sessions(context: &ApiContext, user: &User) -> bool {
 
 async fn list_sessions(context: &ApiContext, user: &User) -> Result<Response, StatusError> {
     let view = context.engine.view(ReadRevision::Latest).await?;
-    let prefix = match manages_all_sessions(context, user) {
-        true => SessionStage::Session.key(""),
-        false => SessionStage::Session.key(&session::owner_prefix(&user.name)),
+    let prefix = if manages_all_sessions(context, user) {
+        SessionStage::Session.key("")
+    } else {
+        SessionStage::Session.key(&session::owner_prefix(&user.name))
     };
     let (stored, now_s) = (view.prefix(&prefix), ambient::now_s());
     let records = stored.filter_map(|item| SessionRecord::decode(&item.value, now_s));
@@ -112,9 +113,10 @@ async fn self_namespaces(context: &ApiContext, user: &User) -> Result<Response, 
     };
     let all_namespaces = may_list(GROUP, "tasks") || may_list("", "pods");
     let sees_every_name = all_namespaces || may_list("", "namespaces");
-    let namespaces = match sees_every_name {
-        true => namespace_names(&view),
-        false => bound_namespaces(&authorizer, user, &view),
+    let namespaces = if sees_every_name {
+        namespace_names(&view)
+    } else {
+        bound_namespaces(&authorizer, user, &view)
     };
     let found = json!({
         "kind": "SelfNamespaces", "apiVersion": API_VERSION,

@@ -235,12 +235,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
 
     fn on_request(&mut self, stream: u32, head: Http2RequestHead, ends: bool) {
         let waker = StreamWaker::new(stream, &self.ready_list);
-        let (upload, body) = match ends {
-            true => (None, Body::empty()),
-            false => {
-                let (upload, reader) = upload(&waker, head.content_length);
-                (Some(upload), Body::new(reader))
-            }
+        let (upload, body) = if ends {
+            (None, Body::empty())
+        } else {
+            let (upload, reader) = upload(&waker, head.content_length);
+            (Some(upload), Body::new(reader))
         };
         let response = self.handler.handle(head.request.map(|()| body));
         let phase = StreamPhase::Handling(Box::pin(response));

@@ -236,9 +236,10 @@ fn streamed(
     accepts_gzip: bool,
     limit: Duration,
 ) -> Response {
-    let body = match accepts_gzip {
-        true => deadline_body::body(compress::gzip(chunks), limit),
-        false => deadline_body::body(chunks, limit),
+    let body = if accepts_gzip {
+        deadline_body::body(compress::gzip(chunks), limit)
+    } else {
+        deadline_body::body(chunks, limit)
     };
     let mut response = response::bytes(200, media, current::fair_body(body));
     let headers = response.headers_mut();

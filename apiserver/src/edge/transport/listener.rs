@@ -97,10 +97,11 @@ impl ApiListener {
                     tasks: acceptor.tasks.clone(),
                 };
                 let (own, tasks) = (Arc::clone(acceptor), &acceptor.tasks);
-                match is_tls {
-                    true => tasks.spawn(own.handshake(stream, (peer, slot), lease)),
-                    false => tasks.spawn(own.serve_plain_http(stream, (peer, slot), lease)),
-                };
+                if is_tls {
+tasks.spawn(own.handshake(stream, (peer, slot), lease))
+} else {
+tasks.spawn(own.serve_plain_http(stream, (peer, slot), lease))
+};
             }
         });
         futures::future::join_all(loops.collect::<Vec<_>>()).await;
@@ -259,9 +260,10 @@ impl ConnectionAcceptor {
         let (unbuffered, body_timeout) = (stream.unbuffered(), self.limits.body_timeout);
         let service = service_fn(move |request: http::Request<Incoming>| {
             // Reading would make a client that waits for `100 Continue` send its body after all.
-            let mut request = match request.headers().contains_key(http::header::EXPECT) {
-                true => request.map(Body::new),
-                false => request.map(|body| Body::new(DrainedBody::new(body, body_timeout))),
+            let mut request = if request.headers().contains_key(http::header::EXPECT) {
+                request.map(Body::new)
+            } else {
+                request.map(|body| Body::new(DrainedBody::new(body, body_timeout)))
             };
             if request.headers().contains_key(UPGRADE) {
                 request.extensions_mut().insert(UpgradableConnection {

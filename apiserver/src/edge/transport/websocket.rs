@@ -88,11 +88,12 @@ pub(crate) fn check_origin(headers: &HeaderMap) -> Result<(), StatusError> {
     let is_browser = headers
         .get(header::USER_AGENT)
         .is_some_and(|it| it.as_bytes().starts_with(b"Mozilla/"));
-    match is_own || !is_browser || headers.contains_key(header::AUTHORIZATION) {
-        true => Ok(()),
-        false => Err(StatusError::forbidden_text(
+    if is_own || !is_browser || headers.contains_key(header::AUTHORIZATION) {
+        Ok(())
+    } else {
+        Err(StatusError::forbidden_text(
             "a cross-origin WebSocket request requires a bearer token",
-        )),
+        ))
     }
 }
 

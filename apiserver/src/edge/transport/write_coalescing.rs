@@ -214,9 +214,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
     /// Does nothing: the buffer is written out at the end of the poll.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.lock();
-        match state.is_unbuffered {
-            true => state.poll_drain(cx),
-            false => Poll::Ready(Ok(())),
+        if state.is_unbuffered {
+            state.poll_drain(cx)
+        } else {
+            Poll::Ready(Ok(()))
         }
     }
 

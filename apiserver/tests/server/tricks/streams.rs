@@ -40,9 +40,12 @@ async fn malformed_requests_are_rejected() {
     assert!(text.contains("\"ConfigMap\""), "{text}");
     let and = |more: &[(&'static str, &'static str)]| [&own[..], more].concat();
     let but = |name: &str, value: &'static str| {
-        let change = |(own, old): &(&'static str, &'static str)| match *own == name {
-            true => (*own, value),
-            false => (*own, *old),
+        let change = |(own, old): &(&'static str, &'static str)| {
+            if *own == name {
+                (*own, value)
+            } else {
+                (*own, *old)
+            }
         };
         own.iter().map(change).collect::<Vec<_>>()
     };

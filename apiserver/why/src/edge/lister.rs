@@ -35,9 +35,10 @@ impl<'a> ScopedLister<'a> {
             None => {
                 let own: VisibleNamespaces =
                     read::get(client, &read::stoa_collection(None, "selfnamespaces")).await?;
-                match own.all_namespaces || own.namespaces.is_empty() {
-                    true => vec![String::new()],
-                    false => own.namespaces.iter().map(|name| scope(name)).collect(),
+                if own.all_namespaces || own.namespaces.is_empty() {
+                    vec![String::new()]
+                } else {
+                    own.namespaces.iter().map(|name| scope(name)).collect()
                 }
             }
         };

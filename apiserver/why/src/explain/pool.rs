@@ -83,12 +83,13 @@ pub(crate) fn budget_line(
     let spent = spent.filter(|(name, _)| namespace.is_none_or(|own| own == name.as_str()));
     let mut spent: Vec<_> = spent.collect();
     spent.sort_by(|a, b| b.1.total_cmp(a.1));
-    let spent = spent
-        .into_iter()
-        .map(|(name, amount)| match *amount >= budget.amount {
-            true => format!("{name} {amount:.2} (competes at the reserve price)"),
-            false => format!("{name} {amount:.2}"),
-        });
+    let spent = spent.into_iter().map(|(name, amount)| {
+        if *amount >= budget.amount {
+            format!("{name} {amount:.2} (competes at the reserve price)")
+        } else {
+            format!("{name} {amount:.2}")
+        }
+    });
     let spent = Some(first_names(&Vec::from_iter(spent))).filter(|it| !it.is_empty());
     Some(format!(
         "budget: {} for each namespace every {}; spent in this period: {}",

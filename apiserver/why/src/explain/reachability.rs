@@ -147,9 +147,10 @@ pub(crate) fn describe_sockets(sockets: &str, protocol: &str) -> String {
         .iter()
         .map(ToString::to_string)
         .collect();
-    match all.is_empty() {
-        true => format!("it listens on no {protocol} port"),
-        false => format!("it listens on {}", first_names(&all)),
+    if all.is_empty() {
+        format!("it listens on no {protocol} port")
+    } else {
+        format!("it listens on {}", first_names(&all))
     }
 }
 

@@ -41,12 +41,11 @@ pub(crate) fn describe_last_hold(status: &RecoveryStatus) -> Vec<String> {
 
 /// Returns the lines about a hold.
 fn describe_hold(hold: &RecoveryHold) -> Vec<String> {
-    let held = match hold.cause.affects(HoldScope::Cluster) {
-        true => {
-            "held: replacement of unreachable agents' tasks and Pods, preemption, removal of idle or \
+    let held = if hold.cause.affects(HoldScope::Cluster) {
+        "held: replacement of unreachable agents' tasks and Pods, preemption, removal of idle or \
              late hosts, and the timeouts of frameworks, tolerations, drains, Jobs and rollouts"
-        }
-        false => "held: replacement of unreachable agents' tasks and Pods",
+    } else {
+        "held: replacement of unreachable agents' tasks and Pods"
     };
     let agents = match hold.missing_agents {
         1 => "1 agent".to_owned(),

@@ -156,14 +156,15 @@ pub(crate) fn account_note(name: &str, bindings: &[RoleBinding]) -> String {
     let roles: Vec<_> = own
         .map(|it| format!("the {} {}", it.role_ref.kind, it.role_ref.name))
         .collect();
-    match roles.is_empty() {
-        true => format!(
+    if roles.is_empty() {
+        format!(
             "it runs as the ServiceAccount {name}, which no RoleBinding of this namespace names; add one, or set serviceAccountName"
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "it runs as the ServiceAccount {name}, which has {} in this namespace, and that does not allow this request",
             first_names(&roles)
-        ),
+        )
     }
 }
 

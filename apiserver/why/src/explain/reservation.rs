@@ -9,9 +9,10 @@ pub(crate) fn describe(reservation: &Reservation) -> Vec<String> {
     let none = ReservationStatus::default();
     let status = reservation.status.as_ref().unwrap_or(&none);
     let phase = status.phase.as_deref().unwrap_or("Pending");
-    let chosen = match status.is_ahead() {
-        true => format!("{} of {} agents planned", status.planned.len(), spec.count),
-        false => format!("{} of {} agents chosen", status.bound, spec.count),
+    let chosen = if status.is_ahead() {
+        format!("{} of {} agents planned", status.planned.len(), spec.count)
+    } else {
+        format!("{} of {} agents chosen", status.bound, spec.count)
     };
     let mut lines = vec![format!(
         "reservation/{name} is {phase}: {chosen} for pool {}",

@@ -158,9 +158,10 @@ pub(crate) fn port_problems(spec: &ServiceSpec, pods: &[Pod], knows_sockets: boo
         format!("{}{}", port.container_port, name.unwrap_or_default())
     });
     let declared: Vec<_> = declared.collect::<BTreeSet<_>>().into_iter().collect();
-    let have = match declared.is_empty() {
-        true => "they declare no ports".to_owned(),
-        false => format!("they declare {}", declared.join(", ")),
+    let have = if declared.is_empty() {
+        "they declare no ports".to_owned()
+    } else {
+        format!("they declare {}", declared.join(", "))
     };
     let problems = spec.ports.iter().flatten().filter_map(|port| {
         let own = port.port;

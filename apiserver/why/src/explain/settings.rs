@@ -239,10 +239,11 @@ impl<'a> ContainerSettings<'a> {
             (Some(who), Some(it)) => Some(format!("{who}; set fsGroup to give it the volume {}", it.volume.name)),
             // A relative path may be in any volume.
             (Some(who), None) if path.is_none() && let Some(mount) = self.claim_mount() => {
-                Some(match lacks_group {
-                    true => format!("{who}; set fsGroup to give it the volume {} at {}", mount.name, mount.mount_path),
-                    false => who,
-                })
+                Some(if lacks_group {
+format!("{who}; set fsGroup to give it the volume {} at {}", mount.name, mount.mount_path)
+} else {
+who
+})
             }
             (Some(who), None) if let Some(it) = mounted => Some(format!("{who}, and {} is in the volume {}", it.path, it.volume.name)),
             (Some(who), None) => Some(format!(

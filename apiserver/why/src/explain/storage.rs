@@ -31,9 +31,10 @@ pub(crate) fn is_terminating(claim: &PersistentVolumeClaim) -> bool {
 pub(crate) fn claim_state(claim: &PersistentVolumeClaim) -> String {
     let name = claim.metadata.name.as_deref().unwrap_or_default();
     let status = claim.status.clone().unwrap_or_default();
-    let phase = match is_terminating(claim) {
-        true => "being deleted",
-        false => status.phase.as_deref().unwrap_or("Pending"),
+    let phase = if is_terminating(claim) {
+        "being deleted"
+    } else {
+        status.phase.as_deref().unwrap_or("Pending")
     };
     let size = status.capacity.as_ref().and_then(|all| all.get(STORAGE));
     match size.zip(storage::volume_name(claim)) {
@@ -276,9 +277,10 @@ pub(crate) fn volume(volume: &VolumeObject) -> Vec<String> {
     let is_unusable = volume
         .condition("Ready")
         .is_some_and(|it| it.status == "False");
-    let phase = match status.phase == VolumePhase::Ready && is_unusable {
-        true => "not ready".to_owned(),
-        false => format!("{:?}", status.phase),
+    let phase = if status.phase == VolumePhase::Ready && is_unusable {
+        "not ready".to_owned()
+    } else {
+        format!("{:?}", status.phase)
     };
     let size = status.size.as_ref().unwrap_or(&spec.size);
     let place = match &spec.csi {

@@ -61,9 +61,10 @@ pub(crate) fn service_fault(
 
 /// Formats a fault with its effect.
 pub(crate) fn fault_line(webhook: &ValidatingWebhook, fault: &str) -> String {
-    let effect = match is_required(webhook) {
-        true => "rejects every request that it matches",
-        false => "is skipped",
+    let effect = if is_required(webhook) {
+        "rejects every request that it matches"
+    } else {
+        "is skipped"
     };
     format!("webhook {} {effect}: {fault}", webhook.name)
 }

@@ -187,12 +187,13 @@ fn container_obstacle(container: &ContainerStatus, now: Timestamp) -> Option<Pod
         .state
         .as_ref()
         .is_some_and(|it| it.running.is_some());
-    let details = match !is_shared && (is_running || end.is_some()) {
-        true => ObstacleDetails::Log {
+    let details = if !is_shared && (is_running || end.is_some()) {
+        ObstacleDetails::Log {
             container: name,
             previous: is_running && end.is_some(),
-        },
-        false => ObstacleDetails::Events,
+        }
+    } else {
+        ObstacleDetails::Events
     };
     Some(PodObstacle {
         key,

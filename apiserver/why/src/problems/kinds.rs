@@ -123,9 +123,10 @@ impl ScannedKind {
             .subresources
             .iter()
             .any(|it| it.subresource == "status");
-        match self.is_custom() || self.has_webhooks() || (has_status && !self.is_work()) {
-            true => "",
-            false => TERMINATING_QUERY,
+        if self.is_custom() || self.has_webhooks() || (has_status && !self.is_work()) {
+            ""
+        } else {
+            TERMINATING_QUERY
         }
     }
 

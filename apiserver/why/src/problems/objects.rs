@@ -64,9 +64,10 @@ impl ProblemGroups {
                 || matches!(object.type_().1, "Agent" | "Volume");
             let cause = if is_shared { &kind.plural } else { &subject };
             let key = (namespace.clone(), format!("{} {cause}", health.reason));
-            let example = match lines.is_empty() {
-                true => ProblemExample::Object(kind.object_path(namespace, name)),
-                false => ProblemExample::Lines(lines),
+            let example = if lines.is_empty() {
+                ProblemExample::Object(kind.object_path(namespace, name))
+            } else {
+                ProblemExample::Lines(lines)
             };
             self.add(key, subject.clone(), health, example);
         }

@@ -61,9 +61,10 @@ impl QueueItem {
         let mut item = Self::new("taskgroup", &group.metadata, &ResourceList::default(), 0);
         item.framework.clone_from(&group.spec.framework);
         for member in &group.spec.tasks {
-            let request = match member.spec.resources.is_empty() {
-                true => sizes::resources(&member.spec),
-                false => member.spec.resources.clone(),
+            let request = if member.spec.resources.is_empty() {
+                sizes::resources(&member.spec)
+            } else {
+                member.spec.resources.clone()
             };
             item.add_request(&request);
         }

@@ -216,9 +216,10 @@ impl<'a> TimelineBuilder<'a> {
     }
 
     fn add(&mut self, agent: &str, span: TimelineSpan) {
-        let rank = match span.r#type == TimelineSpanType::Running {
-            true => TimelineRank::Busy,
-            false => TimelineRank::Booked,
+        let rank = if span.r#type == TimelineSpanType::Running {
+            TimelineRank::Busy
+        } else {
+            TimelineRank::Booked
         };
         let now = self.now;
         let Some(timeline) = self.timeline(agent, rank) else {

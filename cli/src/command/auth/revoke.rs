@@ -135,9 +135,10 @@ fn parse_serial(text: &str) -> Result<String, &'static str> {
         .chars()
         .all(|c| c.is_ascii_hexdigit() || !c.is_alphanumeric());
     let serial = normalize_serial(digits);
-    match is_hex && !serial.is_empty() {
-        true => Ok(serial),
-        false => Err("expected a hexadecimal serial number, such as 3F2A1B"),
+    if is_hex && !serial.is_empty() {
+        Ok(serial)
+    } else {
+        Err("expected a hexadecimal serial number, such as 3F2A1B")
     }
 }
 

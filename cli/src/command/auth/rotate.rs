@@ -69,9 +69,10 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     if args.status {
         return output::line(&format_status(&cluster.fetch(CliRequest::get(PATH)).await?));
     }
-    let (path, goal) = match args.finish {
-        true => (format!("{PATH}/new/finish"), "Done"),
-        false => (PATH.to_owned(), "Issue"),
+    let (path, goal) = if args.finish {
+        (format!("{PATH}/new/finish"), "Done")
+    } else {
+        (PATH.to_owned(), "Issue")
     };
     let body = json!({"force": args.force});
     let started = match cluster.send(CliRequest::post(path, &body)).await {

@@ -137,9 +137,10 @@ async fn fill_idle(one: &WaitingImport, timeout: WaitTimeout) -> CliResult {
         return Ok(());
     }
     placement::bind(&one.transfer, &ClaimPlacementFlags::within(timeout)).await?;
-    match import::fill(&one.transfer, &one.archive).await? {
-        true => Ok(()),
-        false => Err(placement::unplaced(&one.transfer)),
+    if import::fill(&one.transfer, &one.archive).await? {
+        Ok(())
+    } else {
+        Err(placement::unplaced(&one.transfer))
     }
 }
 

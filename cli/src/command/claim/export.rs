@@ -66,10 +66,11 @@ pub(in crate::command) async fn save(
 
 fn check_destination(file: Option<&Path>, overwrite: bool) -> CliResult {
     let Some(file) = file else {
-        return match io::stdout().is_terminal() {
-            true => Err(CliError::usage("standard output is a terminal")
-                .hint("name a file for the archive, or redirect the output")),
-            false => Ok(()),
+        return if io::stdout().is_terminal() {
+            Err(CliError::usage("standard output is a terminal")
+                .hint("name a file for the archive, or redirect the output"))
+        } else {
+            Ok(())
         };
     };
     match file.symlink_metadata() {

@@ -42,16 +42,18 @@ pub(super) async fn open_archive(
     let page = with_query("/files/archive", &[("path", inner.trim_end_matches('/'))]);
     let paths = paths.with(&page);
     // The missing Pod would hide why the request for a plain Task was forbidden.
-    let opened = match task.is_some_and(|it| it.spec.pod.is_none()) {
-        true => cluster.stream(&paths.task).await,
-        false => paths.send(|path| cluster.stream(path)).await,
+    let opened = if task.is_some_and(|it| it.spec.pod.is_none()) {
+        cluster.stream(&paths.task).await
+    } else {
+        paths.send(|path| cluster.stream(path)).await
     };
-    opened
-        .map(Some)
-        .map_err(|error| match error.is_not_found() {
-            true => cluster.to_cli_error(error).hint(ONLY_SANDBOX),
-            false => cluster.to_cli_error(error),
-        })
+    opened.map(Some).map_err(|error| {
+        if error.is_not_found() {
+            cluster.to_cli_error(error).hint(ONLY_SANDBOX)
+        } else {
+            cluster.to_cli_error(error)
+        }
+    })
 }
 
 async fn has_pod_ended(cluster: &ClusterConnection, path: &str) -> CliResult<bool> {

@@ -60,14 +60,15 @@ pub(super) async fn run(args: Args) -> CliResult {
         "member/{name} recovered: a new cluster {:032x} at revision {}",
         recovered.cluster_id, recovered.revision
     ))?;
-    let rejoin = match lost.is_empty() {
-        true => String::new(),
-        false => format!(
+    let rejoin = if lost.is_empty() {
+        String::new()
+    } else {
+        format!(
             " Then empty the data directories of {}, and start each with --join URL --token T (T \
              is in {}).",
             lost.join(", "),
             quoted(dir.join("tokens/server")),
-        ),
+        )
     };
     output::note(&format!(
         "Start server {name} as before.{rejoin}\nThe old data is in {}; delete it once the cluster \
@@ -107,17 +108,18 @@ fn warning(survivor: &SurvivingMember, dir: &Path) -> String {
             "\n  It includes the last {entries} log entries, which may never have been acknowledged."
         ),
     };
-    let consequences = match lost.is_empty() {
-        true => "It has no other member, so this is needed only if its disk went back. Agents \
+    let consequences = if lost.is_empty() {
+        "It has no other member, so this is needed only if its disk went back. Agents \
                  then report their runs again, as after a restore."
-            .to_owned(),
-        false => format!(
+            .to_owned()
+    } else {
+        format!(
             "Writes that only other servers have will be lost. If a majority of the servers can \
              still be started, start them instead.\n  Left behind: {}. Never restart them with \
              their current data. Any that are still running, e.g. behind a network partition, will \
              stop permanently once they reach this server.",
             lost.join(", ")
-        ),
+        )
     };
     format!(
         "This abandons the cluster of {name} and creates a new one with {name} as its only \

@@ -171,10 +171,10 @@ impl AcceptCommand<'_> {
             self.args.tasks[0],
             cluster.namespace_flag(&cluster.namespace)
         ));
-        let failure = match refusals.is_empty() {
-            true => CliError::new(self.args.search.nothing_found(framework))
-                .with_code(CliExitCode::Timeout),
-            false => CliError::new(format!("no offer to framework {framework} is suitable")),
+        let failure = if refusals.is_empty() {
+            CliError::new(self.args.search.nothing_found(framework)).with_code(CliExitCode::Timeout)
+        } else {
+            CliError::new(format!("no offer to framework {framework} is suitable"))
         };
         failure.hint(lines.join("\n"))
     }

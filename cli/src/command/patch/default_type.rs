@@ -78,14 +78,15 @@ fn depends_on_type(patch: &Value) -> bool {
 /// Merges by key where the server will not. A Task has its containers where a Pod has them.
 fn merge_locally(target: &TargetObject, is_task: bool, live: &Value, patch: &Value) -> Value {
     let mut object = live.clone();
-    let merged = match is_task {
-        true => strategic::merge("v1", "Pod", &mut object, patch),
-        false => strategic::merge(
+    let merged = if is_task {
+        strategic::merge("v1", "Pod", &mut object, patch)
+    } else {
+        strategic::merge(
             &target.kind.api_version(),
             &target.kind.kind,
             &mut object,
             patch,
-        ),
+        )
     };
     merged.map_or_else(|_invalid| live.clone(), |_warnings| object)
 }

@@ -46,8 +46,9 @@ fn escape(value: &mut Value) {
 
 /// Returns the word that expands to `text`.
 pub(crate) fn escaped(text: &str) -> String {
-    match text.contains("$$") || text.contains("$(") {
-        true => text.replace('$', "$$"),
-        false => text.to_owned(),
+    if text.contains("$$") || text.contains("$(") {
+        text.replace('$', "$$")
+    } else {
+        text.to_owned()
     }
 }

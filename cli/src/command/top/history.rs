@@ -61,9 +61,10 @@ pub(super) async fn print(args: &super::Args, cluster: &ClusterConnection) -> Cl
     // Less than a thousandth is no more than a restart of the server.
     if history.coverage < 0.999 && history.until > history.since {
         let (server, percent) = (&history.server, (history.coverage * 1e3).floor() / 10.0);
-        let part = match percent == 0.0 && history.coverage > 0.0 {
-            true => "less than 0.1%".to_owned(),
-            false => format!("{percent}%"),
+        let part = if percent == 0.0 && history.coverage > 0.0 {
+            "less than 0.1%".to_owned()
+        } else {
+            format!("{percent}%")
         };
         output::warn(&[format!("server {server} has recorded {part} of this time")]);
     }

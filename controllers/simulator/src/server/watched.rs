@@ -90,9 +90,10 @@ impl WatchedObjects {
         object: Value,
         is_removal: bool,
     ) -> Result<ObjectUndo, WriteRejection> {
-        let seen = match is_removal {
-            true => ListWatchEvent::Deleted(Box::new(&object)),
-            false => ListWatchEvent::Item(Box::new(&object)),
+        let seen = if is_removal {
+            ListWatchEvent::Deleted(Box::new(&object))
+        } else {
+            ListWatchEvent::Item(Box::new(&object))
         };
         if let Some((event, stream)) =
             WatchedEvent::read(resource, seen).zip(self.streams.get_mut(resource))

@@ -39,9 +39,10 @@ impl AgentAccount {
 
     /// Like [`Self::free_upper_bound`], for a task that may take the place of offers.
     pub(in crate::ledger) fn usable_upper_bound(&self) -> Cow<'_, Resources> {
-        match self.offered.is_zero() {
-            true => self.free_upper_bound(),
-            false => Cow::Owned(self.free_upper_bound().saturating_add(&self.offered)),
+        if self.offered.is_zero() {
+            self.free_upper_bound()
+        } else {
+            Cow::Owned(self.free_upper_bound().saturating_add(&self.offered))
         }
     }
 }

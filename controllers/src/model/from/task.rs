@@ -86,9 +86,10 @@ fn request(list: &ResourceList) -> (Resources, Option<String>) {
 /// Returns what the current or last run is charged, unless that is what the spec requests.
 fn bound_resources(spec: &kinds::TaskSpec, status: &kinds::TaskStatus) -> Option<Resources> {
     let run = status.process.as_ref()?;
-    match run.revocable {
-        true => Some(exact_resources(&run.resources).into_revocable()),
-        false => (run.resources != spec.resources).then(|| exact_resources(&run.resources)),
+    if run.revocable {
+        Some(exact_resources(&run.resources).into_revocable())
+    } else {
+        (run.resources != spec.resources).then(|| exact_resources(&run.resources))
     }
 }
 
@@ -124,9 +125,10 @@ fn executor(key: &ObjectKey, spec: &kinds::TaskSpec) -> Option<ObjectName> {
 /// No Framework has a `/` in its name, but the placeholder of a reservation does, and no task may join
 /// its queue.
 fn framework_key(task: &ObjectKey, name: &str) -> ObjectKey {
-    match name.contains('/') {
-        true => task.sibling(&name.replace('/', "%2F")),
-        false => task.sibling(name),
+    if name.contains('/') {
+        task.sibling(&name.replace('/', "%2F"))
+    } else {
+        task.sibling(name)
     }
 }
 

@@ -42,9 +42,10 @@ impl FrameworkQueue {
             let units = if is_gang { 1 } else { queue.demand.count() };
             for (rank, key) in self.class_tasks(queue.number).take(units) {
                 let rank = self.order.class_rank(rank, queue.share);
-                let tasks = match is_gang {
-                    true => self.tasks(class).take(PodGang::SIZE_MAX as usize).collect(),
-                    false => vec![key],
+                let tasks = if is_gang {
+                    self.tasks(class).take(PodGang::SIZE_MAX as usize).collect()
+                } else {
+                    vec![key]
                 };
                 first.insert(rank, tasks);
                 if first.len() > count && first.pop_last().is_some_and(|(last, _)| last == rank) {

@@ -125,9 +125,10 @@ pub(super) fn check_candidate(
         }
     }
     let source = origin.parent().map(|parent| parent.key.clone());
-    let capacity = match reservation.mesos.is_empty() {
-        true => account.free(&source).into_owned(),
-        false => reservable(cache, account, reservation, &agent.name),
+    let capacity = if reservation.mesos.is_empty() {
+        account.free(&source).into_owned()
+    } else {
+        reservable(cache, account, reservation, &agent.name)
     };
     fits(
         &reservation.resources,

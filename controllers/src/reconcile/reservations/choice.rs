@@ -53,9 +53,10 @@ fn choose_and_report(
     now_ms: u64,
 ) -> ReservationStatus {
     // A finalizer can keep the object, but others have been promised the resources.
-    let origin = match reservation.has_expired(now_ms) {
-        true => Err("it has expired".to_owned()),
-        false => ReservationOrigin::resolve(cluster.cache, reservation),
+    let origin = if reservation.has_expired(now_ms) {
+        Err("it has expired".to_owned())
+    } else {
+        ReservationOrigin::resolve(cluster.cache, reservation)
     };
     let mut choice = ReservationChoice {
         error: origin.as_ref().err().cloned(),

@@ -59,11 +59,12 @@ fn within_guarantees(cluster: &ReconcileContext<'_>, own: &CachedReservation) ->
         GuaranteeHeadroom::counting(cluster.cache, cluster.ledger, own, own.period(), is_other);
     let mut choice = ReservationChoice::default();
     for agent in &own.status.agents {
-        match guarantees.admit(agent) {
-            true => choice.agents.push(agent.clone()),
-            false => choice
+        if guarantees.admit(agent) {
+            choice.agents.push(agent.clone())
+        } else {
+            choice
                 .rejected
-                .push((agent.as_str().into(), ReservationObstacle::Guaranteed)),
+                .push((agent.as_str().into(), ReservationObstacle::Guaranteed))
         }
     }
     choice

@@ -95,15 +95,17 @@ impl<'a> ReservationHeadroom<'a> {
             let more = after.unused_reserved(&pool.name).saturating_add(&leaving);
             let more = more.saturating_sub(&before.unused_reserved(&pool.name));
             // An offer may have been made while the agent was chosen. The allocator rescinds it.
-            let without_offers =
-                |limit| match !reservation.mesos.is_empty() || reservation.is_on(agent) {
-                    false => Err(limit),
-                    true => check_limits(
+            let without_offers = |limit| {
+                if !reservation.mesos.is_empty() || reservation.is_on(agent) {
+                    check_limits(
                         pool,
                         &has.saturating_sub(&offered_to(cache, &pool.name, reservation)),
                         &more,
-                    ),
-                };
+                    )
+                } else {
+                    Err(limit)
+                }
+            };
             let within = check_limits(pool, has, &more).or_else(without_offers);
             within.map_err(ReservationObstacle::Limit)?;
             sums.push((*pool, has.saturating_add(&more)));

@@ -80,9 +80,10 @@ pub(super) fn build_advance_status(
     report: AdvanceReport,
     now_ms: u64,
 ) -> ReservationStatus {
-    let phase = match report.is_whole {
-        true => ReservationStatus::CONFIRMED,
-        false => ReservationStatus::UNCONFIRMED,
+    let phase = if report.is_whole {
+        ReservationStatus::CONFIRMED
+    } else {
+        ReservationStatus::UNCONFIRMED
     };
     let is_growing = report.growth_ms.is_some_and(|at_ms| at_ms <= now_ms);
     let message = (!report.is_whole).then(|| {
@@ -249,12 +250,13 @@ fn phase_event(reservation: &CachedReservation, status: &ReservationStatus) -> O
         _pending => (false, "ReservationPending"),
     };
     let message = status.message.clone().filter(|_| phase != "Bound");
-    let message = message.unwrap_or_else(|| match status.is_ahead() {
-        true => {
+    let message = message.unwrap_or_else(|| {
+        if status.is_ahead() {
             let agents = status.planned.iter().map(|it| &*it.name);
             format!("is planned on {}", Vec::from_iter(agents).join(", "))
+        } else {
+            format!("holds on {}", status.agents.join(", "))
         }
-        false => format!("holds on {}", status.agents.join(", ")),
     });
     Some(reservation_event(reservation, warning, reason, message))
 }

@@ -118,8 +118,9 @@ impl ScaleHistory {
 
 fn rules(spec: &HorizontalPodAutoscalerSpec, is_up: bool) -> Option<&HPAScalingRules> {
     let behavior = spec.behavior.as_ref()?;
-    match is_up {
-        true => behavior.scale_up.as_ref(),
-        false => behavior.scale_down.as_ref(),
+    if is_up {
+        behavior.scale_up.as_ref()
+    } else {
+        behavior.scale_down.as_ref()
     }
 }

@@ -149,9 +149,10 @@ impl MetricInputs<'_> {
             None => status.resource = Some(ResourceMetricStatus { current, name }),
         }
         let scope = container.map_or("resource", |_| "container resource");
-        let description = match is_relative {
-            true => format!("{resource} {scope} utilization (percentage of request)"),
-            false => format!("{resource} {scope}"),
+        let description = if is_relative {
+            format!("{resource} {scope} utilization (percentage of request)")
+        } else {
+            format!("{resource} {scope}")
         };
         (status, Ok((replicas, description)))
     }
@@ -176,12 +177,13 @@ impl MetricInputs<'_> {
         };
         // Pods without a measurement are assumed to use what speaks against the change.
         let is_up = measured.used * 100 > measured.target;
-        let total = match is_up {
-            true => measured.plus(missing).plus(unready),
-            false => measured.plus(UsageTotal {
+        let total = if is_up {
+            measured.plus(missing).plus(unready)
+        } else {
+            measured.plus(UsageTotal {
                 used: missing.requested.max(missing.target / 100),
                 ..missing
-            }),
+            })
         };
         let (used, target) = (total.used * 100, total.target);
         let excess = if is_up { used - target } else { target - used };
@@ -190,16 +192,20 @@ impl MetricInputs<'_> {
         }
         let wanted = (used * total.pods + target - 1) / target;
         let wanted = i32::try_from(wanted).unwrap_or(i32::MAX);
-        match is_up {
-            true => Ok((wanted.max(self.replicas), current)),
-            false => Ok((wanted.min(self.replicas), current)),
+        if is_up {
+            Ok((wanted.max(self.replicas), current))
+        } else {
+            Ok((wanted.min(self.replicas), current))
         }
     }
 
     pub(super) fn tolerance(&self, is_up: bool) -> i128 {
-        let rules: Option<&HPAScalingRules> = self.behavior.and_then(|behavior| match is_up {
-            true => behavior.scale_up.as_ref(),
-            false => behavior.scale_down.as_ref(),
+        let rules: Option<&HPAScalingRules> = self.behavior.and_then(|behavior| {
+            if is_up {
+                behavior.scale_up.as_ref()
+            } else {
+                behavior.scale_down.as_ref()
+            }
         });
         let own = rules.and_then(|rules| thousandths(rules.tolerance.as_ref()?));
         own.unwrap_or(TOLERANCE)

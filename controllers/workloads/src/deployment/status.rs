@@ -171,9 +171,10 @@ impl<'a> StatusWriter<'a> {
 
     fn set_available(&mut self) {
         let available = i64::from(self.new.available_replicas.unwrap_or(0));
-        let (status, reason, verb) = match available >= self.sync.limits.available_min() {
-            true => ("True", "MinimumReplicasAvailable", "has"),
-            false => ("False", "MinimumReplicasUnavailable", "does not have"),
+        let (status, reason, verb) = if available >= self.sync.limits.available_min() {
+            ("True", "MinimumReplicasAvailable", "has")
+        } else {
+            ("False", "MinimumReplicasUnavailable", "does not have")
         };
         self.set(
             "Available",

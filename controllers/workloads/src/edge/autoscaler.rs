@@ -143,14 +143,14 @@ impl KnownAutoscalers {
 
     fn take_due(&mut self, is_periodic: bool) -> DueAutoscalers {
         let changed = std::mem::take(&mut self.changed);
-        match is_periodic {
-            true => self
-                .all
+        if is_periodic {
+            self.all
                 .records()
                 .keys()
                 .map(|(namespace, _)| (namespace.clone(), None))
-                .collect(),
-            false => changed,
+                .collect()
+        } else {
+            changed
         }
     }
 }

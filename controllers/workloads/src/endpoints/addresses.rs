@@ -188,9 +188,10 @@ impl WorkloadController for LoadBalancerController {
             && (service.differs(|service| &service.spec) || service.differs(awaited_ports))
         {
             let key = service.latest().key();
-            match service.new.as_deref().is_some_and(is_builtin_balancer) {
-                true => self.balancers.insert(key.clone()),
-                false => self.balancers.remove(&key),
+            if service.new.as_deref().is_some_and(is_builtin_balancer) {
+                self.balancers.insert(key.clone())
+            } else {
+                self.balancers.remove(&key)
             };
             queue.push(key);
         }
@@ -200,9 +201,10 @@ impl WorkloadController for LoadBalancerController {
         let Some(service) = context.cache.services.get(key) else {
             return WritePlan::default();
         };
-        let mut plan = match is_builtin_balancer(service) {
-            true => self.plan_status(service, context.cache),
-            false => WritePlan::default(),
+        let mut plan = if is_builtin_balancer(service) {
+            self.plan_status(service, context.cache)
+        } else {
+            WritePlan::default()
         };
         for port in awaited_ports(service) {
             plan.warn(service, "PortTaken", port.conflict_message());

@@ -41,9 +41,10 @@ fn sync<C: WorkloadController>(fixture: &mut ControllerFixture<C>) -> Vec<Value>
     let mut written = Vec::new();
     for operation in fixture.reconcile("web").operations {
         let target = operation.target;
-        match operation.verb == TransactionVerb::Delete {
-            true => fixture.remove(&target.resource, &target.name),
-            false => fixture.put(&target.resource, operation.body.clone()),
+        if operation.verb == TransactionVerb::Delete {
+            fixture.remove(&target.resource, &target.name)
+        } else {
+            fixture.put(&target.resource, operation.body.clone())
         }
         written.push(operation.body);
     }

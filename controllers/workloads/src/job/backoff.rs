@@ -34,10 +34,11 @@ pub(super) fn job_backoff_end(
     let since = last_success.max(rerun_at);
     let failed = || ended("Failed").filter(|pod| Some(finished_at(pod)) > since);
     let last_failure = failed().map(|pod| finished_at(pod)).max()?;
-    let failures = match progress.fails_as_gang() {
+    let failures = if progress.fails_as_gang() {
         // One transaction creates a gang, so its Pods have one creation time.
-        true => BTreeSet::from_iter(failed().map(|pod| pod.created())).len(),
-        false => failed().count(),
+        BTreeSet::from_iter(failed().map(|pod| pod.created())).len()
+    } else {
+        failed().count()
     };
     Some(backoff_end(last_failure, failures as i64))
 }

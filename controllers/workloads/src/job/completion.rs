@@ -40,9 +40,10 @@ impl JobOutcome {
 
     /// Returns the types of the interim and of the final condition.
     pub(super) fn condition_types(&self) -> (&'static str, &'static str) {
-        match self.is_success {
-            true => ("SuccessCriteriaMet", "Complete"),
-            false => ("FailureTarget", "Failed"),
+        if self.is_success {
+            ("SuccessCriteriaMet", "Complete")
+        } else {
+            ("FailureTarget", "Failed")
         }
     }
 }
@@ -138,9 +139,10 @@ fn restarts(progress: &JobProgress<'_>) -> i64 {
             .map(|one| i64::from(one.restart_count))
             .sum::<i64>()
     });
-    match progress.fails_as_gang() {
-        true => counts.max().unwrap_or(0),
-        false => counts.sum(),
+    if progress.fails_as_gang() {
+        counts.max().unwrap_or(0)
+    } else {
+        counts.sum()
     }
 }
 

@@ -63,9 +63,10 @@ impl JobProgress<'_> {
 pub(super) fn rejection_message(size: usize, error: &str) -> String {
     let cause = error.split_once(" is forbidden: ");
     let cause = cause.map_or(error, |(_, cause)| cause);
-    let note = match cause.starts_with("exceeded quota") {
-        true => " (`used` includes the gang's Pods that would fit)",
-        false => "",
+    let note = if cause.starts_with("exceeded quota") {
+        " (`used` includes the gang's Pods that would fit)"
+    } else {
+        ""
     };
     format!("the gang's {size} Pods are created together or not at all: {cause}{note}")
 }

@@ -120,17 +120,19 @@ impl<'a> JobProgress<'a> {
     pub(super) fn failure_action(&self, pod: &CachedPod) -> FailureAction {
         let is_disrupted = self.disrupted.contains(pod.uid())
             || self.fails_as_gang() && !self.disrupted.is_empty();
-        matching_action(self.spec, pod).unwrap_or(match is_disrupted {
-            true => FailureAction::Ignore,
-            false => FailureAction::Count,
+        matching_action(self.spec, pod).unwrap_or(if is_disrupted {
+            FailureAction::Ignore
+        } else {
+            FailureAction::Count
         })
     }
 
     /// Limits a new count of failures. The Pods of a gang that fail together count once.
     pub(super) fn limit_failed(&self, before: &JobStatus, failed: i32) -> i32 {
-        match self.fails_as_gang() {
-            true => failed.min(before.failed.unwrap_or(0).saturating_add(1)),
-            false => failed,
+        if self.fails_as_gang() {
+            failed.min(before.failed.unwrap_or(0).saturating_add(1))
+        } else {
+            failed
         }
     }
 

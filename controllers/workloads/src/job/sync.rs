@@ -136,9 +136,10 @@ impl<'a> JobSync<'a> {
 
     /// Returns how many Pods one plan may count or delete. A gang is never divided.
     fn batch_max(&self) -> usize {
-        match self.progress.is_gang {
-            true => usize::MAX,
-            false => BATCH_MAX,
+        if self.progress.is_gang {
+            usize::MAX
+        } else {
+            BATCH_MAX
         }
     }
 
@@ -181,19 +182,18 @@ impl<'a> JobSync<'a> {
         {
             return;
         }
-        let indexes = match progress.is_waiting_gang() {
+        let indexes = if progress.is_waiting_gang() {
             // One transaction creates all Pods, so a quota admits all or none.
-            true => Some(self.due_indexes(&present, missing))
+            Some(self.due_indexes(&present, missing))
                 .filter(|due| due.len() == progress.wanted())
-                .unwrap_or_default(),
-            false => {
-                let left = pending_limit::creates_left(&progress.active, self.context);
-                if left < missing && left <= self.context.creates_max {
-                    let message = pending_limit::wait(&mut self.plan, self.context);
-                    self.rejection = Some((pending_limit::REASON, message));
-                }
-                self.due_indexes(&present, missing.min(left).min(self.context.creates_max))
+                .unwrap_or_default()
+        } else {
+            let left = pending_limit::creates_left(&progress.active, self.context);
+            if left < missing && left <= self.context.creates_max {
+                let message = pending_limit::wait(&mut self.plan, self.context);
+                self.rejection = Some((pending_limit::REASON, message));
             }
+            self.due_indexes(&present, missing.min(left).min(self.context.creates_max))
         };
         let gang_size = progress.gang_size();
         for index in indexes {

@@ -135,12 +135,13 @@ impl RequestCampaign {
             )?;
             outcome.sent += 1;
             outcome.accepted += usize::from(stoa.code < 300 && peer.code < 300);
-            let lines = match stoa.code == peer.code {
-                true => differing_values(&stoa.values, &peer.values),
-                false => vec![format!(
+            let lines = if stoa.code == peer.code {
+                differing_values(&stoa.values, &peer.values)
+            } else {
+                vec![format!(
                     "code: Stoa {}, peer {}; {}; {}",
                     stoa.code, peer.code, stoa.message, peer.message
-                )],
+                )]
             };
             for line in lines {
                 let line = format!("{} {} {line}", kind.name(), step.label);

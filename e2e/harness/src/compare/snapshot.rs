@@ -216,9 +216,12 @@ impl WorkloadSnapshot {
     }
 
     fn describe(&self, pod: &Pod) -> String {
-        let label = |(key, value): (&String, &String)| match GENERATED_LABELS.contains(&&**key) {
-            true => key.clone(),
-            false => format!("{key}={value}"),
+        let label = |(key, value): (&String, &String)| {
+            if GENERATED_LABELS.contains(&&**key) {
+                key.clone()
+            } else {
+                format!("{key}={value}")
+            }
         };
         let labels: Vec<String> = pod.labels().iter().map(label).collect();
         let owners: Vec<&str> = pod

@@ -70,9 +70,10 @@ fn may_own(owner: &Value, server: &SimulatedServer) -> bool {
         return false;
     };
     let mut wanted = (0..number(&set["spec"]["replicas"])).map(|at| format!("{WORKLOAD}-{at}"));
-    match owner["kind"] == "Pod" {
-        true => deletes(set, "whenScaled") && wanted.all(|pod| owner["name"] != pod),
-        false => deletes(set, "whenDeleted"),
+    if owner["kind"] == "Pod" {
+        deletes(set, "whenScaled") && wanted.all(|pod| owner["name"] != pod)
+    } else {
+        deletes(set, "whenDeleted")
     }
 }
 

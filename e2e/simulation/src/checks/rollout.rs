@@ -20,9 +20,10 @@ pub(super) struct RolloutBounds {
 }
 
 fn replicas(kind: ScenarioKind, workload: &Value) -> usize {
-    match kind == ScenarioKind::DaemonSet {
-        true => AGENT_NAMES.len(),
-        false => number(&workload["spec"]["replicas"]),
+    if kind == ScenarioKind::DaemonSet {
+        AGENT_NAMES.len()
+    } else {
+        number(&workload["spec"]["replicas"])
     }
 }
 
@@ -103,13 +104,14 @@ pub(super) fn check_complete(
     ensure(is_current && live().count() == wanted, || {
         format!("{wanted} Pods of version {version} are wanted: {pods:?}")
     })?;
-    let counts = match kind == ScenarioKind::DaemonSet {
-        true => [
+    let counts = if kind == ScenarioKind::DaemonSet {
+        [
             "currentNumberScheduled",
             "updatedNumberScheduled",
             "numberAvailable",
-        ],
-        false => ["replicas", "updatedReplicas", "availableReplicas"],
+        ]
+    } else {
+        ["replicas", "updatedReplicas", "availableReplicas"]
     };
     let is_observed = status["observedGeneration"] == workload["metadata"]["generation"];
     let is_counted = counts.iter().all(|field| number(&status[field]) == wanted);

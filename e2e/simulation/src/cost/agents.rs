@@ -103,11 +103,10 @@ fn status(state: TaskState, is_pod: bool, now_ms: u64) -> Value {
     }
     if is_pod {
         let now = format_time(now_ms);
-        let container = match is_running {
-            true => json!({ "running": { "startedAt": now } }),
-            false => {
-                json!({ "terminated": { "exitCode": 0, "startedAt": now, "finishedAt": now } })
-            }
+        let container = if is_running {
+            json!({ "running": { "startedAt": now } })
+        } else {
+            json!({ "terminated": { "exitCode": 0, "startedAt": now, "finishedAt": now } })
         };
         status["containers"] = json!([{
             "name": "main", "image": "registry.example.com/web:1", "imageID": "", "restartCount": 0,

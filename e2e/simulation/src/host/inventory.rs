@@ -87,9 +87,10 @@ impl SimulatedHost {
                         ..empty()
                     });
                 let runs = AgentInventory {
-                    runs: match self.has_uploaded {
-                        true => self.manager.inventory_after_restore(),
-                        false => self.manager.inventory(),
+                    runs: if self.has_uploaded {
+                        self.manager.inventory_after_restore()
+                    } else {
+                        self.manager.inventory()
                     },
                     ..empty()
                 };

@@ -129,9 +129,10 @@ impl OutageRun {
     }
 
     fn partition(&mut self) -> Result<(), String> {
-        let length_ms = match self.world.network.chance(0.02) {
-            true => self.draw(LONG_PARTITION_MS),
-            false => self.draw_from(&PARTITIONS_MS),
+        let length_ms = if self.world.network.chance(0.02) {
+            self.draw(LONG_PARTITION_MS)
+        } else {
+            self.draw_from(&PARTITIONS_MS)
         };
         self.cut_links();
         self.wait(length_ms)?;

@@ -216,23 +216,26 @@ impl ListWatchSource for ObjectSource {
         let mut params = ListParams::default().limit(PAGE_SIZE);
         params.continue_token = token.map(str::to_owned);
         params.field_selector.clone_from(&self.field_selector);
-        let response = self.open(match self.is_metadata_only {
-            true => self.path.requests()?.list_metadata(&params),
-            false => self.path.requests()?.list(&params),
+        let response = self.open(if self.is_metadata_only {
+            self.path.requests()?.list_metadata(&params)
+        } else {
+            self.path.requests()?.list(&params)
         });
         let body = exchange::read_body(response.await?).await?;
-        match self.trims_lists {
-            true => split_page(&body),
-            false => split_page_untrimmed(&body),
+        if self.trims_lists {
+            split_page(&body)
+        } else {
+            split_page_untrimmed(&body)
         }
     }
 
     async fn watch(&self, version: &str) -> Result<WatchEventStream<Bytes>, ApiRequestError> {
         let mut params = WatchParams::default().timeout(WATCH_TIMEOUT_S);
         params.field_selector.clone_from(&self.field_selector);
-        let response = self.open(match self.is_metadata_only {
-            true => self.path.requests()?.watch_metadata(&params, version),
-            false => self.path.requests()?.watch(&params, version),
+        let response = self.open(if self.is_metadata_only {
+            self.path.requests()?.watch_metadata(&params, version)
+        } else {
+            self.path.requests()?.watch(&params, version)
         });
         Ok(events(response.await?.into_body()))
     }

@@ -135,13 +135,13 @@ impl OutgoingClient {
         {
             request.headers_mut().insert(PROXY_AUTHORIZATION, value);
         }
-        self.0
-            .request(request)
-            .await
-            .map_err(|error| match error.is_connect() {
-                true => OutgoingError::Connect(error.into()),
-                false => OutgoingError::Transfer(error.into()),
-            })
+        self.0.request(request).await.map_err(|error| {
+            if error.is_connect() {
+                OutgoingError::Connect(error.into())
+            } else {
+                OutgoingError::Transfer(error.into())
+            }
+        })
     }
 
     /// Reads a document, and follows redirects.
@@ -255,12 +255,12 @@ fn failure_text(body: &[u8]) -> String {
             .or_else(|| it.errors.into_iter().find_map(|it| it.message))
     });
     let text = message.unwrap_or_else(|| String::from_utf8_lossy(body).into_owned());
-    let text = match text.trim_start().starts_with('<') {
-        true => text
-            .split('<')
+    let text = if text.trim_start().starts_with('<') {
+        text.split('<')
             .find_map(|it| it.strip_prefix("Message>"))
-            .unwrap_or_default(),
-        false => &text,
+            .unwrap_or_default()
+    } else {
+        &text
     };
     let printable = text
         .trim()

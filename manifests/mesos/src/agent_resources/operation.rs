@@ -110,9 +110,10 @@ impl AgentResources {
         let from = with_stack(&resource.amount, stack.parent());
         self.remove_reserved(&from, true)?;
         // Mesos requires `reservation` beside `role`; Stoa has always accepted `role` alone.
-        let stack = match stack.is_static() {
-            true => ReservationStack::for_role(stack.role(), false),
-            false => resource.stack,
+        let stack = if stack.is_static() {
+            ReservationStack::for_role(stack.role(), false)
+        } else {
+            resource.stack
         };
         let reserved = with_stack(&resource.amount, stack);
         self.insert_reserved(&reserved);
@@ -152,9 +153,10 @@ impl AgentResources {
         self.parts = usable;
         let taken = self.take(resource);
         self.parts.extend::<Vec<_>>(others);
-        let hint = |reason| match stack.is_empty() {
-            true => reason,
-            false => {
+        let hint = |reason| {
+            if stack.is_empty() {
+                reason
+            } else {
                 format!("{reason} in reservations that this API made in namespace {namespace}")
             }
         };

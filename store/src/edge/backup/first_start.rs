@@ -84,15 +84,17 @@ async fn meet(
         let mut probes = Vec::new();
         for member in members {
             probes.push(async {
-                match member.node.name == own.node.name {
-                    true => Some(own.clone()),
-                    false => formation::send_probe(responder, &member.node.peer_addr, tls).await,
+                if member.node.name == own.node.name {
+                    Some(own.clone())
+                } else {
+                    formation::send_probe(responder, &member.node.peer_addr, tls).await
                 }
             });
         }
-        let needed = match began.elapsed() < WAIT_FOR_ALL {
-            true => members.len(),
-            false => members.len() / 2 + 1,
+        let needed = if began.elapsed() < WAIT_FOR_ALL {
+            members.len()
+        } else {
+            members.len() / 2 + 1
         };
         match agree(&own, members, &join_all(probes).await, needed) {
             Ok(formed) => return formed,

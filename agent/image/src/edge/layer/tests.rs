@@ -56,9 +56,10 @@ impl LayerFixture {
 
 /// Returns a UID and GID that this process may chown files to.
 fn owner() -> (u32, u32) {
-    match geteuid().is_root() {
-        true => (1_000, 1_001),
-        false => (geteuid().as_raw(), getegid().as_raw()),
+    if geteuid().is_root() {
+        (1_000, 1_001)
+    } else {
+        (geteuid().as_raw(), getegid().as_raw())
     }
 }
 

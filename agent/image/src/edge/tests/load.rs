@@ -18,16 +18,16 @@ fn archive(images: &[(&str, &TestImage)], docker: bool) -> Vec<u8> {
             .iter()
             .map(file)
             .collect();
-        entries.push(match docker {
-            true => {
-                json!({"Config": file(&manifest["config"]), "RepoTags": [name], "Layers": layers})
-            }
-            false => json!({"digest": digest, "annotations": {"io.containerd.image.name": name}}),
+        entries.push(if docker {
+            json!({"Config": file(&manifest["config"]), "RepoTags": [name], "Layers": layers})
+        } else {
+            json!({"digest": digest, "annotations": {"io.containerd.image.name": name}})
         });
     }
-    let (name, index) = match docker {
-        true => ("manifest.json", json!(entries)),
-        false => ("index.json", json!({"manifests": entries})),
+    let (name, index) = if docker {
+        ("manifest.json", json!(entries))
+    } else {
+        ("index.json", json!({"manifests": entries}))
     };
     files.insert(name.to_owned(), index.to_string().into_bytes());
     let mut archive = Builder::new(Vec::new());

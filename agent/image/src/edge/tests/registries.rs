@@ -129,12 +129,13 @@ async fn as_root_a_mirror_is_tried_before_the_registry() {
     let (own, copy) = (TestImage::new("own"), TestImage::new("copy"));
     let digest = Digest::compute(&copy.manifest);
     let (host, received) = server(move |path, _| own.response(path)).await;
-    let (mirror, _) = server(
-        move |path, _| match path.starts_with("/v2/cache/mirrored/") {
-            true => copy.response(path),
-            false => ("404 Not Found", String::new(), vec![]),
-        },
-    )
+    let (mirror, _) = server(move |path, _| {
+        if path.starts_with("/v2/cache/mirrored/") {
+            copy.response(path)
+        } else {
+            ("404 Not Found", String::new(), vec![])
+        }
+    })
     .await;
     let mut fixture = ImageFixture::new();
     fixture.store.registries.mirrors = vec![format!("{host}={mirror}/cache").parse().unwrap()];

@@ -34,11 +34,12 @@ pub fn ensure_default_profile() -> io::Result<()> {
         input.write_all(include_bytes!("app_armor.profile"))
     });
     let output = parser.wait_with_output()?;
-    match output.status.success() {
-        true => written,
-        false => Err(io::Error::other(
+    if output.status.success() {
+        written
+    } else {
+        Err(io::Error::other(
             String::from_utf8_lossy(&output.stderr).trim(),
-        )),
+        ))
     }
 }
 

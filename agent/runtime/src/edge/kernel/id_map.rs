@@ -60,9 +60,10 @@ pub(crate) fn unmapped(what: &str) -> io::Error {
 /// may use the `trusted` attributes.
 #[must_use]
 pub fn opaque_xattr() -> &'static str {
-    match is_nested() {
-        true => "user.overlay.opaque",
-        false => "trusted.overlay.opaque",
+    if is_nested() {
+        "user.overlay.opaque"
+    } else {
+        "trusted.overlay.opaque"
     }
 }
 

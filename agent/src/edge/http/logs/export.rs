@@ -205,12 +205,13 @@ impl PodLogExporter {
         else {
             return Ok(before);
         };
-        let mut progress = match instance.number == before.instance {
-            true => before,
-            false => ExportProgress {
+        let mut progress = if instance.number == before.instance {
+            before
+        } else {
+            ExportProgress {
                 instance: instance.number,
                 ..ExportProgress::default()
-            },
+            }
         };
         let path = self
             .pods_dir

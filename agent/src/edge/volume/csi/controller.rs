@@ -281,11 +281,12 @@ impl VolumeCalls<'_> {
 
 /// A plugin reports zero if it does not know the size.
 fn checked_size(reported: i64, requested: i64) -> Result<i64, String> {
-    match (1..requested).contains(&reported) {
-        true => Err(format!(
+    if (1..requested).contains(&reported) {
+        Err(format!(
             "the plugin gives {reported} bytes, but {requested} are requested"
-        )),
-        false => Ok(reported.max(requested)),
+        ))
+    } else {
+        Ok(reported.max(requested))
     }
 }
 

@@ -78,9 +78,10 @@ pub(super) async fn describe(socket: &Path) -> Result<PluginDescription, String>
         .name;
     let plugin = optional(socket, GetPluginCapabilitiesRequest {}).await?;
     let has_controller = services(plugin.as_ref()).contains(&message::CONTROLLER_SERVICE);
-    let controller = match has_controller {
-        true => optional(socket, ControllerGetCapabilitiesRequest {}).await?,
-        false => None,
+    let controller = if has_controller {
+        optional(socket, ControllerGetCapabilitiesRequest {}).await?
+    } else {
+        None
     };
     let node = optional(socket, NodeGetCapabilitiesRequest {}).await?;
     let info = optional(socket, NodeGetInfoRequest {})

@@ -43,9 +43,10 @@ impl CsiVolumes {
             cluster,
             |attachment: VolumeAttachment| {
                 let key = attachment.spec.source.persistent_volume_name.clone()?;
-                Some(match is_held_by_node(&attachment) {
-                    true => CsiWork::Node(key, Some(attachment.name_any())),
-                    false => CsiWork::Attach(key, attachment.name_any()),
+                Some(if is_held_by_node(&attachment) {
+                    CsiWork::Node(key, Some(attachment.name_any()))
+                } else {
+                    CsiWork::Attach(key, attachment.name_any())
                 })
             },
         );

@@ -91,11 +91,12 @@ impl PersistentVolumes {
             Err(_) if !dir.image().file().exists() && !dir.data().exists() => return Ok(None),
             Err(error) => format!("it may have files, but {error}"),
         };
-        match transfer.request.overwrite {
-            true => Ok(None),
-            false => Err(io::Error::other(format!(
+        if transfer.request.overwrite {
+            Ok(None)
+        } else {
+            Err(io::Error::other(format!(
                 "{content}; pass --overwrite to replace them all"
-            ))),
+            )))
         }
     }
 

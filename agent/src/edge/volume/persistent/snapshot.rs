@@ -168,12 +168,13 @@ fn mount(copy: File, point: &Path) -> io::Result<OpenVolumeRoot> {
 
 fn check_exit(action: &str, output: &Output) -> io::Result<()> {
     let text = String::from_utf8_lossy(&output.stderr);
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(format!(
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!(
             "cannot {action} ({}): {}",
             output.status,
             text.trim()
-        ))),
+        )))
     }
 }

@@ -83,9 +83,10 @@ fn parse_response(response: &[u8]) -> io::Result<Option<SocketOwner>> {
     if kind == NLMSG_ERROR.to_ne_bytes() {
         let code = read_u32(response, 16).ok_or_else(truncated)?.cast_signed();
         let code = code.saturating_neg();
-        return match code == Errno::NOENT.raw_os_error() {
-            true => Ok(None),
-            false => Err(io::Error::from_raw_os_error(code)),
+        return if code == Errno::NOENT.raw_os_error() {
+            Ok(None)
+        } else {
+            Err(io::Error::from_raw_os_error(code))
         };
     }
     let uid = read_u32(response, UID_OFFSET).ok_or_else(truncated)?;

@@ -114,9 +114,10 @@ impl AcceptPlanner<'_> {
     pub(super) fn reject_launch_with_id(&mut self, operation: &OfferOperation) {
         let (kind, id) = (&operation.type_, operation.id.as_deref().unwrap_or(""));
         let message = format!("An operation of type {kind:?} must not have an id");
-        let reason = match kind == "LAUNCH" {
-            true => "REASON_TASK_INVALID",
-            false => "REASON_TASK_GROUP_INVALID",
+        let reason = if kind == "LAUNCH" {
+            "REASON_TASK_INVALID"
+        } else {
+            "REASON_TASK_GROUP_INVALID"
         };
         self.plan
             .rejections

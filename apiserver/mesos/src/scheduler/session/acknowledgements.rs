@@ -184,9 +184,10 @@ impl SchedulerSession {
             if is_covered {
                 writes.revision = Some(reached);
             }
-            let is_due = match is_covered {
-                true => state.has_failed,
-                false => unstored.removal_ms <= now_ms,
+            let is_due = if is_covered {
+                state.has_failed
+            } else {
+                unstored.removal_ms <= now_ms
             };
             if is_due {
                 unstored.is_removal_sent = true;

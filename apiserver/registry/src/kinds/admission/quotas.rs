@@ -46,9 +46,10 @@ fn check_scopes(quota: &QuotaSpecFields) -> Vec<StatusCause> {
             "spec.scopeSelector.matchExpressions"
         };
         let opposite = format!("Not{}", scope.scope_name);
-        let problem = match scopes.iter().any(|other| other.scope_name == opposite) {
-            true => "conflicting scopes",
-            false => scope_problem(quota, scope)?,
+        let problem = if scopes.iter().any(|other| other.scope_name == opposite) {
+            "conflicting scopes"
+        } else {
+            scope_problem(quota, scope)?
         };
         Some(StatusCause::invalid(
             path,

@@ -176,9 +176,10 @@ fn set_spec_defaults(spec: &mut ServiceSpec) {
     } else {
         spec.session_affinity_config = None;
     }
-    match spec.has_cluster_ip() {
-        true => default_to(&mut spec.internal_traffic_policy, "Cluster"),
-        false => spec.internal_traffic_policy = None,
+    if spec.has_cluster_ip() {
+        default_to(&mut spec.internal_traffic_policy, "Cluster")
+    } else {
+        spec.internal_traffic_policy = None;
     }
     if spec.is_external() {
         default_to(&mut spec.external_traffic_policy, "Cluster");

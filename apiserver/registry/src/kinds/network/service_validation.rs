@@ -30,9 +30,10 @@ pub(super) fn validate(causes: &mut FieldCauses, service: &Service) {
     let Some(spec) = &service.spec else { return };
     causes.one_of("spec.type", spec.type_.as_deref(), &TYPES);
     causes.labels("spec.selector", spec.selector.as_ref());
-    match spec.has_cluster_ip() {
-        true => cluster_ip(causes, spec),
-        false => external_name(causes, spec),
+    if spec.has_cluster_ip() {
+        cluster_ip(causes, spec)
+    } else {
+        external_name(causes, spec)
     }
     ports(causes, spec);
     traffic(causes, spec);

@@ -91,17 +91,18 @@ fn resize_condition(
     );
     if charged.without_ports() != wanted {
         let total = agent().and_then(|own| own.allocatable.exact().ok());
-        return Some(match total.is_some_and(|total| !total.contains(&wanted)) {
-            true => (
+        return Some(if total.is_some_and(|total| !total.contains(&wanted)) {
+            (
                 "PodResizePending",
                 "Infeasible",
                 "the new requests exceed the node's capacity",
-            ),
-            false => (
+            )
+        } else {
+            (
                 "PodResizePending",
                 "Deferred",
                 "the node or the pool has no capacity for the new requests yet",
-            ),
+            )
         });
     }
     let is_outdated = |container: &Container| {
@@ -284,9 +285,12 @@ fn uninitialized(status: &PodStatus, spec: &PodSpec) -> Vec<String> {
         .iter()
         .flatten()
         .zip(status.init_container_statuses.iter().flatten());
-    let waiting = all.filter(|(container, own)| match is_sidecar(container) {
-        true => own.started != Some(true),
-        false => !has_succeeded(own),
+    let waiting = all.filter(|(container, own)| {
+        if is_sidecar(container) {
+            own.started != Some(true)
+        } else {
+            !has_succeeded(own)
+        }
     });
     waiting
         .map(|(container, _)| container.name.clone())

@@ -291,13 +291,13 @@ fn network(pod: &Pod, spec: &PodSpec) -> Network {
 
 fn constraints(spec: &PodSpec) -> Vec<Constraint> {
     let [agent, _] = HOST_TOPOLOGY_KEYS;
-    let selected =
-        spec.node_selector.iter().flatten().map(|(key, value)| {
-            match HOST_TOPOLOGY_KEYS.contains(&key.as_str()) {
-                true => (agent, value),
-                false => (key.as_str(), value),
-            }
-        });
+    let selected = spec.node_selector.iter().flatten().map(|(key, value)| {
+        if HOST_TOPOLOGY_KEYS.contains(&key.as_str()) {
+            (agent, value)
+        } else {
+            (key.as_str(), value)
+        }
+    });
     let all = selected.chain(spec.node_name.as_ref().map(|name| (agent, name)));
     let constraint = |(attribute, value): (&str, &String)| Constraint {
         attribute: attribute.to_owned(),

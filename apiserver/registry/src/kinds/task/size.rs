@@ -38,9 +38,10 @@ pub(crate) fn complete(object: &mut Value, old: &Value) {
         if !is_absent && !was_computed() {
             continue;
         }
-        let size = match is_several {
-            true => compute(&spec),
-            false => ResourceList::default(),
+        let size = if is_several {
+            compute(&spec)
+        } else {
+            ResourceList::default()
         };
         if let Some(spec) = fields.as_object_mut() {
             if size.is_empty() {

@@ -40,9 +40,10 @@ pub(super) fn check_service(
     {
         let resource = write.resource.group_resource();
         let key = keys::for_object(&write.resource, Some(namespace), name);
-        return Err(match old.is_none() && staged.exists(&key) {
-            true => StatusError::already_exists(&resource, name),
-            false => StatusError::forbidden(&resource, name, "the servers maintain its spec"),
+        return Err(if old.is_none() && staged.exists(&key) {
+            StatusError::already_exists(&resource, name)
+        } else {
+            StatusError::forbidden(&resource, name, "the servers maintain its spec")
         });
     }
     let range = claims::ranges(staged).map(|ranges| ranges.cidr);

@@ -58,9 +58,10 @@ fn decode<T: DeserializeOwned + Default>(
     unknown: &[String],
 ) -> Result<(T, Vec<String>), StatusError> {
     let input = &write.input;
-    let body = match input.value.is_null() {
-        true => T::default(),
-        false => deserialize(&input.value, "the body")?,
+    let body = if input.value.is_null() {
+        T::default()
+    } else {
+        deserialize(&input.value, "the body")?
     };
     let warnings = report_fields(
         (kind, VERSION),

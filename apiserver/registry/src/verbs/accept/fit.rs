@@ -154,9 +154,10 @@ fn take(
     left: &Ranges,
     kept: &Ranges,
 ) -> Result<TaskAllocation, Vec<ResourceShortfall>> {
-    let of_tasks = match task.is_default_executor() {
-        true => ports::fixed_ports([task]).difference(requested.ports()),
-        false => Ranges::default(),
+    let of_tasks = if task.is_default_executor() {
+        ports::fixed_ports([task]).difference(requested.ports())
+    } else {
+        Ranges::default()
     };
     // A fixed port need not be offered.
     let mut available = requested.clone();

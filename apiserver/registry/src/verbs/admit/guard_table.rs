@@ -235,9 +235,12 @@ fn each_feature_meets_each_guard() {
             let created = AdmissionFixture::new().create_with_members(unguarded);
             assert_eq!(created, Ok(()), "{name}");
         }
-        let found = GUARDS.map(|guard| match guard == PodGuard::SecurityLevel {
-            true => guard.outcome(&mounting),
-            false => guard.outcome(&plain),
+        let found = GUARDS.map(|guard| {
+            if guard == PodGuard::SecurityLevel {
+                guard.outcome(&mounting)
+            } else {
+                guard.outcome(&plain)
+            }
         });
         assert_eq!(found, expected, "{name}: {GUARDS:?}");
     }
@@ -251,9 +254,10 @@ fn a_namespace_for_pods_rejects_every_other_feature_that_runs() {
         open.create_with_members(&feature).unwrap();
         closed.set_pods_only("", Some("true")).unwrap();
         let created = closed.create_with_members(&feature);
-        match open.list("Task").len() > open.list("Pod").len() {
-            true => assert!(created.unwrap_err().contains("runs only Pods"), "{name}"),
-            false => assert_eq!(created, Ok(()), "{name}"),
+        if open.list("Task").len() > open.list("Pod").len() {
+            assert!(created.unwrap_err().contains("runs only Pods"), "{name}")
+        } else {
+            assert_eq!(created, Ok(()), "{name}")
         }
     }
 }

@@ -93,9 +93,10 @@ impl AdmissionStep {
 
     /// Returns what the plugin reads to admit an object of this resource.
     pub(super) fn inputs(&self, resource: (&str, &str)) -> &'static [ResourceId] {
-        match self.admits(resource) && (self.reads_for)(resource) {
-            true => self.reads,
-            false => &[],
+        if self.admits(resource) && (self.reads_for)(resource) {
+            self.reads
+        } else {
+            &[]
         }
     }
 }

@@ -120,9 +120,10 @@ pub fn secrets(instruction: &CsiInstruction) -> BTreeMap<CsiSecret, SecretRefere
         }
         CsiInstruction::Provision { volume, .. } => {
             let is_created = volume.status.as_ref().is_some_and(|own| own.csi.is_some());
-            let calls = match is_created && volume.metadata.deletion_timestamp.is_none() {
-                true => CsiSecret::ControllerExpand,
-                false => CsiSecret::Provisioner,
+            let calls = if is_created && volume.metadata.deletion_timestamp.is_none() {
+                CsiSecret::ControllerExpand
+            } else {
+                CsiSecret::Provisioner
             };
             vec![(
                 calls,
@@ -173,9 +174,10 @@ fn set_acting_agent(attachment: &mut VolumeAttachment, agent: &str) {
 /// Stores a VolumeAttachment, or removes it if nothing keeps it.
 fn store(staged: &mut StagedTxn, attachment: &VolumeAttachment) {
     let key = attachment_key(&attachment.name_any());
-    match attachment.metadata.deletion_timestamp.is_some() && attachment.finalizers().is_empty() {
-        true => delete::remove(staged, &key),
-        false => put(staged, &key, attachment),
+    if attachment.metadata.deletion_timestamp.is_some() && attachment.finalizers().is_empty() {
+        delete::remove(staged, &key)
+    } else {
+        put(staged, &key, attachment)
     }
 }
 
@@ -253,9 +255,10 @@ fn record(
         AttachOutcome::Attached(_) | AttachOutcome::Detached => {}
         AttachOutcome::Failed(message) => {
             let status = attachment.status.get_or_insert_default();
-            let error = match is_deleted {
-                true => &mut status.detach_error,
-                false => &mut status.attach_error,
+            let error = if is_deleted {
+                &mut status.detach_error
+            } else {
+                &mut status.attach_error
             };
             let first = || VolumeError {
                 time: Some(now),

@@ -190,9 +190,10 @@ impl ClaimingTask<'_> {
         let annotations = claim.metadata.annotations.get_or_insert_default();
         let selected = annotations.entry(SELECTED_NODE_ANNOTATION.to_owned());
         let selected = selected.or_insert_with(|| self.agent.to_owned());
-        match *selected == self.agent && self.is_selected(terms.as_deref()) {
-            true => Ok(true),
-            false => Err(format!("cannot be provisioned on agent {}", self.agent)),
+        if *selected == self.agent && self.is_selected(terms.as_deref()) {
+            Ok(true)
+        } else {
+            Err(format!("cannot be provisioned on agent {}", self.agent))
         }
     }
 

@@ -80,9 +80,10 @@ pub(super) fn check_agent(staged: &StagedTxn, name: &str) -> Result<(), String> 
     let agent = staged.peek::<Agent>(&agent_key(name));
     let agent = agent.ok_or_else(|| refusal("does not exist"))?;
     let abilities = agent.status.and_then(|status| status.abilities);
-    match AbilitySet::from_reported(abilities.as_deref()).contains(Ability::AwaitImport) {
-        true => Ok(()),
-        false => Err(refusal("needs an upgrade for that")),
+    if AbilitySet::from_reported(abilities.as_deref()).contains(Ability::AwaitImport) {
+        Ok(())
+    } else {
+        Err(refusal("needs an upgrade for that"))
     }
 }
 

@@ -79,9 +79,10 @@ pub fn sync(
     let text = ObjectText::split(&stored).ok_or_else(|| undecodable("it has no spec"))?;
     let is_task_written = staged.is_written(&task_key);
     let is_new_pair = copy.is_some() && staged.read_encoded(&task_key).is_none();
-    let follows_task = match staged.decoded_mut(&pod_key).starts_deletion {
-        true => kill_bound_task(staged, &text, &task_key).is_some(),
-        false => is_task_written && !staged.is_written(&pod_key),
+    let follows_task = if staged.decoded_mut(&pod_key).starts_deletion {
+        kill_bound_task(staged, &text, &task_key).is_some()
+    } else {
+        is_task_written && !staged.is_written(&pod_key)
     };
     let followed = follows_task.then(|| follow_bound_task(staged, context, &text, &task_key));
     let (mut pod, state) = match followed.flatten() {

@@ -39,9 +39,10 @@ const FAST_PATH: Verb = |staged, write, context| {
 };
 
 fn media(write: &ObjectWrite) -> BodyMediaType {
-    match write.input.value.is_array() {
-        true => BodyMediaType::JsonPatch,
-        false => BodyMediaType::MergePatch,
+    if write.input.value.is_array() {
+        BodyMediaType::JsonPatch
+    } else {
+        BodyMediaType::MergePatch
     }
 }
 

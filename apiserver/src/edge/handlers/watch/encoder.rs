@@ -81,10 +81,10 @@ impl WatchEncoder {
 
     /// The line for a stored object.
     pub(super) fn encode(&mut self, kind: WatchEventType, item: &KvItem) -> Bytes {
-        let form = match self.resource.crd_versions.is_none() || self.can_send_as_stored(kind, item)
-        {
-            true => ResponseObject::Stored(item.clone()),
-            false => ResponseObject::Stored(render::normalized(&self.resource, item)),
+        let form = if self.resource.crd_versions.is_none() || self.can_send_as_stored(kind, item) {
+            ResponseObject::Stored(item.clone())
+        } else {
+            ResponseObject::Stored(render::normalized(&self.resource, item))
         };
         match self.representation {
             Representation::Full

@@ -157,9 +157,10 @@ impl WatchBody {
     ) -> Bytes {
         let Some(batch) = cursor.next() else {
             self.start_live(subscription);
-            return match self.bookmarks_initial_end {
-                true => self.encoder.bookmark(self.sent_revision, true),
-                false => Bytes::new(),
+            return if self.bookmarks_initial_end {
+                self.encoder.bookmark(self.sent_revision, true)
+            } else {
+                Bytes::new()
             };
         };
         self.phase = WatchPhase::State {
@@ -196,9 +197,10 @@ impl WatchBody {
         }
         self.sent_revision = reached;
         // The queue repeats what was sent beyond its start, and `line` skips that.
-        match reached < subscription.at {
-            true => self.phase = WatchPhase::History(subscription),
-            false => self.start_live(subscription),
+        if reached < subscription.at {
+            self.phase = WatchPhase::History(subscription);
+        } else {
+            self.start_live(subscription)
         }
         Ok(chunk.into())
     }

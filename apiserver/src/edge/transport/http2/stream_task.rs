@@ -133,13 +133,14 @@ impl StreamTask {
         }
         headers.entry(header::DATE).or_insert_with(ambient::date);
         session.respond(self.stream, (head.status, headers), is_empty, out);
-        self.phase = match is_empty {
-            true => StreamPhase::Sent,
-            false => StreamPhase::Sending {
+        self.phase = if is_empty {
+            StreamPhase::Sent
+        } else {
+            StreamPhase::Sending {
                 body,
                 chunk: Bytes::new(),
                 is_last: false,
-            },
+            }
         };
     }
 

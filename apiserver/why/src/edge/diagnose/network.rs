@@ -264,9 +264,10 @@ impl Diagnosis<'_> {
                 matches!(*reason, "PasswordsUnavailable" | "ClientCaUnavailable")
             })
             || closed.len() + awaited.len() >= ingress_hosts(own).len().max(1);
-        let mut lines = match is_closed {
-            true => vec![format!("ingress/{} is not served", own.name_any())],
-            false => self.ingress_address(own).await,
+        let mut lines = if is_closed {
+            vec![format!("ingress/{} is not served", own.name_any())]
+        } else {
+            self.ingress_address(own).await
         };
         lines.extend(
             problems

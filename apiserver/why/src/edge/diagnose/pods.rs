@@ -97,9 +97,10 @@ impl Diagnosis<'_> {
         }) = cause.map(|it| &it.details)
         {
             let failed = failed_probes.iter().filter(|one| one.is_of(container));
-            let sockets = match failed.clone().any(FailedProbe::needs_sockets) {
-                true => self.sockets(name).await,
-                false => None,
+            let sockets = if failed.clone().any(FailedProbe::needs_sockets) {
+                self.sockets(name).await
+            } else {
+                None
             };
             lines.extend(
                 failed

@@ -91,9 +91,10 @@ async fn add_kind(
     groups: &mut ProblemGroups,
     deadline: Instant,
 ) -> ReadResult<bool> {
-    let scopes = match kind.is_namespaced() {
-        true => lister.scopes.clone(),
-        false => vec![String::new()],
+    let scopes = if kind.is_namespaced() {
+        lister.scopes.clone()
+    } else {
+        vec![String::new()]
     };
     let mut bytes_left = KIND_BYTES_MAX;
     for scope in scopes {

@@ -75,12 +75,13 @@ impl TimelineSpan {
     /// Returns the agent and the span of a task's current or planned run.
     pub(super) fn of_task(task: &Task, now: Timestamp) -> Option<(&str, Self)> {
         let status = task.status.as_ref()?;
-        let (agent, times) = match status.state.is_active() {
-            true => (
+        let (agent, times) = if status.state.is_active() {
+            (
                 task.spec.agent.as_deref()?,
                 Self::running(task, status, now),
-            ),
-            false => Self::expected(status, now)?,
+            )
+        } else {
+            Self::expected(status, now)?
         };
         let kind = if task.spec.pod.is_some() {
             "pod"

@@ -148,9 +148,10 @@ impl TenantBounds {
 /// Formats a list as its flag takes it.
 pub(super) fn describe(list: &ResourceList) -> String {
     let entries = list.iter().map(|(name, amount)| format!("{name}={amount}"));
-    match list.is_empty() {
-        true => NONE.to_owned(),
-        false => entries.collect::<Vec<_>>().join(","),
+    if list.is_empty() {
+        NONE.to_owned()
+    } else {
+        entries.collect::<Vec<_>>().join(",")
     }
 }
 

@@ -86,8 +86,9 @@ fn check_agent(added: &BookingFit<'_>, agent: &CachedAgent) -> Result<(), Reserv
     let taken = added.check_schedule(agent)?;
     // The tasks fit beside this reservation, but a later one may have counted on its end.
     let mut bookings = added.cluster.ledger.account(&agent.name).bookings().iter();
-    match bookings.any(|it| added.period.overlaps(Period::instant(it.period.start_ms))) {
-        true => added.check_tasks(agent, &taken),
-        false => Ok(()),
+    if bookings.any(|it| added.period.overlaps(Period::instant(it.period.start_ms))) {
+        added.check_tasks(agent, &taken)
+    } else {
+        Ok(())
     }
 }

@@ -115,9 +115,10 @@ impl<'a> BookingFit<'a> {
         }
         let group = (self.cluster.cache.agent_groups).get(&ObjectKey::new("", &host.group));
         let is_kept = group.is_some_and(|it| it.object.spec.min as usize >= self.reservation.count);
-        match self.may_grow || is_kept {
-            true => Ok(()),
-            false => Err(ReservationObstacle::Elastic),
+        if self.may_grow || is_kept {
+            Ok(())
+        } else {
+            Err(ReservationObstacle::Elastic)
         }
     }
 

@@ -216,9 +216,10 @@ impl PipelineStep {
     }
 
     fn task_names(&self) -> Vec<String> {
-        match self.is_group {
-            true => vec![format!("{}-a", self.name), format!("{}-b", self.name)],
-            false => vec![self.name.clone()],
+        if self.is_group {
+            vec![format!("{}-a", self.name), format!("{}-b", self.name)]
+        } else {
+            vec![self.name.clone()]
         }
     }
 }

@@ -282,9 +282,12 @@ impl<'a> TenantScenario<'a> {
             names.any(|name| *name == agent)
                 && it["spec"]["startsAt"].as_str() <= Some(soon.as_str())
         });
-        let reserved = reservations.map(|it| match it["spec"]["exclusive"] == true {
-            true => AGENT_CPUS * 1_000,
-            false => milli(&it["spec"]["resources"]),
+        let reserved = reservations.map(|it| {
+            if it["spec"]["exclusive"] == true {
+                AGENT_CPUS * 1_000
+            } else {
+                milli(&it["spec"]["resources"])
+            }
         });
         used.chain(reserved).sum::<u64>() <= (AGENT_CPUS - 1) * 1_000
     }

@@ -124,9 +124,10 @@ impl ObstacleCell<'_> {
         let expected = self.row.refusal.map(|cause| {
             // No Mesos task is known to end in time, so its offer lacks the held capacity.
             let is_withheld = self.way == Mesos && cause == RefusalCause::CapacityHeld;
-            match is_withheld {
-                true => RefusalCause::InsufficientResources.reason(),
-                false => cause.reason(),
+            if is_withheld {
+                RefusalCause::InsufficientResources.reason()
+            } else {
+                cause.reason()
             }
         });
         let is_right = match refusal {
@@ -143,9 +144,10 @@ impl ObstacleCell<'_> {
 
     /// Returns the name and the agent of each task.
     fn tasks(&self) -> &'static [(&'static str, &'static str)] {
-        match self.row.is_gang {
-            true => &[("t-1", "n1"), ("t-2", "n2")],
-            false => &[("t", "n1")],
+        if self.row.is_gang {
+            &[("t-1", "n1"), ("t-2", "n2")]
+        } else {
+            &[("t", "n1")]
         }
     }
 
@@ -184,9 +186,10 @@ impl ObstacleCell<'_> {
                 return pods.try_for_each(|(name, agent)| self.submit_pod(name, agent));
             }
         }
-        match self.row.is_gang {
-            true => self.play("group t framework=f size=2 cpus=2 in=rack"),
-            false => self.put("tasks", self.task()),
+        if self.row.is_gang {
+            self.play("group t framework=f size=2 cpus=2 in=rack")
+        } else {
+            self.put("tasks", self.task())
         }
     }
 
@@ -240,9 +243,10 @@ impl ObstacleCell<'_> {
             let offers = offers.filter(|it| it["spec"]["agent"] == *agent);
             let mut names = offers.filter_map(|it| it["metadata"]["name"].as_str());
             let first = ObjectKey::new("default", names.next()?);
-            let task = match self.way == PendingTask {
-                true => json!({ "name": name }),
-                false => self.task(),
+            let task = if self.way == PendingTask {
+                json!({ "name": name })
+            } else {
+                self.task()
             };
             accepts.push((
                 first,

@@ -30,9 +30,10 @@ pub(in crate::edge::process) fn create(plan: &ProcessPlan) -> io::Result<()> {
     for cgroup in &plan.cgroups() {
         ensure_dir(cgroup)?;
         for (controller, version) in controllers(cgroup) {
-            match controller == CgroupController::Devices {
-                true => write_settings(cgroup, &settings(controller, version, limits))?,
-                false => set_limits(cgroup, (controller, version), limits)?,
+            if controller == CgroupController::Devices {
+                write_settings(cgroup, &settings(controller, version, limits))?
+            } else {
+                set_limits(cgroup, (controller, version), limits)?
             }
         }
     }
@@ -72,11 +73,12 @@ fn set_limits(
 fn check_memory_fits(cgroup: &Path, limit: u64) -> io::Result<()> {
     let used =
         super::working_set(&|file| fs::read_to_string(cgroup.join(file)).unwrap_or_default());
-    match used > limit {
-        true => Err(io::Error::other(format!(
+    if used > limit {
+        Err(io::Error::other(format!(
             "cannot lower the memory limit to {limit} bytes while {used} bytes are in use"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

@@ -58,9 +58,10 @@ pub(super) fn populate(
         symlinkat(target, dir.as_fd(), name)?;
     }
     let restricted = MountFlags::NOSUID | MountFlags::NOEXEC;
-    let terminals = match id_map::is_single_user() {
-        true => c"newinstance,ptmxmode=0666,mode=0620",
-        false => c"newinstance,ptmxmode=0666,mode=0620,gid=5",
+    let terminals = if id_map::is_single_user() {
+        c"newinstance,ptmxmode=0666,mode=0620"
+    } else {
+        c"newinstance,ptmxmode=0666,mode=0620,gid=5"
     };
     rootfs.mount(&at.join("pts"), "devpts", restricted, terminals)?;
     let restricted = restricted | MountFlags::NODEV;

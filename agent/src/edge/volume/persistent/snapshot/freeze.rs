@@ -93,9 +93,12 @@ impl VolumeFreezer {
             let allowed = self.pause_max - self.pause_max / 10;
             move || allowed.saturating_sub(started.elapsed())
         };
-        let check_time = || match time_left().is_zero() {
-            true => Err(self.timeout()),
-            false => Ok(()),
+        let check_time = || {
+            if time_left().is_zero() {
+                Err(self.timeout())
+            } else {
+                Ok(())
+            }
         };
         let mut child = self.shell(FREEZE_SCRIPT).spawn()?;
         let pipe = child.stdin.take();

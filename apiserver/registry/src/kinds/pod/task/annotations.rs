@@ -139,12 +139,12 @@ fn parse_uris(text: &str) -> Result<Vec<Uri>, String> {
     if text.len() > objects::metadata::ANNOTATION_BYTES_MAX {
         return Err("is too long".to_owned());
     }
-    let uris = match text.trim_start().starts_with('[') {
-        true => codec::from_str(text).map_err(|error| error.to_string())?,
-        false => text
-            .split_whitespace()
+    let uris = if text.trim_start().starts_with('[') {
+        codec::from_str(text).map_err(|error| error.to_string())?
+    } else {
+        text.split_whitespace()
             .map(|value| json!({"value": value}))
-            .collect(),
+            .collect()
     };
     let task = json!({"spec": {"framework": "pods", "command": ["true"], "uris": uris}});
     match validate::validate("Task", &task).first() {

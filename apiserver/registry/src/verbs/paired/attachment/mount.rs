@@ -185,15 +185,16 @@ fn without_driver(
             .iter()
             .any(|term| matches_node(term, agent, &labels))
     };
-    match required.is_none_or(is_reached) {
-        true => Ok(CsiVolumeAccess {
+    if required.is_none_or(is_reached) {
+        Ok(CsiVolumeAccess {
             volume,
             ..CsiVolumeAccess::default()
-        }),
-        false => Err(
+        })
+    } else {
+        Err(
             "its nodeAffinity excludes this agent; delete the Pod or Task to place it again"
                 .to_owned(),
-        ),
+        )
     }
 }
 
@@ -232,9 +233,10 @@ fn attach(
     let source = volume.csi.clone().unwrap_or_default();
     let [single, own] = attachment_names(&source, agent);
     let (attachment_name, rivals) =
-        match csi::is_multi_node(volume.access_modes.as_deref().unwrap_or_default()) {
-            true => (own, vec![attachment_key(&single)]),
-            false => (single.clone(), staged.keys(&attachment_key(&single))),
+        if csi::is_multi_node(volume.access_modes.as_deref().unwrap_or_default()) {
+            (own, vec![attachment_key(&single)])
+        } else {
+            (single.clone(), staged.keys(&attachment_key(&single)))
         };
     if let Some(rival) = rivals
         .iter()

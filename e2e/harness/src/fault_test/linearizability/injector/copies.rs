@@ -102,9 +102,10 @@ impl FaultInjector<'_> {
 
     /// Half of the time, a node's first connections fail, so that it starts unchecked.
     fn startup_failpoints(&mut self) -> String {
-        match self.random.random_bool(0.5) {
-            true => format!("peer-connect=fail*{}", 5 * self.cluster.names().len()),
-            false => String::new(),
+        if self.random.random_bool(0.5) {
+            format!("peer-connect=fail*{}", 5 * self.cluster.names().len())
+        } else {
+            String::new()
         }
     }
 

@@ -56,9 +56,10 @@ impl SimulatedSite {
                 &object["metadata"]["resourceVersion"],
             );
             if known.remove(&name).as_ref() != Some(version) {
-                events.push(match name == process.group {
-                    true => ProvisionEvent::Group(codec::from_value(object).ok()),
-                    false => ProvisionEvent::Agent(name.clone(), codec::from_value(object).ok()),
+                events.push(if name == process.group {
+                    ProvisionEvent::Group(codec::from_value(object).ok())
+                } else {
+                    ProvisionEvent::Agent(name.clone(), codec::from_value(object).ok())
                 });
             }
             process.versions.insert(name, version.clone());

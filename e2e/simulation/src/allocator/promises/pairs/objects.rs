@@ -34,9 +34,10 @@ impl PairWorkload {
     pub(super) fn add_unit(&mut self, index: u64) -> Vec<String> {
         self.created += 1;
         let name = format!("{}-{}", self.name, self.created);
-        let names = match self.kind == PairKind::Gang {
-            true => vec![format!("{name}a"), format!("{name}b")],
-            false => vec![name],
+        let names = if self.kind == PairKind::Gang {
+            vec![format!("{name}a"), format!("{name}b")]
+        } else {
+            vec![name]
         };
         self.units.push(WorkloadUnit {
             index,

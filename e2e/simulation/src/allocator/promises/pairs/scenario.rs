@@ -72,9 +72,10 @@ impl PairScenario {
     pub(super) fn set_pool(&mut self, name: &str, spec: &Value) -> PromiseResult {
         self.cluster.log(&format!("pool {name} {spec}"));
         let object = json!({ "metadata": { "name": name }, "spec": spec });
-        match self.cluster.get("resourcepools", name).is_null() {
-            true => self.cluster.put("ResourcePool", object),
-            false => self.cluster.patch("resourcepools", name, &object),
+        if self.cluster.get("resourcepools", name).is_null() {
+            self.cluster.put("ResourcePool", object)
+        } else {
+            self.cluster.patch("resourcepools", name, &object)
         }
     }
 
@@ -316,9 +317,10 @@ impl PairScenario {
     /// Logs what the statuses say about each workload that waits.
     pub(super) fn log_explanations(&mut self) {
         for (name, workload) in &self.workloads {
-            let status = match workload.kind.is_framework() {
-                true => &self.cluster.get("frameworks", name)["status"]["demand"],
-                false => workload.explanation(&self.cluster),
+            let status = if workload.kind.is_framework() {
+                &self.cluster.get("frameworks", name)["status"]["demand"]
+            } else {
+                workload.explanation(&self.cluster)
             };
             if !status.is_null() {
                 self.cluster.log(&format!("status of {name}: {status}"));

@@ -93,9 +93,10 @@ fn backfill_ends(scenario: &mut PairScenario) -> PromiseResult {
     scenario.pass(free_s - 1 - scenario.cluster.now_s)?;
     scenario.skip(1);
     scenario.get_mut("first").count = 0;
-    let within_s = match scenario.pair.waiter.is_framework() {
-        true => scenario.latency_s(),
-        false => GRACE_S + 1,
+    let within_s = if scenario.pair.waiter.is_framework() {
+        scenario.latency_s()
+    } else {
+        GRACE_S + 1
     };
     scenario.expect_running(WAITER, 1, within_s)
 }

@@ -109,9 +109,10 @@ fn submit_dependant(scenario: &mut PairScenario, parents: &[ParentWork]) -> Prom
 }
 
 fn conditions(scenario: &PairScenario) -> &Value {
-    let dependant = match scenario.pair.waiter == PairKind::Gang {
-        true => scenario.cluster.get("jobs", WAITER),
-        false => scenario.cluster.get("tasks", &format!("{WAITER}-1")),
+    let dependant = if scenario.pair.waiter == PairKind::Gang {
+        scenario.cluster.get("jobs", WAITER)
+    } else {
+        scenario.cluster.get("tasks", &format!("{WAITER}-1"))
     };
     &dependant["status"]["conditions"]
 }
