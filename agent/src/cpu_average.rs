@@ -19,7 +19,8 @@ impl CpuHistory {
     /// Adds the averages to a measurement. `started_us` has the start of each of its tasks, when their
     /// counters were 0. The first measurement has no average for the host.
     pub(crate) fn complete(&mut self, usage: &mut AgentUsage, started_us: &[i64]) {
-        let (now_us, mut counters) = (usage.at_us, BTreeMap::new());
+        let now_us = usage.at_us;
+        let mut counters = BTreeMap::new();
         // The clock may have been set back.
         self.0.retain(|(at_us, _)| *at_us <= now_us);
         let is_old_enough = |at_us: i64| now_us - at_us >= READING_INTERVAL_US;

@@ -23,7 +23,8 @@ pub(crate) fn check_registration<'a>(
     request: &'a DevicePluginRegistration,
     own: &Resources,
 ) -> Result<&'a str, String> {
-    let (name, endpoint) = (&request.resource_name, &request.endpoint);
+    let name = &request.resource_name;
+    let endpoint = &request.endpoint;
     if request.version != API_VERSION {
         Err(format!("the API version must be {API_VERSION}"))
     } else if !name.contains('/') || names::label_key(name).is_some() {

@@ -117,7 +117,8 @@ fn apply_cdi_file(file: &CdiSpec, vendor: &str, found: &mut BTreeMap<PathBuf, Gp
         let mut device_file = found
             .keys()
             .filter(|device_file| device.has_node(device_file));
-        let (first, second) = (device_file.next().cloned(), device_file.next());
+        let first = device_file.next().cloned();
+        let second = device_file.next();
         if second.is_some() {
             continue;
         }

@@ -48,7 +48,8 @@ impl IdleCpuEstimator {
     /// unchanged number is repeated after each window, because registering again clears it.
     pub(crate) fn observe(&mut self, runs: &[RunPressureUsage], now_ms: u64) -> Option<u64> {
         let estimate = self.estimate(runs, now_ms);
-        let (known, waited_ms) = (self.reported_millicores, now_ms.abs_diff(self.reported_ms));
+        let known = self.reported_millicores;
+        let waited_ms = now_ms.abs_diff(self.reported_ms);
         let has_changed = estimate.abs_diff(known) * 100 > known * CHANGE_MIN_PERCENT;
         if has_changed && waited_ms >= self.window_ms / REPORTS_PER_WINDOW {
             self.reported_millicores = estimate;
@@ -61,7 +62,8 @@ impl IdleCpuEstimator {
 
     fn estimate(&mut self, runs: &[RunPressureUsage], now_ms: u64) -> u64 {
         let mut before = std::mem::take(&mut self.runs);
-        let (mut offerable, mut used) = (0_u64, 0_u64);
+        let mut offerable = 0_u64;
+        let mut used = 0_u64;
         for run in runs.iter().filter(|run| !run.scope.is_revocable) {
             let mut recent = before.remove(&run.id).unwrap_or(RecentUsage {
                 first_seen_ms: now_ms,
@@ -97,7 +99,8 @@ mod tests {
     fn reports(usage: &[u64]) -> Vec<Option<u64>> {
         let mut estimator = IdleCpuEstimator::new(300_000);
         let samples = (1_u64..).zip(usage).map(|(minute, used)| {
-            let (mut service, mut batch) = (run("a", 0, 0, *used), run("b", 0, 0, 1_500));
+            let mut service = run("a", 0, 0, *used);
+            let mut batch = run("b", 0, 0, 1_500);
             (service.cpu.requested, batch.scope.is_revocable) = (2_000, true);
             estimator.observe(&[service, batch], minute * 60_000)
         });

@@ -150,7 +150,8 @@ impl CgroupStats {
     }
 
     fn summary(&self, time: Timestamp, mut others: Value) -> Value {
-        let (time, usage) = (time.to_string(), &self.usage);
+        let time = time.to_string();
+        let usage = &self.usage;
         others["cpu"] = json!({"time": time, "usageNanoCores": self.nano_cores, "usageCoreNanoSeconds": usage.cpu_us * 1_000});
         others["memory"] = json!({
             "time": time, "usageBytes": self.memory_usage_bytes, "workingSetBytes": usage.memory_bytes, "rssBytes": self.rss_bytes(),
@@ -235,7 +236,8 @@ impl NodeStats {
     }
 
     pub(crate) fn summary(&self) -> Value {
-        let (time, (size, free)) = (self.time, self.disk);
+        let time = self.time;
+        let (size, free) = self.disk;
         let pods = self.pods.iter().map(|pod| {
             let containers = pod.containers.iter().map(|it| it.cgroup.summary(time, json!({"name": it.name, "startTime": it.started.to_string()})));
             let network = pod.interfaces().next().map(|(name, counters)| {

@@ -51,7 +51,8 @@ pub(crate) async fn ensure_system_objects(
     // A stale view could undo additions to a role.
     let view = engine.latest_view().await?;
     // These come first, because a server is ready once the namespace `default` exists.
-    let (stamp, flags) = ((now, !seed), engine.service_flags());
+    let stamp = (now, !seed);
+    let flags = engine.service_flags();
     let others = engine.other_servers().await?;
     let plan = |staged: &mut StagedTxn| {
         // Each source of uids needs a seed of its own.

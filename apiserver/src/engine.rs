@@ -208,7 +208,8 @@ impl ApiEngine {
     }
 
     async fn get(&self, call: &ResourceCall) -> Result<EngineReply, StatusError> {
-        let (resource, name) = (&call.resource, call.name.as_deref().unwrap_or_default());
+        let resource = &call.resource;
+        let name = call.name.as_deref().unwrap_or_default();
         if !resource.serves("get") {
             return Err(StatusError::method_not_allowed(
                 &resource.group_resource(),

@@ -132,7 +132,8 @@ impl WatchHub {
         let mut state = lock(&self.state);
         let replay = after.and_then(|after| state.replay_after(after, &watcher.filter));
         let id = state.index.insert(&watcher.filter, Arc::clone(&watcher));
-        let (at, closed) = (state.dispatched, state.closed);
+        let at = state.dispatched;
+        let closed = state.closed;
         drop(state);
         if closed {
             watcher.mailbox.close(WatchCloseReason::Resume);

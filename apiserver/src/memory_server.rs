@@ -230,7 +230,8 @@ impl MemoryApiServer {
         reviewer: MemoryReviewer<'_>,
     ) -> MemoryWriteResult {
         let view = self.view();
-        let (registry, admission) = (self.registry(), self.admission.at(view));
+        let registry = self.registry();
+        let admission = self.admission.at(view);
         let mut job = WriteJob::new(request, plan);
         let vault = Arc::default();
         let (staged, results) = loop {

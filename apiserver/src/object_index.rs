@@ -103,7 +103,8 @@ impl<I: ObjectIndex> SyncedIndex<I> {
 
     /// Reads the objects of the first stale keys. They stay stale until the batch is applied.
     pub(crate) fn next_batch(&self, view: &StoreView) -> IndexBatch {
-        let (mut batch, mut bytes) = (IndexBatch::default(), 0);
+        let mut batch = IndexBatch::default();
+        let mut bytes = 0;
         for key in self.stale.iter().take(BATCH_OBJECTS_MAX) {
             match view.get(key) {
                 Some(item) => {

@@ -199,7 +199,8 @@ fn check_local(review: &AccessReview<'_>, spec: &AccessReviewSpec) -> Vec<Status
     if let Some(attrs) = &spec.resource_attributes
         && attrs.namespace != namespace
     {
-        let (field, value) = ("spec.resourceAttributes.namespace", &attrs.namespace);
+        let field = "spec.resourceAttributes.namespace";
+        let value = &attrs.namespace;
         let text = "must match metadata.namespace";
         causes.push(StatusCause::invalid(field, &value.as_str().into(), text));
     }

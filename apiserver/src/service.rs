@@ -276,7 +276,8 @@ impl Service {
             let lead = tokio::spawn(self.leadership_publisher.run());
             let promotion = promotion::run(self.context.engine.store().clone(), self.data_dir);
             let promotion = tokio::spawn(promotion);
-            let (engine, ca) = (&self.context.engine, &self.context.cas);
+            let engine = &self.context.engine;
+            let ca = &self.context.cas;
             let mismatch = tokio::spawn(self.mismatch.run(engine.store().clone()));
             let issuer = Arc::clone(&self.context.authenticator.issuer);
             let reconcilers = StoreReconcilers::new(engine.clone(), ca.clone(), issuer);

@@ -167,7 +167,8 @@ pub(crate) struct ViewPage {
 impl ViewPage {
     /// Encodes the page as one JSON line.
     pub(crate) fn encode(&self, resource: &ResourceDescriptor, window: ViewWindow) -> Bytes {
-        let (offset, total) = (window.offset, self.total);
+        let offset = window.offset;
+        let total = self.total;
         let columns = Value::from(table::definitions(resource));
         let head = format!(
             "{{\"kind\":\"Table\",\"apiVersion\":\"meta.k8s.io/v1\",\"metadata\":{{}},\

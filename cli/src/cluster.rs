@@ -174,7 +174,8 @@ impl ClusterConnection {
         let Some(ServerEndpoint { config, proxy }) = endpoints.first() else {
             return Err(CliError::new(format!("{origin} does not specify a server")));
         };
-        let (namespace, proxy) = (config.default_namespace.clone(), proxy.clone());
+        let namespace = config.default_namespace.clone();
+        let proxy = proxy.clone();
         let server = config.cluster_url.to_string();
         let cert_validity = client_cert_validity(&config.auth_info);
         let urls = endpoints

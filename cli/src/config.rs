@@ -154,7 +154,8 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, text).unwrap();
         let cli = crate::args::Cli::command();
-        let (agent, entries) = (cli.find_subcommand("agent").unwrap(), read(file.path()));
+        let agent = cli.find_subcommand("agent").unwrap();
+        let entries = read(file.path());
         let entries = entries.unwrap();
         let flags = entries
             .iter()

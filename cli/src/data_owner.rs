@@ -53,7 +53,8 @@ pub(crate) fn access_hint(error: &(dyn Error + 'static), dirs: &[&Path]) -> Opti
         return Some(hint.to_owned());
     }
     let dirs: Vec<String> = dirs.iter().map(quoted).collect();
-    let (user, dirs) = (geteuid().as_raw(), dirs.join(" "));
+    let user = geteuid().as_raw();
+    let dirs = dirs.join(" ");
     (kind == ErrorKind::PermissionDenied).then(|| {
         format!("the server's user must own its files. If that is UID {user}, run: chown -R {user} {dirs}")
     })

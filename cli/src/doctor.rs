@@ -53,7 +53,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 
 fn plan(args: &Args, outer: &ConnectionFlags, findings: &mut Vec<HostFinding>) -> DoctorPlan {
     let mut plan = DoctorPlan::default();
-    let (server_file, agent_file) = (args.server_config.as_deref(), args.agent_config.as_deref());
+    let server_file = args.server_config.as_deref();
+    let agent_file = args.agent_config.as_deref();
     if (server_file.is_some() || agent_file.is_none())
         && let Some(flags) = load::<server::Args>(server_file, config::SERVER_FILE, findings)
         && let Err(error) = flags.add_checks(&mut plan)

@@ -99,7 +99,8 @@ fn group_effect(before: &TaskGroup, after: &TaskGroup, mode: WriteMode) -> Optio
             .map(|member| (member.name.clone(), member.spec.clone()))
             .collect()
     };
-    let (was, is) = (members(before), members(after));
+    let was = members(before);
+    let is = members(after);
     let changed = is.iter().filter(|(name, spec)| {
         was.get(*name)
             .is_some_and(|before| process_differs(before, spec))
@@ -149,8 +150,10 @@ mod tests {
 
     #[test]
     fn task_change_reports_its_effect_on_the_process() {
-        let (same, mended) = (json!({}), json!({"command": ["false"]}));
-        let (kill, urgent) = (json!({"killed": true}), json!({"priority": 9}));
+        let same = json!({});
+        let mended = json!({"command": ["false"]});
+        let kill = json!({"killed": true});
+        let urgent = json!({"priority": 9});
         let retried = json!({"restartPolicy": "OnFailure"});
         let table = [
             ("Running", &same, &mended, "its process is replaced"),
@@ -171,11 +174,13 @@ mod tests {
             ("Running", &mended, &mended, ""),
         ];
         for (state, before, after, expected) in table {
-            let (before, after) = (task(state, before), task(state, after));
+            let before = task(state, before);
+            let after = task(state, after);
             let reported = describe("Task", &before, &after, WriteMode::Persisted);
             assert_eq!(reported.unwrap_or_default(), expected, "{state}: {after}");
         }
-        let (before, after) = (task("Running", &same), task("Running", &mended));
+        let before = task("Running", &same);
+        let after = task("Running", &mended);
         let reported = suffix("Task", &before, &after, WriteMode::DryRun);
         assert_eq!(reported, "; its process would be replaced");
         assert_eq!(
@@ -199,7 +204,8 @@ mod tests {
         let old = [("a", "1"), ("b", "1"), ("c", "1")];
         let new = [("a", "1"), ("b", "2"), ("d", "1")];
         let reported = |phase: &str, new: &[(&str, &str)]| {
-            let (before, after) = (group(phase, &old), group(phase, new));
+            let before = group(phase, &old);
+            let after = group(phase, new);
             describe("TaskGroup", &before, &after, WriteMode::Persisted)
         };
         let expected = "restarted tasks: b; new tasks: d; deleted tasks: c";

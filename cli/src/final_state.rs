@@ -61,7 +61,8 @@ pub(crate) fn task_result(task: &Task) -> Option<FinalResult> {
 
 /// A Pod that always restarts never ends, so it has succeeded once it is ready.
 pub(crate) fn ready_pod(task: &Task) -> Option<FinalResult> {
-    let (pod, status) = (task.spec.pod.as_ref()?, task.status.as_ref()?);
+    let pod = task.spec.pod.as_ref()?;
+    let status = task.status.as_ref()?;
     let is_ready = status.state == TaskState::Running && status.ready != Some(false);
     (is_ready && pod.restart_policy == RestartPolicy::Always).then_some(FinalResult::Succeeded)
 }
@@ -190,7 +191,8 @@ fn task_finality(task: &Task) -> StatusFinality {
     match task_result(task) {
         Some(end @ FinalResult::Blocked(_)) => StatusFinality::Final(end, Vec::new()),
         Some(end) => {
-            let (reason, message) = (status.reason.as_deref(), status.message.as_deref());
+            let reason = status.reason.as_deref();
+            let message = status.message.as_deref();
             StatusFinality::Final(
                 end,
                 terminal_conditions(status.state, reason, message, None),

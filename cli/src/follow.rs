@@ -77,7 +77,8 @@ impl ListWatchSource for FailoverCollection {
                 .unwrap_or_default()
                 .to_owned()
         };
-        let (version, next) = (text("resourceVersion"), text("continue"));
+        let version = text("resourceVersion");
+        let next = text("continue");
         let items = match list.get_mut("items").and_then(Value::as_array_mut) {
             Some(items) => std::mem::take(items),
             None => vec![list],

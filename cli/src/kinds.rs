@@ -125,7 +125,8 @@ impl Kinds {
     /// Returns the built-in kinds, without contacting a server.
     pub(crate) fn built_in() -> Self {
         let ours = definitions().into_iter().map(|definition| {
-            let (spec, names) = (definition.spec.clone(), definition.spec.names);
+            let spec = definition.spec.clone();
+            let names = definition.spec.names;
             DiscoveredKind {
                 group: spec.group,
                 version: manifests::kinds::VERSION.to_owned(),

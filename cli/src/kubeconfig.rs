@@ -61,7 +61,8 @@ pub(crate) fn read_path_list(variable: &str, value: &OsStr) -> CliResult<Option<
     if paths.is_empty() {
         return Ok(None);
     }
-    let (mut found, mut files) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut files = Vec::new();
     for path in &paths {
         match Kubeconfig::read_from(path) {
             Ok(kubeconfig) => {

@@ -174,7 +174,8 @@ impl ProgressDisplay {
             return;
         };
         self.is_explaining = true;
-        let (cluster, sender) = (self.clusters[0].clone(), self.sender.clone());
+        let cluster = self.clusters[0].clone();
+        let sender = self.sender.clone();
         tokio::spawn(async move {
             let causes = feed::causes(&cluster, &view).await;
             let _stopped = sender
@@ -187,7 +188,8 @@ impl ProgressDisplay {
     /// the Services of those that have rolled out.
     pub(crate) async fn finish(&mut self) {
         self.stop();
-        let (cluster, workloads) = (&self.clusters[0], &self.workloads);
+        let cluster = &self.clusters[0];
+        let workloads = &self.workloads;
         let failed = workloads.in_phase(WorkloadPhase::Failed);
         let open = failed.chain(workloads.in_phase(WorkloadPhase::Progressing));
         let open: Vec<_> = open.take(EXPLAINED_MAX).cloned().collect();

@@ -38,7 +38,8 @@ where
     F: Future<Output = Result<S, ApiRequestError>>,
     S: Stream<Item = io::Result<Bytes>> + Unpin,
 {
-    let (mut printed, mut retries) = (0, 0);
+    let mut printed = 0;
+    let mut retries = 0;
     loop {
         let before = printed;
         let reason = match open().await {
@@ -90,7 +91,8 @@ mod tests {
 
     #[tokio::test]
     async fn interrupted_log_resumes_at_its_offset() {
-        let (shown, mut printed) = (RefCell::new(Vec::new()), 0);
+        let shown = RefCell::new(Vec::new());
+        let mut printed = 0;
         let write = |bytes: &[u8]| {
             shown.borrow_mut().extend_from_slice(bytes);
             Ok(())

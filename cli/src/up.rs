@@ -151,7 +151,8 @@ fn libmesos_path() -> Option<PathBuf> {
 }
 
 fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult<LocalClusterPlan> {
-    let (mut saved, random) = (layout.load_plan()?, ambient::random());
+    let mut saved = layout.load_plan()?;
+    let random = ambient::random();
     let moved = saved
         .as_mut()
         .map(|saved| saved.reserve_ports(|port| ports.pick(port)));
@@ -186,7 +187,8 @@ fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult
 }
 
 fn print_banner(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult {
-    let (servers, agents) = (plan.replicas.len(), plan.agents.len());
+    let servers = plan.replicas.len();
+    let agents = plan.agents.len();
     output::line(&format!(
         "starting {} and {} in {}",
         count(servers, "server"),

@@ -64,7 +64,8 @@ impl ObjectWait<'_> {
             .collection_path(Some(&self.target.namespace));
         let path = with_query(&path, &[("fieldSelector", &field)]);
         let mut feed = ChangeFeed::new(cluster, path, JSON).retry_forever();
-        let (mut listed, mut existed) = (false, last.is_some());
+        let mut listed = false;
+        let mut existed = last.is_some();
         loop {
             match feed.next().await? {
                 ListWatchUpdate::Reset => (listed, *last) = (false, None),

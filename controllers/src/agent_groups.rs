@@ -224,7 +224,8 @@ impl AgentGroupController {
     ) {
         self.writing.remove(about);
         if let Err(rejection) = outcome.as_ref() {
-            let (code, message) = (rejection.code, &rejection.message);
+            let code = rejection.code;
+            let message = &rejection.message;
             tracing::debug!(?about, code, message, "write rejected");
             let delay_ms = if code == 409 { 0 } else { RETRY_MS };
             self.next_pass_ms = self.next_pass_ms.max(now_ms + delay_ms);
@@ -367,7 +368,8 @@ fn next_name(seed: &mut (u64, u64, u64), group: &str) -> ObjectName {
     seed.2 += 1;
     let mut hasher = DefaultHasher::new();
     seed.hash(&mut hasher);
-    let (hash, digits) = (hasher.finish(), b"0123456789abcdefghjkmnpqrstvwxyz");
+    let hash = hasher.finish();
+    let digits = b"0123456789abcdefghjkmnpqrstvwxyz";
     let suffix = (0..7).map(|at| char::from(digits[(hash >> (5 * at)) as usize % digits.len()]));
     format!("{group}-{}", suffix.collect::<String>()).into()
 }

@@ -208,7 +208,8 @@ impl Allocator {
         let before = std::mem::replace(&mut entry.charged, due.clone());
         let reserved = entry.reserved.clone();
         let reserved_before = std::mem::replace(&mut entry.charged_reserved, reserved.clone());
-        let (target, owner) = (entry.target.clone(), ChargeOwner::Offer(key.clone()));
+        let target = entry.target.clone();
+        let owner = ChargeOwner::Offer(key.clone());
         let freed = self.freed || !due.contains(&before);
         // Most offers are charged once and released once, in full.
         if !before.is_zero() {

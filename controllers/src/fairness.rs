@@ -275,7 +275,8 @@ impl Shares {
     }
 
     fn apply_charge(&mut self, target: &ChargeTarget, amount: &Resources, is_add: bool) {
-        let (framework, amount) = (&target.framework, ExactSum::from_resources(amount));
+        let framework = &target.framework;
+        let amount = ExactSum::from_resources(amount);
         let entry = self.frameworks.entry(framework.clone()).or_default();
         if entry.usage.is_behind(self.now_ms) {
             let node = entry
@@ -288,7 +289,8 @@ impl Shares {
         if part.is_empty() {
             entry.by_pool.remove(&target.pool);
         }
-        let (is_active, is_idle) = (!entry.active_pools.is_empty(), entry.is_idle());
+        let is_active = !entry.active_pools.is_empty();
+        let is_idle = entry.is_idle();
         if let Some(pool) = entry.charged_pool(target.pool.as_ref()).cloned() {
             if is_active {
                 self.rerank(framework, &pool);
@@ -354,8 +356,10 @@ impl Shares {
             let Some(node) = self.pools.get_mut(name) else {
                 continue;
             };
-            let (was_met, withheld) = (node.missing.is_empty(), node.update_withheld());
-            let (is_met, idle) = (node.missing.is_empty(), node.is_idle());
+            let was_met = node.missing.is_empty();
+            let withheld = node.update_withheld();
+            let is_met = node.missing.is_empty();
+            let idle = node.is_idle();
             self.unmet = (self.unmet + usize::from(!is_met)) - usize::from(!was_met);
             let name = node.name.clone();
             if node.has_demand() {

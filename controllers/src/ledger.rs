@@ -289,7 +289,8 @@ impl Ledger {
         };
         self.free.replace(old, new);
         if account.is_open() {
-            let (free_bound, pools) = (account.usable_upper_bound(), account.reserved_pools());
+            let free_bound = account.usable_upper_bound();
+            let pools = account.reserved_pools();
             let tier = AgentTier::of(account);
             self.load_index
                 .insert(agent, account.load, tier, &free_bound, &pools);

@@ -315,7 +315,8 @@ mod tests {
         for index in 0..512 {
             outbox.push(write(&index.to_string(), 1));
         }
-        let (mut sent, mut ended) = (0, Vec::new());
+        let mut sent = 0;
+        let mut ended = Vec::new();
         let mut pending_bindings = outbox.flush();
         while let Some(Effect::Submit(batch, operations)) = pending_bindings.pop() {
             sent += operations.len();
@@ -346,7 +347,8 @@ mod tests {
         for index in 0..8 {
             outbox.push(write(&index.to_string(), 1));
         }
-        let (mut refused, mut applied) = (Vec::new(), Vec::new());
+        let mut refused = Vec::new();
+        let mut applied = Vec::new();
         let mut pending_bindings = outbox.flush();
         while let Some(Effect::Submit(batch, operations)) = pending_bindings.pop() {
             let guilty = operations.iter().any(|o| o.to_json().target.name == "5");

@@ -164,7 +164,9 @@ impl Preemptor {
 
     /// Runs one pass: searches for victims on behalf of the blocked scheduling units.
     pub(crate) fn run_pass(&mut self, context: &mut PreemptionContext<'_>) -> PreemptionPass {
-        let (cache, queue, mut pass) = (context.cache, context.queue, PreemptionPass::default());
+        let cache = context.cache;
+        let queue = context.queue;
+        let mut pass = PreemptionPass::default();
         if context.now_ms < self.next_pass_ms {
             self.due_ms = Some(self.next_pass_ms);
             return pass;
@@ -238,7 +240,9 @@ impl Preemptor {
         pass: &mut PreemptionPass,
         framework: &'a CachedFramework,
     ) -> bool {
-        let (cache, queue, now_ms) = (context.cache, context.queue, context.now_ms);
+        let cache = context.cache;
+        let queue = context.queue;
+        let now_ms = context.now_ms;
         let has_overruns = context.has_overruns();
         for class in queue.blocked_classes(&framework.key) {
             let id = (framework.key.clone(), class.clone());
@@ -264,7 +268,8 @@ impl Preemptor {
                 if pass.searches >= SEARCHES_MAX || self.victims().count() >= VICTIMS_MAX {
                     return false;
                 }
-                let (mut unit, mut found) = (unit, SearchResult::Failed(NoVictims::NotEnough));
+                let mut unit = unit;
+                let mut found = SearchResult::Failed(NoVictims::NotEnough);
                 // If too little may be evicted for a guess, a smaller offer may still be of use.
                 for smaller in
                     std::iter::successors(Some(unit.clone()), SchedulingUnit::smaller_guess)
@@ -319,7 +324,8 @@ impl Preemptor {
         unit: &SchedulingUnit,
         run: impl Fn(&mut UnitSearch<'_, 'a>) -> SearchResult,
     ) -> SearchResult {
-        let (cache, total) = (context.cache, context.ledger.total());
+        let cache = context.cache;
+        let total = context.ledger.total();
         let pools = SchedulingQueue::candidate_pools(cache, context.shares, total, framework, unit);
         let mut leaving = Leaving {
             victims: self.victims().collect(),

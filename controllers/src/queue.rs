@@ -110,7 +110,8 @@ enum QueueEntryState {
 impl SchedulingQueue {
     /// Handles a task change by adding, requeueing or removing the task.
     pub fn observe(&mut self, cache: &ObjectCache, delta: &ObjectDelta<CachedTask>, now_ms: u64) {
-        let (old, new) = (delta.old.as_deref(), delta.new.as_deref());
+        let old = delta.old.as_deref();
+        let new = delta.new.as_deref();
         let Some(task) = new.filter(|task| task.is_pending()) else {
             if let Some(gone) = old.or(new) {
                 self.remove(gone);

@@ -83,7 +83,8 @@ impl EventBatcher {
             let sums = self.suppressed.entry(framework).or_default();
             *sums.entry(record.reason).or_default() += 1;
         } else if record.warning {
-            let (kind, name) = (record.kind, record.name);
+            let kind = record.kind;
+            let name = record.name;
             tracing::warn!(
                 kind,
                 name,
@@ -159,7 +160,8 @@ impl EventBatcher {
             ("Pod", "Scheduled" | "FailedScheduling" | "Preempted") => "default-scheduler",
             _ => COMPONENT,
         };
-        let (source, now) = (event_source(component, None), txn::timestamp(now_ms));
+        let source = event_source(component, None);
+        let now = txn::timestamp(now_ms);
         let event = self.recorder.record(report, source, now)?;
         let verb = if event.count > Some(1) {
             TransactionVerb::Patch

@@ -43,7 +43,8 @@ pub(crate) fn for_change(delta: &ObjectDelta<CachedTask>) -> Vec<EventRecord> {
 
 /// Returns the Event for a transition from `before` to the task's current state.
 fn transition_event(before: TaskState, task: &CachedTask) -> Option<EventRecord> {
-    let (agent, run) = (agent_name(task), task.attempt + 1);
+    let agent = agent_name(task);
+    let run = task.attempt + 1;
     let status_text = task.status_text.as_deref();
     let status_text = status_text.map_or(String::new(), |status_text| format!(": {status_text}"));
     let (warning, reason, message) = match task.state {

@@ -126,7 +126,8 @@ mod tests {
             (json!({"by_id": {"-1": "Unit"}}), false),
             (json!({"any": null}), false),
         ] {
-            let (text, decoded) = (tree.to_string(), from_value::<Sample>(&tree).ok());
+            let text = tree.to_string();
+            let decoded = from_value::<Sample>(&tree).ok();
             assert_eq!(decoded.is_some(), is_valid, "{tree}");
             assert_eq!(decoded, from_str(&text).ok(), "{tree}");
         }

@@ -98,7 +98,9 @@ fn parse(text: &str) -> Result<u64, &'static str> {
     if text.starts_with('-') {
         return Err("it is negative");
     }
-    let (mut rest, mut total, mut units) = (text, 0_u64, UNITS.iter());
+    let mut rest = text;
+    let mut total = 0_u64;
+    let mut units = UNITS.iter();
     while !rest.is_empty() {
         let (digits, after) = split(rest, |c| c.is_ascii_digit() || c == '.');
         let (name, after) = split(after, |c| c.is_ascii_alphabetic());

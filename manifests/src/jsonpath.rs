@@ -242,7 +242,8 @@ fn resolve_index(n: i64, list: &[Value]) -> Option<usize> {
 fn clamped_slice(value: &Value, from: Option<i64>, to: Option<i64>) -> &[Value] {
     let list = value.as_array().map_or(&[][..], Vec::as_slice);
     let bound = |n: i64| resolve_index(n, list).unwrap_or(0).min(list.len());
-    let (from, to) = (from.map_or(0, bound), to.map_or(list.len(), bound));
+    let from = from.map_or(0, bound);
+    let to = to.map_or(list.len(), bound);
     list.get(from..to).unwrap_or_default()
 }
 
@@ -302,7 +303,9 @@ fn unquoted_text(value: &Value) -> String {
 /// Finds the first position outside quotes and brackets at which `wanted` matches the remaining
 /// text.
 fn find_top_level(text: &str, wanted: impl Fn(&str) -> bool) -> Option<usize> {
-    let (mut quote, mut depth, mut escaped) = (None, 0_usize, false);
+    let mut quote = None;
+    let mut depth = 0_usize;
+    let mut escaped = false;
     for (at, c) in text.char_indices() {
         if std::mem::take(&mut escaped) {
             continue;
@@ -351,7 +354,8 @@ fn parse_bracket(text: &str) -> Result<JsonPathStep, String> {
         return parse_filter(inside.ok_or_else(|| format!("a `(` is not closed in {text:?}"))?);
     }
     if let Some(comma) = find_top_level(text, |rest| rest.starts_with(',')) {
-        let (first, second) = (&text[..comma], &text[comma + 1..]);
+        let first = &text[..comma];
+        let second = &text[comma + 1..];
         let both = [parse_bracket(first.trim())?, parse_bracket(second.trim())?];
         return Ok(JsonPathStep::Union(both.into()));
     }

@@ -341,7 +341,9 @@ fn skip_capture_name<'a>(start: &str, rest: &'a str) -> Result<&'a str, Error> {
 
 /// Reads flags such as `i-s` and the character that ends them, `)` or `:`.
 fn parse_flags<'a>(start: &str, mut rest: &'a str) -> Result<(String, char, &'a str), Error> {
-    let (mut on, mut off, mut clears) = (String::new(), String::new(), false);
+    let mut on = String::new();
+    let mut off = String::new();
+    let mut clears = false;
     while let Some(c) = class::next_char(&mut rest) {
         match c {
             'i' | 'm' | 's' | 'U' => {

@@ -41,7 +41,8 @@ impl HostPortRequest {
     /// Returns the port request of a task.
     #[must_use]
     pub fn from_spec(spec: &TaskSpec) -> Self {
-        let (mut named, mut dynamic) = (Vec::new(), 0);
+        let mut named = Vec::new();
+        let mut dynamic = 0;
         for port in all_ports(spec) {
             match host_port_of(spec, port) {
                 Some(0) => dynamic += 1,
@@ -240,10 +241,8 @@ mod tests {
 
     #[test]
     fn each_port_gets_its_number() {
-        let (any, fixed) = (
-            json!({"containerPort": 80, "hostPort": 0}),
-            json!({"containerPort": 81, "hostPort": 7}),
-        );
+        let any = json!({"containerPort": 80, "hostPort": 0});
+        let fixed = json!({"containerPort": 81, "hostPort": 7});
         let inner = json!({"containerPort": 82});
         let all = json!([any, fixed, inner, any]);
         for (network, free_ports, kept, expected) in [

@@ -135,10 +135,8 @@ pub fn format_selector(selector: &LabelSelector) -> String {
 }
 
 fn format_requirement(requirement: &LabelSelectorRequirement) -> String {
-    let (key, mut values) = (
-        &requirement.key,
-        requirement.values.clone().unwrap_or_default(),
-    );
+    let key = &requirement.key;
+    let mut values = requirement.values.clone().unwrap_or_default();
     values.sort();
     match requirement.operator.as_str() {
         "Exists" => key.clone(),

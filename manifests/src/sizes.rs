@@ -66,7 +66,8 @@ pub fn of_pod(
 }
 
 fn total(spec: &TaskSpec, amounts_of: fn(&Container) -> Resources) -> Resources {
-    let (mut sidecars, mut init_max) = (Resources::default(), Resources::default());
+    let mut sidecars = Resources::default();
+    let mut init_max = Resources::default();
     for container in &spec.init_containers {
         let own = sum(&sidecars, &amounts_of(container));
         if is_sidecar(container) {
@@ -109,7 +110,8 @@ pub fn limits_of(container: &Container) -> Resources {
 fn parse_quantities(list: Option<&BTreeMap<String, Quantity>>) -> Resources {
     let entries = list.into_iter().flatten();
     let amounts = entries.filter_map(|(name, amount)| {
-        let (name, amount) = (canonical(name), amount.0.parse::<Milli>().ok()?);
+        let name = canonical(name);
+        let amount = amount.0.parse::<Milli>().ok()?;
         let amount = match name {
             MEM | DISK => Milli::from_units(amount.ceil().cast_signed()).unwrap_or(Milli::MAX),
             _ => amount,

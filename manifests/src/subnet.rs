@@ -158,7 +158,8 @@ impl Ipv4Range {
             return Some(Self { first, last });
         }
         let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+        let first = first.parse().ok()?;
+        let last = last.parse().ok()?;
         (first <= last).then_some(Self { first, last })
     }
 
@@ -181,7 +182,8 @@ impl Ipv4Range {
     }
 
     fn without(self, hole: Self) -> impl Iterator<Item = Self> {
-        let (first, last) = (self.first.to_bits(), self.last.to_bits());
+        let first = self.first.to_bits();
+        let last = self.last.to_bits();
         let below = hole.first.to_bits().checked_sub(1);
         let below = below.map(|end| Self::from_bits(first, last.min(end)));
         let above = hole.last.to_bits().checked_add(1);

@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn tokens_round_trip_and_corrupt_ones_are_rejected() {
-        let (nonce, hex) = ("0123456789abcdef", "ab".repeat(32));
+        let nonce = "0123456789abcdef";
+        let hex = "ab".repeat(32);
         let good = format!("stoa.agent.1700000000.{nonce}.{hex}.{hex}");
         let token = JoinToken::parse(&format!("  {good}\n")).unwrap();
         assert_eq!(

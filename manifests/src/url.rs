@@ -171,10 +171,8 @@ fn parse_ip_literal(host_port: &str) -> Result<String, String> {
     let (inner, port) = inner.ok_or("missing ']' in host")?;
     check_port(port)?;
     let (address, zone) = inner.split_at(inner.find("%25").unwrap_or(inner.len()));
-    let (address, zone) = (
-        unescape(address, UrlComponent::Host)?,
-        unescape(zone, UrlComponent::Zone)?,
-    );
+    let address = unescape(address, UrlComponent::Host)?;
+    let zone = unescape(zone, UrlComponent::Zone)?;
     if address.parse::<Ipv4Addr>().is_ok() {
         return Err("invalid IP-literal".to_owned());
     }
@@ -348,7 +346,8 @@ mod tests {
             ("https://h%C3%BC/", true, "https h\u{fc} h\u{fc}  /"),
         ] {
             let url = GoUrl::parse(text).unwrap();
-            let (hostname, port) = (url.hostname(), url.port());
+            let hostname = url.hostname();
+            let port = url.port();
             let found = format!("{} {} {hostname} {port} {}", url.scheme, url.host, url.path);
             assert_eq!(found, parts, "{text}");
             assert_eq!(validate_request_uri(text).is_ok(), request, "{text}");

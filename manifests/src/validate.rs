@@ -350,7 +350,8 @@ impl SemanticValidator {
     /// Validates the spec of a Volume object.
     fn volume_object(&mut self, root: &ValueAtPath<'_>, spec: &ValueAtPath<'_>) {
         // Its parameters can name any Secret, and any storage that the plugin reaches.
-        let (csi, namespace) = (spec.field("csi"), root.field("metadata").field("namespace"));
+        let csi = spec.field("csi");
+        let namespace = root.field("metadata").field("namespace");
         if !csi.value.is_null() && namespace.text() != Some(VOLUME_NAMESPACE) {
             let reason = "is only for the namespace kube-system; create a PersistentVolumeClaim";
             self.errors.push(FieldError::forbidden(csi.path, reason));

@@ -165,7 +165,8 @@ impl Dedupe {
     }
 
     fn index(&mut self) -> &mut HashMap<u128, u64> {
-        let (by_age, first) = (&self.by_age, self.forgotten);
+        let by_age = &self.by_age;
+        let first = self.forgotten;
         self.by_id
             .get_or_insert_with(|| by_age.iter().map(|kept| kept.id).zip(first..).collect())
     }

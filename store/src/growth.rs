@@ -19,7 +19,8 @@ const ESSENTIAL_BYTES_MAX: usize = 8 << 10;
 pub(crate) fn grows(view: &StoreView, txn: &Txn<&[u8]>, essential: &[&[u8]]) -> bool {
     let is_essential = |key: &[u8]| essential.iter().any(|prefix| key.starts_with(prefix));
     let held = |key: &[u8]| view.size(key).unwrap_or(0);
-    let (mut taken, mut freed) = (0_usize, 0_usize);
+    let mut taken = 0_usize;
+    let mut freed = 0_usize;
     for op in &txn.ops {
         match op {
             TxnOp::Put { key, value }

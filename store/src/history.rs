@@ -80,7 +80,8 @@ impl HistoryRecord {
 
     /// Returns the change with both its values. Blocks if one is on disk.
     pub fn change(&self) -> KeyChange {
-        let (new, old) = (self.new_item(), self.old.as_ref().map(load));
+        let new = self.new_item();
+        let old = self.old.as_ref().map(load);
         let key = new.as_ref().or(old.as_ref()).map(|item| item.key.clone());
         KeyChange {
             revision: self.revision,

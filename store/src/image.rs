@@ -42,7 +42,8 @@ impl StateImage {
     pub(crate) fn bytes(&self) -> u64 {
         /// Bytes of an item beside key and value, or of a request.
         const OVERHEAD_BYTES: u64 = 48;
-        let (view, requests) = (self.state.view(), self.state.dedupe().len());
+        let view = self.state.view();
+        let requests = self.state.dedupe().len();
         view.bytes() + (view.len() + requests) as u64 * OVERHEAD_BYTES
     }
 

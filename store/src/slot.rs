@@ -391,7 +391,8 @@ mod tests {
 
     #[test]
     fn a_value_reads_the_same_from_memory_and_disk() {
-        let (slot, file) = (slot(), ValueFile::in_memory(b"..value..", 7));
+        let slot = slot();
+        let file = ValueFile::in_memory(b"..value..", 7);
         let item = slot.item().unwrap();
         assert_eq!((slot.resident_bytes(), slot.len()), (128, 8));
         assert!(!slot.is_read_from(7));
@@ -431,7 +432,8 @@ mod tests {
 
     #[test]
     fn values_kept_for_the_history_are_not_evicted() {
-        let (slot, file) = (slot(), ValueFile::in_memory(b"value", 7));
+        let slot = slot();
+        let file = ValueFile::in_memory(b"value", 7);
         assert_eq!(slot.retire().unwrap().1, 128);
         assert_eq!(slot.retire().unwrap().1, 0, "it counts once");
         assert!(slot.evict(&file, 0).is_none());

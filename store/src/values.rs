@@ -192,7 +192,8 @@ pub(crate) mod tests {
     impl ValueFile {
         /// A file with this content.
         pub(crate) fn in_memory(content: &[u8], owner: u64) -> Arc<Self> {
-            let (name, faults) = ("memory".to_owned(), Faults::default());
+            let name = "memory".to_owned();
+            let faults = Faults::default();
             let file = InMemory(Arc::new((content.to_vec(), AtomicU64::new(0))));
             Self::new(Box::new(file), name, owner, faults, Arc::new(|_error| {}))
         }

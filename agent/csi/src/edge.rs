@@ -55,7 +55,8 @@ pub async fn watch<C: CsiCall>(
         let mut sender = connect(socket).await?;
         let service = tower::service_fn(move |request| sender.send_request(request));
         let mut grpc = Grpc::with_origin(service, Uri::from_static(ORIGIN));
-        let (request, path) = (Request::new(request), PathAndQuery::from_static(C::PATH));
+        let request = Request::new(request);
+        let path = PathAndQuery::from_static(C::PATH);
         let response = grpc.server_streaming(request, path, ProstCodec::default());
         let mut messages = response.await?.into_inner();
         while let Some(message) = messages.message().await? {

@@ -259,7 +259,8 @@ impl Challenge {
 
 /// Parses challenge parameters such as `a="b,c", d=e`.
 fn parse_parameters(text: &str) -> BTreeMap<String, String> {
-    let (mut found, mut rest) = (BTreeMap::new(), text);
+    let mut found = BTreeMap::new();
+    let mut rest = text;
     while let Some((name, after)) = rest.split_once('=') {
         let name = name.trim_matches([',', ' ']).to_ascii_lowercase();
         let (value, next) = match after.strip_prefix('"') {

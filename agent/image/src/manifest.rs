@@ -103,7 +103,8 @@ enum OciIndexEntry {
 
 /// Returns the entries of an index that the agent can use.
 fn supported_entries(entries: Vec<OciIndexEntry>) -> Result<Vec<OciDescriptor>, ImageErrorKind> {
-    let (mut supported, mut other) = (Vec::new(), None);
+    let mut supported = Vec::new();
+    let mut other = None;
     for entry in entries {
         match entry {
             OciIndexEntry::Supported(descriptor) => supported.push(descriptor),

@@ -4,7 +4,9 @@ use crate::fetch::progress::FetchStage;
 
 /// Returns text such as `pulling busybox:1.36: 12 of 40 MB`, from each layer's size and progress.
 pub(crate) fn describe(image: &str, layers: impl Iterator<Item = (u64, FetchStage)>) -> String {
-    let (mut received, mut total, mut is_unpacking) = (0_u64, 0_u64, true);
+    let mut received = 0_u64;
+    let mut total = 0_u64;
+    let mut is_unpacking = true;
     for (size, stage) in layers {
         let got = match stage {
             FetchStage::Queued => 0,

@@ -158,7 +158,8 @@ pub(crate) fn explain_refusal(
         return error;
     }
     let describe = |secret: &PullSecret| {
-        let (name, host) = (&secret.name, &image.host);
+        let name = &secret.name;
+        let host = &image.host;
         let usable = || match secret.logins(image).next() {
             Some(_) => format!("the pull Secret \"{name}\" was tried"),
             None => format!("the pull Secret \"{name}\" has no entry for this image on {host}"),

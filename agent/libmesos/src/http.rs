@@ -249,7 +249,8 @@ mod tests {
             let head = format!("HTTP/1.1 200 OK\r\n{headers}\r\n\r\n");
             let (head, _) = CallResponseHead::parse(head.as_bytes()).unwrap().unwrap();
             for size in 1..=connection.len().max(1) {
-                let (mut reader, mut out) = (HttpBodyDecoder::from_head(&head), Vec::new());
+                let mut reader = HttpBodyDecoder::from_head(&head);
+                let mut out = Vec::new();
                 for piece in connection.as_bytes().chunks(size) {
                     assert!(!reader.is_done());
                     reader.feed(piece, &mut out).unwrap();
@@ -265,7 +266,8 @@ mod tests {
         let (head, _) = CallResponseHead::parse(b"HTTP/1.1 200 OK\r\n\r\n")
             .unwrap()
             .unwrap();
-        let (mut body, mut out) = (HttpBodyDecoder::from_head(&head), Vec::new());
+        let mut body = HttpBodyDecoder::from_head(&head);
+        let mut out = Vec::new();
         body.feed(b"hello", &mut out).unwrap();
         assert!(!body.is_done() && body.is_done_at_close());
     }

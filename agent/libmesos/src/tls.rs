@@ -52,7 +52,8 @@ impl MasterTlsSettings {
         if flag("ENABLED")? != Some(true) && !is_https {
             return Ok(None);
         }
-        let (ca_file, ca_dir) = (text("CA_FILE"), text("CA_DIR"));
+        let ca_file = text("CA_FILE");
+        let ca_dir = text("CA_DIR");
         // Of the two spellings, `true` wins.
         let verifies = flag("VERIFY_SERVER_CERT")?.max(flag("VERIFY_CERT")?);
         let verifies = verifies.unwrap_or(is_https || ca_file.is_some() || ca_dir.is_some());

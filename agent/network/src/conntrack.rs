@@ -42,7 +42,8 @@ pub(crate) fn delete_request(
     is_local: impl Fn(Ipv4Addr) -> bool,
 ) -> Option<Vec<u8>> {
     let flow = find_attribute(entry.get(NFGENMSG.len()..)?, TUPLE_ORIG)?;
-    let (addresses, ports) = (find_attribute(flow, 1)?, find_attribute(flow, 2)?);
+    let addresses = find_attribute(flow, 1)?;
+    let ports = find_attribute(flow, 2)?;
     let to: [u8; 4] = find_attribute(addresses, 2)?.try_into().ok()?;
     let is_match =
         find_attribute(ports, 1)? == [UDP] && find_attribute(ports, 3)? == port.to_be_bytes();

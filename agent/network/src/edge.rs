@@ -131,7 +131,10 @@ impl NetworkManager {
         ports: &[ContainerPort],
     ) -> Result<RunNetwork, String> {
         let guard = self.inner.locks.lock(&id.to_string()).await;
-        let (this, id, pod, ports) = (self.clone(), id.clone(), pod.clone(), ports.to_vec());
+        let this = self.clone();
+        let id = id.clone();
+        let pod = pod.clone();
+        let ports = ports.to_vec();
         let created = tokio::spawn(async move {
             let _guard = guard;
             this.set_up(&id, &pod, &ports).await
@@ -150,7 +153,8 @@ impl NetworkManager {
         if !etc_files::needs_host_network_files(run) {
             return Ok(BTreeMap::new());
         }
-        let (dir, run) = (self.inner.network_dir(id), run.clone());
+        let dir = self.inner.network_dir(id);
+        let run = run.clone();
         let written = self.blocking(move |_| etc_files::write_for_host_network(&dir, &run));
         written
             .await
@@ -290,7 +294,8 @@ impl NetworkManager {
     }
 
     async fn attach_isolated(&self, id: &RunId, pod: &RunContainers) -> Result<RunNetwork, String> {
-        let (dir, files) = (self.inner.network_dir(id), EtcFiles::new(id, pod));
+        let dir = self.inner.network_dir(id);
+        let files = EtcFiles::new(id, pod);
         let created = self.blocking(move |_| {
             dir.write(&NetworkRecord::LoopbackOnly)?;
             namespace::create(&dir.namespace(), |_handles| Ok(()))?;
@@ -322,7 +327,8 @@ impl NetworkManager {
             ports: ports.to_vec(),
             result,
         };
-        let (making, started) = (dir.clone(), record(None));
+        let making = dir.clone();
+        let started = record(None);
         let created = self.blocking(move |_| {
             making.write(&started)?;
             namespace::create(&making.namespace(), |_handles| Ok(()))
@@ -338,7 +344,8 @@ impl NetworkManager {
             dir: &dir,
         };
         let result = attachment.add().await?;
-        let (files, done) = (EtcFiles::new(id, pod), record(Some(result.clone())));
+        let files = EtcFiles::new(id, pod);
+        let done = record(Some(result.clone()));
         let written = self.blocking(move |_| {
             dir.write(&done)?;
             files.write(&dir, cni::address(&result), &cni::dns(&result))

@@ -153,7 +153,8 @@ impl ForeignTable {
 
     fn edits(&self, chain: &ForeignChain, agent: &str, is_wanted: bool) -> Vec<RuleEdit> {
         let mut missing = self.rule_position(chain).filter(|_| is_wanted);
-        let (mut edits, mut position) = (Vec::new(), 0);
+        let mut edits = Vec::new();
+        let mut position = 0;
         for rule in self.rules.get(&chain.name).into_iter().flatten() {
             match rule.agent.as_deref() {
                 None => position += 1,
@@ -205,7 +206,8 @@ pub(crate) fn edit_rules(
             edits.extend(of_chain.map(|edit| (table, chain, edit)));
         }
     }
-    let (last, mut messages) = (edits.len().checked_sub(1)?, Vec::new());
+    let last = edits.len().checked_sub(1)?;
+    let mut messages = Vec::new();
     for (index, (table, chain, edit)) in edits.into_iter().enumerate() {
         let (kind, flags, rule) = edit.encode(agent);
         let flags = if index == last {

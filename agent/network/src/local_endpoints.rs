@@ -94,7 +94,8 @@ mod tests {
             let route = route(name, 7, endpoints);
             [(route.id.clone(), Some(Arc::new(route)))]
         };
-        let (local, remote) = ("10.192.0.2:80", "10.192.8.2:80");
+        let local = "10.192.0.2:80";
+        let remote = "10.192.8.2:80";
         let mut all = LocalEndpoints::default();
         all.update(&port("a", &[local, remote]), 1, 0);
         all.update(&port("b", &[local]), 2, 0);

@@ -115,7 +115,8 @@ pub(crate) fn split_messages(mut bytes: &[u8]) -> impl Iterator<Item = (u16, i32
 
 /// Sets the sequence number of every message.
 pub(crate) fn with_sequence(messages: &[u8], sequence: i32) -> Vec<u8> {
-    let (mut bytes, mut start) = (messages.to_vec(), 0);
+    let mut bytes = messages.to_vec();
+    let mut start = 0;
     for (_, _, body) in split_messages(messages) {
         bytes[start + 8..start + 12].copy_from_slice(&sequence.to_ne_bytes());
         start += padded(HEADER_BYTES + body.len());

@@ -187,16 +187,15 @@ pub(crate) fn create_vxlan(own: Subnet, local: Ipv4Addr, mtu: u32) -> Vec<u8> {
         u32_ne(link::MTU, mtu),
         vxlan_info(local, &settings),
     ];
-    let (flags, fixed) = (
-        ACKNOWLEDGE | CREATE | EXCLUSIVE,
-        link::ifinfomsg(0, 0, true),
-    );
+    let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
+    let fixed = link::ifinfomsg(0, 0, true);
     message(link::NEW_LINK, flags, &fixed, &attributes)
 }
 
 /// Sets the source address of a VXLAN device's packets, and brings the device up.
 pub(crate) fn set_vxlan_source(index: InterfaceIndex, local: Ipv4Addr) -> Vec<u8> {
-    let (fixed, info) = (link::ifinfomsg(0, index, true), vxlan_info(local, &[]));
+    let fixed = link::ifinfomsg(0, index, true);
+    let info = vxlan_info(local, &[]);
     message(link::NEW_LINK, ACKNOWLEDGE, &fixed, &[info])
 }
 

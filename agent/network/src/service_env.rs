@@ -12,7 +12,8 @@ pub fn service_variables(
     ports: &[ServicePortSpec],
 ) -> BTreeMap<String, String> {
     let upper = |name: &str| name.to_ascii_uppercase().replace('-', "_");
-    let (prefix, mut env) = (upper(name), BTreeMap::new());
+    let prefix = upper(name);
+    let mut env = BTreeMap::new();
     let mut set = |suffix: &str, value: &dyn ToString| {
         let name = format!("{prefix}_{suffix}");
         env.entry(name).or_insert_with(|| value.to_string());
@@ -23,7 +24,8 @@ pub fn service_variables(
         host.to_owned()
     };
     for spec in ports {
-        let (port, protocol) = (spec.port, spec.protocol.as_str());
+        let port = spec.port;
+        let protocol = spec.protocol.as_str();
         let scheme = protocol.to_ascii_lowercase();
         let url = format!("{scheme}://{in_url}:{port}");
         // The first port sets the variables that name no port.

@@ -145,7 +145,8 @@ impl ServiceRules {
         }
         let before = mem::replace(&mut self.host, host);
         for route in self.routes.values().cloned().collect::<Vec<_>>() {
-            let (old, new) = (frontends(&route, &before), frontends(&route, &self.host));
+            let old = frontends(&route, &before);
+            let new = frontends(&route, &self.host);
             self.replace_frontends(&route.id, old, new);
         }
     }

@@ -74,7 +74,8 @@ pub fn container_plans(
         .container_spec
         .as_ref()
         .ok_or("the task has no containers")?;
-    let (mut plans, mut problems) = (Vec::new(), Vec::new());
+    let mut plans = Vec::new();
+    let mut problems = Vec::new();
     for container in containers {
         let name = &container.spec.name;
         let context = PlanContext {

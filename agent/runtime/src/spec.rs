@@ -339,7 +339,10 @@ impl RunSpec {
     /// containers, the deadline and, if `may_resize`, resources. Returns true if any has changed.
     pub fn update_pod(&mut self, wanted: &Self, may_resize: bool) -> bool {
         let before = self.clone();
-        let (Some(own), Some(theirs)) = (&mut self.container_spec, &wanted.container_spec) else {
+        let Some(own) = &mut self.container_spec else {
+            return false;
+        };
+        let Some(theirs) = &wanted.container_spec else {
             return false;
         };
         own.pod.clone_from(&theirs.pod);

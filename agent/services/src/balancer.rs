@@ -133,7 +133,8 @@ mod tests {
         let hosts = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4 unready"];
         let table = table([service("web", affinity)], [slice("web-1", 80, &hosts)]);
         let route = table.routes().next().unwrap();
-        let (mut balancer, start) = (EndpointBalancer::default(), crate::edge::ambient::now());
+        let mut balancer = EndpointBalancer::default();
+        let start = crate::edge::ambient::now();
         let mut choose = |client: Option<u8>, failed: &[u8], seconds| {
             let address = |last: &u8| SocketAddrV4::new([10, 0, 0, *last].into(), 80);
             let demand = EndpointDemand {
@@ -165,7 +166,8 @@ mod tests {
             )],
         );
         let route = table.routes().next().unwrap();
-        let (mut balancer, start) = (EndpointBalancer::default(), crate::edge::ambient::now());
+        let mut balancer = EndpointBalancer::default();
+        let start = crate::edge::ambient::now();
         let silent = route.endpoints[0].address;
         balancer.mark_silent(silent, start);
         let mut choose = |failed: &[SocketAddrV4], at| {

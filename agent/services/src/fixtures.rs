@@ -29,7 +29,8 @@ pub(crate) fn service(name: &str, spec: Value) -> Service {
 pub(crate) fn slice(name: &str, port: u16, hosts: &[&str]) -> EndpointSlice {
     let endpoint = |text: &&str| {
         let words: Vec<&str> = text.split(' ').collect();
-        let (serving, terminating) = (!words.contains(&"unready"), words.contains(&"terminating"));
+        let serving = !words.contains(&"unready");
+        let terminating = words.contains(&"terminating");
         json!({
             "addresses": [words[0]],
             "conditions": {

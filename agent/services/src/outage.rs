@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn an_outage_is_repeated_slowly_and_ends_once() {
-        let (mut reports, start) = (OutageReports::default(), now());
+        let mut reports = OutageReports::default();
+        let start = now();
         assert!(!reports.fail(1, start) && !reports.end());
         let due = [0, 0, 19, 20].map(|s| reports.fail(1, start + Duration::from_secs(s)));
         assert_eq!(due, [false, true, false, true]);

@@ -199,11 +199,9 @@ impl SourceRange {
 impl RouteEndpoint {
     /// Returns a number that names the endpoint on every agent and in every release: its FNV-1a hash.
     pub(crate) fn cookie(&self) -> u64 {
-        let (uid, ip, port) = (
-            self.host.target_uid.iter().flat_map(|uid| uid.bytes()),
-            self.address.ip().octets(),
-            self.address.port(),
-        );
+        let uid = self.host.target_uid.iter().flat_map(|uid| uid.bytes());
+        let ip = self.address.ip().octets();
+        let port = self.address.port();
         let bytes = uid.chain(ip).chain(port.to_be_bytes());
         bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)

@@ -137,10 +137,8 @@ impl RoutingTable {
 
     /// Returns the slices that name this Service, which need not exist.
     pub(crate) fn slices_of(&self, id: &ServiceId) -> impl Iterator<Item = &SliceRecord> {
-        let (namespace, names) = (
-            id.namespace.clone(),
-            self.slice_names.get(id).into_iter().flatten(),
-        );
+        let namespace = id.namespace.clone();
+        let names = self.slice_names.get(id).into_iter().flatten();
         names.filter_map(move |name| {
             self.slices
                 .records()
@@ -204,7 +202,8 @@ impl RoutingTable {
 
     /// Recomputes one Service, and returns its ports whose routes have changed.
     fn rejoin(&mut self, id: &ServiceId) -> BTreeSet<ServicePortId> {
-        let (old, new) = (self.joined.remove(id), self.join(id));
+        let old = self.joined.remove(id);
+        let new = self.join(id);
         let old_routes = old.as_ref().map_or(&[][..], |old| &old.routes);
         let new_routes = new.as_ref().map_or(&[][..], |new| &new.routes);
         let gone = old_routes.iter().filter(|one| !new_routes.contains(one));

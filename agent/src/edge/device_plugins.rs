@@ -151,7 +151,8 @@ impl DevicePlugins {
         agent: &str,
         gpus: Option<usize>,
     ) -> kube::Result<()> {
-        let (mut capacity, mut allocatable) = (ResourceList::default(), ResourceList::default());
+        let mut capacity = ResourceList::default();
+        let mut allocatable = ResourceList::default();
         if let Some(count) = gpus {
             capacity.insert(GPUS, &*count.to_string());
             allocatable.clone_from(&capacity);
@@ -170,7 +171,8 @@ impl DevicePlugins {
         };
         if !has(&stored.capacity, &capacity) || !has(&stored.allocatable, &allocatable) {
             let patch = json!({"status": {"capacity": capacity, "allocatable": allocatable}});
-            let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
+            let params = PatchParams::default();
+            let patch = Patch::Merge(patch);
             agents.patch_status(agent, &params, &patch).await?;
         }
         Ok(())

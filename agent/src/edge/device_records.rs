@@ -71,7 +71,8 @@ impl DeviceRecords {
         }
         let free = self.free(&mut held, run, devices);
         if free.len() < count {
-            let (all, free) = (devices.len(), free.len());
+            let all = devices.len();
+            let free = free.len();
             return Err(format!(
                 "the task needs {count}; this host has {all}, and {free} of them are free"
             ));

@@ -120,7 +120,8 @@ impl DiskMonitor {
     }
 
     async fn reclaim_space(&self) {
-        let (data_dir, min_free) = (Arc::clone(&self.data_dir), self.min_free);
+        let data_dir = Arc::clone(&self.data_dir);
+        let min_free = self.min_free;
         let reclaimed = spawn_blocking(move || {
             let has_space = |now| shortage(now, min_free, true).is_none();
             reclaim(&data_dir, || {

@@ -77,7 +77,8 @@ impl ExecutorEndpoint {
     /// Binds the port used before the agent restarted, or else any free port.
     pub(crate) async fn open(data_dir: &AgentDataDir) -> io::Result<Self> {
         let dir = data_dir.executors();
-        let (port, key) = (dir.join("port"), dir.join("key"));
+        let port = dir.join("port");
+        let key = dir.join("key");
         let previous_port = read(&port)?.and_then(|text| text.trim().parse::<u16>().ok());
         let listener = listen(previous_port).await?;
         let bound = listener.local_addr()?.port();
@@ -275,7 +276,8 @@ impl ExecutorLoop {
         let mut heartbeats = interval(HEARTBEAT_INTERVAL);
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let (mut events, mut pending) = (Vec::new(), Vec::new());
+            let mut events = Vec::new();
+            let mut pending = Vec::new();
             let wake_ms = lock(&self.core).wake_ms();
             tokio::select! {
                 count = inbox.recv_many(&mut events, BURST_MAX) => if count == 0 { return },
@@ -345,7 +347,8 @@ impl ExecutorLoop {
         if records.is_empty() && !must_flush {
             return true;
         }
-        let (journal, core) = (Arc::clone(&self.journal), Arc::clone(&self.core));
+        let journal = Arc::clone(&self.journal);
+        let core = Arc::clone(&self.core);
         let written = spawn_blocking(move || {
             let mut journal = lock(&journal);
             if journal.needs_rewrite() {

@@ -95,7 +95,8 @@ pub(super) fn list_dir(dir: &Path) -> Vec<PathBuf> {
 
 /// Returns what the GPUs in a value of `NVIDIA_VISIBLE_DEVICES` need.
 pub(super) fn edits_for_ids(paths: &GpuSearchPaths, ids: &str) -> DeviceEdits {
-    let (specs, all) = (read_cdi_files(paths), discover(paths));
+    let specs = read_cdi_files(paths);
+    let all = discover(paths);
     let mut edits = DeviceEdits::default();
     for id in ids.split(',') {
         let by_file = || edits_for(&Vec::from_iter(all.iter().filter(|gpu| gpu.has_id(id))));

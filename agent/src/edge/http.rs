@@ -86,8 +86,9 @@ pub(crate) async fn serve(
         match listener.accept().await {
             Ok((stream, peer)) => {
                 let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
-                let (router, plain, other_slots) =
-                    (router.clone(), plain.clone(), Arc::clone(&other_slots));
+                let router = router.clone();
+                let plain = plain.clone();
+                let other_slots = Arc::clone(&other_slots);
                 tokio::spawn(async move {
                     let mut first = [0];
                     let peeked = tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first));
@@ -257,7 +258,8 @@ async fn get_log(
         Ok(permit) => permit,
         Err(rejection) => return rejection.into_response(),
     };
-    let (dir, sandbox) = (state.data_dir.run(&id), state.data_dir.sandbox(&id));
+    let dir = state.data_dir.run(&id);
+    let sandbox = state.data_dir.sandbox(&id);
     if !dir.path().exists() {
         let message = format!("this agent has no run {id}; its files may have been collected\n");
         return (StatusCode::NOT_FOUND, message).into_response();

@@ -240,8 +240,11 @@ impl RunPreparer {
         if let Err(error) = self.networks.release(id).await {
             warn!(run = %id, %error, "cannot tear down the run's network; will retry when the agent restarts");
         }
-        let (run, volumes, images) = (id.clone(), self.volumes.clone(), self.images.clone());
-        let (gpus, dir) = (self.gpus.clone(), self.data_dir.run(id));
+        let run = id.clone();
+        let volumes = self.volumes.clone();
+        let images = self.images.clone();
+        let gpus = self.gpus.clone();
+        let dir = self.data_dir.run(id);
         let device_plugins = self.device_plugins.clone();
         let released = spawn_blocking(move || {
             gpus.release(&run);
@@ -268,8 +271,10 @@ impl RunPreparer {
         inventory: Arc<InventoryUploader>,
         csi_timeout: Duration,
     ) {
-        let (volumes, csi) = (self.volumes.persistent.clone(), self.volumes.csi.clone());
-        let (api, plugins) = (|| (client.clone(), agent.clone()), &self.device_plugins);
+        let volumes = self.volumes.persistent.clone();
+        let csi = self.volumes.csi.clone();
+        let api = || (client.clone(), agent.clone());
+        let plugins = &self.device_plugins;
         let mut tasks = JoinSet::new();
         tasks.spawn(volumes.run(client.clone(), agent.clone(), inventory.clone()));
         tasks.spawn(csi.run(api(), inventory.subscribe_synced(), csi_timeout));
@@ -300,8 +305,9 @@ impl RunPreparer {
     async fn collect_images(&self) {
         for tick in 0_u64.. {
             tokio::time::sleep(DISK_CHECK_INTERVAL).await;
-            let (images, data_dir, min_free) =
-                (self.images.clone(), self.data_dir.clone(), self.min_free);
+            let images = self.images.clone();
+            let data_dir = self.data_dir.clone();
+            let min_free = self.min_free;
             let swept = spawn_blocking(move || {
                 let is_short = measure(data_dir.root())
                     .is_ok_and(|now| shortage(now, min_free, true).is_some());

@@ -51,12 +51,12 @@ pub(crate) struct PressureMonitor {
 impl PressureMonitor {
     /// Monitors, reports and relieves pressure forever.
     pub(crate) async fn run(self, client: kube::Client, agent: String) {
-        let (memory, pids) = (watch::Sender::new(None), watch::Sender::new(None));
-        let (cgroups, limit) = (
-            self.limits.cgroups(),
-            NamespacePidLimit::new(self.limits.pids_max),
-        );
-        let (evictor, window) = (self.evictor.clone(), self.oversubscription_window);
+        let memory = watch::Sender::new(None);
+        let pids = watch::Sender::new(None);
+        let cgroups = self.limits.cgroups();
+        let limit = NamespacePidLimit::new(self.limits.pids_max);
+        let evictor = self.evictor.clone();
+        let window = self.oversubscription_window;
         tokio::select! {
             () = idle_cpus::run(&evictor, window, &client, &agent) => {}
             () = report_conditions(&client, &agent, memory.subscribe()) => {}
@@ -69,7 +69,8 @@ impl PressureMonitor {
     }
 
     async fn monitor(mut self, memory: &ConditionSender, pids: &ConditionSender) {
-        let (mut manager, mut meter) = (PressureManager::default(), RunUsageMeter::default());
+        let mut manager = PressureManager::default();
+        let mut meter = RunUsageMeter::default();
         let mut has_disk = true;
         loop {
             if let Err(error) = self.limits.enforce() {

@@ -338,7 +338,8 @@ impl Service {
         (streams, published): (Arc<ExecutorStreams>, Arc<OnceLock<ExecutorObjects>>),
         (connected, preparer): (LazyClient, Arc<RunPreparer>),
     ) -> Result<(), AgentRunError> {
-        let (mut tasks, servers) = (JoinSet::new(), self.tracker.servers.clone());
+        let mut tasks = JoinSet::new();
+        let servers = self.tracker.servers.clone();
         tasks.spawn(export::run(
             self.data_dir.clone(),
             self.options.export_pod_logs,
@@ -354,7 +355,8 @@ impl Service {
         let executors =
             ExecutorServer::recover(self.endpoint, self.data_dir.clone(), agent_info, streams);
         let executors = executors.await.map_err(AgentRunError::Recover)?;
-        let (executor_events, objects) = (executors.events(), executors.objects());
+        let executor_events = executors.events();
+        let objects = executors.objects();
         published.get_or_init(|| executors.objects());
         let (executor_batches, executor_outbox) = mpsc::channel(1);
         // Start the executor API before joining, because executors can reconnect to the agent even
@@ -372,7 +374,8 @@ impl Service {
         let mesos_api = MesosAgentApi::new(host, objects, direct.clone(), own);
         let period_ms = self.options.heartbeat_ms;
         tasks.spawn(inventory.clone().complete_uploads(client.clone()));
-        let (name, tls) = (agent.name.clone(), tls_configs.client_config());
+        let name = agent.name.clone();
+        let tls = tls_configs.client_config();
         let dialer = TunnelDialer::new(name, tls, router.clone(), http::CONNECTIONS_MAX);
         let tls = tls_configs.server_config();
         let routers = kubelet_access::routers(router, &direct, &agent.name);
@@ -384,8 +387,10 @@ impl Service {
         tasks.spawn(self.instance.clone().while_holder(dial));
         tasks.spawn(disk_monitor.run(client.clone(), agent.name.clone()));
         tasks.spawn(pressure.run(client.clone(), agent.name.clone()));
-        let (api, uploader) = (direct.clone(), inventory.clone());
-        let (exchange, outputs) = (preparer.services.exchange.clone(), (ca_tx, self.heartbeats));
+        let api = direct.clone();
+        let uploader = inventory.clone();
+        let exchange = preparer.services.exchange.clone();
+        let outputs = (ca_tx, self.heartbeats);
         tasks.spawn(heartbeat::run(
             api, agent, servers, uploader, outputs, exchange, period_ms,
         ));

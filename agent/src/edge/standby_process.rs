@@ -71,7 +71,8 @@ async fn serve(
     let servers = SharedServerList::new(&config.name, &config.servers);
     saved_servers::load(&config.data_dir, &servers);
     let client = client::connect_with(tls.client_config(), servers);
-    let (routes, mut parts) = (ServicesHandle::new(&config.name), JoinSet::new());
+    let routes = ServicesHandle::new(&config.name);
+    let mut parts = JoinSet::new();
     routes.delay_listeners(START_DELAY_MAX, sockets.has_ingress());
     let settings = ListenerSettings {
         dir: config.data_dir,

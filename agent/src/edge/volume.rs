@@ -140,7 +140,8 @@ impl VolumeManager {
     /// Sets the channel through which runs are stopped when their volume is too full or has failed,
     /// and the disk space that persistent volumes leave free.
     pub(crate) fn with_limits(self, events: mpsc::Sender<Event>, min_free: DiskThreshold) -> Self {
-        let (data_dir, events) = (Arc::clone(&self.data_dir), Some(events));
+        let data_dir = Arc::clone(&self.data_dir);
+        let events = Some(events);
         Self {
             persistent: Arc::new(PersistentVolumes::new(data_dir, min_free, events.clone())),
             events,
@@ -188,13 +189,12 @@ impl VolumeManager {
         let kept = Box::pin(kept).await.ok_or(CANCELLED)?;
         let published = self.csi.acquire(id, (spec, pod), report, stop.cancelled());
         let published = Box::pin(published).await.ok_or(CANCELLED)?;
-        let (provisioner, run, pod) = (
-            Arc::clone(&self.provisioner),
-            id.clone(),
-            Arc::new(pod.clone()),
-        );
+        let provisioner = Arc::clone(&self.provisioner);
+        let run = id.clone();
+        let pod = Arc::new(pod.clone());
         let allocatable = Some(self.allocatable.get(MEM).floor()).filter(|bytes| *bytes > 0);
-        let (wanted, memory_bytes) = (Arc::clone(&pod), spec.limits.memory_bytes.or(allocatable));
+        let wanted = Arc::clone(&pod);
+        let memory_bytes = spec.limits.memory_bytes.or(allocatable);
         let persistent = Arc::clone(&self.persistent);
         let created = spawn_blocking(move || {
             let created = provisioner.provision(&run, &wanted, &files, memory_bytes);

@@ -123,7 +123,8 @@ impl ExecutorInstance {
         context: &mut ExecutorContext<'_>,
     ) {
         let id = object.task_id().to_owned();
-        let (stream, now_ms) = (self.stream, context.now.ms);
+        let stream = self.stream;
+        let now_ms = context.now.ms;
         let is_in_group = object.group_member().is_some();
         match self.executor_tasks.get_mut(&id) {
             Some(executor_task) if executor_task.object.run == object.run => {
@@ -282,7 +283,8 @@ impl ExecutorInstance {
 
     fn on_update(&mut self, mut status: Value, context: &mut ExecutorContext<'_>) {
         let Some(object) = &self.object else { return };
-        let (executor, container) = (object.executor_id(), object.container_id());
+        let executor = object.executor_id();
+        let container = object.container_id();
         status::fill_in(
             &mut status,
             &context.agent_info.agent,
@@ -345,7 +347,10 @@ impl ExecutorInstance {
 
     /// Delivers each framework message to the executor once.
     fn deliver_messages(&mut self, context: &mut ExecutorContext<'_>) {
-        let (Some(object), Some(stream)) = (&self.object, self.stream) else {
+        let Some(object) = &self.object else {
+            return;
+        };
+        let Some(stream) = self.stream else {
             return;
         };
         for message in &object.status().inbox {

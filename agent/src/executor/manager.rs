@@ -97,7 +97,8 @@ impl ExecutorManager {
 
     /// Handles one event and returns its effects.
     pub(crate) fn handle(&mut self, event: Event, now: EventTime) -> Vec<Effect> {
-        let (mut effects, affected) = (Vec::new(), self.affected_executors(&event));
+        let mut effects = Vec::new();
+        let affected = self.affected_executors(&event);
         match event {
             Event::Synced(all) => self.on_synced(all, now, &mut effects),
             Event::Observed(object) => self.on_observed(object, now, &mut effects),

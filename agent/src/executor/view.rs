@@ -153,7 +153,8 @@ fn resource_totals(list: &ResourceList) -> Value {
 
 /// Renders `/state`.
 pub(crate) fn state(agent_info: &LocalAgentInfo, objects: &[MesosTaskVersion]) -> Value {
-    let (mut frameworks, mut completed) = (Vec::new(), Vec::new());
+    let mut frameworks = Vec::new();
+    let mut completed = Vec::new();
     for (id, views) in views_by_framework(objects) {
         let page = |over: bool| -> Vec<Value> {
             let views = views.iter().filter(|view| view.is_terminal() == over);
@@ -161,7 +162,8 @@ pub(crate) fn state(agent_info: &LocalAgentInfo, objects: &[MesosTaskVersion]) -
         };
         let info = views.first().map(|view| framework_info(view.process));
         let info = info.unwrap_or_default();
-        let (running, over) = (page(false), page(true));
+        let running = page(false);
+        let over = page(true);
         let list = if running.is_empty() {
             &mut completed
         } else {
@@ -229,8 +231,10 @@ pub(crate) fn get_response(
 }
 
 fn tasks(agent_info: &LocalAgentInfo, objects: &[MesosTaskVersion]) -> Value {
-    let (mut queued, mut launched, mut terminated, mut completed) =
-        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut queued = Vec::new();
+    let mut launched = Vec::new();
+    let mut terminated = Vec::new();
+    let mut completed = Vec::new();
     for view in views_by_framework(objects).values().flatten() {
         for task in &view.tasks {
             let list = if !task.has_started() {
@@ -365,7 +369,8 @@ mod tests {
 
     #[test]
     fn responses_match_the_mesos_format() {
-        let (agent_info, objects) = (LocalAgentInfo::default(), objects());
+        let agent_info = LocalAgentInfo::default();
+        let objects = objects();
         for (call, path, wanted) in [
             ("GET_HEALTH", "/get_health/healthy", json!(true)),
             (

@@ -143,7 +143,8 @@ impl LifecycleState {
             let due = self
                 .next_restart(name)
                 .filter(|(_, at_us)| *at_us <= now.us);
-            let (due, limits) = (due.map(|(instance, _)| instance), &self.own.spec.limits);
+            let due = due.map(|(instance, _)| instance);
+            let limits = &self.own.spec.limits;
             let next = PlanOrigin::next(self.planned(name), &container.spec, limits, due)?;
             Some((name.clone(), next))
         });
@@ -292,12 +293,16 @@ impl LifecycleState {
     /// Returns the status to report. `has_ended` means that the run has ended.
     pub(crate) fn status(&mut self, has_ended: bool, now: ProbeTime) -> ContainersReport {
         let ready = self.prober.readiness(now);
-        let (policy, prepared) = (self.own.spec.policy(), self.prepared());
+        let policy = self.own.spec.policy();
+        let prepared = self.prepared();
         let has = |role| self.containers().iter().any(|one| one.role == role);
-        let (has_init, has_sidecar) = (has(ContainerRole::Init), has(ContainerRole::Sidecar));
-        let (never_started, mut is_turn) = (ProcessRecord::default(), true);
+        let has_init = has(ContainerRole::Init);
+        let has_sidecar = has(ContainerRole::Sidecar);
+        let never_started = ProcessRecord::default();
+        let mut is_turn = true;
         let statuses = self.containers().iter().map(|container| {
-            let (name, role) = (&container.spec.name, container.role);
+            let name = &container.spec.name;
+            let role = container.role;
             let is_due = is_turn || role == ContainerRole::Ephemeral;
             let view = ContainerStatusView {
                 policy,

@@ -40,7 +40,8 @@ pub(super) struct ContainerStatusView<'a> {
 
 impl ContainerStatusView<'_> {
     pub(super) fn status(&self) -> ContainerStatus {
-        let (record, spec) = (self.record, &self.container.spec);
+        let record = self.record;
+        let spec = &self.container.spec;
         let (state, last_state) = self.states();
         let results = self.results.filter(|_| state.running.is_some());
         let is_started = results.is_some_and(|results| results.is_started);
@@ -71,7 +72,8 @@ impl ContainerStatusView<'_> {
 
     /// Adds what the current instance started from, which may differ from the spec.
     fn with_instance(&self, status: ContainerStatus) -> ContainerStatus {
-        let (record, spec) = (self.record, &self.container.spec);
+        let record = self.record;
+        let spec = &self.container.spec;
         let has_instance = record.has_instance();
         let origin = Some(&record.history.origin).filter(|_| has_instance);
         let image = origin.map(|origin| origin.image.clone());
@@ -102,7 +104,8 @@ impl ContainerStatusView<'_> {
 
     /// Returns the current state and the last termination.
     fn states(&self) -> (ContainerState, Option<ContainerState>) {
-        let (record, history) = (self.record, &self.record.history);
+        let record = self.record;
+        let history = &self.record.history;
         let previous = history.previous.as_ref().and_then(|one| one.exit.as_ref());
         let previous = previous.map(|exit| self.exited(exit, record.restarts.saturating_sub(1)));
         if record.running.is_some() {
@@ -133,7 +136,8 @@ impl ContainerStatusView<'_> {
                 (self.not_started(), Some(exited))
             }
             Some(backoff_ms) => {
-                let (backoff, name) = (Span::from_ms(backoff_ms), &self.container.spec.name);
+                let backoff = Span::from_ms(backoff_ms);
+                let name = &self.container.spec.name;
                 let message = format!("back-off {backoff} restarting failed container={name}");
                 (waiting("CrashLoopBackOff", Some(message)), Some(exited))
             }

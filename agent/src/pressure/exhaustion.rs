@@ -59,7 +59,8 @@ impl PressureReadings {
             .filter(|run| self.is_exhausted(resource) || has_large_tmpfs(run));
         let all = offenders(resource, candidates);
         // No run requests process ids, so only a large share of them makes an offender.
-        let (pids, total) = (all.iter().map(|run| run.pids), self.runs.pids.total);
+        let pids = all.iter().map(|run| run.pids);
+        let total = self.runs.pids.total;
         let are_many = pids.sum::<u64>() > total / 2;
         let is_large = |run: &&RunPressureUsage| {
             resource != PressureResource::Pids || are_many || run.pids > total / 20

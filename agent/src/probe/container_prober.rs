@@ -150,7 +150,8 @@ impl ContainerProber {
         if result.is_ok() || !is_early {
             tracker.record(result.is_ok());
         }
-        let (count, probe) = (tracker.streak.1, &tracker.probe);
+        let count = tracker.streak.1;
+        let probe = &tracker.probe;
         match (probe.kind, result) {
             (ProbeKind::Startup, Ok(())) => {
                 if count >= probe.success_threshold {
@@ -290,7 +291,8 @@ mod tests {
     /// line per result: second, probe, result and container state.
     fn simulate(prober: &mut ContainerProber, results: &str) -> String {
         let mut reported = String::new();
-        let (mut results, mut now_ms) = (results.chars(), 0);
+        let mut results = results.chars();
+        let mut now_ms = 0;
         'all: while let Some(at_ms) = prober.wake_ms() {
             now_ms = at_ms.max(now_ms);
             for (number, probe) in prober.take_due(now_ms) {

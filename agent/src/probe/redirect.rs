@@ -29,7 +29,8 @@ impl HttpProbeUrl {
         }
         let own = FetchUrl::parse(&self.to_string()).ok()?;
         let next = own.resolve_redirect(location).ok()?;
-        let ((own_host, _), (host, port)) = (own.host_and_port(), next.host_and_port());
+        let (own_host, _) = own.host_and_port();
+        let (host, port) = next.host_and_port();
         let is_own = host == own_host || host == "localhost" && self.address.ip().is_loopback();
         is_own.then(|| Self {
             is_secure: next.is_secure(),

@@ -205,10 +205,10 @@ impl RunProber {
         }
         let mut due_probes = Vec::new();
         for (name, probed_container) in &mut self.containers {
-            let (Some(prober), Some(running)) = (
-                &mut probed_container.prober,
-                probed_container.record.running,
-            ) else {
+            let Some(prober) = &mut probed_container.prober else {
+                continue;
+            };
+            let Some(running) = probed_container.record.running else {
                 continue;
             };
             let due = prober.take_due(now.ms).into_iter();

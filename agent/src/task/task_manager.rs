@@ -259,7 +259,8 @@ impl TaskManager {
         let kill_before =
             pods::supervised_kill(entry).filter(|_| matches!(event, RunEvent::Kill { .. }));
         let before = mem::replace(&mut entry.run, RunState::Held);
-        let (kind, was_over) = (mem::discriminant(&before), before.is_over());
+        let kind = mem::discriminant(&before);
+        let was_over = before.is_over();
         let (after, actions) = before.step(event, now_ms);
         let has_changed = mem::discriminant(&after) != kind;
         let is_given_up = entry.is_abandoned && after.is_over() && !was_over;

@@ -47,7 +47,8 @@ pub(crate) fn is_shared(table: &[u8], dir: &Path) -> bool {
 
 /// Decodes a field's octal escapes, such as `\040` for a space.
 fn unescape(field: &[u8]) -> Vec<u8> {
-    let (mut out, mut rest) = (Vec::with_capacity(field.len()), field);
+    let mut out = Vec::with_capacity(field.len());
+    let mut rest = field;
     while let Some((&first, after)) = rest.split_first() {
         let escaped = after.get(..3).filter(|_| first == b'\\');
         let escaped = escaped.and_then(|digits| std::str::from_utf8(digits).ok());

@@ -335,7 +335,8 @@ mod tests {
             (Lost, Some("1Ki"), present(1024), Keep, Ready),
         ] {
             let status = json!({"phase": before, "allocated": allocated});
-            let (live, deleted) = (volume(&status, false), volume(&status, true));
+            let live = volume(&status, false);
+            let deleted = volume(&status, true);
             assert_eq!(next_step(&live, &disk, &[]), step, "{status} {disk:?}");
             let now = Time(jiff::Timestamp::UNIX_EPOCH);
             let observed = observed_status(&live, &disk, None, PersistentHealth::default(), now);
@@ -363,7 +364,8 @@ mod tests {
             let reason = wait_reason(&volume(status, is_deleted), &[]);
             assert_eq!(reason.as_deref(), expected, "{status}");
         }
-        let (mut used, others) = (volume(&ready, false), ["t".to_owned()]);
+        let mut used = volume(&ready, false);
+        let others = ["t".to_owned()];
         assert!(wait_reason(&used, &others).unwrap().contains("\"t\" uses"));
         used.spec.shared = true;
         assert_eq!(wait_reason(&used, &others), None);

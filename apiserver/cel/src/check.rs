@@ -210,7 +210,8 @@ fn map<'s>(
     scope: &TypeScope<'s>,
     problems: &mut CompileIssues,
 ) -> CelType<'s> {
-    let (mut keys, mut values) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut values = Vec::new();
     for (key, value, optional) in entries {
         keys.push((key.offset, check(key, scope, problems)));
         let kind = check(value, scope, problems);

@@ -217,7 +217,8 @@ impl Lexer {
     /// Lexes a string or bytes literal, if one starts here.
     fn string(&mut self) -> Result<Option<CelTokenKind>, CompileIssue> {
         let mut prefix = 0;
-        let (mut raw, mut bytes) = (false, false);
+        let mut raw = false;
+        let mut bytes = false;
         while prefix < 2 {
             match self.peek(prefix) {
                 Some('r' | 'R') if !raw => raw = true,

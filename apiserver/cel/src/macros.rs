@@ -13,7 +13,8 @@ pub(super) fn call(
 ) -> Result<Expr, CompileIssue> {
     if name == "has" && receiver.is_none() && args.len() == 1 {
         let arg = args.remove(0);
-        let (arg_offset, kind) = (arg.offset, arg.kind);
+        let arg_offset = arg.offset;
+        let kind = arg.kind;
         let ExprKind::Select { operand, field, .. } = kind else {
             return Err(CompileIssue::new(
                 arg_offset,

@@ -70,7 +70,8 @@ impl CelParser {
     }
 
     fn mismatched(&self, expected: &str) -> CompileIssue {
-        let (at, found) = (self.peek().offset, self.found());
+        let at = self.peek().offset;
+        let found = self.found();
         CompileIssue::new(
             at,
             format!("Syntax error: mismatched input '{found}' expecting {expected}"),
@@ -78,7 +79,8 @@ impl CelParser {
     }
 
     fn unexpected(&self) -> CompileIssue {
-        let (at, found) = (self.peek().offset, self.found());
+        let at = self.peek().offset;
+        let found = self.found();
         CompileIssue::new(
             at,
             format!("Syntax error: extraneous input '{found}' expecting <EOF>"),

@@ -32,7 +32,9 @@ impl CompileIssue {
         }
         let wide = shown.chars().nth(column).is_some_and(|c| !c.is_ascii());
         mark.push(if wide { '\u{ff3e}' } else { '^' });
-        let (line, column, text) = (line + 1, column + 1, &self.message);
+        let line = line + 1;
+        let column = column + 1;
+        let text = &self.message;
         let mut out = format!("ERROR: <input>:{line}:{column}: {text}");
         // Writing into a string cannot fail.
         _ = write!(out, "\n | {shown}\n | {mark}");

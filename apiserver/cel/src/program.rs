@@ -125,7 +125,8 @@ impl CelProgram {
         let expr = parse(text).map_err(|p| problem::render(&[p], text))?;
         let mut problems = Vec::new();
         let kind = check(&expr, &TypeScope::new(variables), &mut problems);
-        let (name, variable_type) = (kind.to_string(), kind.as_variable_type());
+        let name = kind.to_string();
+        let variable_type = kind.as_variable_type();
         if problems.is_empty() {
             Ok((
                 Self { expr },

@@ -271,7 +271,8 @@ fn parse_line(line: &str) -> (String, Signature) {
         .rsplit_once(") ")
         .expect("every signature ends with a result type");
     let start = argument_list_start(call);
-    let (head, args) = (&call[..start], &call[start + 1..]);
+    let head = &call[..start];
+    let args = &call[start + 1..];
     let (receiver, name) = match head.rsplit_once('.') {
         Some(_) if is_qualified(head) => (None, head),
         Some((receiver, name)) => (Some(receiver), name),
@@ -303,7 +304,9 @@ fn argument_list_start(call: &str) -> usize {
 
 /// Splits at commas that are not inside parentheses.
 fn split_arguments(text: &str) -> Vec<&str> {
-    let (mut parts, mut depth, mut start) = (Vec::new(), 0, 0);
+    let mut parts = Vec::new();
+    let mut depth = 0;
+    let mut start = 0;
     for (at, c) in text.char_indices() {
         match c {
             '(' => depth += 1,

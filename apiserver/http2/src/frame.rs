@@ -235,7 +235,8 @@ mod tests {
                 out.extend_from_slice(b"abcdefgh");
             });
             let mut rest = &out[6..];
-            let (mut frames, mut block) = (Vec::new(), Vec::new());
+            let mut frames = Vec::new();
+            let mut block = Vec::new();
             while let Some(head) = Http2FrameHeader::parse(rest) {
                 assert_eq!(head.stream, 5);
                 frames.push((head.kind, head.flags, head.length));

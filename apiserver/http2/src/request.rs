@@ -126,7 +126,8 @@ fn path(value: &HeaderValue) -> Option<PathAndQuery> {
 
 fn parse_content_length(headers: &HeaderMap) -> Result<Option<u64>, HeaderListError> {
     let mut all = headers.get_all(header::CONTENT_LENGTH).iter();
-    let (first, second) = (all.next(), all.next());
+    let first = all.next();
+    let second = all.next();
     match (first, second) {
         (None, _) => Ok(None),
         (Some(value), None) => {

@@ -114,7 +114,8 @@ impl ZkSession {
         if self.timeout_ms.is_none() {
             return self.handshake(&mut input);
         }
-        let (id, request) = (input.int()?, input.int()?);
+        let id = input.int()?;
+        let request = input.int()?;
         let (code, body) = match self.handle_request(request, &mut input) {
             Ok(body) => (0, body),
             Err(ZkRequestError::Refused(refusal)) => (refusal as i32, JuteWriter::default()),
@@ -133,12 +134,14 @@ impl ZkSession {
 
     /// Handles the connect request, which starts or resumes a session.
     fn handshake(&mut self, input: &mut JuteReader<'_>) -> Result<ZkReply, MalformedZkRequest> {
-        let (_version, _last_zxid) = (input.int()?, input.long()?);
+        let _version = input.int()?;
+        let _last_zxid = input.long()?;
         let timeout_ms = input.int()?.clamp(
             *SESSION_TIMEOUT_RANGE_MS.start(),
             *SESSION_TIMEOUT_RANGE_MS.end(),
         );
-        let (session, _password) = (input.long()?, input.bytes()?);
+        let session = input.long()?;
+        let _password = input.bytes()?;
         // Old clients neither send nor expect the read-only flag.
         let is_old = input.0.is_empty();
 
@@ -249,9 +252,12 @@ impl ZkSession {
             ZkNode::Master => (self.session, 0),
         };
         let length = i32::try_from(self.data(node).len()).unwrap_or(i32::MAX);
-        let (created, modified) = (ZXID, ZXID);
+        let created = ZXID;
+        let modified = ZXID;
         let output = output.long(created).long(modified).long(0).long(0);
-        let (version, children_version, acl_version) = (0, children, 0);
+        let version = 0;
+        let children_version = children;
+        let acl_version = 0;
         let output = output.int(version).int(children_version).int(acl_version);
         output.long(owner).int(length).int(children).long(ZXID)
     }

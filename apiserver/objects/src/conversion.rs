@@ -95,7 +95,8 @@ pub fn parse_response(
     let converted = converted_objects(bytes, uid)
         .map_err(|problem| conversion_error(first, &format!("failed: {problem}")))?;
     if converted.len() != sent.len() {
-        let (found, expected) = (converted.len(), sent.len());
+        let found = converted.len();
+        let expected = sent.len();
         let text = format!("returned {found} objects, expected {expected}");
         return Err(conversion_error(first, &text));
     }
@@ -161,7 +162,8 @@ fn validate_converted(
         );
         Err(conversion_error(before, &text))
     };
-    let (version, kind) = (word(&after, "apiVersion"), word(&after, "kind"));
+    let version = word(&after, "apiVersion");
+    let kind = word(&after, "kind");
     if version != to {
         return wrong("groupVersion", to, &version);
     }
@@ -181,7 +183,8 @@ fn validate_converted(
 /// Checks that name, namespace and uid are unchanged.
 fn ensure_same_identity(before: &Value, after: &Value) -> Result<(), String> {
     for (field, what) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
-        let (was, is) = (metadata::text(before, field), metadata::text(after, field));
+        let was = metadata::text(before, field);
+        let is = metadata::text(after, field);
         if was != is {
             return Err(format!("must have the same {what}: {was} != {is}"));
         }

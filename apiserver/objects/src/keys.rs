@@ -177,7 +177,8 @@ pub fn resource_prefix(group: &str, plural: &str) -> Bytes {
 #[must_use]
 pub fn list_prefix(resource_: &ResourceDescriptor, namespace: Option<&str>) -> Bytes {
     let stored = resource_.stored();
-    let (group, plural) = (&stored.group, &stored.plural);
+    let group = &stored.group;
+    let plural = &stored.plural;
     match namespace.filter(|_| resource_.namespaced) {
         Some(namespace) => object(group, plural, Some(namespace), ""),
         None => resource_prefix(group, plural),
@@ -189,8 +190,10 @@ pub fn list_prefix(resource_: &ResourceDescriptor, namespace: Option<&str>) -> B
 pub fn parse(key: &[u8]) -> Option<ObjectKeyParts<'_>> {
     let text = std::str::from_utf8(key).ok()?.strip_prefix('/')?;
     let mut words = text.splitn(4, '/');
-    let (group, plural) = (words.next()?, words.next()?);
-    let (namespace, name) = (words.next()?, words.next()?);
+    let group = words.next()?;
+    let plural = words.next()?;
+    let namespace = words.next()?;
+    let name = words.next()?;
     Some(ObjectKeyParts {
         group: if group == CORE { "" } else { group },
         plural,

@@ -104,7 +104,8 @@ pub fn encode_task(task: &Task) -> Bytes {
 
 /// Closes the object and fills in the header. `start` and `end` delimit the metadata's fields in `out`.
 fn finish(mut out: Vec<u8>, start: usize, end: usize) -> Bytes {
-    let (start, end) = (start - HEADER_BYTES, end - HEADER_BYTES);
+    let start = start - HEADER_BYTES;
+    let end = end - HEADER_BYTES;
     out.push(b'}');
     out[1..4].copy_from_slice(&(start as u32).to_be_bytes()[1..]);
     out[4..8].copy_from_slice(&(end as u32).to_be_bytes());
@@ -275,7 +276,10 @@ pub fn json_without_metadata(item: &KvItem) -> Vec<u8> {
 pub fn uid(item: &KvItem) -> Option<&str> {
     let (json, start, end) = parts(&item.value)?;
     let mut words = json[start..end].rsplit(|byte| *byte == b'"');
-    let (after, uid, colon, name) = (words.next()?, words.next()?, words.next()?, words.next()?);
+    let after = words.next()?;
+    let uid = words.next()?;
+    let colon = words.next()?;
+    let name = words.next()?;
     std::str::from_utf8(uid)
         .ok()
         .filter(|_| name == b"uid" && colon == b":" && after.is_empty())

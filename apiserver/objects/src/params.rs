@@ -91,7 +91,8 @@ impl Params {
             .filter(|pair| !pair.is_empty())
         {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let (key, value) = (unescape(key)?, unescape(value)?);
+            let key = unescape(key)?;
+            let value = unescape(value)?;
             if let Some((_, before)) = seen.iter().find(|(own, _)| *own == key) {
                 check_same(&key, before, &value)?;
                 continue;

@@ -99,7 +99,8 @@ impl WebhookClientConfig {
                 is_beta,
             };
         };
-        let (namespace, name) = (reference.namespace, reference.name);
+        let namespace = reference.namespace;
+        let name = reference.name;
         let port = reference.port.unwrap_or(DEFAULT_PORT);
         let path = reference.path.unwrap_or_default();
         Self {

@@ -3,7 +3,9 @@
 /// `duration.HumanDuration` of k8s.io/apimachinery.
 #[must_use]
 pub fn human_duration(seconds: i64) -> String {
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let days = seconds / 86_400;
     let two = |big: i64, unit: &str, small: i64, part: &str| {
         if small == 0 {
             format!("{big}{unit}")

@@ -94,7 +94,8 @@ mod tests {
 
     #[test]
     fn sequences_are_deterministic() {
-        let (mut one, mut two) = (IdSequence::new(7), IdSequence::new(7));
+        let mut one = IdSequence::new(7);
+        let mut two = IdSequence::new(7);
         assert_eq!(one.uid(), two.uid());
         assert_ne!(one.uid(), one.uid());
         assert_ne!(one.request_id(0), one.request_id(1));

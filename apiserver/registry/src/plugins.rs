@@ -101,7 +101,8 @@ impl<'a> AdmissionAttributes<'a> {
 
     /// Like [`Self::is_enforced`], but also true for subresources.
     fn is_for_user(&self) -> bool {
-        let (write, context) = (self.write, self.context);
+        let write = self.write;
+        let context = self.context;
         let is_for_user = self.old.is_none() && (write.is_task() || context.on_behalf_of.is_some())
             || write.action == WriteAction::RewriteMember;
         !context.user.is_in(AGENTS) && (!context.user.is_system() || is_for_user)

@@ -346,7 +346,8 @@ impl StagedTxn {
     fn touch(&mut self, key: &Bytes) -> &mut TouchedKey {
         #[cfg(test)]
         crate::testing::record_read(key);
-        let (view, vault) = (&self.view, &self.vault);
+        let view = &self.view;
+        let vault = &self.vault;
         self.touched
             .entry(key.clone())
             .or_insert_with(|| TouchedKey {

@@ -323,7 +323,8 @@ rules:
 - {level: Metadata}
 ";
         let policy = AuditPolicy::parse(policy).unwrap();
-        let (bob, eve) = (User::new("bob", "g"), User::new("eve", MASTERS));
+        let bob = User::new("bob", "g");
+        let eve = User::new("eve", MASTERS);
         for (user, verb, resource, level) in [
             (&bob, "get", "configmaps", AuditLevel::None),
             (&eve, "get", "configmaps", AuditLevel::RequestResponse),
@@ -353,7 +354,8 @@ rules:
     #[test]
     fn builtin_policy() {
         let policy = AuditPolicy::builtin();
-        let (eve, agent) = (User::new("eve", "g"), User::new("stoa:agent:a", AGENTS));
+        let eve = User::new("eve", "g");
+        let agent = User::new("stoa:agent:a", AGENTS);
         for (user, verb, resource, level) in [
             (&eve, "get", "tasks", AuditLevel::None),
             (&eve, "get", "secrets", AuditLevel::Metadata),

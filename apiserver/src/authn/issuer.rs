@@ -194,7 +194,8 @@ impl Issuer {
         claims: &TokenClaims,
         mut find: impl FnMut(&Bytes) -> Option<(Value, u64)>,
     ) -> Option<VerifiedToken> {
-        let (mut dependencies, mut is_stored) = (Vec::new(), false);
+        let mut dependencies = Vec::new();
+        let mut is_stored = false;
         for (key, wanted) in claims.dependencies() {
             let (object, revision) = find(&key)?;
             if metadata::text(&object, "uid") != wanted {
@@ -316,7 +317,8 @@ mod tests {
                 .key_der()
                 .unwrap()
         };
-        let (old, new) = (key(NOW_S), key(NOW_S));
+        let old = key(NOW_S);
+        let new = key(NOW_S);
         let ours = Issuer::new("https://a".to_owned(), Signer::from_pkcs8(&old));
         let (short, _) = ours.issue(token_params(true), NOW_S, "1".into()).unwrap();
         let kept = ours
@@ -380,7 +382,8 @@ mod tests {
             ours.issue_for_secret(objects.clone(), NOW_S, id.into())
                 .unwrap()
         };
-        let (token, other) = (issue("1"), issue("2"));
+        let token = issue("1");
+        let other = issue("2");
         let century_s = 100 * 365 * 24 * 60 * 60;
         let claims = ours.verify_claims(&token, NOW_S + century_s).unwrap();
         for (kept, good) in [(Some(&token), true), (Some(&other), false), (None, false)] {

@@ -263,7 +263,8 @@ mod tests {
             let [header, body, signature] = token.split('.').collect::<Vec<_>>()[..] else {
                 panic!("three parts")
             };
-            let (alg, kid) = (signer.algorithm(), signer.id.as_str());
+            let alg = signer.algorithm();
+            let kid = signer.id.as_str();
             let other = part(&json!({"sub": "y"}));
             let none = part(&json!({"alg": "none", "kid": kid}));
             let hmac = part(&json!({"alg": "HS256", "kid": kid}));
@@ -295,7 +296,8 @@ mod tests {
 
     #[test]
     fn the_key_set_names_the_key_of_the_header() {
-        let (one, other) = (p256(), Signer::from_pkcs8(b"seed"));
+        let one = p256();
+        let other = Signer::from_pkcs8(b"seed");
         let keys = one.key_set();
         assert_eq!(keys["keys"][0]["kid"], one.id);
         assert_eq!(keys["keys"][0]["kty"], "EC");

@@ -104,7 +104,9 @@ fn is_header(n: usize, columns: &[String]) -> Result<bool, TokenFileError> {
 fn parse_entry(n: usize, columns: Vec<String>) -> Result<([u8; 32], User), TokenFileError> {
     let mut columns = columns.into_iter();
     let mut next = || columns.next().ok_or(TokenFileError::Columns(n));
-    let (token, name, uid) = (next()?, next()?, next()?);
+    let token = next()?;
+    let name = next()?;
+    let uid = next()?;
     if token.is_empty() || name.is_empty() {
         return Err(TokenFileError::Empty(n));
     }

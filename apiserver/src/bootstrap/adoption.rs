@@ -22,7 +22,8 @@ pub(crate) const CLAIMANTS: [(&str, &str); 2] =
 pub(crate) async fn adopt_shared_names(engine: &dyn LeaderApi) -> Result<(), StatusError> {
     let mut objects: Vec<([String; 3], Bytes)> = Vec::new();
     for (group, plural) in CLAIMANTS {
-        let (view, prefix) = (engine.local_view(), keys::resource_prefix(group, plural));
+        let view = engine.local_view();
+        let prefix = keys::resource_prefix(group, plural);
         objects.extend(view.prefix(&prefix).map(|item| {
             let object = object::decode(&item);
             let order = ["creationTimestamp", "namespace", "name"];

@@ -230,7 +230,8 @@ impl<'a> NetworkObjects<'a> {
                 .or_default()
                 .push((server.ip().to_string(), *is_ready));
         }
-        let (mut subsets, mut slices) = (Vec::new(), BTreeSet::new());
+        let mut subsets = Vec::new();
+        let mut slices = BTreeSet::new();
         for (n, (port, addresses)) in by_port.into_iter().enumerate() {
             let ports = json!([{"name": "https", "port": port, "protocol": "TCP"}]);
             subsets.push(endpoints_subset(&addresses, &ports));

@@ -435,10 +435,8 @@ mod tests {
 
     #[test]
     fn view_and_edit_roles_cover_stoas_namespaced_kinds() {
-        let (viewed, edited) = (
-            viewable_resources().join(" "),
-            editable_resources().join(" "),
-        );
+        let viewed = viewable_resources().join(" ");
+        let edited = editable_resources().join(" ");
         for kind in ["frameworks", "reservations", "taskgroups", "tasks"] {
             assert!(viewed.contains(&format!("{kind} {kind}/")), "{viewed}");
             assert!(edited.contains(kind), "{edited}");

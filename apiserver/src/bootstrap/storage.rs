@@ -20,7 +20,8 @@ pub(super) fn ensure_default_class(staged: &mut StagedTxn, now: Timestamp, seed:
     let header =
         json!({"apiVersion": "internal", "kind": "Created", "metadata": {"name": LOCAL_CLASS}});
     staged.put(&record, header);
-    let (group, plural) = (StorageClass::GROUP, StorageClass::URL_PATH_SEGMENT);
+    let group = StorageClass::GROUP;
+    let plural = StorageClass::URL_PATH_SEGMENT;
     let key = keys::object(group, plural, None, LOCAL_CLASS);
     if staged.read(&key).is_some() {
         return;

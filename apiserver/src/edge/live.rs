@@ -156,7 +156,8 @@ pub(crate) async fn respond<S: LiveSource>(
     }
     // A task of its own is always polled. A body is not, and must not hold a lock that others need.
     let (sender, mut lines) = mpsc::channel(1);
-    let (shutdown, duration) = (context.shutdown.clone(), watch::duration(&info.params));
+    let shutdown = context.shutdown.clone();
+    let duration = watch::duration(&info.params);
     tokio::spawn(async move {
         tokio::select! {
             _ended = send_lines(first, source, &sender) => {}
@@ -195,7 +196,8 @@ async fn send_lines(
     sender.send(first).await.ok()?;
     loop {
         source.changed().await;
-        let (slot, started) = (sender.reserve().await.ok()?, Instant::now());
+        let slot = sender.reserve().await.ok()?;
+        let started = Instant::now();
         match source.next_line().await {
             Ok(Some(line)) => slot.send(line),
             Ok(None) => drop(slot),

@@ -208,7 +208,8 @@ impl RequestLog {
             uri,
             started,
         } = self;
-        let (id, code) = (id.to_str().unwrap_or("-"), response.status().as_u16());
+        let id = id.to_str().unwrap_or("-");
+        let code = response.status().as_u16();
         let user = user.unwrap_or("-");
         let ms = started.elapsed().as_millis();
         if matches!(*method, Method::GET | Method::HEAD) {

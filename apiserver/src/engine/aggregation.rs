@@ -81,7 +81,9 @@ impl ApiEngine {
     /// An APIService cannot take over what this server serves itself.
     pub(crate) fn extension_server_of(&self, service: &APIService) -> Option<ExtensionServer> {
         let spec = service.spec.clone()?;
-        let (group, version, to) = (spec.group?, spec.version?, spec.service?);
+        let group = spec.group?;
+        let version = spec.version?;
+        let to = spec.service?;
         if self
             .registry()
             .iter()

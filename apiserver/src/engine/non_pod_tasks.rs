@@ -81,10 +81,8 @@ impl ApiEngine {
 
     /// Returns the number and the requests of the node's active tasks that are not Pods, if it has any.
     fn describe_non_pod_tasks(&self, node: &str) -> Option<String> {
-        let (view, resource) = (
-            self.store.view(),
-            self.registry().by_plural(GROUP, "tasks")?,
-        );
+        let view = self.store.view();
+        let resource = self.registry().by_plural(GROUP, "tasks")?;
         let selector = Selector::parse("", &format!("spec.agent={node}"), &resource).ok()?;
         let candidates = self.candidates(&view, (&resource, None), &selector);
         let candidates = candidates.unwrap_or_else(|| {
@@ -93,7 +91,8 @@ impl ApiEngine {
         });
         let items = candidates.iter().filter_map(|key| view.get(key));
         let items = items.filter(|item| read::matches(item, &selector));
-        let (mut count, mut total) = (0, Resources::default());
+        let mut count = 0;
+        let mut total = Resources::default();
         for task in items.filter_map(|item| object::decode_as::<Task>(&item.value)) {
             let status = task.status.unwrap_or_default();
             if task.spec.pod.is_none() && status.state.is_active() {

@@ -128,7 +128,8 @@ pub(crate) fn earlier_attempt_results(
 }
 
 fn finish(result: &PlannedResult, object: ResponseObject) -> CommittedResult {
-    let (resource, warnings) = (Arc::clone(&result.resource), result.warnings.clone());
+    let resource = Arc::clone(&result.resource);
+    let warnings = result.warnings.clone();
     CommittedResult {
         code: result.code,
         object,

@@ -40,7 +40,8 @@ impl ApiEngine {
             return Ok(items);
         }
         let own = resource.api_version();
-        let (mut indices, mut waiting) = (Vec::new(), Vec::new());
+        let mut indices = Vec::new();
+        let mut waiting = Vec::new();
         for (n, item) in items.iter_mut().enumerate() {
             if resource.can_serve_unchanged(item, item.mod_revision) {
                 continue;
@@ -114,7 +115,8 @@ impl ApiEngine {
             let Some(value) = object_to_convert(result.resource(), result.object()) else {
                 continue;
             };
-            let (plural, own) = (&result.resource().plural, result.resource().api_version());
+            let plural = &result.resource().plural;
+            let own = result.resource().api_version();
             if value["apiVersion"] == *own {
                 result.set_object(with_object(result, value));
             } else {

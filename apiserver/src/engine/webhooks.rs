@@ -234,10 +234,8 @@ impl WebhookClient {
         let Some(service) = service else {
             return Ok(vec![WebhookRoute::Url]);
         };
-        let (name, port) = (
-            (&*service.namespace, &*service.name),
-            service.port.to_string(),
-        );
+        let name = (&*service.namespace, &*service.name);
+        let port = service.port.to_string();
         let backend =
             service_backends::choose(&self.0.store.view(), name, &port, ambient::random_u32())?;
         let direct = WebhookRoute::Address(format!("{}:{}", backend.host, backend.port));
@@ -305,7 +303,8 @@ impl WebhookRoute {
                 Box::pin(async move { outgoing::dial(url?).await })
             })),
             Self::Task(port) => Some(Arc::new(move || {
-                let (forwarder, port) = (forwarder.clone(), port.clone());
+                let forwarder = forwarder.clone();
+                let port = port.clone();
                 Box::pin(async move {
                     let forwarder = forwarder.ok_or("this server reaches no agents")?;
                     Ok(Box::new(forwarder.forward(&port).await?) as Box<dyn DialledStream>)

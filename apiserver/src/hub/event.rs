@@ -120,7 +120,8 @@ impl Event {
                 || selector.may_match(object::stored_json(item))
                     && selector.matches_labels(labels.get_or_init(|| object::decode_labels(item)))
         };
-        let (old, new) = (self.change.old.as_ref(), self.change.new.as_ref());
+        let old = self.change.old.as_ref();
+        let new = self.change.new.as_ref();
         let mut old = old.is_some_and(|item| has_labels(item, &self.labels[0]));
         let mut new = new.is_some_and(|item| has_labels(item, &self.labels[1]));
         for field in &selector.fields {

@@ -228,7 +228,8 @@ mod tests {
             mod_revision: 1,
             version: 1,
         };
-        let (old, new) = (old.map(item), new.map(item));
+        let old = old.map(item);
+        let new = new.map(item);
         Event::new(Arc::new(KeyChange {
             revision: 2,
             key: key.clone(),

@@ -153,8 +153,11 @@ impl Serialize for AgentTile {
                 gpus / 1_000,
             )
         };
-        let (used, all) = (in_units(self.used), in_units(self.allocatable));
-        let (name, state, tasks) = (&*self.name, &*self.state, self.tasks);
+        let used = in_units(self.used);
+        let all = in_units(self.allocatable);
+        let name = &*self.name;
+        let state = &*self.state;
+        let tasks = self.tasks;
         (
             name, state, tasks, used.0, all.0, used.1, all.1, used.2, all.2,
         )

@@ -87,7 +87,8 @@ impl LatestEvents {
 
 impl RecentEvent {
     fn new(event: Event) -> Self {
-        let (series, object) = (event.series.unwrap_or_default(), event.involved_object);
+        let series = event.series.unwrap_or_default();
+        let object = event.involved_object;
         let times = [
             series.last_observed_time.map(|time| time.0),
             event.last_timestamp.map(|time| time.0),

@@ -61,10 +61,8 @@ impl PoolIndex {
 
 impl PoolShare {
     fn new(pool: ResourcePool) -> Self {
-        let (status, quota) = (
-            pool.status.unwrap_or_default(),
-            pool.spec.quota.unwrap_or_default(),
-        );
+        let status = pool.status.unwrap_or_default();
+        let quota = pool.spec.quota.unwrap_or_default();
         let share = status.dominant_share.and_then(|text| text.parse().ok());
         Self {
             name: pool.metadata.name.unwrap_or_default(),

@@ -158,7 +158,8 @@ impl CaSet {
         }
         let mut dates = self.lock_expiries();
         if dates.len() < EXPIRIES_MAX || dates.contains_key(&certificate.user.name) {
-            let (expires_s, seen_s) = (certificate.expires_s, Some(now_s));
+            let expires_s = certificate.expires_s;
+            let seen_s = Some(now_s);
             dates.insert(
                 certificate.user.name.clone(),
                 CertExpiry { expires_s, seen_s },

@@ -50,7 +50,8 @@ impl ClusterCa {
     /// # Errors
     /// A file cannot be written.
     pub fn save(&self, dir: &Path) -> Result<(), PkiError> {
-        let (key, certificate) = (self.key_pem(), self.certificate_pem());
+        let key = self.key_pem();
+        let certificate = self.certificate_pem();
         write_secrets(&[(dir.join("ca.key"), key), (dir.join("ca.crt"), certificate)])
     }
 }

@@ -46,8 +46,8 @@ impl FrontProxyCerts {
             params.distinguished_name.push(DnType::CommonName, name);
             KeyPair::try_from([ED25519_PREFIX, seed.as_ref()].concat()).map(|key| (key, params))
         };
-        let ((ca_key, mut ca), (key, mut client)) =
-            (prepare("front-proxy-ca")?, prepare(FRONT_PROXY_NAME)?);
+        let (ca_key, mut ca) = prepare("front-proxy-ca")?;
+        let (key, mut client) = prepare(FRONT_PROXY_NAME)?;
         (ca.is_ca, ca.key_usages) = (
             IsCa::Ca(BasicConstraints::Constrained(0)),
             vec![KeyUsagePurpose::KeyCertSign],

@@ -26,7 +26,8 @@ impl ReconcileFailureLog {
             Some(failure) => {
                 self.failing.insert(item.to_owned());
                 if let Some(lasts) = self.throttle.observe((), now) {
-                    let (failing, lasts_s) = (self.failing.len(), lasts.as_secs());
+                    let failing = self.failing.len();
+                    let lasts_s = lasts.as_secs();
                     tracing::warn!(reconciler, item, %failure, failing, lasts_s, "could not be reconciled; trying again");
                 }
             }

@@ -36,10 +36,8 @@ impl StoreReconciler for NetworkObjectsReconciler {
     }
 
     fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
-        let (namespace, name) = (
-            change.parts.namespace.unwrap_or_default(),
-            change.parts.name,
-        );
+        let namespace = change.parts.namespace.unwrap_or_default();
+        let name = change.parts.name;
         let is_ours = match change.parts.plural {
             "services" => SYSTEM_SERVICES
                 .iter()
@@ -80,7 +78,8 @@ impl StoreReconciler for NetworkObjectsReconciler {
         engine: &'a ApiEngine,
         queue: &'a ReconcilerQueue,
     ) -> BoxFuture<'a, ()> {
-        let (mut members, mut reach) = (engine.store().servers(), engine.store().reachability());
+        let mut members = engine.store().servers();
+        let mut reach = engine.store().reachability();
         async move {
             loop {
                 let balancer = LoadBalancerAddress::stored(engine.store());

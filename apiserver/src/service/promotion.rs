@@ -44,7 +44,8 @@ pub(super) fn set_wanted(data_dir: &Path, is_wanted: bool) -> Result<(), PkiErro
 /// Requests promotion until this server is a voter, if it should become one.
 pub(super) async fn run(store: ReplicatedStore, data_dir: PathBuf) {
     let wanted = data_dir.join(MARKER_FILE);
-    let (me, mut logged) = (store.status().id, None);
+    let me = store.status().id;
+    let mut logged = None;
     while wanted.exists() {
         // An error means that the store has stopped.
         let Ok(members) = store.members().await else {

@@ -57,12 +57,12 @@ impl ViewIndex {
 
     /// Returns `None` if the object does not match.
     fn rank(&self, item: &KvItem) -> Option<Rank> {
-        let (query, parts) = (&self.query, keys::parse(&item.key)?);
-        let (namespace, name) = (parts.namespace.unwrap_or_default(), parts.name);
-        let (json, object) = (
-            object::stored_json(item),
-            LazyCell::new(|| object::decode(item)),
-        );
+        let query = &self.query;
+        let parts = keys::parse(&item.key)?;
+        let namespace = parts.namespace.unwrap_or_default();
+        let name = parts.name;
+        let json = object::stored_json(item);
+        let object = LazyCell::new(|| object::decode(item));
         let text = LazyCell::new(|| str::from_utf8(json).unwrap_or_default());
         let is_selected = || {
             query.selector.is_everything()

@@ -245,7 +245,8 @@ impl UsageCounter {
         let Some(used_us) = reading.cpu_us.checked_sub(last_us) else {
             return;
         };
-        let (period_s, cpu_s) = (seconds(last_ms, now_ms), used_us as f64 / 1e6);
+        let period_s = seconds(last_ms, now_ms);
+        let cpu_s = used_us as f64 / 1e6;
         // Agents report tasks by name, and 0 for a counter that they cannot read. So a count from 0
         // that the agent cannot have run up in this time is an older one.
         if period_s == 0.0 || last_us == 0 && cpu_s > period_s * cores.max(1.0) * 2.0 {

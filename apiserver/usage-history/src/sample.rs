@@ -86,7 +86,8 @@ impl UsageSample {
 
 impl AddAssign for UsageSample {
     fn add_assign(&mut self, other: Self) {
-        let (own, other) = (self.columns(), other.columns());
+        let own = self.columns();
+        let other = other.columns();
         *self = Self::from_columns(array::from_fn(|at| own[at] + other[at]));
     }
 }

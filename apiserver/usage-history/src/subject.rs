@@ -75,7 +75,8 @@ impl UsageScope {
             .prefix
             .strip_suffix(END)
             .filter(|_| self.kind == UsageKind::Pool)?;
-        let (kind, prefix) = (self.kind, format!("{pool}."));
+        let kind = self.kind;
+        let prefix = format!("{pool}.");
         Some(Self { kind, prefix })
     }
 }

@@ -280,7 +280,8 @@ impl ProblemGroups {
         if !health.is_problem() || !self.is_recent(status.finished_at.as_ref().map(|at| at.0)) {
             return;
         }
-        let (namespace, subject) = (task.namespace().unwrap_or_default(), explain::label(&task));
+        let namespace = task.namespace().unwrap_or_default();
+        let subject = explain::label(&task);
         // The names of Mesos tasks are often random. Other tasks with different names run different programs.
         let is_shared = task.spec.mesos.is_some()
             || matches!(&*health.reason, "Unschedulable" | "Pending" | "Unreachable");
@@ -322,10 +323,8 @@ impl ProblemGroups {
                 && workload_health(one, self.now).is_problem()
         });
         for one in own.map(|(_, one)| one.clone()).collect::<Vec<_>>() {
-            let (key, health) = (
-                (one.namespace().to_owned(), one.label()),
-                workload_health(&one, self.now),
-            );
+            let key = (one.namespace().to_owned(), one.label());
+            let health = workload_health(&one, self.now);
             self.add(
                 key,
                 one.label(),

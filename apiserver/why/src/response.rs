@@ -92,7 +92,9 @@ impl WhyReference {
 
     /// Returns the object's API path.
     pub(crate) fn path(&self) -> String {
-        let (group, version, resource) = (&self.group, &self.version, &self.resource);
+        let group = &self.group;
+        let version = &self.version;
+        let resource = &self.resource;
         let root = if group.is_empty() { "api" } else { "apis/" };
         let namespace = self.namespace.as_deref().map(path_segment);
         let scope = namespace.map_or_else(String::new, |name| format!("/namespaces/{name}"));

@@ -53,7 +53,8 @@ impl AgentLocationFlags {
         if let Some(dir) = self.data_dir.clone().or(inherited) {
             return Ok(dir);
         }
-        let (default, packaged) = (Path::new(DATA_DIR_DEFAULT), Path::new(config::AGENT_FILE));
+        let default = Path::new(DATA_DIR_DEFAULT);
+        let packaged = Path::new(config::AGENT_FILE);
         let packaged = (packaged.exists() && !default.exists()).then_some(packaged);
         let file = self.config.clone().or_else(|| variable("STOA_CONFIG"));
         let Some(file) = file.as_deref().or(packaged) else {

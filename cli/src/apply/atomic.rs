@@ -306,7 +306,8 @@ mod tests {
 
     /// Reads one complete request.
     async fn read(stream: &mut TcpStream) -> String {
-        let (mut bytes, mut part) = (Vec::new(), [0; 4_096]);
+        let mut bytes = Vec::new();
+        let mut part = [0; 4_096];
         loop {
             let count = stream.read(&mut part).await.unwrap();
             assert!(count > 0, "the client left in the middle of a request");

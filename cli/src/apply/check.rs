@@ -48,7 +48,8 @@ pub(super) async fn failures(
         .filter(|given| ObjectHeader::of(&given.object).kind == "CustomResourceDefinition")
         .filter_map(|given| codec::from_value(&given.object).ok())
         .collect();
-    let (mut failures, mut runs) = (Vec::new(), Vec::new());
+    let mut failures = Vec::new();
+    let mut runs = Vec::new();
     for (stage, objects) in stages.iter().enumerate() {
         for given in objects {
             if let Some(schema) = schema_of(&definitions, &given.object) {
@@ -114,8 +115,10 @@ fn check_schema(
         return Ok(());
     }
     let header = ObjectHeader::of(&given.object);
-    let (label, name) = (header.kind_label(), header.metadata.name);
-    let (location, problems) = (&given.location, problems.join(", "));
+    let label = header.kind_label();
+    let name = header.metadata.name;
+    let location = &given.location;
+    let problems = problems.join(", ");
     Err(CliError::new(format!(
         "{location}: {label}/{name}: {problems}"
     )))
@@ -202,7 +205,8 @@ impl CheckedObject {
         inputs: &BTreeSet<(&str, &str)>,
         status: &FailureStatus,
     ) -> bool {
-        let (group, kind) = (&*self.ready.kind.group, &*self.ready.kind.kind);
+        let group = &*self.ready.kind.group;
+        let kind = &*self.ready.kind.kind;
         // Another task or Service helps only as a parent or by an update. Both have an arm below.
         let is_input =
             inputs.contains(&self.ready.kind.id()) && !matches!(kind, "Task" | "Service");

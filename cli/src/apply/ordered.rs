@@ -20,7 +20,8 @@ pub(super) async fn apply(
     let steps = futures::stream::iter(batch)
         .map(|ready| apply_or_defer(cluster, ready, options))
         .buffered(CONCURRENCY);
-    let (mut results, mut deferred) = (Vec::new(), Vec::new());
+    let mut results = Vec::new();
+    let mut deferred = Vec::new();
     for step in steps.collect::<Vec<_>>().await {
         match step {
             BatchStep::Done(result) => results.push(Some(result)),

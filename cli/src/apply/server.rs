@@ -38,7 +38,8 @@ pub(super) async fn apply(
         .send(CliRequest::patch(path, APPLY_PATCH, &ready.object))
         .await?;
     options.warn(&response.warnings);
-    let (live, object) = (live.as_ref(), response.value);
+    let live = live.as_ref();
+    let object = response.value;
     let change = live.map_or(ApplyAction::Created, |live| {
         action_taken(live, &object, options)
     });

@@ -65,7 +65,9 @@ pub(super) fn with_location(
         }
         ApiRequestError::Status(_) | ApiRequestError::NoResponse(_) => cluster.to_cli_error(error),
     };
-    let (location, label, name) = (&ready.location, ready.kind.label(), &ready.name);
+    let location = &ready.location;
+    let label = ready.kind.label();
+    let name = &ready.name;
     CliError::new(format!("{location}: {label}/{name}: {}", failure.text()))
         .with_code(failure.code())
 }
@@ -156,7 +158,8 @@ pub(super) async fn update(
     let request = CliRequest::patch(with_write_params(&path, options), media, patch);
     let response = cluster.send(request).await?;
     options.warn(&response.warnings);
-    let (object, mode) = (response.value, options.write_mode());
+    let object = response.value;
+    let mode = options.write_mode();
     // The server's defaults may have undone the change.
     if object == *live {
         return Ok(unchanged(ready, object, options));

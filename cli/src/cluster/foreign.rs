@@ -16,9 +16,12 @@ impl ClusterConnection {
             "warning: using the context {context:?} of {}, which is not a Stoa cluster",
             self.origin
         );
-        let (client, checked) = (self.client.0.clone(), Arc::new(OnceCell::new()));
+        let client = self.client.0.clone();
+        let checked = Arc::new(OnceCell::new());
         let service = tower::service_fn(move |request: Request<Body>| {
-            let (client, checked, warning) = (client.clone(), checked.clone(), warning.clone());
+            let client = client.clone();
+            let checked = checked.clone();
+            let warning = warning.clone();
             async move {
                 if !request.method().is_safe() {
                     checked.get_or_init(|| check(&client, &warning)).await;

@@ -55,7 +55,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             }
         }
     }
-    let (ledger, shares) = (&core.allocator.ledger, &core.allocator.shares);
+    let ledger = &core.allocator.ledger;
+    let shares = &core.allocator.shares;
     let search = DefragSearch::new(&core.cache, ledger, shares, true, now_ms);
     let plans: Vec<DefragPlan> = search.plans().collect();
     output::line(&format_plans(&plans))
@@ -100,7 +101,8 @@ fn format_plans(plans: &[DefragPlan]) -> String {
     let mut parts = Vec::new();
     let mut not_allowed = BTreeSet::new();
     for plan in plans {
-        let (waiting, agent) = (&plan.pending, &plan.agent);
+        let waiting = &plan.pending;
+        let agent = &plan.agent;
         let mut grid = Grid::new(&["MOVES", "ASKS FOR", "FROM", "TO"]);
         for one in &plan.moves {
             let from = one.task.agent.as_deref().unwrap_or_default();
@@ -162,7 +164,8 @@ mod tests {
             simulation.execute(command).unwrap();
         }
         let core = &simulation.core;
-        let (ledger, shares) = (&core.allocator.ledger, &core.allocator.shares);
+        let ledger = &core.allocator.ledger;
+        let shares = &core.allocator.shares;
         let now_ms = simulation.now_ms();
         let plans = |all| {
             let search = DefragSearch::new(&core.cache, ledger, shares, all, now_ms);

@@ -64,7 +64,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         else {
             continue;
         };
-        let (mut was, mut is) = (was.unwrap_or_default(), one.object.clone());
+        let mut was = was.unwrap_or_default();
+        let mut is = one.object.clone();
         // As in kubectl, a new last-applied annotation alone is no difference.
         let content = |object| comparable_yaml(three_way::record(object), &args);
         if !was.is_null() && content(&was)? == content(&is)? {
@@ -73,7 +74,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         if target.kind.kind == "Secret" {
             text_diff::mask_secret(&mut was, &mut is);
         }
-        let (old, new) = (comparable_yaml(was, &args)?, comparable_yaml(is, &args)?);
+        let old = comparable_yaml(was, &args)?;
+        let new = comparable_yaml(is, &args)?;
         if let Some(text) = text_diff::unified(&old, &new, &one.label()) {
             differs = true;
             output::line(text.trim_end_matches('\n'))?;

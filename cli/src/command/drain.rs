@@ -225,7 +225,8 @@ mod tests {
     fn progress_is_reported_once_and_until_the_agent_is_empty() {
         let mut tracker = DrainTracker::new(&["a", "b"]);
         let line = |text: &str| Some(DrainUpdate::Progress("a".to_owned(), text.to_owned()));
-        let (requested, begun) = (json!({}), json!({"since": "2026-01-01T00:00:00Z"}));
+        let requested = json!({});
+        let begun = json!({"since": "2026-01-01T00:00:00Z"});
         assert_eq!(tracker.on_update(&agent(&requested, "True", "")), None);
         let two = agent(&begun, "False", "2 tasks are left");
         assert_eq!(tracker.on_update(&two), line("draining: 2 tasks are left"));

@@ -110,7 +110,8 @@ async fn watch(
 ) -> CliResult {
     let mut feed = ChangeFeed::new(cluster, path, JSON);
     let mut grid = grid(&[]);
-    let (mut listing, mut fresh) = (true, Vec::new());
+    let mut listing = true;
+    let mut fresh = Vec::new();
     loop {
         match feed.next().await? {
             ListWatchUpdate::Reset => {
@@ -180,7 +181,9 @@ fn last_seen(event: &Event) -> Option<Timestamp> {
 /// Formats the time since `then` as kubectl does.
 pub(super) fn format_age(then: Timestamp, now: Timestamp) -> String {
     let seconds = now.duration_since(then).as_secs().max(0);
-    let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3_600;
+    let days = seconds / 86_400;
     match seconds {
         0..120 => format!("{seconds}s"),
         120..600 => format!("{minutes}m{}s", seconds % 60),

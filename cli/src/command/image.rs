@@ -145,7 +145,8 @@ impl ImageTargets {
                 response.and_then(|list| decode::<LoadedImageList>(&list)),
             )
         });
-        let (mut images, mut failures) = (Vec::new(), Vec::new());
+        let mut images = Vec::new();
+        let mut failures = Vec::new();
         for (agent, response) in join_all(responses).await {
             match response {
                 Ok(list) => images.extend(list.items.into_iter().map(|image| (agent, image))),
@@ -163,7 +164,8 @@ fn images_path(agent: &str, name: Option<&str>) -> String {
 
 /// Prints each distinct error once, with the agents that it came from.
 fn report_failures(failures: Vec<(&str, CliError)>) -> CliResult {
-    let (mut agents, mut result) = (BTreeMap::<String, Vec<&str>>::new(), Ok(()));
+    let mut agents = BTreeMap::<String, Vec<&str>>::new();
+    let mut result = Ok(());
     for (agent, error) in failures {
         agents.entry(error.text()).or_default().push(agent);
         result = Err(CliError::silent(error.code()));

@@ -150,7 +150,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 
 /// Prints whole lines with their prefix, so that several logs can be interleaved.
 async fn print_lines(cluster: &ClusterConnection, args: &Args, log: &ContainerLog) -> CliResult {
-    let (prefix, partial) = (&log.prefix, RefCell::new(Vec::new()));
+    let prefix = &log.prefix;
+    let partial = RefCell::new(Vec::new());
     let write = |bytes: &[u8]| output::raw(&prefix_lines(prefix, &mut partial.borrow_mut(), bytes));
     print(cluster, args, log, write).await?;
     let is_complete = partial.borrow().is_empty();

@@ -86,10 +86,8 @@ impl TaskArg {
         let deadline = self.pod_running_timeout.deadline();
         loop {
             let object = cluster.fetch(CliRequest::get(&path)).await?;
-            let (workload, service) = (
-                WorkloadView::read(&object),
-                Service::deserialize(&object).ok(),
-            );
+            let workload = WorkloadView::read(&object);
+            let service = Service::deserialize(&object).ok();
             let selector = service
                 .as_ref()
                 .and_then(|own| own.spec.as_ref()?.selector.as_ref());

@@ -46,7 +46,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         "VERBS",
     ]);
     for kind in kinds {
-        let (names, verbs) = (kind.short_names.join(","), kind.verbs.join(","));
+        let names = kind.short_names.join(",");
+        let verbs = kind.verbs.join(",");
         let scope = kind.namespaced.to_string();
         grid.add_row(vec![
             kind.plural.clone(),

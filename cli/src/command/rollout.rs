@@ -199,7 +199,8 @@ impl RolloutSubject<'_> {
         let field = format!("metadata.name={}", self.one.name);
         let path = with_query(&path, &[("fieldSelector", &field)]);
         let mut feed = ChangeFeed::new(self.cluster, path, JSON).retry_forever();
-        let (mut printed, mut exists) = (String::new(), true);
+        let mut printed = String::new();
+        let mut exists = true;
         loop {
             match status::report(&self.view, revision) {
                 RolloutReport::Waiting(line) if watch && line == printed => {}
@@ -234,7 +235,8 @@ impl RolloutSubject<'_> {
     }
 
     async fn history(&self) -> CliResult<RolloutHistory> {
-        let (reader, selector) = (self.diagnosis(), self.view.selector());
+        let reader = self.diagnosis();
+        let selector = self.view.selector();
         let failed = |error| self.cluster.to_cli_error(error);
         Ok(if self.view.kind == PodOwnerKind::Deployment {
             let sets = reader.list("apis/apps/v1", "replicasets", &selector);
@@ -263,10 +265,8 @@ impl RolloutSubject<'_> {
         if !self.view.spec.paused {
             return Ok(());
         }
-        let (label, flag) = (
-            self.view.label(),
-            self.cluster.namespace_flag(&self.one.namespace),
-        );
+        let label = self.view.label();
+        let flag = self.cluster.namespace_flag(&self.one.namespace);
         Err(
             CliError::new(format!("cannot {verb} {label}, because it is paused"))
                 .hint(format!("run `stoa rollout resume {label}{flag}` first")),

@@ -147,7 +147,8 @@ mod tests {
     #[test]
     fn gzipped_trace_is_replayed_and_charted_with_manifest_agents() {
         let dir = tempfile::tempdir().unwrap();
-        let (trace, cluster) = (dir.path().join("t.csv.gz"), dir.path().join("c.yaml"));
+        let trace = dir.path().join("t.csv.gz");
+        let cluster = dir.path().join("c.yaml");
         let mut packed = GzEncoder::new(File::create(&trace).unwrap(), Compression::fast());
         packed.write_all(TASKS.as_bytes()).unwrap();
         packed.finish().unwrap();

@@ -282,7 +282,8 @@ mod tests {
 
     #[test]
     fn rates_are_computed_from_two_samples() {
-        let (before, now) = (list(1_000_000, 500_000), list(3_000_000, 1_500_000));
+        let before = list(1_000_000, 500_000);
+        let now = list(3_000_000, 1_500_000);
         let cells = |rows: Vec<UsageRow>| rows.into_iter().next().unwrap().cells();
         assert_eq!(cells(agent_rows(&before, &now)), row(&["a1"]));
         assert_eq!(cells(task_rows(&before, &now, false)), row(&["web", "a1"]));

@@ -261,7 +261,8 @@ mod tests {
             kubeconfig: Some(handle.kubeconfig_path()),
             ..ConnectionFlags::default()
         };
-        let (cluster, kinds) = (connect.cluster().await.unwrap(), Kinds::built_in());
+        let cluster = connect.cluster().await.unwrap();
+        let kinds = Kinds::built_in();
         let kind = kinds.resolve("namespace").unwrap();
         let name = |text| TargetName::new(text).unwrap();
         let why = explain(&cluster, kind, &name("default")).await.unwrap();

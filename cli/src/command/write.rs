@@ -109,7 +109,8 @@ impl WriteFlags {
     /// Prints the object, or a line such as `deployment.apps/web created`.
     pub(super) fn print(&self, object: &Value, verb: &str) -> CliResult {
         let header = ObjectHeader::of(object);
-        let (label, name) = (header.kind_label(), header.metadata.name);
+        let label = header.kind_label();
+        let name = header.metadata.name;
         match &self.output {
             Some(form) => form.print(object, &label),
             None => output::line(&format!("{label}/{name} {verb}{}", self.dry_run.suffix())),

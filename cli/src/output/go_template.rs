@@ -27,7 +27,8 @@ impl FromStr for GoTemplate {
 
     fn from_str(mut rest: &str) -> Result<Self, String> {
         // The open ranges, each with the parts that precede it.
-        let (mut open, mut parts) = (Vec::new(), Vec::new());
+        let mut open = Vec::new();
+        let mut parts = Vec::new();
         while let Some((mut text, after)) = rest.split_once("{{") {
             let (mut action, after) = after.split_once("}}").ok_or("a `{{` is not closed")?;
             rest = after;

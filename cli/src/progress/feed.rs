@@ -90,7 +90,8 @@ pub(crate) fn start_workloads(
                 change = watcher.next() => change,
                 () = sender.closed() => return,
             };
-            let (mut updated, mut deleted) = (None, Vec::new());
+            let mut updated = None;
+            let mut deleted = Vec::new();
             match change {
                 Ok(ListWatchUpdate::Reset) => unlisted.clone_from(&written),
                 Ok(ListWatchUpdate::Item(object)) => updated = WorkloadView::read(&object),

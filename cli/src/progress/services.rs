@@ -31,7 +31,8 @@ pub(super) async fn unserved(
             .iter()
             .any(|it| it.type_.as_deref() == Some("LoadBalancer"))
     };
-    let (deadline, mut failures) = (Instant::now() + LISTEN_TIMEOUT, Vec::new());
+    let deadline = Instant::now() + LISTEN_TIMEOUT;
+    let mut failures = Vec::new();
     for own in services.iter().filter(is_balancer) {
         tokio::time::sleep_until(deadline).await;
         let namespace = own.metadata.namespace.as_deref().unwrap_or_default();
@@ -53,7 +54,8 @@ pub(super) async fn report(
     services: &[Service],
     workloads: &[&WorkloadView],
 ) -> Vec<String> {
-    let (deadline, mut lines) = (Instant::now() + ENDPOINTS_TIMEOUT, Vec::new());
+    let deadline = Instant::now() + ENDPOINTS_TIMEOUT;
+    let mut lines = Vec::new();
     for own in services {
         let namespace = own.metadata.namespace.as_deref().unwrap_or_default();
         let selector = own.spec.as_ref().and_then(|spec| spec.selector.as_ref());

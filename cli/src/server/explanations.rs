@@ -60,7 +60,8 @@ impl ExplanationSource for ServerExplanations {
                     namespace,
                     resource,
                 } => {
-                    let (namespace, resource) = (namespace.as_deref(), resource.as_deref());
+                    let namespace = namespace.as_deref();
+                    let resource = resource.as_deref();
                     let list = why::list_problems(&client, namespace, resource, ambient::now());
                     Ok(json!(Box::pin(list).await.map_err(to_status)?))
                 }
@@ -122,7 +123,8 @@ impl ServerExplanations {
 
 /// Lists one object of each kind, which shows all missing permissions and the number of objects.
 async fn check_permissions_and_size(client: &Client) -> Result<(), FailureStatus> {
-    let (mut forbidden, mut count) = (Vec::new(), 0);
+    let mut forbidden = Vec::new();
+    let mut count = 0;
     for resource in AllocatorSnapshot::resource_types() {
         match list(client, resource, &[("limit", "1")]).await {
             Ok(page) => {

@@ -23,7 +23,8 @@ pub(super) async fn serve(
         Some(listen) => Some(bind("--mesos-zk-listen", listen).await?),
         None => None,
     };
-    let (impersonator, policy) = (handle.clone(), handle.clone());
+    let impersonator = handle.clone();
+    let policy = handle.clone();
     let options = master::Options {
         client: handle.client(),
         impersonate: Arc::new(move |name, groups| impersonator.client_as(name, groups)),

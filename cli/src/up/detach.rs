@@ -52,7 +52,8 @@ pub(super) async fn start() -> CliResult {
 /// Does for a running cluster what the first `up --detach` did: waits for it, and applies the manifests.
 pub(super) async fn repeat(args: &Args, layout: &UpDataDir) -> CliResult {
     let loaded = args.load_manifests()?;
-    let (root, down) = (layout.root().display(), layout.command("down"));
+    let root = layout.root().display();
+    let down = layout.command("down");
     let in_use = |what| CliError::new(format!("another `stoa up` uses {root}, {what}"));
     let no_plan = || in_use("and is still starting").hint("run this command again");
     let plan = layout.load_plan()?.ok_or_else(no_plan)?;

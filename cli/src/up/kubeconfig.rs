@@ -35,7 +35,8 @@ pub(super) fn write(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult {
     let mut config = read_or_set_aside(layout)?;
     let before = to_yaml(&config)?;
     update(&mut config, plan, &credentials);
-    let (path, after) = (layout.kubeconfig(), to_yaml(&config)?);
+    let path = layout.kubeconfig();
+    let after = to_yaml(&config)?;
     // A file that is not rewritten also keeps its comments.
     if after == before {
         return layout.share(&path);

@@ -161,7 +161,8 @@ impl UpDataDir {
 
     /// Returns the lines that say where the logs and the kubeconfig are.
     pub(super) fn locations(&self) -> String {
-        let (logs, kubeconfig) = (quoted(self.logs()), self.kubeconfig());
+        let logs = quoted(self.logs());
+        let kubeconfig = self.kubeconfig();
         format!(
             "  logs        {logs}/*.log\n  kubeconfig  {}",
             kubeconfig.display()
@@ -218,7 +219,8 @@ impl UpDataDir {
     pub(super) fn lock(&self, timeout: Duration) -> CliResult<File> {
         let file = self.open_lock(&self.root.join("lock"))?;
         let attempt = || flock(&file, FlockOperation::NonBlockingLockExclusive);
-        let (mut locked, mut waited) = (attempt(), Duration::ZERO);
+        let mut locked = attempt();
+        let mut waited = Duration::ZERO;
         while locked == Err(Errno::WOULDBLOCK) && waited < timeout {
             std::thread::sleep(LOCK_POLL_INTERVAL);
             (locked, waited) = (attempt(), waited + LOCK_POLL_INTERVAL);
@@ -261,7 +263,8 @@ impl UpDataDir {
 
     /// Replaces a file atomically. It keeps its mode and its owner, except under sudo.
     pub(super) fn write_file(&self, path: &Path, text: &[u8], new_mode: u32) -> CliResult {
-        let (fresh, old) = (path.with_extension("new"), fs::symlink_metadata(path));
+        let fresh = path.with_extension("new");
+        let old = fs::symlink_metadata(path);
         let old = old.ok().filter(fs::Metadata::is_file);
         let mode = old.as_ref().map_or(new_mode, MetadataExt::mode);
         let owner = old.filter(|_| geteuid().is_root());

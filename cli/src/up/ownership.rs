@@ -73,7 +73,8 @@ pub(super) fn check_access(root: &Path, agent_dirs: &[PathBuf]) -> CliResult {
         .iter()
         .map(|dir| format!(" {}*", quoted(dir.join("images"))));
     let (user, group) = own_user();
-    let (images, dir) = (images.collect::<String>(), quoted(root));
+    let images = images.collect::<String>();
+    let dir = quoted(root);
     Err(CliError::new(format!(
         "{} belongs to another user, because the cluster has run as root or as that user",
         file.display()

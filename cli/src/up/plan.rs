@@ -362,7 +362,8 @@ mod tests {
     #[test]
     fn ports_in_use_move_unless_replicas_meet_at_them() {
         let build = |replicas| LocalClusterPlan::build(None, replicas, None, 0, always_preferred);
-        let (mut single, mut three) = (build(Some(1)).unwrap(), build(Some(3)).unwrap());
+        let mut single = build(Some(1)).unwrap();
+        let mut three = build(Some(3)).unwrap();
         let defaults_in_use = |port| Ok(if port < 8000 { port + 20_000 } else { port });
         assert_eq!(single.reserve_ports(defaults_in_use).unwrap().len(), 7);
         assert_eq!(single.replicas[0].peer, 27_444);

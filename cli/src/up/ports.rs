@@ -46,7 +46,8 @@ impl ReservedPorts {
     /// this host offers.
     pub(crate) fn task_ports(&mut self, agents: usize) -> Vec<RangeInclusive<u16>> {
         let starts = (FIRST_TASK_PORT..=u16::MAX - PORTS_PER_AGENT).step_by(PORTS_PER_AGENT.into());
-        let (mut free, mut shared) = (Vec::new(), Vec::new());
+        let mut free = Vec::new();
+        let mut shared = Vec::new();
         for first in starts {
             if free.len() == agents {
                 break;
@@ -96,7 +97,8 @@ mod tests {
 
     #[test]
     fn a_port_is_reserved_only_once() {
-        let (mut one, mut other) = (ReservedPorts::default(), ReservedPorts::default());
+        let mut one = ReservedPorts::default();
+        let mut other = ReservedPorts::default();
         let port = one.pick(0).unwrap();
         assert_ne!(other.pick(port).unwrap(), port);
         assert_ne!(one.pick(port).unwrap(), port);
@@ -104,7 +106,8 @@ mod tests {
 
     #[test]
     fn two_clusters_offer_different_task_ports() {
-        let (mut one, mut other) = (ReservedPorts::default(), ReservedPorts::default());
+        let mut one = ReservedPorts::default();
+        let mut other = ReservedPorts::default();
         let blocks = [one.task_ports(2), other.task_ports(1)].concat();
         assert_eq!(blocks.len(), 3);
         assert!(blocks[0] != blocks[1] && !blocks[..2].contains(&blocks[2]));

@@ -76,7 +76,8 @@ impl LocalProcesses {
     /// Starts the servers, all at once.
     pub(crate) fn start_servers(&mut self) -> CliResult {
         for replica in self.plan.replicas.clone() {
-            let (layout, plan) = (self.layout.clone(), self.plan.clone());
+            let layout = self.layout.clone();
+            let plan = self.plan.clone();
             let title = format!("server {}", replica.name);
             let log = self.layout.log(&replica.name);
             let launch = move || server_command(&layout, &plan, &replica);
@@ -112,13 +113,15 @@ impl LocalProcesses {
             Ok(namespaces) => self.namespaces.insert(namespaces),
             Err(remedy) => return vec![format!("  images      cannot run: {remedy}")],
         };
-        let (holder, mut notes) = (namespaces.pid(), Vec::new());
+        let holder = namespaces.pid();
+        let mut notes = Vec::new();
         let is_single_user = namespaces.single_user_remedy.is_some();
         if self.plan.is_rootless && self.plan.is_single_user != is_single_user {
             notes.push("  images      must be loaded again, because the user's subordinate IDs have changed".to_owned());
         }
         (self.plan.is_rootless, self.plan.is_single_user) = (true, is_single_user);
-        let (exited, events) = (namespaces.exited(), self.sender.clone());
+        let exited = namespaces.exited();
+        let events = self.sender.clone();
         self.servers.spawn(
             self.stop_servers
                 .clone()
@@ -182,11 +185,9 @@ impl LocalProcesses {
             CliError::new(format!("the servers wrote no join token under {dir}"))
         })?;
         for planned in self.plan.agents.clone() {
-            let (layout, plan, settings) = (
-                self.layout.clone(),
-                self.plan.clone(),
-                self.settings.clone(),
-            );
+            let layout = self.layout.clone();
+            let plan = self.plan.clone();
+            let settings = self.settings.clone();
             let title = format!("agent {}", planned.name);
             let log = self.layout.log(&planned.name);
             let agent_dir = Some(self.layout.data(&planned.name));

@@ -33,7 +33,8 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let layout = args.dir.find(outer)?;
     let root = layout.root().display();
-    let (up, down) = (layout.command("up"), layout.command("down"));
+    let up = layout.command("up");
+    let down = layout.command("down");
     let Some(plan) = layout.load_plan()? else {
         if !deleted::running_dirs().contains(layout.root()) {
             return Err(no_cluster(&layout));

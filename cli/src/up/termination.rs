@@ -58,7 +58,8 @@ pub(super) async fn watch<T>(
     [interrupted, forced]: &[CancellationToken; 2],
     stopping: impl Future<Output = T>,
 ) -> T {
-    let (mut stopping, dirs) = (pin!(stopping), layout.agent_dirs());
+    let mut stopping = pin!(stopping);
+    let dirs = layout.agent_dirs();
     let report = async {
         let mut shown = BTreeSet::new();
         loop {

@@ -211,7 +211,8 @@ impl WaitGoal {
                 let known = known_conditions(&kind.kind, object);
                 let is_known = known.iter().any(|known| known.eq_ignore_ascii_case(name));
                 (!is_known && !known.is_empty()).then(|| {
-                    let (kind, known) = (&kind.singular, known.join(", "));
+                    let kind = &kind.singular;
+                    let known = known.join(", ");
                     format!("a {kind} has no condition {name}; it has {known}")
                 })
             }

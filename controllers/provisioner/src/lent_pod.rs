@@ -246,10 +246,9 @@ mod tests {
         let template = agent_pod_template(Some(given), Some("stoa:1".to_owned()));
         let resources = "cpus=2;mem=1Gi;gpus=0".parse().unwrap();
         let spec = json!(agent_pod(&template, ("g", "uid"), "g-1", &resources, Vec::new()).spec);
-        let (agent, terms) = (
-            &spec["containers"][0],
-            &spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"],
-        );
+        let agent = &spec["containers"][0];
+        let terms = &spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+            ["nodeSelectorTerms"];
         assert_eq!(
             terms[0]["matchExpressions"],
             json!([zone, {"key": BORROWED, "operator": "DoesNotExist"}])

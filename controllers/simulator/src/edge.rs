@@ -189,7 +189,8 @@ fn open(file: &Path) -> FileResult<(String, Box<dyn BufRead>)> {
 }
 
 fn read_all(file: &Path, source: impl Read) -> FileResult<Vec<u8>> {
-    let (mut bytes, mut source) = (Vec::new(), source.take(FILE_BYTES_MAX + 1));
+    let mut bytes = Vec::new();
+    let mut source = source.take(FILE_BYTES_MAX + 1);
     source
         .read_to_end(&mut bytes)
         .map_err(|e| unreadable(file, e))?;

@@ -127,7 +127,8 @@ impl ServerModel {
     ) -> Result<Value, WriteRejection> {
         let target = &operation.target;
         let namespace = target.namespace.as_deref().unwrap_or_default();
-        let (resource, key) = (&target.resource, ObjectKey::new(namespace, &target.name));
+        let resource = &target.resource;
+        let key = ObjectKey::new(namespace, &target.name);
         let body = &operation.body;
         match (operation.verb, operation.subresource.as_deref()) {
             (TransactionVerb::Create, None) => self.create(resource, &key, body)?,
@@ -215,8 +216,10 @@ impl ServerModel {
         if matches!(resource, "tasks" | "taskgroups") {
             object["status"]["queuedAt"] = self.queued_at(resource, key, &object);
         }
-        let (given, revision) = (ModelMetadata::of(&object), self.objects.revision);
-        let (is_removal, has_uid) = (given.is_finalized(), given.uid.is_some());
+        let given = ModelMetadata::of(&object);
+        let revision = self.objects.revision;
+        let is_removal = given.is_finalized();
+        let has_uid = given.uid.is_some();
         let metadata = &mut object["metadata"];
         if !has_uid {
             let identity = match self.objects.get(resource, key).map(ModelMetadata::of) {

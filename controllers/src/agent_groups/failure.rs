@@ -55,10 +55,8 @@ pub(super) fn failure(
     now_ms: u64,
 ) -> Option<(&'static str, String)> {
     let host = agent.provisioning();
-    let (state, is_new) = (
-        host.map(|host| host.state),
-        agent.phase == AgentPhase::Registering,
-    );
+    let state = host.map(|host| host.state);
+    let is_new = agent.phase == AgentPhase::Registering;
     let reported = host.and_then(|host| host.reason.as_deref());
     let (reason, what) = match state {
         Some(HostState::Ended) if !is_new => (HostProvisioning::HOST_ENDED, "has ended".to_owned()),

@@ -135,7 +135,8 @@ impl<'a> CapacityPlanner<'a> {
                     template::new_agent(cache, group),
                     SlotOrigin::New(at),
                 );
-                let (spec, size) = (&group.object.spec, slot.account.total());
+                let spec = &group.object.spec;
+                let size = slot.account.total();
                 (
                     (
                         views[at].failed_ms(cache, now_ms),
@@ -224,7 +225,9 @@ impl<'a> CapacityPlanner<'a> {
 
     /// Adds the ready agents, those of no group first, and then those that are starting.
     fn add_existing_agents(&mut self, displaced: &[SchedulingUnit], replicas: &[&Arc<CachedTask>]) {
-        let (cache, allocator, ledger) = (self.cache, self.allocator, &self.allocator.ledger);
+        let cache = self.cache;
+        let allocator = self.allocator;
+        let ledger = &self.allocator.ledger;
         let mut stopping: BTreeMap<&ObjectName, Vec<&CachedTask>> = BTreeMap::new();
         let displaced = displaced.iter().flat_map(|unit| &unit.tasks);
         // Their successors exist already, and may be unable to run beside them.
@@ -260,7 +263,8 @@ impl<'a> CapacityPlanner<'a> {
             self.slots.push(slot);
         }
         for (at, new) in &self.templates {
-            let (view, origin) = (&self.views[*at], SlotOrigin::Starting(*at));
+            let view = &self.views[*at];
+            let origin = SlotOrigin::Starting(*at);
             let starting = view.members.iter().filter(|(agent, stage)| {
                 *stage == MemberStage::Starting && !allocator.is_retiring(&agent.name)
             });
@@ -309,7 +313,8 @@ impl<'a> CapacityPlanner<'a> {
 
     /// Plans the unit in the first of its framework's pools in which that is possible.
     fn plan_unit(&mut self, unit: &SchedulingUnit, progress: &mut ClassProgress) -> bool {
-        let (cache, Allocator { ledger, shares, .. }) = (self.cache, self.allocator);
+        let cache = self.cache;
+        let Allocator { ledger, shares, .. } = self.allocator;
         let framework = unit
             .tasks
             .first()

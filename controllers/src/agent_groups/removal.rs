@@ -61,7 +61,8 @@ impl LeavingAgent<'_> {
         writing: &mut BTreeSet<ObjectRef>,
         pass: &mut ScalingPass,
     ) {
-        let (agent, about) = (self.agent, object_ref(self.agent));
+        let agent = self.agent;
+        let about = object_ref(self.agent);
         let mut metadata = txn::preconditions(&agent.meta);
         metadata["finalizers"] = json!(other_finalizers(&agent.meta.finalizers));
         let is_untouched = agent.provisioning().is_none() && agent.phase == AgentPhase::Registering;

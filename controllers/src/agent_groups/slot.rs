@@ -46,10 +46,8 @@ impl<'a> PlanSlot<'a> {
             .on_agent(&agent.name)
             .filter(|offer| offer.may_be_accepted())
         {
-            let (owner, sources) = (
-                ChargeOwner::Offer(offer.key.clone()),
-                (&offer.charged_reserved, &offer.target.source),
-            );
+            let owner = ChargeOwner::Offer(offer.key.clone());
+            let sources = (&offer.charged_reserved, &offer.target.source);
             account = Cow::Owned(account.without_charge(&owner, sources, &offer.charged));
         }
         if !stopping.is_empty() {

@@ -33,12 +33,11 @@ pub(super) fn group_write(
     now_ms: u64,
 ) -> Option<TransactionOperation> {
     let group = view.group?;
-    let (about, meta) = (object_ref(group), &group.meta);
+    let about = object_ref(group);
+    let meta = &group.meta;
     let mut finalizers = other_finalizers(&meta.finalizers);
-    let (own, has_own) = (
-        HOST_FINALIZER.to_owned(),
-        finalizers.len() < meta.finalizers.len(),
-    );
+    let own = HOST_FINALIZER.to_owned();
+    let has_own = finalizers.len() < meta.finalizers.len();
     if meta.deleting == has_own && (!meta.deleting || view.state.size() == 0) {
         finalizers.extend((!meta.deleting).then_some(&own));
         let mut metadata = txn::preconditions(meta);
@@ -69,12 +68,10 @@ fn status(
         .members
         .iter()
         .filter(|(agent, stage)| *stage == MemberStage::Registered && agent.is_ready());
-    let (problem, limit) = (
-        problem(view)
-            .or(mismatched.map(mismatch))
-            .or_else(|| unreachable(view)),
-        limit(view, outcome),
-    );
+    let problem = problem(view)
+        .or(mismatched.map(mismatch))
+        .or_else(|| unreachable(view));
+    let limit = limit(view, outcome);
     let reason = problem
         .as_ref()
         .or(limit.as_ref())

@@ -99,7 +99,8 @@ pub(super) fn is_like(agent: &CachedAgent, new: &CachedAgent) -> bool {
 /// group's minimum.
 pub(super) fn is_outdated(agent: &CachedAgent, group: &CachedAgentGroup) -> bool {
     let template = &group.object.spec.template;
-    let (resources, mut attributes) = (template.resources.exact().ok(), template.attributes.iter());
+    let resources = template.resources.exact().ok();
+    let mut attributes = template.attributes.iter();
     agent.unschedulable
         || agent.member.as_ref().map(|host| &host.resources) != resources.as_ref()
         || attributes.any(|(name, value)| agent.attributes.get(name) != Some(value))

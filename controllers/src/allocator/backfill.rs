@@ -101,7 +101,8 @@ impl AllocationRound<'_> {
         if !self.allocator.allows_backfill() {
             return None;
         }
-        let (pool, unit) = (context.pool, context.unit);
+        let pool = context.pool;
+        let unit = context.unit;
         let by_right = match context.cause {
             PlacementCause::Order => {
                 starvation.bypass((self.cache, shares, self.queue), pool, unit, self.now_ms)

@@ -101,7 +101,8 @@ impl AllocationRound<'_> {
         unit: &SchedulingUnit,
         among: Option<&BTreeSet<ObjectName>>,
     ) -> Result<(), BindFailure> {
-        let (shares, total) = (&self.allocator.shares, self.allocator.ledger.total());
+        let shares = &self.allocator.shares;
+        let total = self.allocator.ledger.total();
         let pools = SchedulingQueue::candidate_pools(self.cache, shares, total, framework, unit);
         let mut failure = BindFailure::Quota;
         let revocable = pools
@@ -170,8 +171,9 @@ impl AllocationRound<'_> {
         candidates: Option<&BTreeSet<ObjectName>>,
         place: impl FnOnce(&mut Self, &mut BindContext<'_>) -> Result<(), BindFailure>,
     ) -> Result<(), BindFailure> {
-        let (shares, ledger, total) =
-            (&self.allocator.shares, &self.allocator.ledger, unit.total());
+        let shares = &self.allocator.shares;
+        let ledger = &self.allocator.ledger;
+        let total = unit.total();
         // Check limits first, which is cheaper than scanning agents.
         shares
             .within_limits(pool, &total)
@@ -305,7 +307,8 @@ impl AllocationRound<'_> {
         let gang_ports = static_ports(&context.unit.tasks);
         let mut left: Vec<usize> = (0..members.len()).collect();
         while !left.is_empty() {
-            let (mut postponed, mut failure) = (Vec::new(), BindFailure::Capacity);
+            let mut postponed = Vec::new();
+            let mut failure = BindFailure::Capacity;
             for (at, member) in left.iter().filter_map(|at| Some((*at, members.get(*at)?))) {
                 let mut request = member.placement(self.cache, context.pool, &context.bypass);
                 request.pinned_agent = assigned.get(at).copied().or(request.pinned_agent);
@@ -363,7 +366,8 @@ impl AllocationRound<'_> {
         agent: &ObjectName,
         source: &ResourceSource,
     ) -> bool {
-        let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
+        let ledger = &self.allocator.ledger;
+        let shares = &self.allocator.shares;
         source.as_ref().is_none_or(|reservation| {
             let beyond = (ledger.account(agent)).beyond_reservation(reservation, request.resources);
             let excess = shares.withheld_excess(request.pool, ledger.free(), &beyond);
@@ -377,7 +381,8 @@ impl AllocationRound<'_> {
         request: &PlacementRequest<'_>,
         ChosenAgent { agent, source, .. }: &ChosenAgent,
     ) -> bool {
-        let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
+        let ledger = &self.allocator.ledger;
+        let shares = &self.allocator.shares;
         let reserved_for = ledger.account(agent).reserved_for(source);
         let within = shares.within_limits_with_reserved(
             ledger,

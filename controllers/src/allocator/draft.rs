@@ -138,11 +138,10 @@ impl Allocator {
         now_ms: u64,
     ) -> Option<QueuedWrite> {
         let offer = self.offers.get(key)?;
-        let (target, sharers) = (&offer.target, self.sharers_of(cache, offer, now_ms));
-        let (framework, agent) = (
-            cache.frameworks.get(&target.framework),
-            cache.agents.get(&target.agent),
-        );
+        let target = &offer.target;
+        let sharers = self.sharers_of(cache, offer, now_ms);
+        let framework = cache.frameworks.get(&target.framework);
+        let agent = cache.agents.get(&target.agent);
         let described = agent.filter(|_| framework.is_some_and(|it| !it.is_mesos));
         let labels = described.map(|agent| {
             let mut all = agent.attributes.clone();

@@ -193,7 +193,8 @@ impl AllocationRound<'_> {
     /// Activates the external frameworks that want offers and have not yet been checked against all
     /// free capacity.
     pub(super) fn activate_externals(&mut self) {
-        let (cache, now_ms) = (self.cache, self.now_ms);
+        let cache = self.cache;
+        let now_ms = self.now_ms;
         let allocator = &mut *self.allocator;
         let external_state = &mut allocator.external_state;
         if allocator.externals.is_empty() {
@@ -211,10 +212,8 @@ impl AllocationRound<'_> {
         if external_state.offerable.is_empty() {
             return;
         }
-        let (stamp, unknown) = (
-            allocator.ledger.stamp(),
-            Shares::offer_request(allocator.ledger.free()),
-        );
+        let stamp = allocator.ledger.stamp();
+        let unknown = Shares::offer_request(allocator.ledger.free());
         let mut requests = allocator.demands.requests().peekable();
         for key in &allocator.externals {
             while requests.next_if(|(owner, ..)| *owner < key).is_some() {}

@@ -228,7 +228,8 @@ mod tests {
 
     #[test]
     fn repeated_declines_lengthen_the_filter() {
-        let (framework, pool) = (ObjectKey::new("default", "f"), ObjectName::from("p"));
+        let framework = ObjectKey::new("default", "f");
+        let pool = ObjectName::from("p");
         let mut filters = DeclineFilters::default();
         let mut times = Vec::new();
         for _ in 0..DECLINES_BEFORE_BACKOFF + 4 {

@@ -54,7 +54,9 @@ impl<'a> AllocationRound<'a> {
 
     /// Returns the `count` least loaded agents on which some member fits.
     fn free_slots(&self, context: &BindContext<'_>, count: usize) -> Vec<PackingSlot<'a>> {
-        let (members, ledger, pool) = (context.members, &self.allocator.ledger, &context.pool.name);
+        let members = context.members;
+        let ledger = &self.allocator.ledger;
+        let pool = &context.pool.name;
         let buckets = ledger.load_buckets();
         let buckets = buckets.filter(|bucket| {
             members
@@ -64,7 +66,8 @@ impl<'a> AllocationRound<'a> {
         let slots = buckets
             .flat_map(|bucket| bucket.ascending(None))
             .filter_map(|(_, name)| {
-                let (agent, account) = (self.cache.agents.get(name)?, ledger.account(name));
+                let agent = self.cache.agents.get(name)?;
+                let account = ledger.account(name);
                 let without_offers = self.account_for(context, name);
                 let account = without_offers.as_ref().unwrap_or(account);
                 let own = account

@@ -37,10 +37,8 @@ impl Allocator {
     /// Whether limits, caps and guarantees leave the framework no usable resources in this pool, on any
     /// agent. This check avoids a scan of all agents.
     pub(super) fn is_out_of_quota(&self, framework: &CachedFramework, pool: &str) -> bool {
-        let (free, minimums) = (
-            self.ledger.free(),
-            framework.demand.requirements.minimums(pool),
-        );
+        let free = self.ledger.free();
+        let minimums = framework.demand.requirements.minimums(pool);
         let is_short = |minimum: &Resources, (name, all): (&str, Milli)| {
             // No task can run with only CPU or only memory.
             let min = minimum
@@ -144,14 +142,17 @@ impl AllocationRound<'_> {
         slice: bool,
     ) -> bool {
         let requirements = &to.framework.demand.requirements;
-        let (minimums, total) = (requirements.minimums(&to.pool), &requirements.total);
+        let minimums = requirements.minimums(&to.pool);
+        let total = &requirements.total;
         let mut sources = self.sources(&agent.name, to);
         let mut reserved = ReservedParts::new();
         if to.framework.is_mesos {
-            let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
+            let ledger = &self.allocator.ledger;
+            let shares = &self.allocator.shares;
             let account = ledger.account(&agent.name);
             for source in sources.extract_if(.., |source| source.is_some()) {
-                let (owner, free) = (account.reserved_for(&source), account.free(&source));
+                let owner = account.reserved_for(&source);
+                let free = account.free(&source);
                 let part = shares.clamp_to_limits(ledger, &to.pool, owner, &free);
                 reserved.extend(source.filter(|_| !part.is_zero()).map(|key| (key, part)));
             }
@@ -268,7 +269,8 @@ impl AllocationRound<'_> {
         base: &Resources,
     ) -> Option<Resources> {
         let minimums = to.framework.demand.requirements.minimums(&to.pool);
-        let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
+        let ledger = &self.allocator.ledger;
+        let shares = &self.allocator.shares;
         let free = ledger
             .account(&target.agent)
             .free(&target.source)
@@ -378,7 +380,8 @@ mod tests {
     #[test]
     fn a_slice_is_at_min_the_frameworks_minimum() {
         let resources = |text: &str| text.parse::<ResourceList>().unwrap().exact().unwrap();
-        let (total, free) = (resources("cpus=16;gpus=8"), resources("cpus=3;gpus=8"));
+        let total = resources("cpus=16;gpus=8");
+        let free = resources("cpus=3;gpus=8");
         for (minimum, expected) in [
             ("gpus=1", "cpus=2;gpus=1"),
             ("cpus=2.5", "cpus=2.5;gpus=1"),

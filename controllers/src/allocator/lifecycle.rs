@@ -61,7 +61,8 @@ impl Allocator {
                     entry.resources.clone_from(&offer.resources);
                     entry.conversions.clone_from(&offer.conversions);
                     entry.accepted_by.clone_from(&offer.accepted_by);
-                    let (launched, version) = (&offer.launched, offer.meta.version);
+                    let launched = &offer.launched;
+                    let version = offer.meta.version;
                     self.on_accepted(
                         cache,
                         &offer.key,

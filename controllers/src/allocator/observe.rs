@@ -272,7 +272,8 @@ impl Allocator {
         delta: &ObjectDelta<CachedFramework>,
     ) -> Vec<QueuedWrite> {
         let key = &delta.latest().key;
-        let (old, new) = (delta.old.as_deref(), delta.new.as_deref());
+        let old = delta.old.as_deref();
+        let new = delta.new.as_deref();
         self.shares
             .set_default_pool(key, new.map(|framework| &framework.pool));
         if new.is_some_and(|framework| framework.scheduler == Scheduler::External) {

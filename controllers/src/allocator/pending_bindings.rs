@@ -355,10 +355,8 @@ impl Allocator {
     /// that would let a later task start first.
     fn resend_binding(&mut self, cache: &ObjectCache, keys: &[ObjectKey]) -> Option<QueuedWrite> {
         let unchanged = keys.iter().map(|key| {
-            let (pending, task) = (
-                self.pending_bindings.entries.get_mut(key)?,
-                cache.tasks.get(key)?,
-            );
+            let pending = self.pending_bindings.entries.get_mut(key)?;
+            let task = cache.tasks.get(key)?;
             pending.resends += 1;
             pending.sent_version = task.meta.version;
             let is_valid = task.is_pending()

@@ -26,7 +26,8 @@ impl Allocator {
                 .map(|a| a.as_str().into())
                 .collect()
         };
-        let (before, after) = (agents(&delta.old), agents(&delta.new));
+        let before = agents(&delta.old);
+        let after = agents(&delta.new);
         for agent in before.difference(&after) {
             self.ledger.set_hold(agent, &key, None);
         }

@@ -62,11 +62,10 @@ impl AllocationRound<'_> {
     }
 
     fn grant_revocable(&mut self, to: &OfferRecipient, agent: &CachedAgent) -> bool {
-        let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
-        let (account, requirements) = (
-            ledger.account(&agent.name),
-            &to.framework.demand.requirements,
-        );
+        let ledger = &self.allocator.ledger;
+        let shares = &self.allocator.shares;
+        let account = ledger.account(&agent.name);
+        let requirements = &to.framework.demand.requirements;
         let has_opted_in = || {
             requirements.revocable
                 || self

@@ -12,7 +12,8 @@ use crate::object_cache::{ObjectCache, ObjectDelta};
 /// Returns what a Volume is charged. Until the agent has shrunk it, that is its old size. The space
 /// of a destroyed Mesos volume is free at once, because the same ACCEPT may use it.
 fn volume_charge(volume: &CachedVolume) -> Option<(ChargeTarget, VolumeCharge)> {
-    let (spec, status) = (&volume.object.spec, volume.object.status.as_ref()?);
+    let spec = &volume.object.spec;
+    let status = volume.object.status.as_ref()?;
     if volume.meta.deleting && spec.mesos.is_some() {
         return None;
     }

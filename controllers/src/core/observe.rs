@@ -113,7 +113,8 @@ impl ControllerCore {
         self.allocator.dirty = true;
         let mut writes = self.allocator.observe_task(&self.cache, delta);
         self.hold_for_successor(delta, now_ms);
-        let (task, old) = (delta.latest(), delta.old.as_deref());
+        let task = delta.latest();
+        let old = delta.old.as_deref();
         if task.is_pending() {
             self.dequeue_if_assumed(&task.key);
         }

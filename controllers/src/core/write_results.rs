@@ -44,7 +44,8 @@ impl ControllerCore {
             WriteTag::Reconciler(index, about) => {
                 self.agent_groups.on_reconciled(about, &result);
                 if let Err(rejection) = &result {
-                    let (code, message) = (rejection.code, &rejection.message);
+                    let code = rejection.code;
+                    let message = &rejection.message;
                     tracing::debug!(?about, code, message, "write rejected");
                     // The rejected write may have been an eviction. Forget that eviction, or it
                     // would count against the task's disruption budget forever.

@@ -44,10 +44,8 @@ pub(super) fn size(
         let limits = levels
             .flat_map(|level| &level.limits)
             .filter_map(|(name, limit)| Some((name.as_str(), Milli::new(*limit)?)));
-        let (headroom, total) = (
-            sum_scalars([&headroom, offered]),
-            framework.demand.requirements.total.iter(),
-        );
+        let headroom = sum_scalars([&headroom, offered]);
+        let total = framework.demand.requirements.total.iter();
         for (name, max) in limits
             .chain(headroom.scalars())
             .chain(total.flat_map(Resources::scalars))
@@ -111,7 +109,8 @@ fn largest_agent(
         .by_load()
         .take(AGENTS_MAX)
         .filter_map(|(_, name)| {
-            let (agent, account) = (view.cache.agents.get(name)?, view.ledger.account(name));
+            let agent = view.cache.agents.get(name)?;
+            let account = view.ledger.account(name);
             if !may_offer(view.cache, framework, pool, agent, view.now_ms)
                 || account.excluding_reservation(&pool.name).is_some()
             {

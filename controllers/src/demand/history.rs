@@ -245,7 +245,8 @@ impl OfferHistory {
         if self.last_offers.len() == LAST_OFFERS_MAX {
             self.last_offers.pop_front();
         }
-        let (agent, resources) = (offer.target.agent.clone(), offer.resources.without_ports());
+        let agent = offer.target.agent.clone();
+        let resources = offer.resources.without_ports();
         self.last_offers
             .push_back((now_ms, agent, resources, outcome));
         self.expiries = match outcome {

@@ -151,7 +151,8 @@ type Found = (DemandSource, Vec<Arc<CachedTask>>);
 impl Inference<'_> {
     /// Returns the demand that the framework or its pool has stated, if any. It may have no tasks.
     fn stated(&mut self) -> Option<Found> {
-        let (framework, history) = (self.framework, self.history);
+        let framework = self.framework;
+        let history = self.history;
         let requested = framework
             .demand
             .requested

@@ -53,7 +53,8 @@ impl Inference<'_> {
     }
 
     fn class_demand(&mut self, class: &TaskClass) -> ClassDemand {
-        let (view, framework) = (self.view, self.framework);
+        let view = self.view;
+        let framework = self.framework;
         let mut units = view
             .queue
             .all_units(view.cache, &framework.key, class)

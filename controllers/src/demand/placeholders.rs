@@ -111,7 +111,8 @@ impl Demands {
                     &owner,
                 ),
             };
-            let (is_gone, known) = (wanted.is_none(), (deltas.len(), demand.source));
+            let is_gone = wanted.is_none();
+            let known = (deltas.len(), demand.source);
             let mut wanted = wanted.unwrap_or_default();
             let pending = wanted.pending.take();
             let may_preempt = wanted.may_preempt;

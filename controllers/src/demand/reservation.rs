@@ -156,7 +156,8 @@ impl ReservationWait {
         view: &DemandView<'_>,
         reservation: &CachedReservation,
     ) -> Wanted {
-        let (namespace, pool) = (&reservation.key.namespace, &reservation.pool);
+        let namespace = &reservation.key.namespace;
+        let pool = &reservation.pool;
         if reservation.status.is_ahead()
             || view.cache.pools.get(pool).is_none()
             || view.cache.pool_denied(namespace, pool).is_some()
@@ -209,7 +210,8 @@ impl ReservationWait {
             .take(AGENTS_MAX)
             .map(|(_, agent)| agent);
         let candidates = self.target.iter().chain(others).filter_map(|name| {
-            let (agent, account) = (view.cache.agents.get(name)?, view.ledger.account(name));
+            let agent = view.cache.agents.get(name)?;
+            let account = view.ledger.account(name);
             let (staying, leaving): (Vec<_>, Vec<_>) =
                 view.cache.tasks_on(name).partition(|task| {
                     let pool = view.cache.charged_pool(task);

@@ -105,7 +105,8 @@ mod tests {
     fn server(seen: &Arc<Mutex<Vec<Value>>>, code: u16, reply: Value) -> Client {
         let seen = Arc::clone(seen);
         let service = tower::service_fn(move |request: Request<Body>| {
-            let (seen, reply) = (Arc::clone(&seen), reply.to_string());
+            let seen = Arc::clone(&seen);
+            let reply = reply.to_string();
             async move {
                 let body = request.into_body().collect().await.unwrap().to_bytes();
                 seen.lock()

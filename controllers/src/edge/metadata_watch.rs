@@ -168,7 +168,8 @@ pub(super) async fn verify_owners(
 
 /// Returns the uid of the object that currently has this name.
 async fn current_uid(client: &Client, object: &ObjectRef) -> Result<Option<String>, Error> {
-    let (client, resource) = (client.clone(), api_resource(&object.resource_type));
+    let client = client.clone();
+    let resource = api_resource(&object.resource_type);
     let api: Api<DynamicObject> = if object.resource_type.namespaced {
         Api::namespaced_with(client, &object.key.namespace, &resource)
     } else {

@@ -105,7 +105,8 @@ async fn delete_each(api: &Api<DynamicObject>, objects: &[&PartialObject]) {
     for chunk in objects.chunks(CONCURRENCY) {
         let mut deletions = JoinSet::new();
         for object in chunk {
-            let (api, name) = (api.clone(), object.key.name.clone());
+            let api = api.clone();
+            let name = object.key.name.clone();
             deletions.spawn(async move {
                 // Ignore this error: the caller already reports the error from deleting the whole
                 // collection.

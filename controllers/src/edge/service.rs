@@ -319,9 +319,11 @@ impl ControllerLoop {
     }
 
     fn submit(&mut self, batch: BatchId, operations: Arc<[WriteOperation]>) {
-        let (client, epoch) = (self.options.client.clone(), self.options.epoch);
+        let client = self.options.client.clone();
+        let epoch = self.options.epoch;
         let fence = self.fence.clone();
-        let (inbox, deposed) = (self.inbox.clone(), self.deposed.clone());
+        let inbox = self.inbox.clone();
+        let deposed = self.deposed.clone();
         let request_id = request_id(self.run_id, epoch, batch);
         self.tasks.spawn(async move {
             match send::submit(&client, fence.guards(), request_id, &operations).await {
@@ -338,7 +340,8 @@ impl ControllerLoop {
     }
 
     fn verify(&mut self, owners: Vec<OwnerRef>) {
-        let (client, inbox) = (self.options.client.clone(), self.inbox.clone());
+        let client = self.options.client.clone();
+        let inbox = self.inbox.clone();
         self.tasks.spawn(async move {
             let seen = metadata_watch::verify_owners(&client, owners).await;
             inbox.send(Event::OwnersVerified(seen)).await.ok();
@@ -346,7 +349,8 @@ impl ControllerLoop {
     }
 
     fn purge_namespace(&mut self, namespace: String) {
-        let (client, inbox) = (self.options.client.clone(), self.inbox.clone());
+        let client = self.options.client.clone();
+        let inbox = self.inbox.clone();
         self.tasks.spawn(async move {
             let left = purge_namespace::purge(&client, &namespace).await;
             inbox

@@ -334,7 +334,8 @@ mod tests {
 
     #[test]
     fn changed_explanation_updates_all_tasks_and_unchanged_only_new_tasks() {
-        let (mut class_states, one) = (ClassExplanations::default(), class_key(1));
+        let mut class_states = ClassExplanations::default();
+        let one = class_key(1);
         class_states.task_count = 1_000;
         class_states.add_task(&one, &task("a"), None, 0);
         class_states.add_task(&one, &task("b"), None, 0);
@@ -362,8 +363,9 @@ mod tests {
 
     #[test]
     fn nothing_is_due_unless_something_changes() {
-        let (mut class_states, one, two) =
-            (ClassExplanations::default(), class_key(1), class_key(2));
+        let mut class_states = ClassExplanations::default();
+        let one = class_key(1);
+        let two = class_key(2);
         for class_key in [&one, &two] {
             class_states.add_task(class_key, &task("a"), None, 0);
             class_states.update(class_key, explanation("x"), 7, 0, 1_000);

@@ -285,7 +285,8 @@ impl Explainer {
     /// Assigns the task to its class. Returns an Event once the task has been pending for
     /// `EVENT_DELAY_MS`.
     fn visit_one(&mut self, view: ExplainContext<'_>, key: &ObjectKey) -> Option<EventRecord> {
-        let (task, now_ms) = (view.cache.queued_task(key)?, view.now_ms);
+        let task = view.cache.queued_task(key)?;
+        let now_ms = view.now_ms;
         let wait = self.tasks.get_mut(key)?;
         wait.at_ms = None;
         let (framework, class) = match view.queue.position(key) {

@@ -58,12 +58,15 @@ pub(super) fn list(mut names: Vec<String>) -> String {
 
 /// Says who borrowed the guarantee within which the unit fits, or that it fits within none.
 fn guarantee(view: ExplainContext<'_>, request: &ScanRequest, total: &Resources) -> Option<String> {
-    let (cache, shares, pool) = (view.cache, &view.allocator.shares, &request.pool.name);
+    let cache = view.cache;
+    let shares = &view.allocator.shares;
+    let pool = &request.pool.name;
     let covering = shares.covering_pools(pool, total);
     let levels = self_and_ancestors(pool).filter_map(|level| cache.pools.get(level));
     let guaranteed = levels.filter(|level| !level.guarantees.is_zero());
     let level = guaranteed.min_by_key(|level| !covering.contains(&&level.name))?;
-    let (name, promised) = (&level.name, &level.guarantees);
+    let name = &level.name;
+    let promised = &level.guarantees;
     if covering.is_empty() {
         let unused = promised.saturating_sub(&shares.subtree_allocation(name));
         let unused = if unused.is_zero() {
@@ -111,7 +114,8 @@ fn served_first(
     work: &mut usize,
 ) -> Option<String> {
     let ExplainContext { cache, queue, .. } = view;
-    let (shares, namespace) = (&view.allocator.shares, request.namespace());
+    let shares = &view.allocator.shares;
+    let namespace = request.namespace();
     let own = queue.contender(shares, framework, &request.pool.name, &request.unit);
     let others = queue
         .frameworks()
@@ -302,7 +306,8 @@ fn add_unknown_start(
     let Some(members) = request.unit.members(ledger.total()) else {
         return;
     };
-    let (pool, unit) = (&request.pool.name, &request.unit);
+    let pool = &request.pool.name;
+    let unit = &request.unit;
     let is_planned = unit.tasks.iter().any(|it| view.starts.contains(&it.key));
     // The search does not count tasks.
     if is_planned || shares.exceeded_cap(pool, unit.running_count()).is_some() {

@@ -61,7 +61,8 @@ pub(super) fn exceeds_cluster(
     request: &ScanRequest,
     total: &Resources,
 ) -> Option<Explanation> {
-    let (ledger, count) = (&view.allocator.ledger, request.unit.tasks.len());
+    let ledger = &view.allocator.ledger;
+    let count = request.unit.tasks.len();
     let text = match total
         .scalars()
         .find(|(resource, need)| *need > ledger.total().get(resource))
@@ -98,7 +99,8 @@ pub(super) fn exceeds_unguaranteed(
     request: &ScanRequest,
     total: &Resources,
 ) -> Option<Explanation> {
-    let (cache, pool) = (view.cache, &request.pool);
+    let cache = view.cache;
+    let pool = &request.pool;
     let levels = || self_and_ancestors(&pool.name).filter_map(|level| cache.pools.get(level));
     let has_reservation = self_and_ancestors(&pool.name).any(|level| {
         view.allocator
@@ -121,7 +123,8 @@ pub(super) fn exceeds_unguaranteed(
         let all = view.allocator.ledger.total().get(resource);
         let left = all.saturating_sub(kept.get(resource));
         (need > left && left < all).then(|| {
-            let (need, left) = (amount_text(resource, need), amount_text(resource, left));
+            let need = amount_text(resource, need);
+            let left = amount_text(resource, left);
             let text = format!(
                 "{} requests {need} {resource}, and the guarantees of other pools leave {left}",
                 requester(&request.unit)
@@ -162,7 +165,8 @@ pub(super) fn guarantees_may_block(
     total: &Resources,
     all_end: bool,
 ) -> bool {
-    let (cache, ledger) = (view.cache, &view.allocator.ledger);
+    let cache = view.cache;
+    let ledger = &view.allocator.ledger;
     let kept = kept_by_others(cache, &request.pool);
     if Resources::min(&sum_scalars(&kept), total).is_zero() {
         return false;
@@ -175,7 +179,8 @@ pub(super) fn guarantees_may_block(
         .into_iter()
         .any(|mut kept| {
             let slots = ledger.by_load().filter_map(|(_, name)| {
-                let (agent, account) = (cache.agents.get(name)?, ledger.account(name));
+                let agent = cache.agents.get(name)?;
+                let account = ledger.account(name);
                 let here = kept.last().cloned().unwrap_or_default();
                 let slot = PackingSlot::new(
                     agent,
@@ -215,7 +220,8 @@ pub(super) fn explain_limit(
         starvation,
         ..
     } = view.allocator;
-    let (pool, count) = (&request.pool.name, request.unit.running_count());
+    let pool = &request.pool.name;
+    let count = request.unit.running_count();
     if let Some((level, cap)) = shares.exceeded_cap(pool, count).filter(|_| count > 0) {
         return Some(explain_cap(level, cap));
     }
@@ -247,7 +253,8 @@ pub(super) fn explain_limit(
             Some(remedy.to_owned()),
         ));
     };
-    let (pool, resource) = (&hit.pool, &hit.resource);
+    let pool = &hit.pool;
+    let resource = &hit.resource;
     let this = if request.unit.tasks.len() > 1 {
         "its group"
     } else {

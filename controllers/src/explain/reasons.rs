@@ -60,7 +60,8 @@ pub(super) fn explain_preemption(
     view: ExplainContext<'_>,
     (framework, class): &(ObjectKey, TaskClass),
 ) -> Option<Explanation> {
-    let (mut victims, mut units) = (Vec::new(), Vec::new());
+    let mut victims = Vec::new();
+    let mut units = Vec::new();
     for (unit, own) in view.preemptor.nominations_of(framework, class) {
         victims.extend(own);
         units.extend(unit.tasks.first().map(|task| format!("task {}", task.key)));
@@ -165,7 +166,8 @@ fn prepare_scan(
         starvation,
         ..
     } = view.allocator;
-    let (cache, total) = (view.cache, unit.total());
+    let cache = view.cache;
+    let total = unit.total();
     let pools = SchedulingQueue::candidate_pools(cache, shares, ledger.total(), framework, &unit);
     let pools = pools.iter().filter_map(|pool| cache.pools.get(pool));
     let pool = pools.min_by_key(|pool| {
@@ -266,10 +268,8 @@ fn explain_result(
         .as_ref()
         .filter(|_| found.fits == 0)
         .map(|closest| closest.remedy);
-    let (fits, is_gang) = (
-        found.fits > 0,
-        request.unit.tasks.len() > 1 && !request.unit.colocated,
-    );
+    let fits = found.fits > 0;
+    let is_gang = request.unit.tasks.len() > 1 && !request.unit.colocated;
     let mut explanation = explain_agents(view, &request, &total, found);
     if !fits && remedy.is_none_or(|remedy| remedy >= AgentRemedy::Size) {
         if let Some(mut limited) = exceeds_limit(view.cache, &request.pool, &request.unit)
@@ -359,7 +359,8 @@ fn explain_agents(
         closest,
     } = found;
     let member = request.member();
-    let (count, namespace) = (request.unit.tasks.len(), request.namespace());
+    let count = request.unit.tasks.len();
+    let namespace = request.namespace();
     let is_part = member
         .as_ref()
         .is_some_and(|member| member.tasks.len() < count);

@@ -173,7 +173,8 @@ impl DrfClaim {
 
     /// Returns why this claim is served before `other`, or `None` if it is not.
     pub(super) fn precedes(&self, other: &Self, basis: &ShareBasis) -> Option<Precedence> {
-        let (own, theirs) = (self.dominant_rank(basis), other.dominant_rank(basis));
+        let own = self.dominant_rank(basis);
+        let theirs = other.dominant_rank(basis);
         if own >= theirs {
             let overtakes =
                 own.is_near(&theirs, other.share_after(basis)) && own.past < theirs.past;

@@ -152,7 +152,8 @@ impl Shares {
         if all == 0 {
             return 0;
         }
-        let (mut withheld, mut own) = (all, 0);
+        let mut withheld = all;
+        let mut own = 0;
         for node in self
             .self_and_ancestors(pool)
             .take_while(|node| *node.name != *level)

@@ -239,7 +239,9 @@ impl PoolNode {
     /// Returns the pool's claim among its siblings, on behalf of the child that has the claim
     /// `child`. The other children count only in the resources that the request contests.
     pub(super) fn claim_for(&self, child: DrfClaim, basis: &ShareBasis) -> DrfClaim {
-        let (pool, next, mut allocated) = (self.pool.as_ref(), child.next, child.allocated);
+        let pool = self.pool.as_ref();
+        let next = child.next;
+        let mut allocated = child.allocated;
         for resource in &next.contested {
             allocated.set(resource, self.subtree.get(resource));
         }

@@ -148,7 +148,8 @@ impl<K: Ord + Hash + Clone> DrfOrder<K> {
         let Some((old, old_bucket)) = known else {
             return self.insert(client, claim, bucket);
         };
-        let (before, after) = (bucket_rank(old, old_bucket), bucket_rank(&claim, &bucket));
+        let before = bucket_rank(old, old_bucket);
+        let after = bucket_rank(&claim, &bucket);
         if !self.buckets.is_empty() && (before != after || *old_bucket != bucket) {
             if let Some(ranks) = self.buckets.get_mut(old_bucket) {
                 ranks.remove(&(before, client.clone()));
@@ -206,7 +207,8 @@ impl<K: Ord + Hash + Clone> DrfOrder<K> {
             if share.per_weight(claim.weight_milli) == rank.share {
                 return Some((client.clone(), may_be_overtaken(&rank, claim)));
             }
-            let (client, claim) = (client.clone(), claim.clone());
+            let client = client.clone();
+            let claim = claim.clone();
             self.remove(&client);
             self.insert(&client, claim, bucket);
         }
@@ -235,7 +237,8 @@ impl<K: Ord + Hash + Clone> DrfOrder<K> {
         {
             return Some(best);
         }
-        let (mut least, mut ceiling) = (first.past, claim.share_after(basis));
+        let mut least = first.past;
+        let mut ceiling = claim.share_after(basis);
         for (rank, client, claim) in heads.into_iter().skip(1) {
             if !rank.is_near(&first, ceiling) {
                 break;
@@ -332,7 +335,8 @@ mod tests {
 
     #[test]
     fn new_total_changes_which_client_is_first() {
-        let (mut order, mut basis) = (DrfOrder::default(), ShareBasis::default());
+        let mut order = DrfOrder::default();
+        let mut basis = ShareBasis::default();
         basis.set_total(&resources("cpus=100;gpus=10"));
         for (client, has) in [
             ("a", "cpus=20;gpus=1"),

@@ -412,7 +412,8 @@ mod tests {
 
     #[test]
     fn unused_reserved_resources_are_not_free() {
-        let (agent, reservation) = (ObjectName::from("n"), ObjectKey::new("default", "r"));
+        let agent = ObjectName::from("n");
+        let reservation = ObjectKey::new("default", "r");
         let own = Some(reservation.clone());
         let mut ledger = Ledger::default();
         let left = |ledger: &Ledger, source: &ResourceSource| {
@@ -429,13 +430,12 @@ mod tests {
         };
         ledger.set_hold(&agent, &reservation, Some(held));
         assert_eq!(left(&ledger, &None), resources("cpus=5;ports=[1-10]"));
-        let (task, one) = (
-            ChargeOwner::Task("t".to_owned()),
-            resources("cpus=1;ports=[2-3]"),
-        );
+        let task = ChargeOwner::Task("t".to_owned());
+        let one = resources("cpus=1;ports=[2-3]");
         ledger.charge(&agent, &task, &None, &one);
         assert_eq!(left(&ledger, &None), resources("cpus=4;ports=[1,4-10]"));
-        let (other, two) = (ChargeOwner::Task("u".to_owned()), resources("cpus=2"));
+        let other = ChargeOwner::Task("u".to_owned());
+        let two = resources("cpus=2");
         ledger.charge(&agent, &other, &own, &two);
         assert_eq!(left(&ledger, &None), resources("cpus=4;ports=[1,4-10]"));
         assert_eq!(left(&ledger, &own), resources("cpus=1"));

@@ -383,8 +383,10 @@ mod tests {
             "spec": {"framework": "f", "topologySpreadConstraints": [spread]},
         });
         let task = CachedTask::parse(serde_json::from_value(task).unwrap(), 0);
-        let (index, cache) = (AffinityIndex::default(), ObjectCache::default());
-        let (mut shape, agent) = (TaskShape::clone(&task.shape), ObjectName::from("a"));
+        let index = AffinityIndex::default();
+        let cache = ObjectCache::default();
+        let mut shape = TaskShape::clone(&task.shape);
+        let agent = ObjectName::from("a");
         shape.rules.as_mut().unwrap().namespace = "n".into();
         let queued = || -> usize {
             let state = index.state();

@@ -124,7 +124,8 @@ fn anti_affinity_terms(
 
 /// Returns every rule that needs counts, with its topology key and selector.
 fn topology_rules(rules: &PlacementRules) -> Vec<(TopologyRule, String, TaskSelector)> {
-    let (namespace, labels) = (&rules.namespace, &rules.labels);
+    let namespace = &rules.namespace;
+    let labels = &rules.labels;
     let of_term = |rule: TopologyRule, term: &PodAffinityTerm| {
         let selector = TaskSelector::from_term(term, namespace, labels);
         (rule, term.topology_key.clone(), selector)
@@ -411,10 +412,8 @@ impl DomainCounts {
             TopologyRule::HardSpread { skew, domains, .. } => {
                 let domain_name = domain_name.ok_or_else(nowhere)?;
                 let few = self.counts.len() < domains;
-                let (count, min_count) = (
-                    self.count(domain_name),
-                    if few { 0 } else { self.min_count() },
-                );
+                let count = self.count(domain_name);
+                let min_count = if few { 0 } else { self.min_count() };
                 if count + u32::from(self.matches_self) <= min_count.saturating_add(skew) {
                     return Ok(());
                 }

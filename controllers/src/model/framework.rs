@@ -271,7 +271,8 @@ impl Cacheable for CachedFramework {
     type Kind = kinds::Framework;
 
     fn parse(kind: kinds::Framework, _now_ms: u64) -> Self {
-        let (spec, status) = (kind.spec, kind.status.unwrap_or_default());
+        let spec = kind.spec;
+        let status = kind.status.unwrap_or_default();
         let pool: ObjectName = spec.pool.as_str().into();
         let mut pools: Vec<ObjectName> = Vec::new();
         for further in spec
@@ -336,10 +337,8 @@ mod tests {
 
     #[test]
     fn a_connected_framework_wants_offers_for_every_unsuppressed_pool() {
-        let (there, away) = (
-            json!({ "stream": "s", "connected": true }),
-            json!({ "stream": "s" }),
-        );
+        let there = json!({ "stream": "s", "connected": true });
+        let away = json!({ "stream": "s" });
         let ended = "2026-01-01T00:00:00.000000Z";
         for (spec, status, expected) in [
             (json!({}), json!({}), "a b c"),

@@ -203,7 +203,8 @@ impl Cacheable for CachedOffer {
     type Kind = kinds::Offer;
 
     fn parse(kind: kinds::Offer, _now_ms: u64) -> Self {
-        let (spec, status) = (kind.spec, kind.status.unwrap_or_default());
+        let spec = kind.spec;
+        let status = kind.status.unwrap_or_default();
         let key = key(&kind.metadata);
         let resources = if status.accepted.is_empty() {
             &spec.resources

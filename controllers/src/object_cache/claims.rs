@@ -118,7 +118,8 @@ impl ObjectCache {
         claim: &PersistentVolumeClaim,
         class: &StorageClass,
     ) -> Result<VolumeCandidate, String> {
-        let (driver, name) = (&class.provisioner, storage::provisioned_name(claim));
+        let driver = &class.provisioner;
+        let name = storage::provisioned_name(claim);
         let data = self.volumes.get(&ObjectKey::new(VOLUME_NAMESPACE, &name));
         let is_selected = claim.annotations().contains_key(SELECTED_NODE_ANNOTATION);
         if claim.spec.as_ref().is_some_and(|it| it.selector.is_some()) {
@@ -208,7 +209,8 @@ impl ObjectCache {
         task: &CachedTask,
         newer: &[PersistentVolumeClaim],
     ) -> Option<CachedTask> {
-        let (mut rules, mut new_disk) = (Vec::<ClaimRule>::new(), Milli::default());
+        let mut rules = Vec::<ClaimRule>::new();
+        let mut new_disk = Milli::default();
         for reference in &task.claims {
             if rules.iter().all(|rule| *rule.name != reference.claim_name) {
                 let (rule, size) = self.resolve(task, reference, newer);
@@ -223,7 +225,8 @@ impl ObjectCache {
             let own = resources.get(DISK).saturating_sub(task.new_volume_disk);
             resources.set(DISK, own.checked_add(new_disk).unwrap_or(Milli::MAX));
         };
-        let (mut resolved, mut shape) = (task.clone(), TaskShape::clone(&task.shape));
+        let mut resolved = task.clone();
+        let mut shape = TaskShape::clone(&task.shape);
         adjust(&mut shape.resources);
         resolved.bound_resources.iter_mut().for_each(adjust);
         shape.rules.get_or_insert_default().claims = rules;

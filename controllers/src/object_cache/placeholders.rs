@@ -33,7 +33,8 @@ impl ObjectCache {
     /// Adds a placeholder task, and gives its shape an id.
     pub(crate) fn add_placeholder(&mut self, mut task: CachedTask) -> Arc<CachedTask> {
         task.shape = self.shapes.intern(&task.shape);
-        let (tasks, task) = (&mut self.placeholders.tasks, Arc::new(task));
+        let tasks = &mut self.placeholders.tasks;
+        let task = Arc::new(task);
         tasks.insert(task.key.clone(), Arc::clone(&task));
         task
     }

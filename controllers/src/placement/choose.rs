@@ -241,7 +241,8 @@ impl<'a> AgentSearch<'a> {
     }
 
     fn scan_reserved(&mut self) {
-        let (ledger, request) = (self.ledger, self.request);
+        let ledger = self.ledger;
+        let request = self.request;
         let spread = request.strategy == Strategy::Spread;
         for pool in self_and_ancestors(request.pool) {
             _ = ledger
@@ -251,7 +252,9 @@ impl<'a> AgentSearch<'a> {
     }
 
     fn scan_unreserved(&mut self) {
-        let (ledger, request, tier) = (self.ledger, self.request, self.tier);
+        let ledger = self.ledger;
+        let request = self.request;
+        let tier = self.tier;
         if self.strategy(tier) == Strategy::Spread {
             let levels = ledger.load_buckets();
             let mut levels = levels.filter(|level| level.may_fit(request.resources));
@@ -278,7 +281,8 @@ impl<'a> AgentSearch<'a> {
 
     /// Scores one agent. Returns true once enough agents were compared.
     fn consider(&mut self, name: &ObjectName) -> bool {
-        let (agent, account) = (self.cache.agents.get(name), self.ledger.get(name));
+        let agent = self.cache.agents.get(name);
+        let account = self.ledger.get(name);
         let Some((agent, account)) = agent.zip(account) else {
             return false;
         };

@@ -30,8 +30,8 @@ impl<'a> ColocatedRequest<'a> {
         pinned_agent: Option<&'a ObjectName>,
     ) -> Option<Self> {
         let first: &'a TaskShape = &tasks.first()?.shape;
-        let (mut resources, mut ports) =
-            (Cow::Borrowed(&first.resources), Cow::Borrowed(&first.ports));
+        let mut resources = Cow::Borrowed(&first.resources);
+        let mut ports = Cow::Borrowed(&first.ports);
         for task in tasks.iter().skip(1) {
             resources = Cow::Owned(resources.checked_add(&task.shape.resources).ok()?);
             let twice = ports.fixed.intersection(&task.shape.ports.fixed);
@@ -101,7 +101,8 @@ impl<'a> ColocatedRequest<'a> {
 
     /// Whether a static port or an anti-affinity keeps the two requests on different agents.
     pub(crate) fn excludes(&self, other: &Self) -> bool {
-        let (own, theirs) = (self.with_static_ports(), other.with_static_ports());
+        let own = self.with_static_ports();
+        let theirs = other.with_static_ports();
         !own.ports().intersection(theirs.ports()).is_empty()
             || self.tasks.iter().any(|own| {
                 let mut theirs = other.tasks.iter();

@@ -143,7 +143,8 @@ impl<'a> VictimSelector<'_, 'a> {
     /// Adds victims in the given order until they are enough. Then drops the victims that are not
     /// needed after all, starting with the most expensive.
     fn choose_greedily<'g>(&self, order: &[&'g VictimGroup<'a>]) -> Option<VictimSet<'g, 'a>> {
-        let (mut chosen, mut order) = (Vec::new(), order.iter());
+        let mut chosen = Vec::new();
+        let mut order = order.iter();
         while !self.is_enough(&chosen) {
             chosen.push(*order.next()?);
             if !(self.is_allowed)(&chosen) {

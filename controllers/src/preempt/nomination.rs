@@ -208,8 +208,10 @@ impl Nomination {
         hold: &ObjectKey,
         context: &PreemptionContext<'_>,
     ) -> NominationState {
-        let (cache, now_ms) = (context.cache, context.now_ms);
-        let (ledger, shares) = (&*context.ledger, &*context.shares);
+        let cache = context.cache;
+        let now_ms = context.now_ms;
+        let ledger = &*context.ledger;
+        let shares = &*context.shares;
         if self.eviction_rejected {
             return NominationState::Failed;
         }

@@ -210,10 +210,8 @@ impl<'a> UnitSearch<'_, 'a> {
                 .is_some()
         };
         // Offers on other agents matter only for limits and guarantees.
-        let (here, mut more) = (
-            offers.partition_point(|(_, offer)| agents.contains(&offer.target.agent)),
-            0,
-        );
+        let here = offers.partition_point(|(_, offer)| agents.contains(&offer.target.agent));
+        let mut more = 0;
         while here + more < offers.len() && !suffices(&offers[..here + more]) {
             more = more * 2 + 1;
         }
@@ -230,7 +228,8 @@ impl<'a> UnitSearch<'_, 'a> {
 
     /// Returns the open offers that cost nothing, and that may be all that is in the unit's way.
     fn free_offers(&self) -> Vec<OfferVictim<'a>> {
-        let (offers, is_in_way) = (self.context.offers, self.is_in_way(true));
+        let offers = self.context.offers;
+        let is_in_way = self.is_in_way(true);
         let is_open = |offer: &TrackedOffer| offer.phase == OfferState::Open && is_in_way(offer);
         let is_free = |(cost, _): &OfferVictim<'a>| *cost == OfferCost::Free;
         let count = OFFERS_MAX.min(OFFERS_PER_TASK * self.unit.tasks.len());
@@ -316,7 +315,8 @@ impl<'a> UnitSearch<'_, 'a> {
             )
         });
         move |offer| {
-            let ((members, limits), name) = (&*unit, &offer.target.agent);
+            let (members, limits) = &*unit;
+            let name = &offer.target.agent;
             let account = ledger.account(name);
             let has_enough = |member: &ColocatedRequest<'_>| {
                 member.resources.scalars().all(|(resource, wanted)| {

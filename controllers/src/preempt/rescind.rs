@@ -18,7 +18,9 @@ impl Preemptor {
         &mut self,
         context: &mut PreemptionContext<'_>,
     ) -> Vec<ObjectKey> {
-        let (cache, queue, mut pass) = (context.cache, context.queue, PreemptionPass::default());
+        let cache = context.cache;
+        let queue = context.queue;
+        let mut pass = PreemptionPass::default();
         if context.offers.is_empty() {
             return Vec::new();
         }

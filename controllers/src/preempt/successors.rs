@@ -75,7 +75,8 @@ impl Preemptor {
         &mut self,
         context: &mut PreemptionContext<'_>,
     ) -> Vec<ReadyNomination> {
-        let (cache, queue) = (context.cache, context.queue);
+        let cache = context.cache;
+        let queue = context.queue;
         let mut ready: Vec<ReadyNomination> = Vec::new();
         let ended = self.successors.extract_if(.., |_, hold| {
             let is_taken =

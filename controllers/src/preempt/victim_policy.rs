@@ -347,7 +347,8 @@ impl<'a> VictimPolicy<'a> {
         shortage: &Resources,
         lost: &LostByPool<'_>,
     ) -> bool {
-        let (own, theirs) = (&self.pool.name, group.pool);
+        let own = &self.pool.name;
+        let theirs = group.pool;
         let gains = |level: &str, has: Resources| {
             sum_scalars([&has, &self.shares.nominated(level), &self.total])
         };

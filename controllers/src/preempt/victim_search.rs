@@ -276,7 +276,8 @@ impl<'a> VictimSearch<'a> {
 
     /// Adds the victims that limits require, and those that keep other pools' guarantees free.
     fn free_quota(&self, draft: PlanDraft<'a>) -> Option<PlanDraft<'a>> {
-        let (pool, mut draft) = (&self.policy.pool.name, self.free_limits(draft)?);
+        let pool = &self.policy.pool.name;
+        let mut draft = self.free_limits(draft)?;
         let needed = draft.needed.iter();
         let common =
             needed.filter(|(agent, _)| self.ledger.account(agent).reserved_for(&None).is_none());
@@ -342,7 +343,9 @@ impl<'a> VictimSearch<'a> {
 
     /// Returns the agents that may have victims, those with the least important task first.
     fn agents_with_victims(&self) -> impl Iterator<Item = &'a ObjectName> {
-        let (policy, may_evict, mut seen) = (self.policy, self.budgets.is_some(), BTreeSet::new());
+        let policy = self.policy;
+        let may_evict = self.budgets.is_some();
+        let mut seen = BTreeSet::new();
         let ranked = self
             .cache
             .by_rank()

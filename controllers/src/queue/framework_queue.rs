@@ -162,7 +162,8 @@ impl FrameworkQueue {
                 since_ms: now_ms,
             }
         });
-        let (number, class_key) = (class_queue.number, Arc::clone(&class_queue.key));
+        let number = class_queue.number;
+        let class_key = Arc::clone(&class_queue.key);
         let first = first_rank(&self.tasks, number);
         let should_unblock = match class {
             // The gang may now be complete.
@@ -295,7 +296,8 @@ impl FrameworkQueue {
         if !self.order.is_priced() {
             return;
         }
-        let (order, classes) = (self.order, self.class_queues.keys());
+        let order = self.order;
+        let classes = self.class_queues.keys();
         for class in classes.cloned().collect::<Vec<_>>() {
             self.update_class(&class, |class_queue| {
                 class_queue.share = order.share(&class_queue.shape, total)

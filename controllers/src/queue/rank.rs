@@ -219,7 +219,8 @@ mod tests {
             ..task()
         };
         let bid = |bid| CachedTask { bid, ..task() };
-        let (minute, ever) = (Some(60_000), Some(u64::MAX));
+        let minute = Some(60_000);
+        let ever = Some(u64::MAX);
         let priorities = || [i32::MAX, i32::MAX - 1, 1, 0, -1, i32::MIN].map(priority);
         let durations = || [Some(0), Some(1), Some(60_000), None].map(duration_ms);
         let bids = [f64::INFINITY, 1e300, 2.0, 1e-9, 0.0, -1.0, f64::NAN].map(bid);

@@ -51,7 +51,8 @@ impl Reconciler for ClaimReconciler {
     }
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
-        let (cache, mut result) = (cluster.cache, ReconcileResult::default());
+        let cache = cluster.cache;
+        let mut result = ReconcileResult::default();
         for key in self.queue.take_due(now_ms) {
             let last_message = self.unbound.remove(&key);
             let Some(claim) = cache.claims.get(&key) else {
@@ -145,7 +146,8 @@ impl ClaimReconciler {
             .find(|key| self.assumed.get(key).is_none_or(|own| *own == claim.key))?;
         let volume = cache.persistent_volumes.get(&volume)?;
         self.assumed.insert(volume.key.clone(), claim.key.clone());
-        let (mut bound_claim, mut bound_volume) = (claim.object.clone(), volume.object.clone());
+        let mut bound_claim = claim.object.clone();
+        let mut bound_volume = volume.object.clone();
         storage::bind(&mut bound_claim, &mut bound_volume);
         let patch = |meta, spec| json!({"metadata": txn::preconditions(meta), "spec": spec});
         let to_claim = json!({"claimRef": storage::claim_ref(&bound_volume)});

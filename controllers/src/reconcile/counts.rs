@@ -137,7 +137,8 @@ impl Reconciler for CountsReconciler {
             self.work_queue
                 .mark(StatusTarget::Framework(framework.clone()));
         }
-        let (unmet, mut offer_writes) = (UnmetGuarantees::default(), LAST_OFFERS_WRITES_MAX);
+        let unmet = UnmetGuarantees::default();
+        let mut offer_writes = LAST_OFFERS_WRITES_MAX;
         for (visited, mark) in self.work_queue.take_due(now_ms).into_iter().enumerate() {
             if visited >= OBJECTS_MAX {
                 self.mark(mark);

@@ -69,7 +69,8 @@ impl Reconciler for CsiReconciler {
     }
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
-        let (cache, mut result) = (cluster.cache, ReconcileResult::default());
+        let cache = cluster.cache;
+        let mut result = ReconcileResult::default();
         for object in self.queue.take_due(now_ms) {
             let operations = match object.resource_type.kind.as_str() {
                 "Volume" => provision::for_volume(cache, &object.key),

@@ -163,7 +163,8 @@ impl DependencyReconciler {
 
     /// Returns the write that adds or removes the parent's finalizer, if that is due.
     fn finalizer_write(&self, work: Work<'_>) -> Option<ReconcileWrite> {
-        let (edges, meta) = (self.dependants.get(&work.key()), work.meta());
+        let edges = self.dependants.get(&work.key());
+        let meta = work.meta();
         let is_awaited = edges.is_some_and(|edges| !edges.waiting.is_empty());
         let is_wanted = is_awaited && work.may_be_kept();
         if is_wanted == has_finalizer(work) || is_wanted && meta.deleting {

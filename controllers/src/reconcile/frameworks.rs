@@ -211,7 +211,8 @@ impl FrameworkReconciler {
     }
 
     fn observe_task(&mut self, delta: &ObjectDelta<CachedTask>, cache: &ObjectCache) {
-        let (old, new) = (delta.old.as_ref(), delta.new.as_ref());
+        let old = delta.old.as_ref();
+        let new = delta.new.as_ref();
         if let Some(old) = old {
             self.history.remove(old);
             // The task was deleted, or replaced by another task with the same name.

@@ -294,7 +294,9 @@ impl GarbageCollector {
         object: &ObjectRef,
         meta: &CachedMeta,
     ) -> Option<TransactionOperation> {
-        let (mut owned, mut waiting, mut unknown) = (false, Vec::new(), Vec::new());
+        let mut owned = false;
+        let mut waiting = Vec::new();
+        let mut unknown = Vec::new();
         for owner in &meta.owners {
             match self.owner_state(cache, object, owner) {
                 OwnerState::Alive => owned = true,

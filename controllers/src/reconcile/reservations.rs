@@ -287,7 +287,8 @@ impl ReservationReconciler {
         now_ms: u64,
     ) {
         let mut budgets: Option<DisruptionBudgets> = None;
-        let (mut is_blocked, reservations) = (false, cache.reservations.iter());
+        let mut is_blocked = false;
+        let reservations = cache.reservations.iter();
         for reservation in reservations.filter(|reservation| {
             reservation.exclusive && reservation.drain && !reservation.meta.deleting
         }) {

@@ -69,7 +69,8 @@ impl Reconciler for ResizeReconciler {
     }
 
     fn reconcile(&mut self, mut cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
-        let (cache, mut result) = (cluster.cache, ReconcileResult::default());
+        let cache = cluster.cache;
+        let mut result = ReconcileResult::default();
         // Any newer version of the task either has the write, or makes it fail.
         self.in_flight.retain(|key, assumed| {
             let task = cache.tasks.get(key);
@@ -134,7 +135,8 @@ fn assume(
     task: &CachedTask,
     may_rescind: bool,
 ) -> Option<AssumedResize> {
-    let (agent, source) = (task.agent.clone()?, task.reservation.clone());
+    let agent = task.agent.clone()?;
+    let source = task.reservation.clone();
     let growth = wanted_charge(task).saturating_sub(task.charged_resources());
     let pool = cluster.cache.charged_pool(task)?;
     let (offers, offered) = blocking_offers(cluster, &agent, &source, &growth, may_rescind)?;
@@ -180,7 +182,8 @@ fn blocking_offers(
     may_rescind: bool,
 ) -> Option<(Vec<ObjectKey>, Resources)> {
     let mut lacking = growth.saturating_sub(&cluster.ledger.get(agent)?.free(source));
-    let (mut keys, mut offered) = (Vec::new(), Resources::default());
+    let mut keys = Vec::new();
+    let mut offered = Resources::default();
     let offers = cluster.offers.on_agent(agent);
     let offers = offers.filter(|offer| offer.must_rescind || may_rescind && !offer.was_freed);
     for offer in offers.filter(|offer| offer.may_be_accepted()) {

@@ -237,7 +237,8 @@ fn deletion_warnings(cache: &ObjectCache, task: &CachedTask) -> Vec<EventRecord>
     if !awaits_agent_finalizer(task) || task.state != TaskState::Unreachable {
         return Vec::new();
     }
-    let (name, key) = (&agent.name, &task.key);
+    let name = &agent.name;
+    let key = &task.key;
     let record = |kind, namespace: &str, name: &str, uid: &str, message| EventRecord {
         kind,
         namespace: namespace.to_owned(),

@@ -68,7 +68,8 @@ impl Reconciler for VolumeReconciler {
     }
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
-        let (volumes, mut result) = (&cluster.cache.volumes, ReconcileResult::default());
+        let volumes = &cluster.cache.volumes;
+        let mut result = ReconcileResult::default();
         let is_over = |write: &mut PendingVolumeWrite| {
             let cached = volumes.get(&write.key).map(|own| own.meta.version);
             write.version.is_none() || cached != write.version
@@ -139,8 +140,10 @@ fn check_space(
     cluster: &ReconcileContext<'_>,
     volume: &CachedVolume,
 ) -> Result<Option<VolumeCharge>, String> {
-    let (cache, spec) = (cluster.cache, &volume.object.spec);
-    let (agent, pool) = (spec.agent.as_str(), spec.pool.as_str());
+    let cache = cluster.cache;
+    let spec = &volume.object.spec;
+    let agent = spec.agent.as_str();
+    let pool = spec.pool.as_str();
     let allocated = volume.object.allocated_size().unwrap_or_default();
     let growth = volume.object.requested_size().saturating_sub(allocated);
     if growth.is_zero() {

@@ -158,7 +158,8 @@ impl<'a> EarliestFitInput<'a> {
 
     /// Returns what the agent would have for the unit if it were empty.
     fn empty_slot(&self, name: &'a ObjectName) -> Option<PackingSlot<'a>> {
-        let (agent, account) = (self.cache.agents.get(name)?, self.ledger.get(name)?);
+        let agent = self.cache.agents.get(name)?;
+        let account = self.ledger.get(name)?;
         let pool = &self.pool.name;
         if !account.is_open() || account.excluding_reservation(pool).is_some() {
             return None;
@@ -247,7 +248,8 @@ impl<'a> EarliestFitInput<'a> {
         let ends = inside.map(|run| (run.end, run.resources));
         let mut ends: Vec<(StartEstimate, &Resources)> = ends.collect();
         ends.sort_by_key(|(end, _)| end.ms());
-        let (mut left, mut start) = (excess.clone(), StartEstimate::At(self.now_ms));
+        let mut left = excess.clone();
+        let mut start = StartEstimate::At(self.now_ms);
         for (end, released) in ends {
             let less = left.saturating_sub(released);
             if less != left {

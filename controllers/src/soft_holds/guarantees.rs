@@ -265,7 +265,8 @@ fn choose_pieces(
         .filter(|(_, free)| !Resources::min(&held.wanted, free).is_zero())
         .take(AGENTS_MAX + held.pieces.len())
         .collect();
-    let (mut pieces, mut left) = (BTreeMap::new(), held.wanted.clone());
+    let mut pieces = BTreeMap::new();
+    let mut left = held.wanted.clone();
     while !left.is_zero() && pieces.len() < PIECES_MAX {
         let best = agents.iter().min_by_key(|(agent, free)| {
             let piece = Resources::min(&left, free);

@@ -249,12 +249,14 @@ impl TrackedOffer {
         cache: &ObjectCache,
         launched: &[Launched],
     ) -> (Resources, bool) {
-        let (mut seen, mut known) = (Resources::default(), Resources::default());
+        let mut seen = Resources::default();
+        let mut known = Resources::default();
         let is_converted = self
             .conversions
             .iter()
             .all(|one| self.is_observed(cache, one));
-        let (mut all_seen, mut all_known) = (is_converted, is_converted);
+        let mut all_seen = is_converted;
+        let mut all_known = is_converted;
         for task in launched {
             match self.launched_state(cache, task) {
                 LaunchedTaskState::Bound(resources) => seen = seen.saturating_add(&resources),

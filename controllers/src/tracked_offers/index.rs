@@ -187,7 +187,8 @@ impl OfferIndex {
             return;
         };
         let early = std::mem::take(&mut entry.early_tasks);
-        let (resources, reserved) = (entry.resources.clone(), entry.reserved.clone());
+        let resources = entry.resources.clone();
+        let reserved = entry.reserved.clone();
         let volumes = std::mem::take(&mut entry.volumes);
         for uid in early.keys() {
             self.early_tasks.remove(uid);

@@ -57,7 +57,8 @@ pub(crate) fn reject_shared_pods(
     autoscalers: &[HorizontalPodAutoscaler],
     targets: &mut [Result<ScaleTarget, String>],
 ) {
-    let (mut first_user, mut rivals) = (BTreeMap::new(), BTreeMap::new());
+    let mut first_user = BTreeMap::new();
+    let mut rivals = BTreeMap::new();
     for (index, target) in targets.iter().enumerate() {
         for pod in target
             .iter()
@@ -122,7 +123,8 @@ impl<'a> ScaleDecision<'a> {
         metrics: &Result<Vec<PodMetrics>, String>,
         history: &mut ScaleHistory,
     ) {
-        let (spec, current) = (&self.autoscaler.spec, target.replicas);
+        let spec = &self.autoscaler.spec;
+        let current = target.replicas;
         let min = spec.min_replicas.unwrap_or(1);
         let message = "the scale of the target was read";
         self.set("AbleToScale", true, "SucceededGetScale", message);
@@ -161,7 +163,8 @@ impl<'a> ScaleDecision<'a> {
             behavior: spec.behavior.as_ref(),
             now: self.now,
         };
-        let (mut best, mut problem) = (None, None);
+        let mut best = None;
+        let mut problem = None;
         for (index, metric) in spec.metrics.iter().flatten().enumerate() {
             let (status, proposal) = match target.custom.get(&index) {
                 Some(values) => inputs.evaluate_custom(metric, values),
@@ -220,7 +223,8 @@ impl<'a> ScaleDecision<'a> {
 
     /// Records the outcome of writing [`Self::new_replicas`].
     pub fn on_scaled(&mut self, outcome: Result<(), String>, history: &mut ScaleHistory) {
-        let (replicas, cause) = (self.status.desired_replicas, self.cause.take());
+        let replicas = self.status.desired_replicas;
+        let cause = self.cause.take();
         let change = format!(
             "New size: {replicas}; reason: {}",
             cause.unwrap_or_default()

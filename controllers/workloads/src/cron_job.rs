@@ -159,7 +159,8 @@ impl<'a> CronJobSync<'a> {
 
     /// Starts the latest run that is due. Earlier ones are not made up for.
     fn schedule(&mut self, schedule: &Schedule, zone: &TimeZone) {
-        let (spec, now) = (&self.cron_job.spec, self.context.now);
+        let spec = &self.cron_job.spec;
+        let now = self.context.now;
         let last = self.status.last_schedule_time.as_ref();
         let last = last.map_or(self.cron_job.created(), |time| time.0);
         let due = schedule.last_between(last, now, zone);

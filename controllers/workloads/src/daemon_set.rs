@@ -163,10 +163,8 @@ impl<'a> DaemonSetSync<'a> {
             self.delete_ended(&mut batch, node, backoff);
         }
         let mut plan = batch.plan;
-        let (old, mut status) = (
-            self.set.status.clone().unwrap_or_default(),
-            self.status(&nodes, &created),
-        );
+        let old = self.set.status.clone().unwrap_or_default();
+        let mut status = self.status(&nodes, &created);
         replicas::report_pod_health(
             &mut plan,
             &mut status.conditions,

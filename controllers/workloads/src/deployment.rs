@@ -176,7 +176,8 @@ impl DeploymentSync<'_> {
 
     fn update_sets(&self, plan: &mut WritePlan, sizes: &RolloutSizes) {
         for (index, set) in self.sets.iter().enumerate() {
-            let (mut notes, mut spec) = (annotations::SetAnnotations::new(), json!({}));
+            let mut notes = annotations::SetAnnotations::new();
+            let mut spec = json!({});
             if Some(index) == self.current {
                 notes = annotations::for_current(self.deployment, set, self.next_revision());
                 let revision = notes.get(annotations::REVISION).map(String::as_str);
@@ -203,7 +204,8 @@ impl DeploymentSync<'_> {
     }
 
     fn create_set(&self, plan: &mut WritePlan, size: i64) -> TemplateName {
-        let (deployment, store) = (self.deployment, &self.context.cache.replica_sets);
+        let deployment = self.deployment;
+        let store = &self.context.cache.replica_sets;
         let collisions = deployment
             .status
             .as_ref()

@@ -92,8 +92,8 @@ impl<'a> RevisionHistory<'a> {
             .rposition(|one| one.data == data)
             .map(|index| old.remove(index));
         let next = old.last().map_or(1, |last| last.revision.saturating_add(1));
-        let (mut plan, collision_count) =
-            (WritePlan::default(), source.collision_count.unwrap_or(0));
+        let mut plan = WritePlan::default();
+        let collision_count = source.collision_count.unwrap_or(0);
         if let Some(found) = found {
             if found.revision < next && context.failure.is_none() {
                 plan.patch(found, json!({ "revision": next }));

@@ -86,7 +86,9 @@ impl WorkloadController for NodePodsController {
     }
 
     fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
-        let (cache, now, mut plan) = (context.cache, context.now, WritePlan::default());
+        let cache = context.cache;
+        let now = context.now;
+        let mut plan = WritePlan::default();
         let keys = self.pods_by_node.get(&key.name).into_iter().flatten();
         let mut on_node: Vec<&CachedPod> = keys.filter_map(|key| cache.pods.get(key)).collect();
         if cache.nodes.get(key).is_none()

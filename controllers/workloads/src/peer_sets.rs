@@ -128,7 +128,8 @@ impl WorkloadController for PeerSetController {
     }
 
     fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
-        let (cache, mut plan) = (context.cache, WritePlan::default());
+        let cache = context.cache;
+        let mut plan = WritePlan::default();
         let policy = cache.network_policies.get(key);
         // The garbage collector deletes the PeerSet of a deleted policy.
         let Some((policy, spec)) = policy.and_then(|own| Some((own, own.spec.as_ref()?))) else {

@@ -143,7 +143,8 @@ impl<'a, O: ApiObject> PodBatch<'a, O> {
 
     /// Returns a new name for a Pod.
     pub(crate) fn name_generator(&self) -> impl Fn() -> String + use<'a, O> {
-        let (context, prefix) = (self.context, format!("{}-", self.owner.name()));
+        let context = self.context;
+        let prefix = format!("{}-", self.owner.name());
         move || context.generate_name(&prefix)
     }
 
@@ -225,7 +226,8 @@ pub(crate) fn write_status<S: Serialize + PartialEq>(
         return;
     }
     let fields = |status: &S| json!(status).as_object().cloned().unwrap_or_default();
-    let (old, new) = (fields(old), fields(new));
+    let old = fields(old);
+    let new = fields(new);
     let changed = old
         .keys()
         .chain(new.keys())

@@ -298,7 +298,8 @@ impl<'a> StatefulSetSync<'a> {
     /// Deletes the highest outdated Pod, once all above it are available. With a larger
     /// `maxUnavailable`, deletes as many as that leaves of it.
     fn update_next(&self, batch: &mut PodBatch<'_, StatefulSet>) {
-        let (start, end) = (self.partition().min(self.ordinals.end), self.ordinals.end);
+        let start = self.partition().min(self.ordinals.end);
+        let end = self.ordinals.end;
         let updated = self
             .pods
             .range(start..end)
@@ -405,11 +406,9 @@ impl<'a> StatefulSetSync<'a> {
             nonzero(existing.chain(new).filter(|it| *it == revision).count())
         };
         let update = self.history.name.as_str();
-        let (all, ready, updated) = (
-            nonzero(self.pods.len() + created.len()),
-            count(&replicas::is_ready),
-            count_of(update),
-        );
+        let all = nonzero(self.pods.len() + created.len());
+        let ready = count(&replicas::is_ready);
+        let updated = count_of(update);
         let is_done = self.is_rolling()
             && [all, ready, updated] == [nonzero(self.ordinals.end - self.ordinals.start); 3];
         let current = self

@@ -145,7 +145,8 @@ pub(crate) fn trim_object(buffer: &Bytes, object: &[u8]) -> (Bytes, String) {
     let metadata = JsonFields::of(json)
         .value_of("metadata")
         .unwrap_or_default();
-    let (mut fields, mut version) = (None, None);
+    let mut fields = None;
+    let mut version = None;
     for (name, text) in JsonFields::of(metadata) {
         match name {
             "managedFields" => fields = Some(text),
@@ -240,7 +241,8 @@ mod tests {
     fn lines_do_not_depend_on_chunks() {
         let body = b"one\n\ntwo\nunfinished";
         for size in 1..=body.len() {
-            let (mut lines, mut all) = (WatchLines::default(), Vec::new());
+            let mut lines = WatchLines::default();
+            let mut all = Vec::new();
             for chunk in body.chunks(size) {
                 lines.push(chunk.into());
                 all.extend(std::iter::from_fn(|| lines.next_line()));

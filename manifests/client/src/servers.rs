@@ -252,7 +252,8 @@ mod tests {
 
     #[test]
     fn new_server_takes_only_its_share_of_clients() {
-        let (three, four) = (urls("s1 s2 s3"), urls("s1 s2 s3 s4"));
+        let three = urls("s1 s2 s3");
+        let four = urls("s1 s2 s3 s4");
         let mut drawn = 0;
         for number in 0..900 {
             let mut list = ServerList::new(&format!("a{number}"), &three);

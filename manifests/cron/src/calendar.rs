@@ -110,10 +110,8 @@ impl CalendarSchedule {
     /// If both day fields are restricted, either may match.
     fn matches(&self, date: Date) -> bool {
         let weekday = date.weekday().to_sunday_zero_offset();
-        let (day, weekday) = (
-            self.days.contains(date.day()),
-            self.weekdays.contains(weekday),
-        );
+        let day = self.days.contains(date.day());
+        let weekday = self.weekdays.contains(weekday);
         let needs_both = self.days.is_wildcard || self.weekdays.is_wildcard;
         self.months.contains(date.month())
             && if needs_both {

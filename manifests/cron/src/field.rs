@@ -83,7 +83,9 @@ impl FieldBounds {
             [start, end] => (self.value(start)?, self.value(end)?),
             _ => return Err(format!("too many hyphens: {text}")),
         };
-        let (step, min, max) = (step.unwrap_or(1), self.min, self.max);
+        let step = step.unwrap_or(1);
+        let min = self.min;
+        let max = self.max;
         let problem = if start < min {
             format!("beginning of range ({start}) below minimum ({min})")
         } else if end > max {

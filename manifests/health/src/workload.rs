@@ -363,7 +363,8 @@ impl WorkloadView {
                 vec![(status.active, "active"), (status.failed, "failed")],
             )
         } else {
-            let (available, desired) = (status.available_replicas, self.desired());
+            let available = status.available_replicas;
+            let desired = self.desired();
             let old = status.replicas.saturating_sub(status.updated_replicas);
             let old = if self.desired_updated() > 0 { old } else { 0 };
             (

@@ -124,7 +124,8 @@ pub(crate) fn set_resources(container: &mut Container, app: &SourceField<'_>) {
 
 /// Converts the fields `cmd` and `args` of an app, or of a Metronome job's `run`.
 pub(crate) fn set_command(pod: &TemplateBuilder, container: &mut Container, app: &SourceField<'_>) {
-    let (cmd, args) = (app.get("cmd"), app.get("args"));
+    let cmd = app.get("cmd");
+    let args = app.get("args");
     match (pod.shell(&cmd), pod.words(&args)) {
         (Some(_), Some(_)) => args.error("cannot be combined with cmd"),
         (None, None) if !pod.has_image => cmd.error("is required without args or an image"),
@@ -174,10 +175,8 @@ pub(crate) fn set_pull_secret(pod: &mut TemplateBuilder, config: &SourceField<'_
 
 fn port_mappings<'a>(app: &SourceField<'a>) -> SourceField<'a> {
     let container = app.get("container");
-    let (new, old) = (
-        container.get("portMappings"),
-        container.get("docker").get("portMappings"),
-    );
+    let new = container.get("portMappings");
+    let old = container.get("docker").get("portMappings");
     if new.is_set() { new } else { old }
 }
 
@@ -198,11 +197,9 @@ fn network(app: &SourceField<'_>) -> MarathonNetwork {
 }
 
 fn requested_ports<'a>(app: &SourceField<'a>, network: MarathonNetwork) -> Vec<RequestedPort<'a>> {
-    let (definitions, old, mappings) = (
-        app.get("portDefinitions"),
-        app.get("ports"),
-        port_mappings(app),
-    );
+    let definitions = app.get("portDefinitions");
+    let old = app.get("ports");
+    let mappings = port_mappings(app);
     let is_required = app.get("requirePorts").flag() == Some(true);
     if network != MarathonNetwork::Host {
         // Here `ports` and `portDefinitions` only repeat the service ports.

@@ -203,7 +203,8 @@ fn template(job: &SourceField<'_>, name: &str) -> TemplateBuilder {
 }
 
 fn set_command(pod: &TemplateBuilder, container: &mut Container, job: &SourceField<'_>) {
-    let (command, arguments) = (job.get("command"), pod.words(&job.get("arguments")));
+    let command = job.get("command");
+    let arguments = pod.words(&job.get("arguments"));
     let has_shell = job.get("shell").flag() != Some(false);
     let text = pod.literal(&command);
     if text.contains("CHRONOS_JOB_RUN_") {

@@ -200,7 +200,8 @@ fn values_of(pattern: &str) -> Option<Vec<String>> {
         .chars();
     // For each open group: the values before it, and its finished alternatives.
     let mut open = Vec::new();
-    let (mut finished, mut values) = (Vec::new(), vec![String::new()]);
+    let mut finished = Vec::new();
+    let mut values = vec![String::new()];
     while let Some(c) = chars.next() {
         let endings = match c {
             '(' => {

@@ -126,7 +126,8 @@ pub(crate) fn volumes(
             .required_text()
             .unwrap_or_default();
         let read_only = item.get("mode").choice(&["RO", "RW"]) == Some("RO");
-        let (host, secret) = (item.get("hostPath"), item.get("secret"));
+        let host = item.get("hostPath");
+        let secret = item.get("secret");
         let name = if item.get("external").is_set() {
             item.get("external").unsupported(
                 "use a persistent volume whose profileName is the StorageClass of a CSI plugin",

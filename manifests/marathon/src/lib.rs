@@ -83,7 +83,8 @@ pub fn convert(document: &Value) -> Option<ConvertedDocument> {
         }
     };
     format_of(values.first()?)?;
-    let (mut groups, mut manifests) = (group::GroupTree::default(), Vec::new());
+    let mut groups = group::GroupTree::default();
+    let mut manifests = Vec::new();
     for (value, field) in values.iter().zip(&fields) {
         match format_of(value) {
             Some(SourceFormat::Marathon) => groups.add(field),

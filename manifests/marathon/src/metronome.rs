@@ -159,7 +159,9 @@ fn job_spec(job: &SourceField<'_>, name: String) -> JobSpec {
 
 fn pod(job: &SourceField<'_>, name: String) -> TemplateBuilder {
     let run = job.get("run");
-    let (docker, ucr, networks) = (run.get("docker"), run.get("ucr"), run.get("networks"));
+    let docker = run.get("docker");
+    let ucr = run.get("ucr");
+    let networks = run.get("networks");
     let has_image = docker.is_set() || ucr.is_set();
     let mut pod = TemplateBuilder::new("stoa.dev/metronome-job", name, has_image);
     pod.fetch(&run.get("artifacts"));

@@ -27,7 +27,8 @@ pub(crate) fn add_claim(
     persistent
         .get("constraints")
         .unsupported("choose the disk with profileName, which names a StorageClass");
-    let (disk, profile) = (persistent.get("type"), persistent.get("profileName"));
+    let disk = persistent.get("type");
+    let profile = persistent.get("profileName");
     let is_own_disk = matches!(
         disk.choice(&["root", "path", "mount"]),
         Some("path" | "mount")

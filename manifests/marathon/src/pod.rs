@@ -31,7 +31,8 @@ pub(crate) fn convert(root: &SourceField<'_>, id: &MarathonId) -> ConvertedApp {
     let network = MarathonNetwork::from_list(&networks).unwrap_or(MarathonNetwork::Host);
     network.apply(&mut pod, &networks);
     let volumes = volumes(&mut pod, &root.get("volumes"));
-    let (mut ports, mut containers) = (PodPorts::default(), Vec::new());
+    let mut ports = PodPorts::default();
+    let mut containers = Vec::new();
     for item in &items {
         let mut container = container(&mut pod, item, &volumes);
         let endpoints = item.get("endpoints").items().into_iter();
@@ -49,13 +50,15 @@ pub(crate) fn convert(root: &SourceField<'_>, id: &MarathonId) -> ConvertedApp {
         pod.task_variables(container);
         set_identity_variables(container, id, root);
         set_variable(container, "MARATHON_CONTAINER_ID", container.name.clone());
-        let (own, shared) = (item.get("user"), root.get("user"));
+        let own = item.get("user");
+        let shared = root.get("user");
         template::set_task_user(container, if own.is_set() { &own } else { &shared });
         pod.environment(container, &root.get("environment"));
         pod.environment(container, &item.get("environment"));
     }
     pod.spec.containers = containers;
-    let (scaling, scheduling) = (root.get("scaling"), root.get("scheduling"));
+    let scaling = root.get("scaling");
+    let scheduling = root.get("scheduling");
     scaling.get("kind").choice(&["fixed"]);
     // Marathon only validated `instances` against it.
     scaling.skip(&["maxInstances"]);
@@ -74,8 +77,10 @@ pub(crate) fn convert(root: &SourceField<'_>, id: &MarathonId) -> ConvertedApp {
 /// Returns the name of each volume in the Pod by its name in the file, or `None` if it is rejected.
 fn volumes(pod: &mut TemplateBuilder, list: &SourceField<'_>) -> BTreeMap<String, Option<String>> {
     let named = list.items().into_iter().filter_map(|item| {
-        let (own, claim) = (item.get("name").required_text(), item.get("persistent"));
-        let (host, secret) = (item.get("host"), item.get("secret"));
+        let own = item.get("name").required_text();
+        let claim = item.get("persistent");
+        let host = item.get("host");
+        let secret = item.get("secret");
         let name = match host.text() {
             Some(path) => pod.add_host_path(&host, path),
             None if claim.is_present() => Some(persistent::add_claim(pod, &claim, own.as_ref()?)),
@@ -98,7 +103,8 @@ fn container(
     item: &SourceField<'_>,
     volumes: &BTreeMap<String, Option<String>>,
 ) -> Container {
-    let (image, exec) = (item.get("image"), item.get("exec"));
+    let image = item.get("image");
+    let exec = item.get("exec");
     let mut container = Container {
         name: path_name(&item.get("name").required_text().unwrap_or_default()),
         image: image.get("id").text(),
@@ -126,7 +132,8 @@ fn container(
         .read(&item.get("resources"))
         .apply(&mut container, Some(&item.get("resourceLimits")));
     for mount in item.get("volumeMounts").items() {
-        let (name, path) = (mount.get("name"), mount.get("mountPath").required_text());
+        let name = mount.get("name");
+        let path = mount.get("mountPath").required_text();
         let read_only = mount.get("readOnly").flag() == Some(true);
         match (name.text().and_then(|name| volumes.get(&name)), path) {
             (None, _) => name.error("must be the name of one of the pod's volumes"),

@@ -77,7 +77,8 @@ pub(crate) struct RequestedPort<'a> {
 impl<'a> RequestedPort<'a> {
     /// Reads an object with a name, protocols and the field `number`, or a bare number.
     pub(crate) fn read(source: SourceField<'a>, number: &'static str) -> Self {
-        let (mut name, mut protocols) = (None, Vec::new());
+        let mut name = None;
+        let mut protocols = Vec::new();
         let number = if source.is_object() {
             name = source.get("name").text().map(|name| name.trim().to_owned());
             let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
@@ -191,7 +192,8 @@ impl<'a> PodPorts<'a> {
         mut request: RequestedPort<'a>,
         free: i32,
     ) -> ConvertedPort<'a> {
-        let (name, is_host) = (self.unique_name(&request), pod.spec.host_network.is_some());
+        let name = self.unique_name(&request);
+        let is_host = pod.spec.host_network.is_some();
         let numbers = [request.number, request.host_port.unwrap_or(0)];
         let container_port = numbers
             .into_iter()

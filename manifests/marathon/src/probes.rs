@@ -74,11 +74,9 @@ pub(crate) fn of_pod(
         let field = action.get("endpoint");
         ports.named(&field, &field.required_text()?).map(by_name)
     };
-    let (web, socket, command) = (
-        check.get("http"),
-        check.get("tcp"),
-        check.get("exec").get("command"),
-    );
+    let web = check.get("http");
+    let socket = check.get("tcp");
+    let command = check.get("exec").get("command");
     let action = if web.is_set() {
         let scheme = web.get("scheme").choice(&["HTTP", "HTTPS"]);
         http(endpoint(&web), &web, scheme.unwrap_or("HTTP"))
@@ -109,7 +107,8 @@ fn checked_port(check: &SourceField<'_>, ports: &PodPorts<'_>) -> Option<IntOrSt
             .find(|port| port.request.host_port == Some(number));
         return Some(published.map_or(IntOrString::Int(number), by_name));
     }
-    let (name, index) = (check.get("portName"), check.get("portIndex"));
+    let name = check.get("portName");
+    let index = check.get("portIndex");
     if let Some(text) = name.text().filter(|_| !index.is_present()) {
         return ports.named(&name, &text).map(by_name);
     }
@@ -158,14 +157,10 @@ fn http(port: Option<IntOrString>, object: &SourceField<'_>, scheme: &str) -> Pr
 /// becomes a startup probe.
 fn set_health_check(container: &mut Container, action: Probe, check: &SourceField<'_>) {
     let number = |key, default| check.get(key).count().unwrap_or(default);
-    let (interval_s, failures) = (
-        number("intervalSeconds", 60).max(1),
-        number("maxConsecutiveFailures", 3),
-    );
-    let (grace_s, delay_s) = (
-        number("gracePeriodSeconds", 300),
-        number("delaySeconds", 15),
-    );
+    let interval_s = number("intervalSeconds", 60).max(1);
+    let failures = number("maxConsecutiveFailures", 3);
+    let grace_s = number("gracePeriodSeconds", 300);
+    let delay_s = number("delaySeconds", 15);
     let probe = Probe {
         period_seconds: Some(interval_s),
         timeout_seconds: Some(number("timeoutSeconds", 20).max(1)),

@@ -129,7 +129,8 @@ fn ingress_rules(
     ports: &PodPorts<'_>,
     labels: &SourceField<'_>,
 ) -> Vec<IngressRule> {
-    let (labels, mut rules) = (BTreeMap::from_iter(labels.entries()), Vec::new());
+    let labels = BTreeMap::from_iter(labels.entries());
+    let mut rules = Vec::new();
     for (key, label) in &labels {
         let Some(rest) = key.strip_prefix("HAPROXY_") else {
             continue;

@@ -118,7 +118,8 @@ impl TemplateBuilder {
     /// Adds files to download: `uri` objects, or plain URIs.
     pub(crate) fn fetch(&mut self, list: &SourceField<'_>) {
         for item in list.items() {
-            let (mut uri, mut source) = (Uri::default(), item.clone());
+            let mut uri = Uri::default();
+            let mut source = item.clone();
             if item.is_object() {
                 source = item.get("uri");
                 uri.output = item
@@ -307,7 +308,8 @@ impl TemplateBuilder {
 
 /// Protects `$(` and `$$`, which Stoa would expand before a shell sees them.
 pub(crate) fn escape(text: &str) -> String {
-    let (mut escaped, mut chars) = (String::new(), text.chars().peekable());
+    let mut escaped = String::new();
+    let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         escaped.push(c);
         if c == '$' && matches!(chars.peek(), Some('$' | '(')) {

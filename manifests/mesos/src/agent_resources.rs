@@ -127,7 +127,8 @@ impl AgentResources {
     /// Adds the resources of a reservation.
     pub fn add_reserved(&mut self, part: &OfferedReservation) {
         let stored = ReservationStack::from_stored(&part.mesos);
-        let (is_plain, is_static) = (stored.is_none(), part.reservation.starts_with('/'));
+        let is_plain = stored.is_none();
+        let is_static = part.reservation.starts_with('/');
         let plain = || ReservationStack::for_role(&names::role(&part.pool), is_static);
         let amount = part.resources.exact().unwrap_or_default();
         let source = Some(part.reservation.clone());
@@ -198,7 +199,8 @@ impl AgentResources {
     /// # Errors
     /// A resource is invalid or not available.
     pub fn claim(&mut self, resources: &Value) -> Result<ClaimedResources, String> {
-        let (parts, volumes) = (self.parts.clone(), self.volumes.clone());
+        let parts = self.parts.clone();
+        let volumes = self.volumes.clone();
         let mut claim = ClaimedResources::default();
         let list = MesosResource::parse_list(resources)?;
         let done = list.iter().try_for_each(|resource| {
@@ -298,7 +300,8 @@ impl AgentResources {
                 describe(wanted)
             ));
         }
-        let (mut missing, mut taken) = (wanted.amount.clone(), Vec::new());
+        let mut missing = wanted.amount.clone();
+        let mut taken = Vec::new();
         for part in parts {
             let amount = Resources::min(&missing, &part.resource.amount);
             missing = missing.saturating_sub(&amount);
@@ -330,7 +333,8 @@ fn mount_point(volume: &MesosResource) -> Result<(&str, bool), String> {
 
 /// Describes a resource in an error message.
 fn describe(resource: &MesosResource) -> String {
-    let (amount, stack) = (&resource.amount, &resource.stack);
+    let amount = &resource.amount;
+    let stack = &resource.stack;
     match resource.volume_id() {
         Some(id) => format!("the persistent volume '{id}' of role '{}'", stack.role()),
         None if stack.is_empty() => format!("unreserved {amount}"),

@@ -88,7 +88,8 @@ fn parse_port_ranges(resource: &Value) -> Result<Ranges, String> {
     };
     let mut found = Vec::new();
     for range in list.into_iter().flatten() {
-        let (first, last) = (port(range, "begin")?, port(range, "end")?);
+        let first = port(range, "begin")?;
+        let last = port(range, "end")?;
         if first > last {
             return Err(format!(
                 "resource 'ports' has a range from {first} to {last}"

@@ -51,7 +51,8 @@ pub(crate) fn add(status: &mut MesosTaskStatus, from: &TaskStatus, info: &Value)
         // An image, a volume or the network could not be provided.
         status.reason = Some("REASON_CONTAINER_LAUNCH_FAILED".to_owned());
     }
-    let (type_, result) = (&info["check"]["type"], from.check_result);
+    let type_ = &info["check"]["type"];
+    let result = from.check_result;
     let (part, field, result) = match type_.as_str() {
         Some("COMMAND") => ("command", "exit_code", result.map(Value::from)),
         Some("HTTP") => ("http", "status_code", result.map(Value::from)),

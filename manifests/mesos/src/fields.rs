@@ -53,7 +53,8 @@ fn find_below(field: &ProtoField, value: &Value) -> Option<String> {
     let ProtoFieldType::Message(index) = field.type_ else {
         return None;
     };
-    let (name, layout) = (field.name, wire::table().layout(index));
+    let name = field.name;
+    let layout = wire::table().layout(index);
     match field.cardinality {
         ProtoCardinality::Singular => Some(format!("{name}.{}", find(layout, value)?)),
         ProtoCardinality::Repeated => {

@@ -192,7 +192,8 @@ mod tests {
 
     #[test]
     fn every_framework_id_has_its_own_name_and_task_names() {
-        let (long, longest) = ("a".repeat(253), "a".repeat(255));
+        let long = "a".repeat(253);
+        let longest = "a".repeat(255);
         let ids = ["a", "A", "a.b", "a_b", "ä", "a b", &long, &longest];
         let frameworks = ids.map(framework_name);
         assert_eq!((&*frameworks[0], &*frameworks[2]), ("a", "a.b"));

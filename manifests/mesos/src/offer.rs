@@ -63,7 +63,8 @@ pub fn to_mesos(
 /// Returns `DomainInfo` if an agent has region and zone attributes.
 #[must_use]
 pub fn domain(attributes: &BTreeMap<String, String>) -> Option<Value> {
-    let (region, zone) = (attributes.get("region")?, attributes.get("zone")?);
+    let region = attributes.get("region")?;
+    let zone = attributes.get("zone")?;
     Some(json!({"fault_domain": {"region": {"name": region}, "zone": {"name": zone}}}))
 }
 

@@ -260,7 +260,8 @@ impl MesosResource {
         let amount = amounts::from_mesos(&json!([resource]))?;
         let fields = codec::from_value::<ResourceFields>(resource)
             .map_err(|error| format!("a resource is invalid: {error}"))?;
-        let (name, disk) = (fields.name, fields.disk);
+        let name = fields.name;
+        let disk = fields.disk;
         let role = fields.role.unwrap_or_else(|| "*".to_owned());
         let stack = match fields.reservation {
             _ if !fields.reservations.is_empty() => fields.reservations,

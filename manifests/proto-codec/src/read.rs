@@ -189,7 +189,8 @@ impl ProtoDecoder<'_> {
         let ProtoWireValue::Bytes(bytes) = wire else {
             return self.wrong_wire_type();
         };
-        let (mut key, mut value) = (String::new(), None);
+        let mut key = String::new();
+        let mut value = None;
         let mut cursor = ProtoFieldReader::new(bytes);
         while let Some((number, wire)) = cursor.next_field()? {
             match (number, wire) {

@@ -91,7 +91,8 @@ impl<'de> Deserializer<'de> for TreeReader<'_, 'de> {
         let Value::Array(items) = self.value else {
             return Err(self.invalid_type(&visitor));
         };
-        let (rest, current) = (items.iter(), self);
+        let rest = items.iter();
+        let current = self;
         visitor.visit_seq(Children { rest, current })
     }
 
@@ -99,7 +100,8 @@ impl<'de> Deserializer<'de> for TreeReader<'_, 'de> {
         let Value::Object(fields) = self.value else {
             return Err(self.invalid_type(&visitor));
         };
-        let (rest, current) = (fields.iter(), self);
+        let rest = fields.iter();
+        let current = self;
         visitor.visit_map(Children { rest, current })
     }
 

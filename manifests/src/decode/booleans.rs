@@ -64,7 +64,8 @@ impl TypedFieldNames {
 pub(super) fn resolve(text: &str, stack: &[OpenYamlCollection]) -> Option<bool> {
     let value = boolean_word(text)?;
     let (own, outer) = stack.split_last()?;
-    let (field, parent) = (own.key()?, outer.last().and_then(OpenYamlCollection::key));
+    let field = own.key()?;
+    let parent = outer.last().and_then(OpenYamlCollection::key);
     let is_in = |names: &str, name: &str| names.split(' ').any(|one| one == name);
     let is_map = |name| is_in(KUBERNETES_MAPS, name) || STOA_FIELDS.maps.contains(name);
     let is_boolean = |name| is_in(KUBERNETES_BOOLEANS, name) || STOA_FIELDS.booleans.contains(name);

@@ -106,7 +106,8 @@ pub fn closest_name<'a>(names: impl Iterator<Item = &'a str>, written: &str) -> 
 
 /// Returns the case-insensitive Levenshtein distance.
 fn edit_distance(a: &str, b: &str) -> usize {
-    let (a, b) = (a.to_ascii_lowercase(), b.to_ascii_lowercase());
+    let a = a.to_ascii_lowercase();
+    let b = b.to_ascii_lowercase();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {
         let mut diagonal = row[0];

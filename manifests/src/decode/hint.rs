@@ -62,7 +62,8 @@ fn position(before: &[u8]) -> (usize, usize) {
 
 /// Explains a YAML syntax error. With `redact`, the message quotes nothing from the text.
 pub(super) fn explain_syntax_error(text: &str, error: &ScanError, redact: bool) -> ParseHint {
-    let (line, column) = (error.marker().line(), error.marker().col() + 1);
+    let line = error.marker().line();
+    let column = error.marker().col() + 1;
     if is_about_tabs(error.kind()) {
         return tab_hint(text, line);
     }
@@ -167,7 +168,8 @@ pub(super) fn suspicious_text_warning(text: &str) -> Option<&'static str> {
     if text.is_ascii() {
         return None;
     }
-    let (first, last) = (text.chars().next()?, text.chars().next_back()?);
+    let first = text.chars().next()?;
+    let last = text.chars().next_back()?;
     if is_odd_space(first) || is_odd_space(last) {
         return Some(
             "starts or ends with a no-break space, probably copied from a web page; use a plain space",

@@ -30,7 +30,9 @@ pub(super) fn split(text: &[u8], count_max: usize) -> Vec<RawYamlDocument<'_>> {
 /// Splits before each `---` line, after each `...` line, and at the BOM of a concatenated file.
 fn split_yaml(text: &[u8], count_max: usize) -> Vec<RawYamlDocument<'_>> {
     let mut parts = Vec::new();
-    let (mut start, mut start_line, mut at) = (0, 1, 0);
+    let mut start = 0;
+    let mut start_line = 1;
+    let mut at = 0;
     for (number, line) in text.split_inclusive(|b| *b == b'\n').enumerate() {
         let here = number + 1;
         let after = at + line.len();
@@ -110,7 +112,9 @@ fn split_json(text: &[u8], count_max: usize) -> Option<Vec<RawYamlDocument<'_>>>
         return None;
     }
     let mut stream = serde_json::Deserializer::from_slice(text).into_iter::<IgnoredAny>();
-    let (mut parts, mut start, mut line) = (Vec::new(), 0, 1);
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut line = 1;
     while let Some(Ok(_)) = stream.next() {
         let end = stream.byte_offset();
         let object = &text[start..end];

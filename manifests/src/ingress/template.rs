@@ -48,7 +48,8 @@ impl UrlTemplate {
     pub(super) fn parse_header(text: &str) -> Result<Self, &'static str> {
         let text = header_text(text)?;
         let mut pieces = text.split('$');
-        let (mut parts, mut before) = (Vec::new(), pieces.next().unwrap_or_default());
+        let mut parts = Vec::new();
+        let mut before = pieces.next().unwrap_or_default();
         for piece in pieces {
             let is_name = |one: char| one.is_ascii_alphanumeric() || one == '_';
             let (name, rest) = match piece

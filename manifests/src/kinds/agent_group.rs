@@ -294,10 +294,8 @@ impl AgentGroup {
     /// Returns the Agent object that requests a host of this group.
     #[must_use]
     pub fn new_agent(&self, name: &str) -> Agent {
-        let (group, template) = (
-            self.metadata.name.clone().unwrap_or_default(),
-            &self.spec.template,
-        );
+        let group = self.metadata.name.clone().unwrap_or_default();
+        let template = &self.spec.template;
         let mut labels = BTreeMap::from([(GROUP_LABEL.to_owned(), group.clone())]);
         let mut taints = [&template.taints[..], &template.startup_taints].concat();
         if self.spec.borrowed {

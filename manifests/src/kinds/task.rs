@@ -324,10 +324,8 @@ impl TaskSpec {
 
 /// Returns the CEL rule that makes an optional spec field immutable.
 pub(super) fn immutable_rule(field: &str) -> String {
-    let (now, before) = (
-        format!("self.spec.{field}"),
-        format!("oldSelf.spec.{field}"),
-    );
+    let now = format!("self.spec.{field}");
+    let before = format!("oldSelf.spec.{field}");
     format!("has({now}) == has({before}) && (!has({now}) || {now} == {before})")
 }
 

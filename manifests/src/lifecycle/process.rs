@@ -191,7 +191,8 @@ mod tests {
     #[test]
     fn later_aliases_do_not_change_stored_digests() {
         let list = json!({"cpu": 1, "ephemeral-storage": 2, "gpus": 1, "nvidia.com/gpu": 0.5});
-        let (mut found, mut stored) = (Fnv::default(), Fnv::default());
+        let mut found = Fnv::default();
+        let mut stored = Fnv::default();
         hash_resources(&serde_json::from_value(list).unwrap(), &mut found);
         let words = "cpus 1000 ephemeral-storage 2000 gpus 1000 nvidia.com/gpu 500";
         words.split(' ').for_each(|word| stored.write_str(word));

@@ -152,7 +152,8 @@ fn qualified_property(name: &str) -> Option<String> {
 pub(super) fn find_unknown_property(pattern: &str) -> Option<Error> {
     let mut places = pattern.match_indices('\\').map(|(at, _)| &pattern[at..]);
     places.find_map(|start| {
-        let (mut rest, mut out) = (start, String::new());
+        let mut rest = start;
+        let mut out = String::new();
         let read = read_class_escape(&mut rest, &mut out);
         let wrong = read == Ok(true) && Regex::new(&out).is_err();
         wrong.then(|| Error::new(INVALID_RANGE, between(start, rest)))

@@ -94,7 +94,8 @@ impl ResourceList {
     }
 
     fn parse_with(&self, name_of: fn(&str) -> &str) -> Result<Resources, Vec<ResourceEntryError>> {
-        let (mut resources, mut problems) = (Resources::default(), Vec::new());
+        let mut resources = Resources::default();
+        let mut problems = Vec::new();
         for (key, amount) in &self.0 {
             if let Err(message) = self.parse_entry((key, name_of(key)), amount, &mut resources) {
                 problems.push(ResourceEntryError {
@@ -248,7 +249,8 @@ impl FromStr for ResourceList {
             let (name, amount) = part
                 .split_once(['=', ':'])
                 .ok_or_else(|| wrong("is not NAME=AMOUNT, for example cpus=8"))?;
-            let (name, amount) = (name.trim(), amount.trim());
+            let name = name.trim();
+            let amount = amount.trim();
             if list.get(name).is_some() {
                 return Err(wrong("is given twice"));
             }

@@ -75,7 +75,8 @@ impl Milli {
     /// Formats the amount with the largest suffix that leaves a whole number. The first is that of thousandths.
     #[must_use]
     pub fn text_with(self, suffixes: [&str; 7]) -> String {
-        let (mut number, mut power) = (self.get(), 0);
+        let mut number = self.get();
+        let mut power = 0;
         if number == 0 {
             return "0".to_owned();
         }
@@ -192,7 +193,8 @@ impl Milli {
 /// Decimal without a suffix: `2`, `0.5`, `0.125`.
 impl fmt::Display for Milli {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (units, thousandths) = (self.0 / 1_000, self.0 % 1_000);
+        let units = self.0 / 1_000;
+        let thousandths = self.0 % 1_000;
         if thousandths == 0 {
             return write!(f, "{units}");
         }

@@ -165,7 +165,8 @@ impl FromStr for Ranges {
 
 fn parse_range(text: &str) -> Result<(u16, u16), &'static str> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (parse_port(first)?, parse_port(last)?);
+    let first = parse_port(first)?;
+    let last = parse_port(last)?;
     if first > last {
         return Err("a range must go from the lower port to the higher");
     }

@@ -64,7 +64,8 @@ impl<T: Copy + Default + PartialEq> ScalarMap<T> {
 
     /// Returns the entries that are not zero, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&SmolStr, T)> {
-        let (mut index, mut custom) = (0, self.custom.as_slice());
+        let mut index = 0;
+        let mut custom = self.custom.as_slice();
         std::iter::from_fn(move || {
             while self.standard.get(index) == Some(&T::default()) {
                 index += 1;

@@ -18,7 +18,8 @@ impl SemanticValidator {
                 "must have at most 55 characters, because it starts the names of the agents",
             );
         }
-        let (min, max) = (spec.field("min"), spec.field("max"));
+        let min = spec.field("min");
+        let max = spec.field("max");
         if min
             .value
             .as_u64()

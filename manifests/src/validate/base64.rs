@@ -5,7 +5,8 @@
 /// because it may be a secret or an unencoded password.
 #[must_use]
 pub fn validation_error(text: &str) -> Option<String> {
-    let (mut digits, mut padding) = (0, 0);
+    let mut digits = 0;
+    let mut padding = 0;
     for (at, byte) in text.bytes().enumerate() {
         match byte {
             b'\r' | b'\n' => {}

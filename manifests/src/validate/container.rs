@@ -70,7 +70,8 @@ pub fn validate(
     containers: &[ListedContainer<'_>],
     spec: &EnclosingSpec<'_>,
 ) {
-    let (mut names, mut host_ports) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut host_ports = BTreeSet::new();
     for (list, path, container) in containers {
         if !names.insert(container.name.as_str()) {
             causes.duplicate(format!("{path}.name"), &container.name);

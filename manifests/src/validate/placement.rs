@@ -171,7 +171,8 @@ pub fn spread(
             &["Honor", "Ignore"],
         );
         selector(causes, &at("labelSelector"), rule.label_selector.as_ref());
-        let (keys, selector) = (rule.match_label_keys.as_ref(), rule.label_selector.as_ref());
+        let keys = rule.match_label_keys.as_ref();
+        let selector = rule.label_selector.as_ref();
         label_keys(causes, &at("matchLabelKeys"), keys, selector);
     }
 }

@@ -31,7 +31,8 @@ impl SemanticValidator {
     }
 
     fn quota(&mut self, quota: &ValueAtPath<'_>) {
-        let (guarantees, limits) = (quota.field("guarantees"), quota.field("limits"));
+        let guarantees = quota.field("guarantees");
+        let limits = quota.field("limits");
         let guaranteed = self.resources(&guarantees);
         let limit_amounts = self.resources(&limits);
         for list in [&guarantees, &limits] {
@@ -45,7 +46,8 @@ impl SemanticValidator {
     fn run_time(&mut self, run_time: &ValueAtPath<'_>) {
         self.duration(&run_time.field("maxGracePeriod"));
         let max = self.time_limit(&run_time.field("max"));
-        let (default, min) = (run_time.field("default"), run_time.field("min"));
+        let default = run_time.field("default");
+        let min = run_time.field("min");
         let spans = [self.time_limit(&default), self.duration(&min)];
         for (at, span) in [default, min].iter().zip(spans) {
             if let Some(max) = max.filter(|max| span > Some(*max)) {
@@ -59,7 +61,8 @@ impl SemanticValidator {
         if budget.value.is_null() {
             return;
         }
-        let (policy, period) = (spec.field("policy"), budget.field("period"));
+        let policy = spec.field("policy");
+        let period = budget.field("period");
         if policy.text() != Some("LimitedPrice") {
             self.invalid(&policy, "must be LimitedPrice in a pool with a budget");
         }

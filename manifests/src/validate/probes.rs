@@ -77,11 +77,9 @@ pub(super) fn probes(container: &Container) -> [(&'static str, Option<&Probe>); 
 }
 
 fn common(causes: &mut FieldCauses, path: &str, probe: &Probe) {
-    let (exec, http, tcp) = (
-        probe.exec.as_ref(),
-        probe.http_get.as_ref(),
-        probe.tcp_socket.as_ref(),
-    );
+    let exec = probe.exec.as_ref();
+    let http = probe.http_get.as_ref();
+    let tcp = probe.tcp_socket.as_ref();
     action(
         causes,
         path,
@@ -121,11 +119,9 @@ fn common(causes: &mut FieldCauses, path: &str, probe: &Probe) {
 }
 
 fn hook(causes: &mut FieldCauses, path: &str, hook: &LifecycleHandler, grace_s: i64) {
-    let (exec, http, tcp) = (
-        hook.exec.as_ref(),
-        hook.http_get.as_ref(),
-        hook.tcp_socket.as_ref(),
-    );
+    let exec = hook.exec.as_ref();
+    let http = hook.http_get.as_ref();
+    let tcp = hook.tcp_socket.as_ref();
     action(
         causes,
         path,

@@ -47,10 +47,8 @@ fn id(causes: &mut FieldCauses, path: String, id: Option<i64>) {
 /// Validates the seccomp profile of the security context at `path`.
 pub fn seccomp(causes: &mut FieldCauses, path: &str, profile: Option<&SeccompProfile>) {
     let Some(profile) = profile else { return };
-    let (type_path, file_path) = (
-        format!("{path}.seccompProfile.type"),
-        format!("{path}.seccompProfile.localhostProfile"),
-    );
+    let type_path = format!("{path}.seccompProfile.type");
+    let file_path = format!("{path}.seccompProfile.localhostProfile");
     match &*profile.type_ {
         "" => causes.required(type_path, "type is required when seccompProfile is set"),
         type_ => causes.one_of(type_path, Some(type_), &PROFILE_TYPES),

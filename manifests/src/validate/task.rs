@@ -36,10 +36,8 @@ impl SemanticValidator {
         self.unreachable(&spec.field("unreachable"));
         self.time_limit(&spec.field("maxRunTime"));
         self.duration(&spec.field("ttlAfterFinished"));
-        let (first, longest) = (
-            spec.field("retry").field("backoff"),
-            spec.field("retry").field("maxBackoff"),
-        );
+        let first = spec.field("retry").field("backoff");
+        let longest = spec.field("retry").field("maxBackoff");
         if let (Some(backoff), Some(max)) = (self.duration(&first), self.duration(&longest))
             && backoff > max
         {

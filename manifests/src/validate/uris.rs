@@ -15,7 +15,8 @@ pub enum UriSource<'a> {
 impl SemanticValidator {
     pub(super) fn uris(&mut self, uris: &ValueAtPath<'_>) {
         for uri in uris.items() {
-            let (value, output) = (uri.field("value"), uri.field("output"));
+            let value = uri.field("value");
+            let output = uri.field("output");
             let address = value.text().unwrap_or("/-");
             if let Err(reason) = parse_source(address) {
                 // A URL may contain a password.

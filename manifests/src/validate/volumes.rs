@@ -318,10 +318,12 @@ pub(super) fn devices(
     spec: &EnclosingSpec<'_>,
 ) {
     let mounts = container.volume_mounts.as_deref().unwrap_or_default();
-    let (mut names, mut targets) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut targets = BTreeSet::new();
     let list = format!("{path}.volumeDevices");
     for (path, device) in indexed(&list, container.volume_devices.as_ref()) {
-        let (name, at) = (&*device.name, format!("{path}.name"));
+        let name = &*device.name;
+        let at = format!("{path}.name");
         if !spec.volumes.contains(name) {
             causes.not_found(at, name);
         } else if !spec.block_volumes.contains(name) {
@@ -337,7 +339,8 @@ pub(super) fn devices(
         } else if mounts.iter().any(|mount| mount.name == name) {
             causes.invalid(at, name, "must not already exist in volumeMounts");
         }
-        let (target, at) = (&device.device_path, format!("{path}.devicePath"));
+        let target = &device.device_path;
+        let at = format!("{path}.devicePath");
         causes.required_name(&at, target, without_parent);
         if !targets.insert(target) {
             causes.invalid(at, target, "must be unique");

@@ -14,7 +14,10 @@ pub fn is_array(job: &Job) -> bool {
     let Some(spec) = &job.spec else {
         return false;
     };
-    let (Some(metadata), Some(pod)) = (&spec.template.metadata, &spec.template.spec) else {
+    let Some(metadata) = &spec.template.metadata else {
+        return false;
+    };
+    let Some(pod) = &spec.template.spec else {
         return false;
     };
     spec.backoff_limit_per_index.is_some() && is_array_pod(metadata, pod)

@@ -127,7 +127,8 @@ fn bucket(value: u64) -> usize {
 
 /// Returns the lowest value of a bucket.
 fn lowest(index: usize) -> u64 {
-    let (group, below) = (index / PER_POWER, (index % PER_POWER) as u64);
+    let group = index / PER_POWER;
+    let below = (index % PER_POWER) as u64;
     if group == 0 {
         below
     } else {

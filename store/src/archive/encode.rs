@@ -57,8 +57,9 @@ impl<'a> Blocks<'a> {
         &mut self,
         after: Option<&Bytes>,
     ) -> Result<Option<(Vec<u8>, Bytes)>, ValueReadError> {
-        let (mut block, mut fill, mut last) =
-            (block::new_block(BLOCK_BYTES), BlockFill::default(), None);
+        let mut block = block::new_block(BLOCK_BYTES);
+        let mut fill = BlockFill::default();
+        let mut last = None;
         let after = after.map(|key| &key[..]);
         for slot in items(self.image.state.view(), self.changed, after) {
             if !fill.try_add(slot) {
@@ -78,7 +79,9 @@ impl<'a> Blocks<'a> {
     }
 
     fn deleted_block(&mut self, after: Option<&Bytes>) -> Option<(Vec<u8>, Bytes)> {
-        let (mut block, mut count, mut last) = (block::new_block(0), 0, None);
+        let mut block = block::new_block(0);
+        let mut count = 0;
+        let mut last = None;
         let keys = keys_after(self.changed?, after.map(|key| &key[..]));
         let view = self.image.state.view();
         for key in keys.filter(|key| view.revision_of(key).is_none()) {
@@ -211,7 +214,8 @@ pub(crate) fn value_offsets<'a>(
     view: &'a StoreView,
     changed: Option<&'a DirtyKeys>,
 ) -> impl Iterator<Item = (&'a ItemSlot, u64)> {
-    let (mut begin, mut fill) = (PROLOGUE_BYTES as u64, BlockFill::default());
+    let mut begin = PROLOGUE_BYTES as u64;
+    let mut fill = BlockFill::default();
     items(view, changed, None).map(move |slot| {
         if !fill.try_add(slot) {
             begin += fill.bytes as u64;

@@ -15,7 +15,8 @@ pub(super) const KEY_BYTES: usize = 4;
 
 /// Appends an item. Blocks if its value is on disk.
 pub(super) fn put_item(payload: &mut Vec<u8>, slot: &ItemSlot) -> Result<(), ValueReadError> {
-    let (key, numbers) = (slot.key(), slot.revisions());
+    let key = slot.key();
+    let numbers = slot.revisions();
     put_len(payload, key.len());
     put_len(payload, slot.value_len());
     for number in [
@@ -96,7 +97,8 @@ struct PayloadReader<'a>(&'a [u8]);
 
 impl<'a> PayloadReader<'a> {
     fn item(&mut self) -> Result<KvItem, ArchiveDefect> {
-        let (key_len, value_len) = (self.len()?, self.len()?);
+        let key_len = self.len()?;
+        let value_len = self.len()?;
         let [create_revision, mod_revision, version] =
             [self.read_u64()?, self.read_u64()?, self.read_u64()?];
         Ok(KvItem {

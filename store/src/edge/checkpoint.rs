@@ -105,7 +105,8 @@ impl Checkpointer {
     ) -> Self {
         let throttle = CheckpointThrottle::default();
         let open_generation = |name: &str| -> Arc<dyn GenerationStorage> {
-            let (dir, faults) = (dir.join(name), faults.clone());
+            let dir = dir.join(name);
+            let faults = faults.clone();
             let open_generation = StateDir::new(dir, cluster_id, faults, memory_policy.clone());
             Arc::new(open_generation.with_throttle(throttle.clone()))
         };

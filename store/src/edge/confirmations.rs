@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn only_requests_of_this_term_that_follow_the_read_confirm_it() {
-        let (confirmations, before) = (LeaderConfirmations::default(), Instant::now());
+        let confirmations = LeaderConfirmations::default();
+        let before = Instant::now();
         let read = before + Duration::from_secs(1);
         let is_confirmed = |configs: &[&[NodeId]]| {
             let configs = configs.iter().map(|it| it.iter().copied().collect());

@@ -130,7 +130,8 @@ impl StopCause {
     /// replica. Values are dropped on the store's runtime, which allocated them, because the
     /// allocator frees memory on the allocating thread.
     pub(crate) fn value_memory_policy(self: &Arc<Self>, bytes_max: u64) -> ValueMemoryPolicy {
-        let (fault, engine) = (Arc::clone(self), Handle::current());
+        let fault = Arc::clone(self);
+        let engine = Handle::current();
         ValueMemoryPolicy {
             bytes_max,
             drop_freed: Arc::new(move |freed| drop(engine.spawn(drop_in_batches(freed)))),

@@ -39,7 +39,8 @@ pub(crate) async fn open_log(
             "the directory is gone, and with it this replica's votes".into(),
         ));
     }
-    let (path, faults) = (dir.clone(), faults.clone());
+    let path = dir.clone();
+    let faults = faults.clone();
     let opened = tokio::task::spawn_blocking(move || {
         std::panic::catch_unwind(AssertUnwindSafe(|| wal::open(&path, &faults)))
             .unwrap_or_else(|_| Err(io::Error::other("its reader panicked")))

@@ -195,7 +195,8 @@ mod tests {
             (3 * TRUNCATE_STEP_BYTES, 2),
         ] {
             File::create(&path).unwrap().set_len(bytes).unwrap();
-            let (rested, before) = (Cell::new(0), Cell::new(bytes));
+            let rested = Cell::new(0);
+            let before = Cell::new(bytes);
             remove_in_steps(&path, |_took| {
                 let left = fs::metadata(&path).unwrap().len();
                 let gone = before.replace(left) - left;

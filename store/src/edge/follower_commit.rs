@@ -61,7 +61,8 @@ pub(crate) async fn run(core: Arc<ReplicaCore>) {
 
 /// Notifies the waiting member that its entry is on this leader's disk, if the two form a quorum.
 async fn notify(core: &ReplicaCore, forwarder: NodeId, here: Position) {
-    let (me, last) = (core.id, log_id_at(here));
+    let me = core.id;
+    let last = log_id_at(here);
     let leads = core.raft.with_raft_state(move |state| {
         let membership = state.membership_state.effective().membership();
         let vote = *state.vote_ref();
@@ -130,7 +131,8 @@ mod tests {
 
     #[test]
     fn two_of_three_commit_only_entries_of_the_leaders_term() {
-        let (led, last) = (Vote::new_committed(5, ME), log_id(5, 40));
+        let led = Vote::new_committed(5, ME);
+        let last = log_id(5, 40);
         let three = [ids(&[1, 2, 3])];
         let table = [
             ("of three", led, &three[..], 2, last, true),

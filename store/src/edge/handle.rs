@@ -78,7 +78,8 @@ impl ReplicatedStore {
         if txn.request_id == 0 {
             txn.request_id = identity::random();
         }
-        let (bytes, id) = (encode(&txn)?, txn.request_id);
+        let bytes = encode(&txn)?;
+        let id = txn.request_id;
         drop(txn);
         let max = self.core.limits.txn_bytes_max;
         if bytes.len() > max {
@@ -292,7 +293,8 @@ impl ReplicaCore {
         if at.is_local {
             return self.propose(txn).await;
         }
-        let (link, awaited) = (self.leader_link(at)?, &self.published.awaited);
+        let link = self.leader_link(at)?;
+        let awaited = &self.published.awaited;
         let watches = awaited.is_empty();
         let request = PeerRequest::Propose(ForwardedTxn {
             member: self.id,

@@ -70,7 +70,8 @@ impl IdlePoll {
             stopped: AtomicBool::new(false),
         });
         let spawn = |_cpu| {
-            let (state, metrics) = (Arc::clone(&shared), metrics.clone());
+            let state = Arc::clone(&shared);
+            let metrics = metrics.clone();
             let spawned = thread::Builder::new()
                 .name("stoa-idle-poll".into())
                 .spawn(move || state.run(&metrics));
@@ -153,7 +154,8 @@ impl IdlePollState {
     /// spinlock and runs another vCPU instead.
     fn spin(&self) -> Duration {
         let began = self.now();
-        let (mut seen, mut yielded_at) = (0, 0);
+        let mut seen = 0;
+        let mut yielded_at = 0;
         let mut now = began;
         while self.arrivals.expects_more(now) && !self.stopped.load(Ordering::Relaxed) {
             if now - seen > DESCHEDULED_NS && now - yielded_at > YIELD_INTERVAL_NS {

@@ -163,10 +163,8 @@ async fn replace_dead_leader(core: &ReplicaCore, now: RaftLeadership, leader: No
 async fn replace_silent_leader(core: &ReplicaCore, now: RaftLeadership, leader: NodeId) {
     let vote = Vote::new_committed(now.epoch, leader);
     let (shortest, lease) = core.limits.election_ms;
-    let (shortest, lease) = (
-        Duration::from_millis(shortest),
-        Duration::from_millis(lease),
-    );
+    let shortest = Duration::from_millis(shortest);
+    let lease = Duration::from_millis(lease);
     let timeout = lease + shortest - EARLY_ELECTION_MAX.min(shortest / 3);
     loop {
         let silence = core.raft.with_raft_state(move |state| {

@@ -299,7 +299,8 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let (mut encoded, mut lone) = (Vec::new(), true);
+        let mut encoded = Vec::new();
+        let mut lone = true;
         for entry in entries {
             lone &= is_lone(&entry);
             encoded.push(encode(&entry)?);

@@ -135,7 +135,8 @@ fn known_peers(
 
 /// Checks periodically until this replica stops.
 pub(crate) async fn run(core: Arc<ReplicaCore>) {
-    let (mut links, mut throttle) = (BTreeMap::new(), LogThrottle::default());
+    let mut links = BTreeMap::new();
+    let mut throttle = LogThrottle::default();
     let mut tick = tokio::time::interval(INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while core.stop_cause.get().is_none() {

@@ -152,7 +152,8 @@ impl RaftPeerClient {
         vote: Vote,
         image: &Arc<StateImage>,
     ) -> Result<SnapshotResponse<Types>, String> {
-        let (peer, index) = (self.target, image.applied_index());
+        let peer = self.target;
+        let index = image.applied_index();
         let pin = self.log_pins.pin(index.unwrap_or(0));
         let span = tracing::info_span!("send snapshot", peer, index);
         let pushed = transfer::push(&self.link, vote, image, self.cluster_id, &self.faults);
@@ -193,8 +194,11 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         self.follow_address();
-        let (link, peer, metrics) = (&self.link, self.target, &self.metrics);
-        let (fast_path, confirmations) = (&self.fast_path, &self.confirmations);
+        let link = &self.link;
+        let peer = self.target;
+        let metrics = &self.metrics;
+        let fast_path = &self.fast_path;
+        let confirmations = &self.confirmations;
         // `then` queues one request at a time, in order. `buffered` awaits the responses, in order.
         let responses = outbox::coalesce(input, peer, fast_path)
             .then(move |rpc| async move {

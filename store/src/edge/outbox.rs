@@ -240,7 +240,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn commit_notices_merge_with_later_entries() {
-        let ((feed, requests), fast_path) = (outbox_with_sender(), QuorumFastPath::default());
+        let (feed, requests) = outbox_with_sender();
+        let fast_path = QuorumFastPath::default();
         let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));
         feed.send(request(1, 1, vec![txns(1)])).unwrap();
         feed.send(commit_notice(2)).unwrap();
@@ -257,7 +258,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_commit_notice_is_eventually_sent_alone() {
-        let ((feed, requests), fast_path) = (outbox_with_sender(), QuorumFastPath::default());
+        let (feed, requests) = outbox_with_sender();
+        let fast_path = QuorumFastPath::default();
         let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));
         feed.send(commit_notice(1)).unwrap();
         let before = Instant::now();
@@ -272,7 +274,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn urgent_requests_are_sent_immediately() {
-        let ((feed, requests), fast_path) = (outbox_with_sender(), not_needed());
+        let (feed, requests) = outbox_with_sender();
+        let fast_path = not_needed();
         let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));
         fast_path.mark_urgent(5);
         feed.send(commit_notice(5)).unwrap();
@@ -287,7 +290,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lone_entries_are_merged_for_followers_outside_the_quorum() {
-        let ((feed, requests), fast_path) = (outbox_with_sender(), not_needed());
+        let (feed, requests) = outbox_with_sender();
+        let fast_path = not_needed();
         let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));
         let before = Instant::now();
         for at in 1..4 {
@@ -318,7 +322,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn entries_that_stay_uncommitted_are_sent() {
-        let ((feed, requests), fast_path) = (outbox_with_sender(), not_needed());
+        let (feed, requests) = outbox_with_sender();
+        let fast_path = not_needed();
         let mut sent = std::pin::pin!(coalesce(requests, FOLLOWER, &fast_path));
         let before = Instant::now();
         feed.send(request(1, 1, vec![txns(1)])).unwrap();

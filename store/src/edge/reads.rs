@@ -235,7 +235,8 @@ mod tests {
 
     #[test]
     fn a_followers_request_confirms_the_leader_like_a_heartbeat() {
-        let (led, at) = (Vote::new_committed(5, ME), Some(log_id(5, 40)));
+        let led = Vote::new_committed(5, ME);
+        let at = Some(log_id(5, 40));
         assert_eq!(
             read_index_with(led, THREE, at, 2, led),
             Some(40),
@@ -280,8 +281,10 @@ mod tests {
 
     #[test]
     fn a_different_vote_does_not_confirm_the_leader() {
-        let (led, at) = (Vote::new_committed(5, ME), Some(log_id(5, 40)));
-        let (voted, other) = (Vote::new(5, ME), Vote::new_committed(6, 3));
+        let led = Vote::new_committed(5, ME);
+        let at = Some(log_id(5, 40));
+        let voted = Vote::new(5, ME);
+        let other = Vote::new_committed(6, 3);
         let theirs = |vote| read_index_with(led, THREE, at, 2, vote);
         assert_eq!(theirs(Vote::new(6, 3)), None, "it voted again");
         assert_eq!(theirs(other), None, "it follows another");

@@ -122,8 +122,8 @@ impl ReplicaCore {
         if now.leader.is_some() {
             return Some(now);
         }
-        let (mut leadership, mut reach) =
-            (self.leadership.clone(), self.published.reach.subscribe());
+        let mut leadership = self.leadership.clone();
+        let mut reach = self.published.reach.subscribe();
         tokio::select! {
             led = leadership.wait_for(|now| now.leader.is_some()) => led.ok().map(|now| *now),
             _cut_off = reach.wait_for(|now| !now.majority) => None,

@@ -80,7 +80,9 @@ pub(crate) async fn serve(
                 continue;
             }
         };
-        let (acceptor, state, stop) = (acceptor.clone(), Arc::clone(&state), stop.clone());
+        let acceptor = acceptor.clone();
+        let state = Arc::clone(&state);
+        let stop = stop.clone();
         tokio::spawn(async move {
             let ended = stop
                 .run_until_cancelled(serve_connection(tcp, acceptor, state))
@@ -188,7 +190,8 @@ async fn write_responses(
     let mut writer = BufWriter::with_capacity(WRITE_BUFFER, writer);
     while let Some(first) = queued.recv().await {
         let idle_until = Instant::now() + RESPONSE_BATCH_DELAY;
-        let (mut next, mut urgent) = (Some(first), false);
+        let mut next = Some(first);
+        let mut urgent = false;
         while let Some(reply) = next {
             urgent |= reply.urgent;
             let frame = frame::encode(reply.id, &reply.response)?;
@@ -377,7 +380,8 @@ async fn poll_once<T>(work: impl Future<Output = T> + Unpin) -> Poll<T> {
 /// Rejects a snapshot that does not fit on disk. Otherwise Raft would accept it, fail to write it,
 /// and stop as for a broken disk.
 async fn require_space(core: &ReplicaCore, image: &Arc<StateImage>) -> Result<(), String> {
-    let (checkpointer, image) = (Arc::clone(&core.checkpointer), Arc::clone(image));
+    let checkpointer = Arc::clone(&core.checkpointer);
+    let image = Arc::clone(image);
     let found = tokio::task::spawn_blocking(move || checkpointer.require_space(&image)).await;
     let found = found.map_err(io::Error::other).flatten();
     found.map_err(|error| format!("cannot accept the snapshot: {error}"))

@@ -207,7 +207,9 @@ impl GenerationStorage for StateDir {
     fn load(&self) -> Result<Option<StateImage>, GenerationError> {
         match GenerationManifest::read(&self.dir, self.cluster_id)? {
             Some(manifest) => {
-                let (dir, faults, max) = (&self.dir, &self.faults, self.value_files.bytes_max());
+                let dir = &self.dir;
+                let faults = &self.faults;
+                let max = self.value_files.bytes_max();
                 load::load(dir, &manifest, faults, max, |path| {
                     self.value_files.open(path)
                 })

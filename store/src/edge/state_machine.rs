@@ -131,7 +131,8 @@ impl StoreStateMachine {
             self.faults.hit_async(Point::Apply).await? == FailpointBehavior::Lie;
         let mut steps = Vec::new();
         let mut responses: Vec<(ApplyResponder<Types>, ApplyResponse)> = Vec::new();
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         while let Some((entry, responder)) = entries.try_next().await? {
             let index = entry.log_id.index;
             let (response, size) = self.apply_entry(entry, &mut steps)?;

@@ -54,7 +54,9 @@ impl SnapshotChunker {
     fn items(&mut self) -> Result<Vec<KvItem>, ValueReadError> {
         use std::ops::Bound::{Excluded, Unbounded};
         let start = self.after.as_deref().map_or(Unbounded, Excluded);
-        let (mut items, mut bytes, mut window) = (Vec::new(), 0, ReadAheadWindow::default());
+        let mut items = Vec::new();
+        let mut bytes = 0;
+        let mut window = ReadAheadWindow::default();
         for slot in self.image.state.view().slots_between(start, Unbounded) {
             let item = window.item(slot)?;
             bytes += item.key.len() + item.value.len() + 64;
@@ -137,7 +139,8 @@ pub(crate) async fn push(
         )))
         .await;
     let mut unacked = std::collections::VecDeque::from([begin.map_err(error_text)?]);
-    let (mut pieces, mut next) = (0, Instant::now());
+    let mut pieces = 0;
+    let mut next = Instant::now();
     let mut chunker = SnapshotChunker::new(Arc::clone(image));
     // This reads from disk.
     while let Some(piece) = tokio::task::block_in_place(|| chunker.next()) {

@@ -70,7 +70,8 @@ pub(crate) fn open(dir: &Path, faults: &Faults) -> io::Result<OpenedWal> {
     let recovered = replay
         .finish()
         .map_err(|damage| io::Error::new(io::ErrorKind::InvalidData, damage))?;
-    let (end, segment_bytes) = (recovered.seq, recovered.segment_bytes);
+    let end = recovered.seq;
+    let segment_bytes = recovered.segment_bytes;
 
     let (begun, ready): (Vec<u64>, Vec<u64>) = seqs.into_iter().partition(|seq| *seq <= end);
     let files = Arc::new(SegmentFiles::open(dir, &begun)?);

@@ -126,10 +126,8 @@ mod tests {
     #[test]
     fn a_window_is_not_reused_across_files() {
         let (slots, values, content) = values_in_file(10, 1000);
-        let (one, other) = (
-            ValueFile::in_memory(&content, 7),
-            ValueFile::in_memory(&content, 8),
-        );
+        let one = ValueFile::in_memory(&content, 7);
+        let other = ValueFile::in_memory(&content, 8);
         evict(&slots, 1000, &one);
         let mut window = ReadAheadWindow::default();
         for slot in &slots[..5] {

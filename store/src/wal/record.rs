@@ -142,7 +142,9 @@ impl<'a> WalRecord<'a> {
     /// it as was read.
     pub(crate) fn decode(seq: u64, offset: u64, bytes: &'a [u8]) -> Result<Self, WalRecordDefect> {
         let header = bytes.get(..HEADER_BYTES).ok_or(WalRecordDefect::End)?;
-        let (kind, flag, len) = (header[8], header[9], u32_at(header, 4));
+        let kind = header[8];
+        let flag = header[9];
+        let len = u32_at(header, 4);
         let known = (ENTRY..=MARK).contains(&kind);
         match kind {
             0 if header.iter().all(|byte| *byte == 0) => return Err(WalRecordDefect::Zeros),
@@ -159,7 +161,8 @@ impl<'a> WalRecord<'a> {
         if checksum(seq, offset, &whole[4..]) != u32_at(header, 0) {
             return Err(WalRecordDefect::Checksum);
         }
-        let (term, index) = (u64_at(header, 16), u64_at(header, 24));
+        let term = u64_at(header, 16);
+        let index = u64_at(header, 24);
         let body = &whole[HEADER_BYTES..HEADER_BYTES + len as usize];
         Ok(match kind {
             ENTRY => Self::Entry((term, index), body),

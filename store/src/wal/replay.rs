@@ -170,7 +170,8 @@ impl WalReplay {
 
     /// Reads the records of a segment. None when the segment is sealed.
     fn replay(&mut self, seq: u64, bytes: &[u8]) -> Result<Option<WalEnd>, WalCorruption> {
-        let (mut at, mut marked) = (0, false);
+        let mut at = 0;
+        let mut marked = false;
         loop {
             let offset = at as u64;
             let record = match WalRecord::decode(seq, offset, &bytes[at..]) {

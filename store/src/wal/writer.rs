@@ -116,7 +116,8 @@ impl WalWriter {
         let mut last = self.state().last;
         for (at, payload) in entries {
             WalIndex::check_append(last, *at)?;
-            let (bytes, max) = (payload.len(), entry_max(self.segment_bytes));
+            let bytes = payload.len();
+            let max = entry_max(self.segment_bytes);
             if bytes as u64 > max {
                 return Err(AppendError::TooLarge { bytes, max });
             }
@@ -258,7 +259,8 @@ impl WalWriter {
     }
 
     fn push(&mut self, record: WalRecord<'_>) -> (u64, u64) {
-        let (seq, offset) = (self.seq, self.offset);
+        let seq = self.seq;
+        let offset = self.offset;
         if self
             .batch
             .chunks

@@ -143,9 +143,12 @@ impl Fetcher {
         stop: CancellationToken,
         report: &(dyn Fn(String) + Send + Sync),
     ) -> FetchOutcome {
-        let (staging_dir, sandbox) = (self.staging_dir(id), self.data_dir.sandbox(id));
-        let (data_dir, run) = (Arc::clone(&self.data_dir), id.clone());
-        let (sandbox_dir, staging) = (sandbox.clone(), staging_dir.clone());
+        let staging_dir = self.staging_dir(id);
+        let sandbox = self.data_dir.sandbox(id);
+        let data_dir = Arc::clone(&self.data_dir);
+        let run = id.clone();
+        let sandbox_dir = sandbox.clone();
+        let staging = staging_dir.clone();
         let prepared =
             spawn_blocking(move || prepare(&data_dir, &run, &sandbox_dir, &staging)).await;
         let files = match prepared.map_err(io::Error::other).flatten() {
@@ -219,7 +222,8 @@ fn prepare(
 
 /// Reports fetch progress until the future is dropped.
 async fn report_progress(job: &FetchJob, report: &(dyn Fn(String) + Send + Sync)) {
-    let (mut reported, mut interval) = (String::new(), REPORT_INTERVAL);
+    let mut reported = String::new();
+    let mut interval = REPORT_INTERVAL;
     loop {
         let text = job.progress_message();
         if text != reported {

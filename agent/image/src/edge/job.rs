@@ -126,7 +126,8 @@ impl LayerPullJob {
         chain: &Digest,
     ) -> Result<Option<StagedLayer>, ImageErrorKind> {
         let lock = self.layer_locks.lock(chain.hex()).await;
-        let (own, keys) = (chain.clone(), self.image.origin.access_keys());
+        let own = chain.clone();
+        let keys = self.image.origin.access_keys();
         let found = with_store(&self.store, move |store| {
             let may_reuse = store.may_reuse(&own, &keys);
             Ok((store.layer_path(&own).is_dir(), may_reuse))
@@ -164,7 +165,8 @@ impl LayerPullJob {
         let content = self.image.diff_ids.get(index).cloned();
         let content =
             content.ok_or_else(|| ImageErrorKind::Malformed("a layer is missing".to_owned()))?;
-        let (budget, stop) = (Arc::clone(&self.budget), self.stop.clone());
+        let budget = Arc::clone(&self.budget);
+        let stop = self.stop.clone();
         let unpacked = spawn_blocking(move || -> Result<StagedLayer, FetchError> {
             // Hold the permit until the thread finishes, even if the pull is cancelled first.
             let _permit = permit;

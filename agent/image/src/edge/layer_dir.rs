@@ -89,7 +89,8 @@ impl FileAttributes {
     }
 
     fn owner(&self) -> io::Result<(Option<Uid>, Option<Gid>)> {
-        let (user, group) = (file_owner(self.owner.0)?, file_owner(self.owner.1)?);
+        let user = file_owner(self.owner.0)?;
+        let group = file_owner(self.owner.1)?;
         Ok((Some(Uid::from_raw(user)), Some(Gid::from_raw(group))))
     }
 }
@@ -329,10 +330,8 @@ impl LayerDir {
             Err(e) if e.kind() == ErrorKind::NotFound => {}
             found => return found,
         }
-        let (mut path, mut here) = (
-            PathBuf::new(),
-            self.root.open_beneath(Path::new(""), DIR_FLAGS)?,
-        );
+        let mut path = PathBuf::new();
+        let mut here = self.root.open_beneath(Path::new(""), DIR_FLAGS)?;
         for part in dir {
             path.push(part);
             here = match self.root.open_beneath(&path, DIR_FLAGS) {

@@ -87,7 +87,8 @@ impl ImageManager {
             return Err(ImageErrorKind::NotRoot);
         }
         let progress = Arc::new(Mutex::new(FetchProgress::new([String::new()])));
-        let (file, meter) = (self.store.staging_path(), FetchMeter { progress, index: 0 });
+        let file = self.store.staging_path();
+        let meter = FetchMeter { progress, index: 0 };
         let sink = DownloadSink::create(file.path(), self.disk_budget(), meter).await;
         let sink = sink.map_err(|error| disk_error(&error))?;
         Ok(ImageUpload {
@@ -181,7 +182,8 @@ impl ImageManager {
         let Ok(full) = full_name(name) else {
             return Ok(None);
         };
-        let (name, run) = (name.to_owned(), run.clone());
+        let name = name.to_owned();
+        let run = run.clone();
         let acquired = with_store(&self.store, move |store| {
             let mut tried = None;
             // A concurrent load may replace the image between the two steps.
@@ -191,7 +193,8 @@ impl ImageManager {
                         "some of its files are missing; load it again",
                     ));
                 }
-                let (name, version) = (name.clone(), None);
+                let name = name.clone();
+                let version = None;
                 if let Some(image) = store.acquire(&ImageNameRecord { name, id, version }, &run)? {
                     return Ok(Some(image));
                 }
@@ -212,7 +215,8 @@ impl ImageManager {
     ) -> Result<(Vec<LoadedImage>, Vec<Digest>), ImageErrorKind> {
         let mut loaded = Vec::new();
         for (names, image) in images {
-            let (id, config) = (image.id.clone(), image.config_json.clone());
+            let id = image.id.clone();
+            let config = image.config_json.clone();
             started.push(id.clone());
             let noted = with_store(&self.store, move |store| store.start_load(&id, &config)).await;
             noted.map_err(ImageErrorKind::host("store its configuration"))?;

@@ -336,7 +336,8 @@ fn index_archive(file: &File) -> io::Result<BTreeMap<PathBuf, ImageArchiveEntry>
         inner: file.try_clone()?,
         remaining: Rc::clone(&left),
     });
-    let (mut found, length) = (BTreeMap::new(), file.metadata()?.len());
+    let mut found = BTreeMap::new();
+    let length = file.metadata()?.len();
     for entry in archive.entries_with_seek()? {
         let entry = entry?;
         if entry.raw_file_position().saturating_add(entry.size()) > length {

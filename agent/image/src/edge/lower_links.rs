@@ -34,7 +34,8 @@ pub(super) fn follow_lower_links(
 ) -> io::Result<BTreeSet<PathBuf>> {
     let below: Vec<&Path> = below.iter().map(PathBuf::as_path).collect();
     let all = [&[layer], below.as_slice()].concat();
-    let (mut pending, mut done) = (implied.clone(), BTreeSet::new());
+    let mut pending = implied.clone();
+    let mut done = BTreeSet::new();
     // A directory sorts before its content.
     while let Some(dir) = pending.pop_first() {
         let is_link = lookup(&below, &dir).is_some_and(|(_, kind)| kind.is_symlink());
@@ -127,7 +128,8 @@ fn lookup(layers: &[&Path], path: &Path) -> Option<(PathBuf, FileType)> {
 fn resolve(layers: &[&Path], path: &Path) -> Option<PathBuf> {
     let mut path = path.to_path_buf();
     'links: for _ in 0..=SYMLINKS_MAX {
-        let (mut resolved, mut rest) = (PathBuf::new(), path.components());
+        let mut resolved = PathBuf::new();
+        let mut rest = path.components();
         while let Some(part) = rest.next() {
             match part {
                 Component::Normal(name) => match lookup(layers, &resolved.join(name)) {

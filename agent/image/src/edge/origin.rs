@@ -58,7 +58,8 @@ impl LayerOrigin {
 impl ResolvedImage {
     /// Returns true if this pull may take all its layers from the store, without a download.
     pub(super) async fn may_reuse_layers(&self, store: &Arc<ImageStore>) -> bool {
-        let (chains, keys) = (chain_ids(&self.diff_ids), self.origin.access_keys());
+        let chains = chain_ids(&self.diff_ids);
+        let keys = self.origin.access_keys();
         let allowed = with_store(store, move |store| {
             let mut chains = chains.iter();
             Ok(chains.all(|chain| store.may_reuse(chain, &keys)))

@@ -43,9 +43,11 @@ pub(super) async fn add_sources(
     providers: &[CachingProvider],
     sources: &[PullSource],
 ) -> (Vec<PullSource>, Vec<String>) {
-    let (mut all, mut failures) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut failures = Vec::new();
     for of_place in sources.chunk_by(|a, b| a.image == b.image) {
-        let (first, mut logins) = (&of_place[0], Vec::new());
+        let first = &of_place[0];
+        let mut logins = Vec::new();
         for one in providers
             .iter()
             .filter(|it| it.provider.matches(&first.image))

@@ -133,7 +133,8 @@ impl ImageManager {
         let mut last = ImageErrorKind::Absent;
         for source in sources {
             let pull = anonymous.for_source(source);
-            let (place, fetch) = (source.image.to_string(), self.fetch(source, &pull));
+            let place = source.image.to_string();
+            let fetch = self.fetch(source, &pull);
             let login = source.credentials.as_deref().unwrap_or_default();
             last = match self
                 .share(&key(&place, login), &pull, Box::pin(fetch))
@@ -192,7 +193,8 @@ impl ImageManager {
         &self,
         pull: &PullContext<'_>,
     ) -> Result<Option<UnpackedImage>, ImageErrorKind> {
-        let (lookup, run) = (pull.lookup.clone(), pull.run.clone());
+        let lookup = pull.lookup.clone();
+        let run = pull.run.clone();
         let kept = with_store(&self.store, move |store| {
             store.acquire_by_name(&lookup, &run)
         });
@@ -244,11 +246,9 @@ impl ImageManager {
         {
             return Ok(image);
         }
-        let (id, bytes, run) = (
-            found.id.clone(),
-            found.config_json.clone(),
-            pull.run.clone(),
-        );
+        let id = found.id.clone();
+        let bytes = found.config_json.clone();
+        let run = pull.run.clone();
         let noted = with_store(&self.store, move |store| store.reserve(&id, &bytes, &run)).await;
         noted.map_err(ImageErrorKind::host("store its configuration"))?;
         let job = self.layer_job(found, pull.stop.clone());
@@ -290,7 +290,9 @@ impl ImageManager {
         record: &ImageNameRecord,
         pull: &PullContext<'_>,
     ) -> Result<Option<UnpackedImage>, ImageErrorKind> {
-        let (record, lookup, run) = (record.clone(), pull.lookup.clone(), pull.run.clone());
+        let record = record.clone();
+        let lookup = pull.lookup.clone();
+        let run = pull.run.clone();
         let taken = with_store(&self.store, move |store| {
             let taken = store.acquire(&record, &run)?;
             if taken.is_some() {

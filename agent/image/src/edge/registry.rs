@@ -124,7 +124,8 @@ impl RegistryClient {
     ) -> Result<ResolvedImage, ImageErrorKind> {
         let mut wanted = self.image.digest.clone();
         let mut path = self.image.digest_or_tag();
-        let (mut version, mut unchecked) = (None, Some(platform));
+        let mut version = None;
+        let mut unchecked = Some(platform);
         for _ in 0..=INDEXES_MAX {
             let bytes = self.read(&format!("manifests/{path}")).await?;
             if let Some(wanted) = &wanted {
@@ -160,7 +161,8 @@ impl RegistryClient {
         sink: &mut DownloadSink,
     ) -> Result<(), FetchError> {
         let path = format!("blobs/{digest}");
-        let (mut address, mut renewed_at) = (self.object_url(&path)?, None);
+        let mut address = self.object_url(&path)?;
+        let mut renewed_at = None;
         loop {
             match self.attempt(&address, sink).await {
                 Err(FetchError::HttpStatus(failure))
@@ -336,7 +338,8 @@ impl RegistryClient {
     fn object_url(&self, path: &str) -> Result<FetchUrl, FetchError> {
         let session = self.session().clone();
         let scheme = if session.is_secure { "https" } else { "http" };
-        let (server, repository) = (self.image.server(), &self.image.repository);
+        let server = self.image.server();
+        let repository = &self.image.repository;
         let address = FetchUrl::parse(&format!("{scheme}://{server}/v2/{repository}/{path}"));
         let address = address.map_err(FetchError::Invalid)?;
         Ok(address

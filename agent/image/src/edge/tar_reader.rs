@@ -71,7 +71,8 @@ impl<R: Read> TarReader<R> {
     pub(super) fn next(&mut self) -> io::Result<Option<TarEntry>> {
         // One size limit applies to the sum of an entry's extension headers, since they are all
         // held in memory.
-        let (mut extra, mut budget) = (PaxRecords::default(), METADATA_BYTES_MAX);
+        let mut extra = PaxRecords::default();
+        let mut budget = METADATA_BYTES_MAX;
         loop {
             self.skip_rest()?;
             let mut header = Header::new_old();
@@ -173,7 +174,8 @@ impl<R: Read> TarReader<R> {
             return Err(invalid("sparse file map"));
         }
         let device = if is_node(kind) && !kind.is_fifo() {
-            let (major, minor) = (header.device_major()?, header.device_minor()?);
+            let major = header.device_major()?;
+            let minor = header.device_minor()?;
             (major.unwrap_or_default(), minor.unwrap_or_default())
         } else {
             (0, 0)
@@ -262,7 +264,9 @@ impl<R: Read> TarReader<R> {
     /// the extent count, then each extent's offset and length. It is padded to whole blocks.
     fn read_sparse_numbers(&mut self) -> io::Result<Vec<u64>> {
         let wrong = || invalid("sparse file map");
-        let (mut numbers, mut next, mut block) = (Vec::new(), 0_u64, [0; BLOCK_BYTES]);
+        let mut numbers = Vec::new();
+        let mut next = 0_u64;
+        let mut block = [0; BLOCK_BYTES];
         let mut wanted = 1;
         while numbers.len() < wanted {
             self.read_exact(&mut block)?;

@@ -54,7 +54,8 @@ impl FetchProgress {
     /// MB`.
     pub(crate) fn describe(&self) -> String {
         let is_done = |(_, stage): &&(String, FetchStage)| *stage == FetchStage::Done;
-        let (done, all) = (self.0.iter().filter(is_done).count(), self.0.len());
+        let done = self.0.iter().filter(is_done).count();
+        let all = self.0.len();
         let is_active = |stage: FetchStage| !matches!(stage, FetchStage::Done | FetchStage::Queued);
         let active = self.0.iter().find(|(_, stage)| is_active(*stage));
         let next = || self.0.iter().find(|file| !is_done(file));
@@ -100,7 +101,8 @@ mod tests {
     #[test]
     fn progress_names_the_file_and_the_bytes_received() {
         let comes = |received, total| FetchStage::Downloading { received, total };
-        let (waits, there) = (FetchStage::Queued, FetchStage::Done);
+        let waits = FetchStage::Queued;
+        let there = FetchStage::Done;
         let large = comes(84_999_999, Some(200_000_000));
         for (stages, expected) in [
             (vec![waits], "fetching a"),

@@ -137,7 +137,8 @@ impl MasterConnection {
 
     /// Reads the body that follows a response head.
     fn read_response(&mut self, head: CallResponseHead) -> io::Result<CallResponse> {
-        let (mut body, mut text) = (HttpBodyDecoder::from_head(&head), Vec::new());
+        let mut body = HttpBodyDecoder::from_head(&head);
+        let mut text = Vec::new();
         while !body.is_done() && text.len() < RESPONSE_BYTES_MAX {
             if self.unread.is_empty() && self.fill()? == 0 {
                 if body.is_done_at_close() {
@@ -238,7 +239,8 @@ impl SubscriptionStream {
         if head.status != 200 {
             return connection.read_response(head).map(Err);
         }
-        let (body, records) = (HttpBodyDecoder::from_head(&head), RecordIoReader::default());
+        let body = HttpBodyDecoder::from_head(&head);
+        let records = RecordIoReader::default();
         Ok(Ok(Self {
             connection,
             body,

@@ -97,7 +97,8 @@ pub(super) fn new_list<'local, T>(
     for item in items {
         env.with_local_frame(LOCAL_FRAME_CAPACITY, |env| {
             let element = convert(env, item)?;
-            let (add, signature) = (jni_str!("add"), jni_sig!("(Ljava/lang/Object;)Z"));
+            let add = jni_str!("add");
+            let signature = jni_sig!("(Ljava/lang/Object;)Z");
             env.call_method(&list, add, signature, &[JValue::Object(&element)])?;
             Ok::<_, JniError>(())
         })?;
@@ -356,7 +357,8 @@ impl CallbackInvoker {
     pub(super) fn halt_jvm(&self) {
         system::log("a callback of the scheduler has failed: halting the JVM");
         let halt = |env: &mut Env<'_>| {
-            let (class, method) = (jni_str!("java/lang/Runtime"), jni_str!("getRuntime"));
+            let class = jni_str!("java/lang/Runtime");
+            let method = jni_str!("getRuntime");
             let signature = jni_sig!("()Ljava/lang/Runtime;");
             let runtime = env.call_static_method(class, method, signature, &[])?.l()?;
             env.call_method(

@@ -101,7 +101,9 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
         if before != DriverStatus::NotStarted {
             return before;
         }
-        let (events, calls, callbacks) = (Arc::clone(self), Arc::clone(self), Arc::clone(self));
+        let events = Arc::clone(self);
+        let calls = Arc::clone(self);
+        let callbacks = Arc::clone(self);
         let spawned = spawn("mesos-callbacks", move || callbacks.run_callbacks(open()))
             .and_then(|()| spawn("mesos-calls", move || calls.run_calls()))
             .and_then(|()| spawn("mesos-events", move || events.run_subscription()));
@@ -227,7 +229,8 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
         let mut search = MasterSearch::new(self.target.failover_ms);
         // `configured` holds the master addresses from the application. `advertised` holds those
         // listed by the most recent master.
-        let (mut configured, mut advertised) = (self.resolve_masters(), Vec::new());
+        let mut configured = self.resolve_masters();
+        let mut advertised = Vec::new();
         search.start_round(configured.clone());
         let mut lost = Instant::now();
         while self

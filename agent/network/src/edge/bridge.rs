@@ -300,7 +300,10 @@ impl BridgeManager {
 
     /// Publishes the ports of a run that has an address.
     pub(super) fn publish(&self, id: &RunId) -> io::Result<()> {
-        let (Some(device), Some(endpoint)) = (&self.device, self.endpoints.get(id)) else {
+        let Some(device) = &self.device else {
+            return Ok(());
+        };
+        let Some(endpoint) = self.endpoints.get(id) else {
             return Ok(());
         };
         // The forward to the agent's executor port already exists. Add it again anyway, because the
@@ -324,8 +327,10 @@ impl BridgeManager {
     /// Unpublishes a finished run's ports and frees its address. Removes a host-local bridge if no
     /// other run is connected to it.
     pub(super) fn release(&mut self, id: &RunId) -> io::Result<()> {
-        let (Some(endpoint), Some(device)) = (self.endpoints.remove(id), self.device.as_mut())
-        else {
+        let Some(endpoint) = self.endpoints.remove(id) else {
+            return Ok(());
+        };
+        let Some(device) = self.device.as_mut() else {
             return Ok(());
         };
         device.leases.release(endpoint.address);
@@ -353,7 +358,8 @@ impl BridgeManager {
 
     /// Returns the name of the host end of the run's veth pair, if the run is on the bridge.
     pub(super) fn veth_name(&self, id: &RunId) -> Option<String> {
-        let (device, endpoint) = (self.device.as_ref()?, self.endpoints.get(id)?);
+        let device = self.device.as_ref()?;
+        let endpoint = self.endpoints.get(id)?;
         Some(veth_name(&device.name, device.subnet, endpoint.address))
     }
 

@@ -69,7 +69,8 @@ impl AgentBridges {
         options: &NetworkOptions,
         joins_cluster: bool,
     ) -> io::Result<Self> {
-        let (owner, subnets) = (bridge_mac(dir)?, watch::Sender::default());
+        let owner = bridge_mac(dir)?;
+        let subnets = watch::Sender::default();
         let [mut local, mut cluster] = read_records(dir)?;
         let mut former = FormerLeases::default();
         for (id, endpoint) in local.endpoints.iter().chain(&cluster.endpoints) {
@@ -183,7 +184,8 @@ fn blocks_of_host() -> impl Iterator<Item = (String, Subnet)> {
 impl NetworkManager {
     /// Takes part in the cluster network and enforces NetworkPolicies, forever.
     pub async fn join(self, client: kube::Client, agent: String) {
-        let (bridges, member) = (&self.inner.bridges, ClusterMember { client, agent });
+        let bridges = &self.inner.bridges;
+        let member = ClusterMember { client, agent };
         if !bridges.joins_cluster {
             return std::future::pending().await;
         }
@@ -253,16 +255,19 @@ impl NetworkManager {
         let failed = |e| setup_error("connect the task to a bridge", &e);
         let held = ports::reserve(&ports).await?;
         let hold = self.prepare_bridge(id).await?;
-        let (is_host_local, mtu) = (hold.is_none(), hold.as_ref().map(|hold| hold.mtu));
+        let is_host_local = hold.is_none();
+        let mtu = hold.as_ref().map(|hold| hold.mtu);
         let (id, files) = (id.clone(), EtcFiles::new(id, pod));
-        let (run, published) = (id.clone(), ports.clone());
+        let run = id.clone();
+        let published = ports.clone();
         let allocated = self.blocking(move |inner| {
             let mut bridge = inner.bridges.bridge(is_host_local);
             bridge.allocate(&run, published, held, &inner.bridges.former)
         });
         let lease = allocated.await.map_err(failed)?;
         drop(hold);
-        let (lease, bandwidth) = (IpLease { mtu, ..lease }, pod.bandwidth);
+        let lease = IpLease { mtu, ..lease };
+        let bandwidth = pod.bandwidth;
         let created = self.blocking(move |inner| {
             let dir = inner.network_dir(&id);
             dir.write(&NetworkRecord::Bridged {

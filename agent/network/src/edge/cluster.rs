@@ -332,7 +332,8 @@ impl ClusterNetwork {
         let routing = self.routing.get();
         let patch = Patch::Merge(json!({"status": {"podCidr": block, "podRouting": routing}}));
         let agents = Api::<Agent>::all(member.client.clone());
-        let (params, mut backoff) = (PatchParams::default(), Backoff::exponential(50, 1_000));
+        let params = PatchParams::default();
+        let mut backoff = Backoff::exponential(50, 1_000);
         loop {
             match agents.patch_status(&member.agent, &params, &patch).await {
                 Ok(_) => break,

@@ -97,7 +97,8 @@ pub(super) fn write_for_host_network(
     dir: &NetworkDir,
     run: &RunContainers,
 ) -> io::Result<BTreeMap<String, PathBuf>> {
-    let (hosts, resolv_conf) = (read(HOSTS), read(RESOLV_CONF));
+    let hosts = read(HOSTS);
+    let resolv_conf = read(RESOLV_CONF);
     let (hosts, resolv_conf) = match (&run.pod, &run.mesos) {
         (Some(pod), _) => (
             dns::host_network_hosts(pod, &hosts),
@@ -160,7 +161,8 @@ mod tests {
             json!({"uid": "u"})
         )));
         assert!(!needs_host_network_files(&run(None, json!({"uid": "u"}))));
-        let (root, changed) = (tempfile::tempdir().unwrap(), run(None, aliases));
+        let root = tempfile::tempdir().unwrap();
+        let changed = run(None, aliases);
         let dir = NetworkDir(root.path().join("u.0"));
         assert!(needs_host_network_files(&changed));
         let files = write_for_host_network(&dir, &changed).unwrap();

@@ -87,7 +87,8 @@ impl HostFirewall {
 
 /// Reads the tables with which other programs filter IPv4 packets.
 pub(super) fn read_tables(socket: &NetlinkSocket) -> io::Result<Vec<ForeignTable>> {
-    let (chains, mut tables) = (socket.request(&ruleset::dump_chains())?, Vec::new());
+    let chains = socket.request(&ruleset::dump_chains())?;
+    let mut tables = Vec::new();
     for body in socket.request(&ruleset::dump_tables())? {
         if let Some(mut table) = ForeignTable::parse(&body, &chains) {
             let rules = socket.request(&table.dump_rules())?;

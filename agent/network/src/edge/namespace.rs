@@ -92,7 +92,8 @@ pub(super) fn enter(
     configure: impl FnOnce(&NamespaceHandles) -> io::Result<()> + Send,
 ) -> io::Result<()> {
     on_own_thread(|| {
-        let (outer, namespace) = (NetlinkSocket::route()?, File::open(path)?);
+        let outer = NetlinkSocket::route()?;
+        let namespace = File::open(path)?;
         setns(&namespace, CloneFlags::CLONE_NEWNET)?;
         configure(&NamespaceHandles {
             outer,

@@ -29,7 +29,8 @@ const PLUGIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// unreadable files.
 pub(super) fn find(options: &NetworkOptions, name: &str) -> Result<CniConfigList, String> {
     let dir = &options.cni_configs;
-    let (mut others, mut errors) = (Vec::new(), Vec::new());
+    let mut others = Vec::new();
+    let mut errors = Vec::new();
     for path in config_files(dir).unwrap_or_default() {
         let text = fs::read_to_string(&path).map_err(|e| format!("cannot be read: {e}"));
         match text.and_then(|text| CniConfigList::parse(&text)) {

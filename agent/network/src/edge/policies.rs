@@ -205,8 +205,10 @@ impl PolicyEnforcer {
             }
             runs.extend(known.as_ref().map(|target| (*address, target)));
         }
-        let (policies, peer_sets) = (self.policies.borrow(), self.peer_sets.borrow());
-        let (policies, peer_sets) = (policies.synced_records()?, peer_sets.synced_records()?);
+        let policies = self.policies.borrow();
+        let peer_sets = self.peer_sets.borrow();
+        let policies = policies.synced_records()?;
+        let peer_sets = peer_sets.synced_records()?;
         Some(PolicyTable::compile(&runs, policies, peer_sets))
     }
 

@@ -63,7 +63,9 @@ impl NetworkManager {
             is_incomplete: true,
             ..ForeignChanges::default()
         };
-        let (mut resync_at, mut has_failed, mut legacy) = (Instant::now(), false, None);
+        let mut resync_at = Instant::now();
+        let mut has_failed = false;
+        let mut legacy = None;
         loop {
             let is_resync = has_failed || Instant::now() >= resync_at;
             let repaired = self.repair(changes.clone(), is_resync).await;

@@ -49,7 +49,8 @@ impl NetlinkSocket {
     }
 
     fn open(protocol: Option<Protocol>) -> io::Result<Self> {
-        let (family, flags) = (AddressFamily::NETLINK, SocketFlags::CLOEXEC);
+        let family = AddressFamily::NETLINK;
+        let flags = SocketFlags::CLOEXEC;
         let socket = socket_with(family, SocketType::RAW, flags, protocol)?;
         set_socket_timeout(&socket, Timeout::Recv, Some(RECV_TIMEOUT))?;
         Ok(Self(socket))
@@ -64,7 +65,8 @@ impl NetlinkSocket {
         if message.len() > DEFAULT_BUFFER_BYTES {
             // Request twice the message size, because the kernel counts its own overhead against
             // the socket buffer.
-            let (socket, bytes) = (&self.0, message.len() * 2);
+            let socket = &self.0;
+            let bytes = message.len() * 2;
             // Only the host's root may exceed `net.core.wmem_max`.
             set_socket_send_buffer_size_force(socket, bytes)
                 .or_else(|_denied| set_socket_send_buffer_size(socket, bytes))?;

@@ -44,7 +44,8 @@ impl AgentTraffic {
         }
         let matches = self.matches();
         for (name, hook) in [("input", Input), ("forward", Forward), ("output", Output)] {
-            let (mark, unmark) = (|| set_mark(ACCEPT_BIT, true), format!("unmark-{name}"));
+            let mark = || set_mark(ACCEPT_BIT, true);
+            let unmark = format!("unmark-{name}");
             batch.add_base_chain(name, BaseChain::Filter(hook, MARK_PRIORITY));
             batch.add_rule(name, &[has_ct_mark(ACCEPT_BIT), nft::ct_dnat(), mark()]);
             for (_, packets) in matches.iter().filter(|(at, _)| *at == hook) {

@@ -164,7 +164,8 @@ fn read_rule(attributes: &[u8]) -> Option<(&str, ForeignRule)> {
 
 /// Returns `None` for a specific rule.
 pub(super) fn read_effect(expressions: &[u8]) -> Option<RuleEffect> {
-    let (mut is_conditional, mut is_specific) = (false, false);
+    let mut is_conditional = false;
+    let mut is_specific = false;
     for (_, expression) in split_attributes(expressions) {
         let data = find_attribute(expression, 2).unwrap_or_default();
         let name = match find_string(expression, 1)? {

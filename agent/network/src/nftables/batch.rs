@@ -131,7 +131,8 @@ impl NftBatch {
     /// Adds a set or map.
     pub(crate) fn add_set(&mut self, name: &str, set: &NftSet) {
         self.sets_added += 1;
-        let (name, id) = (string(2, name), u32_be(10, self.sets_added));
+        let name = string(2, name);
+        let id = u32_be(10, self.sets_added);
         self.push(NEW_SET, CREATE, &[name, set.attributes(), id]);
     }
 

@@ -57,7 +57,8 @@ impl PolicyTable {
         let mut batch = NftBatch::replace(table);
         batch.add_chain(MARKER);
         for direction in [TrafficDirection::Ingress, TrafficDirection::Egress] {
-            let (name, (own, _peer)) = (direction.name(), direction.fields());
+            let name = direction.name();
+            let (own, _peer) = direction.fields();
             batch.add_set(name, &NftSet::Verdicts(&[NftType::Address]));
             batch.add_base_chain(name, BaseChain::Filter(NetfilterHook::Forward, 0));
             batch.add_rule(name, &[nft::ct_established(), nft::accept()]);

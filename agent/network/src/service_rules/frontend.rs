@@ -142,7 +142,8 @@ struct FrontendBuilder<'a> {
 
 impl FrontendBuilder<'_> {
     fn add_cluster_ip(&mut self) {
-        let (route, service) = (self.route, &self.route.frontend);
+        let route = self.route;
+        let service = &self.route.frontend;
         let mut frontend = self.frontend(service.internal_policy, |_| true);
         if is_dns(&route.id) && route.endpoints.is_empty() {
             let own = SocketAddrV4::new(Ipv4Addr::LOCALHOST, self.host.dns_port);
@@ -165,12 +166,14 @@ impl FrontendBuilder<'_> {
         for (origin, frontend) in self.by_origin() {
             self.add(origin, None, port, frontend);
         }
-        let (address, frontend) = (Some(Ipv4Addr::LOCALHOST), self.on_loopback());
+        let address = Some(Ipv4Addr::LOCALHOST);
+        let frontend = self.on_loopback();
         self.add(TrafficOrigin::Internal, address, port, frontend);
     }
 
     fn add_external_address(&mut self, address: Ipv4Addr, sources: Option<&Vec<SourceRange>>) {
-        let (range, port) = (self.host.range, self.route.id.port);
+        let range = self.host.range;
+        let port = self.route.id.port;
         if range.offset(address).is_some() {
             return;
         }

@@ -54,7 +54,8 @@ fn dnat(bridges: &[u32]) -> Vec<FixedChain> {
         let rule = |index: &u32| [input_interface(*index), verdict(then)].concat();
         bridges.iter().map(rule).collect::<Vec<_>>()
     };
-    let (skip, internal) = (NftVerdict::Return, NftVerdict::Goto("internal"));
+    let skip = NftVerdict::Return;
+    let internal = NftVerdict::Goto("internal");
     let mark = [from_bridge(skip), vec![set_mark(MASQUERADE_BIT, true)]];
     let external = [from_bridge(skip), lookups(TrafficOrigin::External)];
     let nat = |hook, priority| Some(BaseChain::Nat(hook, priority));

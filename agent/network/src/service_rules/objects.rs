@@ -126,7 +126,8 @@ impl NftObjectCounts {
 
     /// Adds the objects that got their first user, and deletes those that lost their last.
     pub(super) fn write_changes(&mut self, batch: &mut NftBatch) {
-        let (mut added, mut deleted) = (Vec::new(), Vec::new());
+        let mut added = Vec::new();
+        let mut deleted = Vec::new();
         for (object, change) in mem::take(&mut self.changes) {
             let before = self.counts.remove(&object).unwrap_or(0);
             match (before, before + change) {
@@ -193,7 +194,8 @@ fn objects(key: FrontendKey, frontend: &Frontend) -> Vec<NftObject> {
         let pair = NftKey::default().address(*own).address(*own);
         NftObject::Element(HAIRPINS, NftElement::new(pair))
     });
-    let (at, mut all) = (key.at, Vec::from_iter(hairpins));
+    let at = key.at;
+    let mut all = Vec::from_iter(hairpins);
     let maps = FrontendMaps::of(key.origin, at.address.is_some());
     let destination = at
         .address
@@ -261,7 +263,9 @@ fn firewall_rules(sources: &[SourceRange], balancer: &str) -> Vec<Expressions> {
 
 /// All frontends of a Service port share this set, so a client keeps its endpoint on each of them.
 fn clients_set(id: &ServicePortId, endpoint: SocketAddrV4, timeout_s: u32) -> String {
-    let (service, port, protocol) = (&id.service, id.port, id.protocol.as_str());
+    let service = &id.service;
+    let port = id.port;
+    let protocol = id.protocol.as_str();
     let identity = format!("{service} {port} {protocol} {endpoint} {timeout_s}");
     unique_name("clients", &[vec![identity.into_bytes()]])
 }

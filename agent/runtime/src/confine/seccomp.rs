@@ -387,7 +387,8 @@ mod tests {
 
     /// Interprets a program as the kernel does.
     fn run(program: &[BpfInstruction], arch: u32, number: u32, arguments: [u64; 6]) -> u32 {
-        let (mut at, mut held) = (0, 0);
+        let mut at = 0;
+        let mut held = 0;
         for _ in 0..program.len() {
             let BpfInstruction {
                 code,

@@ -227,7 +227,8 @@ impl ContainerDirective {
     /// Returns the directive of a container that has not been probed yet.
     #[must_use]
     pub fn new(container: &RunContainer, run: &RunContainers) -> Self {
-        let (spec, policy) = (&container.spec, run.policy());
+        let spec = &container.spec;
+        let policy = run.policy();
         let message_policy = spec.termination_message_policy.as_deref();
         let mut references = TaskReferences::default();
         references.add_container(spec);

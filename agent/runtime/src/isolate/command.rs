@@ -49,7 +49,8 @@ impl PlanContext<'_> {
         let rest = if args.is_empty() { cmd } else { args };
         let entry = entry.iter().map(|word| (word, !command.is_empty()));
         let rest = rest.iter().map(|word| (word, !args.is_empty()));
-        let (mut words, mut bytes) = (Vec::new(), 0);
+        let mut words = Vec::new();
+        let mut bytes = 0;
         let value = |name: &str| {
             let value = env.get(name).filter(|_| self.is_expandable(name));
             value.map(String::as_str)

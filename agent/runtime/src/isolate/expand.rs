@@ -8,7 +8,8 @@ const EXPANDED_BYTES_MAX: usize = 128 << 10;
 /// Replaces each `$(NAME)` with its value. Unknown names are left unchanged, and `$$` is a dollar
 /// sign. Returns `None` if the result is too long to pass to a process.
 pub fn expand<'a>(text: &str, value: impl Fn(&str) -> Option<&'a str>) -> Option<String> {
-    let (mut out, mut rest) = (String::new(), text);
+    let mut out = String::new();
+    let mut rest = text;
     while let Some((before, from)) = rest.split_once('$') {
         out.push_str(before);
         let named = from.strip_prefix('(').and_then(|from| from.split_once(')'));

@@ -54,7 +54,8 @@ impl PlanContext<'_> {
     pub(super) fn own_limits(&self, privileged: bool) -> Option<CgroupLimits> {
         self.pod_settings()?;
         let container = &self.container.spec;
-        let (requests, limits) = (requests_of(container), limits_of(container));
+        let requests = requests_of(container);
+        let limits = limits_of(container);
         Some(CgroupLimits {
             few_devices: self.image.is_some() && !privileged,
             ..self.spec.limits.for_container(&requests, &limits)
@@ -104,24 +105,26 @@ impl PlanContext<'_> {
             let mut ephemeral = pod.ephemeral_containers.iter();
             ephemeral.all(|one| one.container.name != container.name)
         };
-        let (mut is_guaranteed, mut has_requests) = (true, false);
-        let (mut count, mut requested_bytes) = (0, 0_u64);
+        let mut is_guaranteed = true;
+        let mut has_requests = false;
+        let mut count = 0;
+        let mut requested_bytes = 0_u64;
         let containers = self.pod.containers.iter().map(|one| &one.spec);
         for container in containers.filter(is_regular) {
-            let (requests, limits) = (requests_of(container), limits_of(container));
+            let requests = requests_of(container);
+            let limits = limits_of(container);
             count += 1;
             requested_bytes = requested_bytes.saturating_add(requests.get(MEM).floor());
             for name in [CPUS, MEM] {
-                let (request, limit) = (requests.get(name), limits.get(name));
+                let request = requests.get(name);
+                let limit = limits.get(name);
                 is_guaranteed &= !limit.is_zero() && request == limit;
                 has_requests |= !request.is_zero() || !limit.is_zero();
             }
         }
         // The Pod's own `resources` count too.
-        let (whole, limits) = (
-            self.spec.requests.clone().unwrap_or_default(),
-            &self.spec.limits,
-        );
+        let whole = self.spec.requests.clone().unwrap_or_default();
+        let limits = &self.spec.limits;
         let whole_limits = (limits.cpu_limit, limits.memory_bytes);
         Some(
             if is_guaranteed || whole_limits == (Some(whole.cpu), Some(whole.memory)) {
@@ -138,7 +141,8 @@ impl PlanContext<'_> {
     /// Returns the steps that set the Pod's sysctls.
     pub(super) fn sysctls(&self) -> Result<Vec<IsolationStep>, String> {
         let wanted = self.pod_settings().into_iter().flat_map(|pod| &pod.sysctls);
-        let (own_network, own_ipc) = (self.prepared.network.is_some(), self.has_own_ipc());
+        let own_network = self.prepared.network.is_some();
+        let own_ipc = self.has_own_ipc();
         wanted
             .map(|sysctl| sysctl_step(sysctl, own_network, own_ipc))
             .collect()

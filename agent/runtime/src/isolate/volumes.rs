@@ -39,7 +39,8 @@ impl PlanContext<'_> {
         let Some(text) = &mount.sub_path_expr else {
             return Ok(mount.sub_path.clone().unwrap_or_default().into());
         };
-        let (env, missing) = (self.env(), OnceCell::new());
+        let env = self.env();
+        let missing = OnceCell::new();
         let expanded = expand(text, |name| {
             let value = env.get(name).map(String::as_str);
             if value.is_none_or(str::is_empty) {

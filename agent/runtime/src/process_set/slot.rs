@@ -148,7 +148,8 @@ impl ProcessSlot {
 
     /// Begins the next instance.
     pub(super) fn start(&mut self, policy: &LifecyclePolicy, now_ms: u64) {
-        let (since_ms, kill_ms) = (now_ms, None);
+        let since_ms = now_ms;
+        let kill_ms = None;
         self.state = SlotState::Alive { since_ms, kill_ms };
         self.number = Some(self.number.map_or(0, |number| number.saturating_add(1)));
         self.instance = InstanceState {

@@ -67,7 +67,10 @@ impl RunSpec {
 
     /// Completes the environment of a Mesos task's command, once it has the `MESOS_*` variables.
     pub fn complete_mesos_env(&mut self, task: &Task) {
-        let (Some(mesos), Some(run)) = (&task.spec.mesos, &mut self.mesos) else {
+        let Some(mesos) = &task.spec.mesos else {
+            return;
+        };
+        let Some(run) = &mut self.mesos else {
             return;
         };
         let settings = mesos.container.as_deref();
@@ -94,7 +97,8 @@ impl RunSpec {
         let Some(main) = pod.and_then(|pod| pod.containers.last_mut()) else {
             return;
         };
-        let (mut variables, has_image) = (Vec::new(), task.spec.image.is_some());
+        let mut variables = Vec::new();
+        let has_image = task.spec.image.is_some();
         for (name, value) in &self.env {
             let is_own = task.spec.env.contains_key(name);
             let value = match name.as_str() {

@@ -225,7 +225,8 @@ mod tests {
         let task = json!({
             "apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": name}, "spec": fields,
         });
-        let (task, id) = (serde_json::from_value(task).unwrap(), run(name));
+        let task = serde_json::from_value(task).unwrap();
+        let id = run(name);
         RunSpec::new(&task, &id, "a1", &Path::new("/s").join(name), 64).unwrap()
     }
 

@@ -121,7 +121,8 @@ mod tests {
                 .unwrap();
             Arc::new(writer.into_message())
         };
-        let (mut cache, start) = (DnsCache::default(), crate::edge::ambient::now());
+        let mut cache = DnsCache::default();
+        let start = crate::edge::ambient::now();
         for (ttl, kept_s) in [(0, 0), (7, 7), (3_600, 30)] {
             cache.put(question(0), &response(ttl), start);
             let ages =

@@ -253,7 +253,8 @@ pub(crate) fn response_code(query: &[u8], response: &[u8]) -> Option<Rcode> {
 }
 
 fn resolve(zone: &ZoneView<'_>, mut question: UpstreamQuestion, seed: usize) -> DnsPlan {
-    let (mut reply, rtype) = (DnsReply::empty(OptRcode::NOERROR), question.rtype);
+    let mut reply = DnsReply::empty(OptRcode::NOERROR);
+    let rtype = question.rtype;
     for _ in 0..ALIASES_MAX {
         let records = match lookup(zone, &question.name) {
             ZoneLookup::Outside => return DnsPlan::Forward(reply, question),

@@ -208,7 +208,8 @@ fn own_records(service: &JoinedService) -> impl Iterator<Item = ZoneRecord> {
 fn srv_records(service: &JoinedService, route: &ServicePortRoute) -> Vec<ZoneRecord> {
     let id = &route.id.service;
     if service.record.target != ServiceTarget::Headless {
-        let (port, target) = (route.id.port, service_name(id));
+        let port = route.id.port;
+        let target = service_name(id);
         return vec![ZoneRecord::Srv { port, target }];
     }
     (route.endpoints.iter())
@@ -221,7 +222,8 @@ fn srv_records(service: &JoinedService, route: &ServicePortRoute) -> Vec<ZoneRec
 }
 
 fn reverse(table: &RoutingTable, ip: Ipv4Addr) -> Option<BTreeSet<ZoneRecord>> {
-    let (mut chosen, mut generated) = (BTreeSet::new(), BTreeSet::new());
+    let mut chosen = BTreeSet::new();
+    let mut generated = BTreeSet::new();
     for (id, service) in table.naming(ip) {
         // A cluster IP has one name, even if another Service lists it as an endpoint.
         if service.record.cluster_ip() == Some(ip) {

@@ -163,7 +163,9 @@ impl DnsServer {
     /// other work, and costs less for each query than a task.
     async fn serve_udp(self: &Arc<Self>, scope: &TaskScope) {
         loop {
-            let (server, scope, runtime) = (Arc::clone(self), scope.clone(), Handle::current());
+            let server = Arc::clone(self);
+            let scope = scope.clone();
+            let runtime = Handle::current();
             let started = io::pipe().and_then(|(stop, keep_running)| {
                 thread::Builder::new()
                     .name("dns".to_owned())
@@ -221,7 +223,8 @@ impl DnsServer {
         self: Arc<Self>,
         accepted: AcceptedStream<SharePermit>,
     ) -> io::Result<()> {
-        let (mut stream, _permit) = (accepted.stream, accepted.permit);
+        let mut stream = accepted.stream;
+        let _permit = accepted.permit;
         loop {
             let bytes = timeout(CLIENT_TIMEOUT, read_framed(&mut stream)).await??;
             let Some(query) = DnsQuery::parse(&bytes, DnsTransport::Tcp) else {

@@ -63,10 +63,11 @@ impl ServicesHandle {
 
     /// Runs a listener's loop while it may take from its socket.
     pub(super) async fn while_listening(&self, accept: impl Future<Output = ()>) {
-        let (listeners, listen) = (self.listeners(), async {
+        let listeners = self.listeners();
+        let listen = async {
             self.listening().await;
             accept.await;
-        });
+        };
         listeners
             .in_flight
             .track_future(listeners.closing.run_until_cancelled(listen))

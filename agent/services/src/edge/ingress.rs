@@ -172,7 +172,8 @@ impl IngressContext {
             unsaved: watch::Sender::new(()),
             scope,
         });
-        let (scope, shared) = (&context.scope, || Arc::clone(&context));
+        let scope = &context.scope;
+        let shared = || Arc::clone(&context);
         scope.spawn(shared().report_problems());
         scope.spawn(shared().follow_routes());
         if let Some(listener) = options.http {

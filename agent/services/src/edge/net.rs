@@ -45,7 +45,8 @@ impl TaskScope {
     }
 
     pub(super) fn spawn(&self, task: impl Future<Output: Send + 'static> + Send + 'static) {
-        let (token, task) = (self.0.clone(), Box::pin(task));
+        let token = self.0.clone();
+        let task = Box::pin(task);
         tokio::spawn(async move { until_cancelled(&token, task).await });
     }
 }

@@ -152,7 +152,8 @@ fn ensure_listeners(
 
 impl ProxyListener {
     async fn run(self: Arc<Self>) {
-        let (mut backoff, mut failures) = (LISTEN_BACKOFF, 0_u32);
+        let mut backoff = LISTEN_BACKOFF;
+        let mut failures = 0_u32;
         loop {
             if let Err(error) = self.listen().await {
                 failures = failures.saturating_add(1);
@@ -232,7 +233,8 @@ impl ProxyListener {
     /// of a port, and lets the other agents on the host distinguish a peer from a conflict.
     /// `SO_REUSEPORT` would instead break affinity and mix the traffic of two clusters.
     fn claim(&self) -> io::Result<UnixDatagram> {
-        let (frontend, protocol) = (&self.frontend, self.frontend.protocol().as_str());
+        let frontend = &self.frontend;
+        let protocol = self.frontend.protocol().as_str();
         let name = format!(
             "stoa/{}/{}/{protocol}",
             frontend.service_uid, frontend.address
@@ -245,7 +247,8 @@ impl ProxyListener {
 
     /// Returns the permit for a connection or a flow.
     fn admit(&self) -> Option<SharePermit> {
-        let (context, service) = (&self.context, &self.frontend.port.service);
+        let context = &self.context;
+        let service = &self.frontend.port.service;
         context
             .warnings
             .acquire_or_warn(&context.connections, service)

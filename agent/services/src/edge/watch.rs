@@ -91,7 +91,8 @@ async fn follow_watcher<K>(
             }
             Err(error) => {
                 if watcher.failures() >= FAILURES_QUIET && throttle.observe((), now()).is_some() {
-                    let (kind, error) = (K::kind(&()), error_chain(&error));
+                    let kind = K::kind(&());
+                    let error = error_chain(&error);
                     warn!(%kind, error, "cannot watch; traffic follows the last known routes");
                 }
             }

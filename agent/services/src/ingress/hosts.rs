@@ -84,7 +84,8 @@ impl IngressTable {
     }
 
     fn on_changes(&mut self, changes: Vec<WatchedChange<Arc<IngressRecord>>>) -> BTreeSet<String> {
-        let (mut touched, mut namespaces) = (BTreeSet::new(), BTreeSet::new());
+        let mut touched = BTreeSet::new();
+        let mut namespaces = BTreeSet::new();
         for (key, before) in changes {
             let after = self.ingresses.records().get(&key);
             for (record, is_current) in [(before.as_ref(), false), (after, true)] {
@@ -237,15 +238,14 @@ impl IngressTable {
             namespace: owner.clone(),
             ..VirtualHost::default()
         };
-        let (mut canaries, mut with_rules) = (Vec::new(), Vec::new());
+        let mut canaries = Vec::new();
+        let mut with_rules = Vec::new();
         let mut records = Vec::new();
         for (_, key) in claims.iter().filter(|(_, key)| key.0 == *owner) {
             let record = self.ingresses.records().get(key)?;
             records.push(&**record);
-            let (settings, paths) = (
-                &record.origin.settings,
-                record.paths.iter().filter(|rule| rule.host == host),
-            );
+            let settings = &record.origin.settings;
+            let paths = record.paths.iter().filter(|rule| rule.host == host);
             if settings.effect() == Some(ProblemEffect::HostsClosed) {
                 merged.closing = Some(Arc::new(IngressPathRule::without_backend(&record.origin)));
             }

@@ -47,7 +47,8 @@ pub(crate) fn decode(path: &str) -> Option<Cow<'_, [u8]>> {
     if has_invalid_escape || bytes.contains(&0) || bytes.ends_with(b"\n") {
         return None;
     }
-    let (mut decoded, mut is_directory) = (Vec::new(), true);
+    let mut decoded = Vec::new();
+    let mut is_directory = true;
     for segment in bytes.split(|byte| *byte == b'/') {
         is_directory = matches!(segment, b"" | b"." | b"..");
         if segment == b".." {

@@ -202,10 +202,8 @@ pub(crate) fn expand(
     rule: &IngressPathRule,
     request: &ClientRequest,
 ) -> String {
-    let (target, plain) = (
-        &request.target,
-        path::with_plain_slashes(request.target.path()),
-    );
+    let target = &request.target;
+    let plain = path::with_plain_slashes(request.target.path());
     let decoded = [Some(target.path()), plain.as_deref()].map(|path| path::decode(path?));
     let captures = match &rule.kind {
         PathKind::Regex(regex) => decoded

@@ -46,7 +46,8 @@ mod tests {
             rates: [Some((Duration::from_millis(500), 10)), None],
             exempt: vec!["10.0.0.3/32".parse().unwrap()],
         };
-        let (mut rates, start) = (ClientRates::default(), now());
+        let mut rates = ClientRates::default();
+        let start = now();
         let mut admitted = |host: u8, seconds| {
             let at = start + Duration::from_secs(seconds);
             (0..50)

@@ -285,7 +285,8 @@ impl IngressTarget {
         let Some(backend) = &backend.service else {
             return Self::Resource;
         };
-        let (service, port) = (backend.name.clone(), backend.port.clone());
+        let service = backend.name.clone();
+        let port = backend.port.clone();
         let port = port.unwrap_or_default();
         match port.name.filter(|name| !name.is_empty()) {
             Some(name) => Self::NamedPort { service, name },

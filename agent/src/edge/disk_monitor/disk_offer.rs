@@ -57,7 +57,8 @@ pub(super) async fn run(monitor: &DiskMonitor, client: &kube::Client, agent: &st
         return std::future::pending().await;
     };
     let agents: Api<Agent> = Api::all(client.clone());
-    let (mut changed, mut measured_free) = (None::<Milli>, 0);
+    let mut changed = None::<Milli>;
+    let mut measured_free = 0;
     for check in 0_u64.. {
         tokio::time::sleep(CHECK_INTERVAL).await;
         // Disk pressure keeps new tasks away, and must not cost a reservation its agent.

@@ -23,7 +23,9 @@ const SKEW_MAX_S: i64 = 2;
 
 /// Returns the findings, and the URLs of the servers that are ready.
 pub(super) async fn check(urls: &[String]) -> (Vec<HostFinding>, Vec<String>) {
-    let (mut clocks, mut findings, mut ready) = (Vec::new(), Vec::new(), Vec::new());
+    let mut clocks = Vec::new();
+    let mut findings = Vec::new();
+    let mut ready = Vec::new();
     let responses = join_all(urls.iter().cloned().map(get_readiness).map(bounded)).await;
     for (url, response) in urls.iter().zip(responses) {
         clocks.extend(

@@ -162,7 +162,9 @@ impl ExecutorApiState {
             return None;
         }
         let (sender, body) = record_stream(RecordStreamLimits::default());
-        let (reader, streams, events) = (sender.clone(), self.streams.clone(), self.events.clone());
+        let reader = sender.clone();
+        let streams = self.streams.clone();
+        let events = self.events.clone();
         self.streams.open(
             number,
             ExecutorStream {

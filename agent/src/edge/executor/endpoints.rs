@@ -130,7 +130,8 @@ async fn handle_operator_call(
     request: &MesosRequest,
 ) -> Result<MesosResponse, MesosResponse> {
     let call = api::decode_body(request, MesosMessageType::AgentCall)?;
-    let (kind, format) = (call_type(&call)?, response_format(request)?);
+    let kind = call_type(&call)?;
+    let format = response_format(request)?;
     let value = match kind {
         "LIST_FILES" => Some(files::list(client.sandboxes(state), &call).await?),
         "READ_FILE" => Some(files::read(client.sandboxes(state), &call).await?),

@@ -54,7 +54,8 @@ pub(crate) async fn handle(scope: SandboxScope, name: &str, query: Option<&str>)
             found.map_or_else(|refused| refused, shown)
         }
         "read" => {
-            let (offset, length) = (number("offset"), number("length"));
+            let offset = number("offset");
+            let length = number("length");
             let read = blocking(move || read_range(&scope, &path, offset, length)).await;
             read.map_or_else(
                 |refused| refused,
@@ -313,7 +314,8 @@ mod tests {
     #[test]
     fn paths_outside_the_sandboxes_are_rejected() {
         let root = tempfile::tempdir().unwrap();
-        let (boxes, secret) = (root.path().join("sandboxes"), root.path().join("secret"));
+        let boxes = root.path().join("sandboxes");
+        let secret = root.path().join("secret");
         fs::create_dir_all(boxes.join("u.0")).unwrap();
         fs::write(&secret, "secret").unwrap();
         fs::write(boxes.join("u.0/stdout"), "hello").unwrap();

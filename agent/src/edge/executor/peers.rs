@@ -67,7 +67,8 @@ pub(super) async fn is_host_tool(request: &MesosRequest) -> bool {
     else {
         return false;
     };
-    let (peer, local) = (request.peer, request.local);
+    let peer = request.peer;
+    let local = request.local;
     let origin = spawn_blocking(move || owner.find_origin(peer, local)).await;
     origin.is_ok_and(|origin| origin == ConnectionOrigin::Host)
 }
@@ -88,7 +89,8 @@ fn find_run(data_dir: &AgentDataDir, owner: &SocketOwner, likely: Vec<RunId>) ->
     let is_descendant = |run: &RunId| {
         let claim = data_dir.run(run).read_claim().ok().flatten();
         claim.is_some_and(|claim| {
-            let (pid, start_ticks) = (claim.pid, claim.ticks);
+            let pid = claim.pid;
+            let start_ticks = claim.ticks;
             !claim.forbids && holder.ancestry.contains(&ProcessId { pid, start_ticks })
         })
     };

@@ -77,7 +77,8 @@ impl SandboxScope {
             io::Error::new(ErrorKind::PermissionDenied, reason)
         };
         let inner = full.strip_prefix(&root).map_err(|_elsewhere| outside())?;
-        let (top, inner) = (File::open(&root)?, Path::new(".").join(inner));
+        let top = File::open(&root)?;
+        let inner = Path::new(".").join(inner);
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
         match kernel::resolve::open(top, &inner, flags, resolve) {

@@ -60,12 +60,11 @@ impl LifecycleJobs {
     /// Starts preparing the run's volumes and network. Only `stop` ends this job, so that it leaves
     /// nothing half created.
     pub(super) fn prepare(&self, state: &LifecycleState, stop: CancellationToken) {
-        let (preparer, id) = (self.services.preparer.clone(), self.id.clone());
-        let (spec, report, done) = (
-            state.spec().clone(),
-            self.reporter(None),
-            self.progress.clone(),
-        );
+        let preparer = self.services.preparer.clone();
+        let id = self.id.clone();
+        let spec = state.spec().clone();
+        let report = self.reporter(None);
+        let done = self.progress.clone();
         tokio::spawn(async move {
             let prepared = Box::pin(preparer.prepare(&id, &spec, &report, &stop)).await;
             let _worker_has_stopped = done.send(LifecycleJobReport::Prepared(prepared)).await;
@@ -118,7 +117,8 @@ impl LifecycleJobs {
         };
         let network = state.prepared().and_then(|all| all.network.as_ref());
         let namespace = network.map(|own| own.namespace.clone());
-        let (prober, id) = (self.services.prober.clone(), self.id.clone());
+        let prober = self.services.prober.clone();
+        let id = self.id.clone();
         self.running.spawn(async move {
             Box::pin(probe::mesos_checks::run(&prober, &id, &settings, namespace)).await;
             LifecycleJobReport::Done
@@ -166,8 +166,10 @@ impl LifecycleJobs {
     }
 
     fn plan(&mut self, mut request: ContainerPlanRequest) {
-        let (name, origin) = (request.container.spec.name.clone(), request.origin.clone());
-        let (preparer, report) = (self.services.preparer.clone(), self.reporter(Some(&name)));
+        let name = request.container.spec.name.clone();
+        let origin = request.origin.clone();
+        let preparer = self.services.preparer.clone();
+        let report = self.reporter(Some(&name));
         let job = self.running.spawn(async move {
             let plan = preparer.plan_container(&mut request, &report).await;
             LifecycleJobReport::Planned(Box::new((request, plan)))
@@ -177,7 +179,8 @@ impl LifecycleJobs {
 
     /// Returns a callback that drops its report if the queue is full. Jobs repeat their reports.
     fn reporter(&self, container: Option<&str>) -> impl Fn(PrepareProgress) + Send + Sync + use<> {
-        let (container, sender) = (container.map(str::to_owned), self.progress.clone());
+        let container = container.map(str::to_owned);
+        let sender = self.progress.clone();
         move |progress| {
             let _full = sender.try_send(LifecycleJobReport::Progress(container.clone(), progress));
         }

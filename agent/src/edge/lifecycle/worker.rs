@@ -256,7 +256,9 @@ impl LifecycleWorker {
         if *wanted == *self.stored {
             return Ok(());
         }
-        let (dir, stored, wanted) = (self.dir.clone(), self.stored.clone(), wanted.clone());
+        let dir = self.dir.clone();
+        let stored = self.stored.clone();
+        let wanted = wanted.clone();
         self.must_notify |= stored.plans != wanted.plans || stored.directives != wanted.directives;
         let written =
             spawn_blocking(move || records::store(&dir, &stored, &wanted).map(|()| wanted));

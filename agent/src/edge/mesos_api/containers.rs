@@ -105,7 +105,8 @@ impl AgentView {
         if grant.allows(permission, namespace) {
             return Ok(());
         }
-        let (user, what) = (&grant.user, format!("{permission:?}").to_lowercase());
+        let user = &grant.user;
+        let what = format!("{permission:?}").to_lowercase();
         let reason = format!(
             "User {user:?} cannot create tasks/{what} in the namespace {namespace:?}: an \
              administrator must bind a role that grants this permission"
@@ -194,7 +195,8 @@ impl MesosAgentApi {
         if all.iter().any(|one| one.id == *id) {
             return Err(bad_request("container_id: this container already exists"));
         }
-        let (command, tty) = (launch.command(), launch.tty());
+        let command = launch.command();
+        let tty = launch.tty();
         let started = self.streaming.exec(&run, &command, tty.is_some());
         let (process, input, output) = started.map_err(rejection)?;
         if let Some(size) = tty.and_then(|tty| tty.window_size) {
@@ -390,10 +392,8 @@ fn output_stream(
     })?;
     let (sender, body) = record_stream(RecordStreamLimits::default());
     let mut response = MesosResponse::new(body);
-    let (headers, media) = (
-        response.headers_mut(),
-        HeaderValue::from_static(format.media_type()),
-    );
+    let headers = response.headers_mut();
+    let media = HeaderValue::from_static(format.media_type());
     if is_record_io {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(RECORD_IO));
         headers.insert("message-content-type", media);

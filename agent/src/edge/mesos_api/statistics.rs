@@ -70,7 +70,8 @@ impl MesosAgentApi {
     /// Measures the running containers that the client sees.
     pub(super) async fn measure(&self, view: &AgentView) -> Vec<ContainerReport> {
         let _one_at_a_time = self.measuring.lock().await;
-        let (data_dir, objects) = (Arc::clone(&self.data_dir), view.objects.clone());
+        let data_dir = Arc::clone(&self.data_dir);
+        let objects = view.objects.clone();
         let measured = spawn_blocking(move || measure(&data_dir, &objects));
         measured.await.unwrap_or_default()
     }
@@ -86,7 +87,8 @@ fn measure(data_dir: &AgentDataDir, objects: &[MesosTaskVersion]) -> Vec<Contain
     let host_processes = LazyCell::new(|| procs::list().unwrap_or_default());
     let run_usage = |task: &MesosTaskVersion| {
         let dir = data_dir.run(&task.run);
-        let (spec, started) = (dir.spec().ok()??, dir.started().ok()??);
+        let spec = dir.spec().ok()??;
+        let started = dir.started().ok()??;
         let pids: Vec<i32> = match spec.cgroups.first() {
             Some(group) => cgroup::pids(group),
             None => {
@@ -173,11 +175,9 @@ fn usage(groups: &[PathBuf], pids: &[i32], read: &impl Fn(&Path) -> String) -> C
     let texts = |file: &str| -> Vec<String> {
         groups.iter().map(|group| read(&group.join(file))).collect()
     };
-    let (cpu, ticks, memory) = (
-        texts("cpu.stat").concat(),
-        texts("cpuacct.stat").concat(),
-        texts("memory.stat").concat(),
-    );
+    let cpu = texts("cpu.stat").concat();
+    let ticks = texts("cpuacct.stat").concat();
+    let memory = texts("memory.stat").concat();
     let number = |file: &str| texts(file).iter().find_map(|text| text.trim().parse().ok());
     let seconds =
         |text: &str, name: &str, per_s: f64| field(text, name).map(|value| value as f64 / per_s);

@@ -189,7 +189,8 @@ impl RunPreparer {
     /// Releases the networks and mounts of the Pods that have stopped with the agent, so that its
     /// directory can be removed. The next agent creates them again, as after a reboot.
     pub(crate) async fn release_stopped_pods(&self) {
-        let (data_dir, volumes) = (self.data_dir.clone(), self.volumes.clone());
+        let data_dir = self.data_dir.clone();
+        let volumes = self.volumes.clone();
         let unmounted = spawn_blocking(move || {
             interrupted::forget_preparations(&data_dir).map(|()| volumes.unmount_all())
         });
@@ -382,7 +383,9 @@ impl RunPreparer {
                 container, reason, &text,
             )));
         };
-        let (name, began, is_pulling) = (&wanted.name, Instant::now(), AtomicBool::new(false));
+        let name = &wanted.name;
+        let began = Instant::now();
+        let is_pulling = AtomicBool::new(false);
         // There is progress only if the image is not taken from the store.
         let on_progress = |message| {
             if !is_pulling.swap(true, Ordering::Relaxed) {

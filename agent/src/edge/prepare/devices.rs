@@ -19,7 +19,10 @@ impl RunPreparer {
         (spec, selected): (&RunSpec, &RunContainers),
         resources: &mut PreparedResources,
     ) -> Result<(), String> {
-        let (Some(run), Some(first)) = (&spec.container_spec, selected.containers.first()) else {
+        let Some(run) = &spec.container_spec else {
+            return Ok(());
+        };
+        let Some(first) = selected.containers.first() else {
             return Ok(());
         };
         let count = spec.requests.as_ref().map_or(0, |requested| requested.gpus);

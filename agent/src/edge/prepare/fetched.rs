@@ -97,7 +97,8 @@ async fn check_local_files(spec: &RunSpec) -> io::Result<()> {
 /// Makes this thread the user's, and opens the files. The fetch reports all other errors.
 fn open_as(account: &HostAccount, paths: &[PathBuf]) -> io::Result<()> {
     let groups: Vec<Gid> = account.groups.iter().copied().map(Gid::from_raw).collect();
-    let (uid, gid) = (Uid::from_raw(account.uid), Gid::from_raw(account.gid));
+    let uid = Uid::from_raw(account.uid);
+    let gid = Gid::from_raw(account.gid);
     set_thread_groups(&groups)?;
     set_thread_res_gid(gid, gid, gid)?;
     set_thread_res_uid(uid, uid, uid)?;

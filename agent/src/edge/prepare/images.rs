@@ -124,7 +124,8 @@ impl RunPreparer {
         });
         let pulls: Vec<_> = pulls.collect();
         let mut pulls = stream::iter(pulls).buffer_unordered(CONCURRENCY);
-        let (mut images, mut failed) = (BTreeMap::new(), None);
+        let mut images = BTreeMap::new();
+        let mut failed = None;
         while let Some((name, pulled)) = pulls.next().await {
             match pulled {
                 Ok(image) => {
@@ -149,7 +150,8 @@ impl RunPreparer {
         report: ProgressFn<'_>,
         stop: &CancellationToken,
     ) -> Result<UnpackedImage, ExitCause> {
-        let (mut request, mut backoff) = (request.clone(), BACKOFF_INITIAL);
+        let mut request = request.clone();
+        let mut backoff = BACKOFF_INITIAL;
         loop {
             let error = match self.obtain_image(&request, id, on_progress, stop).await {
                 Ok(image) => return Ok(image),
@@ -219,10 +221,8 @@ mod tests {
     #[test]
     fn logins_are_read_from_the_sandbox_and_not_through_a_symlink() {
         let root = tempfile::tempdir().unwrap();
-        let (sandbox, login) = (
-            root.path().join("box"),
-            br#"{"auths": {"r": {"auth": "YTpi"}}}"#,
-        );
+        let sandbox = root.path().join("box");
+        let login = br#"{"auths": {"r": {"auth": "YTpi"}}}"#;
         std::fs::create_dir_all(sandbox.join(".docker")).unwrap();
         std::fs::write(sandbox.join(LOGIN_FILES[0]), login).unwrap();
         std::fs::write(root.path().join("other"), login).unwrap();
@@ -248,7 +248,8 @@ mod tests {
             };
             (name, wanted)
         });
-        let (id, stop) = (RunId::new("u", 0).unwrap(), CancellationToken::new());
+        let id = RunId::new("u", 0).unwrap();
+        let stop = CancellationToken::new();
         let pulled = gatherer.pull_all(&id, (named.into(), false), &|_| {}, &stop);
         let pulled = timeout(Duration::from_secs(30), pulled).await.unwrap();
         let Err(ExitCause::NotProvisioned { message, .. }) = pulled else {

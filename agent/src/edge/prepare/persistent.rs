@@ -31,7 +31,9 @@ pub(super) async fn plans(
     if volumes.all(|volume| volume.persistent_read_only().is_none()) {
         return container_plans(spec, &selected.containers, resources, &features);
     }
-    let (id, spec, resources) = (id.clone(), spec.clone(), resources.clone());
+    let id = id.clone();
+    let spec = spec.clone();
+    let resources = resources.clone();
     let mut selected = selected.clone();
     let planned = spawn_blocking(move || {
         if !features.mounts {
@@ -106,7 +108,10 @@ fn give_volumes(
     for volume in pod.volumes.iter().filter(|one| one.persistent.is_some()) {
         let writer = pod.first_writer(volume);
         let plan = plans.iter().find(|plan| Some(plan.name.as_str()) == writer);
-        let (Some(plan), Some(data)) = (plan, resources.volumes.get(&volume.name)) else {
+        let Some(plan) = plan else {
+            continue;
+        };
+        let Some(data) = resources.volumes.get(&volume.name) else {
             continue;
         };
         // An unknown user fails the launch, with the usual message.
@@ -152,7 +157,8 @@ fn account_file(image: Option<&UnpackedImage>, path: &str) -> String {
             flags,
             ResolveFlags::IN_ROOT,
         );
-        let (file, mut text) = (File::from(opened.ok()?), Vec::new());
+        let file = File::from(opened.ok()?);
+        let mut text = Vec::new();
         if file.metadata().ok()?.is_file() {
             let mut limited = file.take(ACCOUNT_FILE_BYTES_MAX);
             limited.read_to_end(&mut text).ok()?;
@@ -175,7 +181,8 @@ mod tests {
     #[test]
     fn only_relative_writable_mounts_become_symlinks() {
         let root = tempfile::tempdir().unwrap();
-        let (sandbox, data) = (root.path().join("sandbox"), root.path().join("data"));
+        let sandbox = root.path().join("sandbox");
+        let data = root.path().join("data");
         fs::create_dir(&data).unwrap();
         fs::write(data.join("rows"), "1").unwrap();
         let resources = PreparedResources {

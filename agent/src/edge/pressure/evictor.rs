@@ -57,12 +57,11 @@ impl RunEvictor {
 
     /// Evicts a run at once if the disk is about to be full, when the writes of all runs would fail.
     pub(super) async fn prevent_full_disk(&self, threshold: DiskThreshold) {
-        let (mut meter, mut before) = (RunUsageMeter::default(), None);
+        let mut meter = RunUsageMeter::default();
+        let mut before = None;
         loop {
-            let (began, now) = (
-                Instant::now(),
-                disk_space::measure(self.data_dir.root()).ok(),
-            );
+            let began = Instant::now();
+            let now = disk_space::measure(self.data_dir.root()).ok();
             let short = std::mem::replace(&mut before, now.map(|now| (began, now)))
                 .zip(now)
                 .and_then(|((at, before), now)| {
@@ -89,7 +88,8 @@ impl RunEvictor {
     pub(super) async fn enforce_pid_limit(&self, cgroups: &[PathBuf], limit: NamespacePidLimit) {
         let mut meter = RunUsageMeter::default();
         loop {
-            let (began, used) = (Instant::now(), pid_count(cgroups));
+            let began = Instant::now();
+            let used = pid_count(cgroups);
             if limit.is_exceeded_by(used) {
                 let over = self.measure(&mut meter, move |meter, dir| {
                     meter.over_pid_limit(dir, limit)
@@ -111,7 +111,8 @@ impl RunEvictor {
         meter: &mut RunUsageMeter,
         measure: impl FnOnce(&mut RunUsageMeter, &AgentDataDir) -> io::Result<T> + Send + 'static,
     ) -> T {
-        let (mut taken, dir) = (std::mem::take(meter), Arc::clone(&self.data_dir));
+        let mut taken = std::mem::take(meter);
+        let dir = Arc::clone(&self.data_dir);
         let measured = spawn_blocking(move || (measure(&mut taken, &dir), taken)).await;
         let result = measured
             .map_err(io::Error::other)

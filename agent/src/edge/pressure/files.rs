@@ -29,13 +29,12 @@ impl FileUsage {
 
 /// Does not follow symlinks. Skips other mounted file systems, because they have their own sizes.
 pub(crate) fn run_files(data_dir: &AgentDataDir, id: &RunId) -> FileUsage {
-    let (sandbox, volumes) = (
-        data_dir.sandbox(id),
-        data_dir.volumes().join(id.to_string()),
-    );
+    let sandbox = data_dir.sandbox(id);
+    let volumes = data_dir.volumes().join(id.to_string());
     let device = fs::symlink_metadata(&sandbox).map(|top| top.dev()).ok();
     let mut dirs = vec![data_dir.run(id).path().to_path_buf(), volumes, sandbox];
-    let (mut usage, mut linked) = (FileUsage::default(), BTreeSet::new());
+    let mut usage = FileUsage::default();
+    let mut linked = BTreeSet::new();
     let cgroups = data_dir
         .run(id)
         .spec()

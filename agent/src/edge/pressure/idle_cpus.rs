@@ -32,10 +32,12 @@ pub(super) async fn run(
     let Some(window) = window else {
         return std::future::pending().await;
     };
-    let (agents, params) = (Api::<Agent>::all(client.clone()), PatchParams::default());
+    let agents = Api::<Agent>::all(client.clone());
+    let params = PatchParams::default();
     let mut estimator =
         IdleCpuEstimator::new(u64::try_from(window.as_millis()).unwrap_or(u64::MAX));
-    let (mut meter, mut unsent) = (RunUsageMeter::default(), None);
+    let mut meter = RunUsageMeter::default();
+    let mut unsent = None;
     loop {
         let runs = evictor
             .measure(&mut meter, RunUsageMeter::measure_cpu)

@@ -180,7 +180,8 @@ impl MeteredRun {
     /// Returns `None` if the run's record is corrupt or was just deleted.
     fn read(data_dir: &AgentDataDir, id: &RunId) -> Option<Self> {
         let spec = data_dir.run(id).spec().ok()??;
-        let (is_pod, requested) = (spec.pod().is_some(), spec.requests?);
+        let is_pod = spec.pod().is_some();
+        let requested = spec.requests?;
         Some(Self {
             scope: PriorityScope {
                 is_critical: requested.is_critical,
@@ -244,7 +245,8 @@ impl MeteredRun {
         let Some((used, at)) = self.cpu.replace((used_us, now_us)) else {
             return 0;
         };
-        let (used, passed) = (used_us.saturating_sub(used), now_us.saturating_sub(at));
+        let used = used_us.saturating_sub(used);
+        let passed = now_us.saturating_sub(at);
         used.saturating_mul(1_000) / passed.max(1)
     }
 }

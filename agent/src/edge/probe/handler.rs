@@ -199,7 +199,9 @@ impl ProbeTarget {
         let (out, writer) = io::pipe()?;
         let mut child = ExecProbeChild(self.command(command, writer)?.spawn()?);
         let mut out = pipe::Receiver::from_owned_fd(OwnedFd::from(out))?;
-        let (mut output, mut part, mut is_open) = (Vec::new(), [0_u8; OUTPUT_BYTES_MAX], true);
+        let mut output = Vec::new();
+        let mut part = [0_u8; OUTPUT_BYTES_MAX];
+        let mut is_open = true;
         let status = loop {
             tokio::select! {
                 status = child.0.wait() => break status?,

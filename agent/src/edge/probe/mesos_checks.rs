@@ -59,7 +59,8 @@ pub(crate) async fn run(
 
 impl MesosChecker<'_> {
     async fn watch_health(&self, check: Option<&MesosCheck>) -> Option<()> {
-        let (check, mut health) = (check?, MesosHealth::default());
+        let check = check?;
+        let mut health = MesosHealth::default();
         loop {
             let (result, age_ms) = self.next_attempt(check).await?;
             let problem = result.map_or_else(Some, |(code, output)| failure(check, code, &output));
@@ -81,7 +82,8 @@ impl MesosChecker<'_> {
     }
 
     async fn watch_result(&self, check: Option<&MesosCheck>) -> Option<()> {
-        let (check, mut reported) = (check?, None);
+        let check = check?;
+        let mut reported = None;
         loop {
             let result = self.next_attempt(check).await?.0.ok().map(|(code, _)| code);
             if reported.replace(result) != Some(result) {

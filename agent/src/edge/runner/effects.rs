@@ -65,7 +65,8 @@ impl EffectRunner {
         let supervisor: Arc<[String]> = supervisor.into();
         let fork_server = ForkServer::new(supervisor.clone(), data_dir.root().to_path_buf());
         let prober = Arc::new(Prober::new(data_dir.clone(), &supervisor, events.clone()));
-        let (dirs, sender) = (data_dir.clone(), events.clone());
+        let dirs = data_dir.clone();
+        let sender = events.clone();
         let workers = LifecycleWorkers::new(dirs, preparer.clone(), prober, sender, client);
         Self {
             preparer,
@@ -157,7 +158,8 @@ impl EffectRunner {
         // before d7390e7 need them to start their launch stage.
         spec.supervisor = self.supervisor.iter().skip(1).cloned().collect();
         spec.open_files = host::raise_nofile_limit();
-        let (run, cgroups) = (id.clone(), self.cgroups.clone());
+        let run = id.clone();
+        let cgroups = self.cgroups.clone();
         match self
             .run_blocking(BlockingJobKind::Launch, move |data_dir| {
                 prepare::prepare(data_dir, &run, spec, &cgroups)
@@ -208,11 +210,9 @@ impl EffectRunner {
     /// Starts a supervisor and waits for it to exit. Returns true if the supervisor was requested
     /// from the fork server.
     async fn supervise(&self, id: &RunId, skip_fork_server: bool) -> io::Result<bool> {
-        let (run, fork_server, program) = (
-            id.clone(),
-            self.fork_server.clone(),
-            self.supervisor.clone(),
-        );
+        let run = id.clone();
+        let fork_server = self.fork_server.clone();
+        let program = self.supervisor.clone();
         let cgroups = self.cgroups.clone();
         let job = self.run_blocking(BlockingJobKind::Launch, move |data_dir| {
             let dir = data_dir.run(&run);
@@ -302,7 +302,8 @@ impl EffectRunner {
         self.workers.stop(&id).await;
         // The task manager ignores a container status that arrives after the exit.
         self.report_containers(&id).await;
-        let (preparer, run) = (self.preparer.clone(), id.clone());
+        let preparer = self.preparer.clone();
+        let run = id.clone();
         let released = tokio::spawn(async move { preparer.release(&run).await });
         // After the timeout, the release continues in the background.
         let _late = timeout(RELEASE_TIMEOUT, released).await;
@@ -323,7 +324,8 @@ impl EffectRunner {
         };
         let aborted = self
             .run_blocking(kind, move |data_dir| {
-                let (dir, now_us) = (data_dir.run(&run), clock::now_us());
+                let dir = data_dir.run(&run);
+                let now_us = clock::now_us();
                 let Err(error) = dir.abort_before_start(&spec, cause.clone(), now_us) else {
                     return Ok(None);
                 };
@@ -345,7 +347,8 @@ impl EffectRunner {
     /// be reported anyway.
     async fn terminate(&self, id: RunId, kill: Kill) {
         self.wait_until_removed_from_services(&id, kill).await;
-        let (run, streams) = (id.clone(), self.streams.clone());
+        let run = id.clone();
+        let streams = self.streams.clone();
         let signalled = self.run_blocking(BlockingJobKind::Kill, move |data_dir| {
             let dir = data_dir.run(&run);
             let started = dir.started()?;
@@ -464,7 +467,9 @@ mod tests {
     ) {
         let (started, mut begins) = mpsc::channel(kind.max_concurrent());
         for _ in 0..kind.max_concurrent() {
-            let (runner, gate, started) = (runner.clone(), gate.clone(), started.clone());
+            let runner = runner.clone();
+            let gate = gate.clone();
+            let started = started.clone();
             tokio::spawn(async move {
                 let job = runner.run_blocking(kind, move |_| {
                     started.blocking_send(()).unwrap();
@@ -519,7 +524,8 @@ mod tests {
         data_dir.run(&id).write_pid(&started).unwrap();
         // Makes the kill record unwritable, as on a full disk.
         std::fs::create_dir(data_dir.run(&id).path().join("killing.draft")).unwrap();
-        let (deadline_ms, stop) = (0, StopReason::Requested);
+        let deadline_ms = 0;
+        let stop = StopReason::Requested;
         runner.perform(Effect::Terminate(id, Kill { deadline_ms, stop }));
         let end = tokio::time::timeout(TEST_TIMEOUT, command.wait()).await;
         assert_eq!(end.unwrap().unwrap().signal(), Some(15));

@@ -236,10 +236,8 @@ pub(crate) fn cgroup_suffix(data_dir: &Path) -> String {
 
 /// Returns what the agent offers when it starts.
 pub(super) fn offered_resources(options: &Options, data_dir: &AgentDataDir) -> Resources {
-    let (found, gpus) = (
-        host::measure(data_dir.root()),
-        gpu::count(options.find_gpus),
-    );
+    let found = host::measure(data_dir.root());
+    let gpus = gpu::count(options.find_gpus);
     let mut offered = detect::offered_resources(found, gpus, options.resources.as_ref());
     if detects_disk(options) {
         offered.set(DISK, disk_offer::initial_amount(data_dir));
@@ -263,10 +261,8 @@ pub(super) async fn bind_ingress(options: &Options) -> Result<StartingSockets, A
             path.display()
         )));
     }
-    let (addresses, dir) = (
-        [options.ingress_http, options.ingress_https],
-        options.data_dir.clone(),
-    );
+    let addresses = [options.ingress_http, options.ingress_https];
+    let dir = options.data_dir.clone();
     let inherit = move || {
         let (predecessor, mut sockets) = StandbyLink::inherit(&dir)?;
         let mut predecessor = Some(predecessor);

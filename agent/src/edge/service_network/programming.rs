@@ -69,7 +69,8 @@ impl ServiceNetwork {
         mut config: ServiceNetworkConfig,
     ) {
         let _first = self.servers.set(config.servers.clone());
-        let (routes, mut parts) = (&self.routes, JoinSet::new());
+        let routes = &self.routes;
+        let mut parts = JoinSet::new();
         // DNS and the proxy start before the first request, since they also work without servers.
         let dns_port = match self.start_listeners(&client, &mut config, &mut parts) {
             Ok(port) => port,
@@ -79,7 +80,8 @@ impl ServiceNetwork {
             let options = ServiceProxyOptions {
                 node_port_ip: config.listen_ip,
             };
-            let (routes, client) = (routes.clone(), client.clone());
+            let routes = routes.clone();
+            let client = client.clone();
             let listeners = tokio::spawn(if is_proxy {
                 services::run_proxy(routes, client, options)
             } else {
@@ -129,7 +131,8 @@ impl ServiceNetwork {
         config: &mut ServiceNetworkConfig,
         parts: &mut JoinSet<()>,
     ) -> io::Result<Option<u16>> {
-        let (mut starting, settings) = (std::mem::take(&mut config.starting), &config.listeners);
+        let mut starting = std::mem::take(&mut config.starting);
+        let settings = &config.listeners;
         let sockets = &mut starting.sockets;
         if sockets.dns.is_none() && can_program_nftables() {
             sockets.dns = bind_dns(&settings.dir);
@@ -171,7 +174,8 @@ impl ServiceNetwork {
     /// Retries until a server has the range of cluster IPs.
     async fn fetch_range(&self, client: &kube::Client) -> Subnet {
         let ranges = Api::<ServiceCIDR>::all(client.clone());
-        let (mut backoff, mut missing_since) = (Backoff::exponential(50, 5_000), None);
+        let mut backoff = Backoff::exponential(50, 5_000);
+        let mut missing_since = None;
         loop {
             let is_unavailable = match ranges.get("kubernetes").await {
                 Ok(found) => {

@@ -90,7 +90,8 @@ pub(crate) fn send(
 pub(crate) fn receive<T: DeserializeOwned>(
     mut stream: &UnixStream,
 ) -> io::Result<(T, TrafficSockets, Option<OwnedFd>)> {
-    let (mut bits, mut length) = ([0_u8], [0; 8]);
+    let mut bits = [0_u8];
+    let mut length = [0; 8];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     recvmsg(

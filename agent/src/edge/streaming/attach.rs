@@ -104,7 +104,8 @@ pub(super) async fn open(
         _ => streams.stdout || !streams.stderr,
     });
     let wanted: Vec<(u8, LogStreamSelector)> = wanted.collect();
-    let (sandbox, dir) = (session.sandbox.clone(), session.dir.clone());
+    let sandbox = session.sandbox.clone();
+    let dir = session.dir.clone();
     let opened = spawn_blocking(move || {
         let logs = wanted.into_iter().map(|(channel, stream)| {
             let wanted = LogReadOptions {

@@ -129,7 +129,8 @@ pub(super) async fn connect(session: &StreamingSession, port: u16) -> io::Result
     // even then.
     let is_own = fs::read_link(&theirs)? == fs::read_link("/proc/self/ns/net")?;
     let dial = |host: IpAddr| {
-        let (at, theirs) = (SocketAddr::new(host, port), theirs.clone());
+        let at = SocketAddr::new(host, port);
+        let theirs = theirs.clone();
         async move {
             if is_own {
                 return timeout(CONNECT_TIMEOUT, dial::connect_for_task(at)).await?;

@@ -98,9 +98,11 @@ fn pod_stats(data_dir: &AgentDataDir, id: &RunId, tasks: &[TaskUsage]) -> Option
     let task = tasks.iter().find(|it| {
         (&it.namespace, &it.name, it.attempt) == (&spec.namespace, &spec.name, id.attempt())
     })?;
-    let (cgroups, mut pid) = (cgroup::container::list(&spec.cgroups), None);
+    let cgroups = cgroup::container::list(&spec.cgroups);
+    let mut pid = None;
     let containers = task.containers.iter().filter_map(|container| {
-        let (name, own) = (&container.name, cgroups.get(&container.name)?);
+        let name = &container.name;
+        let own = cgroups.get(&container.name)?;
         let instance = LogInstances::new(dir.path(), name)
             .read()
             .ok()?

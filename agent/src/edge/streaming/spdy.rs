@@ -125,7 +125,8 @@ impl SpdyDecoder {
     pub(super) fn next(&mut self) -> Result<Option<SpdyFrame>, String> {
         while let Some(frame) = self.take_frame()? {
             let mut body = frame.clone();
-            let (first, second) = (body.get_u32(), body.get_u32());
+            let first = body.get_u32();
+            let second = body.get_u32();
             let is_last = second & FIN != 0;
             if first < CONTROL {
                 return Ok(Some(SpdyFrame::Data(first, body, is_last)));
@@ -328,7 +329,8 @@ mod tests {
             SpdyFrame::GoAway,
         ];
         for size in [1, 7, 1_000] {
-            let (mut reader, mut output) = (SpdyDecoder::default(), Vec::new());
+            let mut reader = SpdyDecoder::default();
+            let mut output = Vec::new();
             for chunk in frames.concat().chunks(size) {
                 reader.push(chunk);
                 while let Some(one) = reader.next().unwrap() {

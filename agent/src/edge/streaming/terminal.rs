@@ -60,7 +60,8 @@ impl Terminal {
     /// (see `kernel/ready.rs`).
     pub(super) fn split(&self) -> io::Result<(pipe::Receiver, pipe::Sender)> {
         let copy = || self.0.try_clone();
-        let (read, write) = (copy()?, copy()?);
+        let read = copy()?;
+        let write = copy()?;
         rustix::io::ioctl_fionbio(&read, true)?;
         Ok((
             pipe::Receiver::from_owned_fd_unchecked(read)?,

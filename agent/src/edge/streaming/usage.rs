@@ -49,7 +49,9 @@ pub(super) async fn measure_with(
 }
 
 fn measure(data_dir: &AgentDataDir, history: &mut CpuHistory) -> io::Result<AgentUsage> {
-    let (mut tasks, mut started_us, mut tree) = (Vec::new(), Vec::new(), None);
+    let mut tasks = Vec::new();
+    let mut started_us = Vec::new();
+    let mut tree = None;
     for entry in fs::read_dir(data_dir.root().join("tasks"))? {
         let entry = entry?;
         let id = entry

@@ -70,7 +70,8 @@ impl AdvertisedAddress {
     /// Writes the address to the Agent. The servers derive the Node's and the PodBlock's from it.
     pub(super) async fn publish(&self, client: &kube::Client, name: &str) -> kube::Result<()> {
         let patch = Patch::Merge(json!({"status": {"address": self.address, "ip": self.resolved}}));
-        let (agents, params) = (Api::<Agent>::all(client.clone()), PatchParams::default());
+        let agents = Api::<Agent>::all(client.clone());
+        let params = PatchParams::default();
         let agent = agents.patch_status(name, &params, &patch).await?;
         let conditions = agent.status.unwrap_or_default().conditions;
         let (reason, message) = self.problem().unzip();

@@ -189,7 +189,8 @@ impl HeartbeatLoop {
     fn upload_inventory(&mut self, cluster: String) {
         while self.inventory_upload.try_join_next().is_some() {}
         if self.inventory_upload.is_empty() {
-            let (inventory, client) = (Arc::clone(&self.inventory), self.client.clone());
+            let inventory = Arc::clone(&self.inventory);
+            let client = self.client.clone();
             self.inventory_upload.spawn(async move {
                 // Failures are logged, and the next heartbeat retries.
                 inventory.upload(&client, &cluster).await.ok();
@@ -226,7 +227,8 @@ impl HeartbeatLoop {
 
     /// Returns `None` while another process may hold the agent's identity.
     async fn try_register(&mut self, candidacy: &mut Candidacy) -> kube::Result<Option<String>> {
-        let (client, own) = (&self.client, &self.registration);
+        let client = &self.client;
+        let own = &self.registration;
         let present = Api::<Agent>::all(client.clone()).get_opt(&own.name).await?;
         match candidacy.decide(client, own, present.as_ref()).await? {
             TakeoverVerdict::TakeOver => ensure_registered(client, own, present).await.map(Some),

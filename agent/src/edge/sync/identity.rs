@@ -152,7 +152,8 @@ mod tests {
 
     #[test]
     fn certificate_needs_renewal_in_its_last_third_or_after_ca_rotation() {
-        let (certificate, key) = (vec![0].into(), vec![0]);
+        let certificate = vec![0].into();
+        let key = vec![0];
         let identity = AgentIdentity {
             certificate,
             key: PrivateKeyDer::Pkcs8(key.into()),

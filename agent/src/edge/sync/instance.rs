@@ -216,7 +216,8 @@ impl AgentInstance {
     pub(crate) fn restrict(self: &Arc<Self>, client: kube::Client) -> kube::Client {
         let instance = Arc::clone(self);
         let service = tower::service_fn(move |request| {
-            let (mut roles, client) = (instance.role.subscribe(), client.clone());
+            let mut roles = instance.role.subscribe();
+            let client = client.clone();
             async move {
                 let role = roles.wait_for(|role| *role == InstanceRole::Holder);
                 if !matches!(timeout(ROLE_TIMEOUT, role).await, Ok(Ok(_))) {

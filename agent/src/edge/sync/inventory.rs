@@ -136,7 +136,8 @@ impl InventoryUploader {
             Ok(()) => _ = log_throttle.clear(Instant::now()),
             Err(error) => {
                 if let Some(elapsed) = log_throttle.observe((), Instant::now()) {
-                    let (lasts_s, error) = (elapsed.as_secs(), error_chain(error));
+                    let lasts_s = elapsed.as_secs();
+                    let error = error_chain(error);
                     warn!(
                         lasts_s,
                         error,
@@ -267,7 +268,8 @@ impl InventoryUploader {
     }
 
     async fn persist(&self, cluster: &str) {
-        let (file, text) = (self.file.clone(), cluster.to_owned());
+        let file = self.file.clone();
+        let text = cluster.to_owned();
         let written = spawn_blocking(move || write_atomic(&file, text.as_bytes())).await;
         // A failed write is harmless: the agent only repeats the upload after its next restart.
         if let Ok(Err(error)) = written {

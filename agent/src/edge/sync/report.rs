@@ -53,7 +53,8 @@ pub(crate) async fn submit_batch<S: StatusUpdate>(
     batch: Vec<S>,
 ) -> Vec<(S, ReportResponse)> {
     let mut responses = Vec::with_capacity(batch.len());
-    let (mut parts, mut busy_max) = (vec![batch], BUSY_TRIES);
+    let mut parts = vec![batch];
+    let mut busy_max = BUSY_TRIES;
     while let Some(mut part) = parts.pop() {
         match send(client, &part, busy_max).await {
             Ok(versions) => {

@@ -39,7 +39,8 @@ pub(crate) fn load(data_dir: &Path, servers: &SharedServerList) {
 pub(crate) async fn keep_saved(data_dir: PathBuf, servers: SharedServerList) {
     let mut changes = servers.subscribe();
     loop {
-        let (path, urls) = (data_dir.join(FILE_NAME), servers.all());
+        let path = data_dir.join(FILE_NAME);
+        let urls = servers.all();
         let saved = urls.clone();
         let written = spawn_blocking(move || write_marker(&path, &serde_json::to_string(&saved)?));
         if let Err(error) = written.await.map_err(io::Error::other).flatten() {

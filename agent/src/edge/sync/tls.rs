@@ -29,7 +29,8 @@ impl AgentTlsConfigs {
 
     /// Switches to a new certificate. Keeps the current one if the new one is invalid.
     pub(crate) fn reload(&self, identity: &AgentIdentity) -> Result<(), Error> {
-        let (calling, serving) = (client_config(identity)?, server_config(identity)?);
+        let calling = client_config(identity)?;
+        let serving = server_config(identity)?;
         self.client_config.send_replace(Arc::new(calling));
         self.server_config.send_replace(Arc::new(serving));
         Ok(())

@@ -122,7 +122,8 @@ impl TunnelDialer {
             let attempt = timeout(CONNECT_TIMEOUT, self.open(&probed)).await;
             match attempt.unwrap_or_else(|late| Err(late.into())) {
                 Ok(TunnelDialOutcome::Tunnel(tunnel)) => {
-                    let (since, (on_request, was_used)) = (Instant::now(), oneshot::channel());
+                    let since = Instant::now();
+                    let (on_request, was_used) = oneshot::channel();
                     busy.spawn(serve_tunnel(
                         tunnel,
                         self.router.clone(),

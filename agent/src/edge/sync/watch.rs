@@ -79,7 +79,8 @@ impl TaskSubscribers {
     }
 
     async fn notify_synced(&self, all: Vec<MeasuredTask>) -> bool {
-        let (mut runs, mut objects) = (Vec::new(), Vec::new());
+        let mut runs = Vec::new();
+        let mut objects = Vec::new();
         for task in all {
             runs.extend(task.run);
             objects.extend(task.object);
@@ -98,7 +99,10 @@ pub(crate) async fn run(
     subscribers: TaskSubscribers,
     inventory: Arc<InventoryUploader>,
 ) {
-    let (client, agent, subscribers, inventory) = (&client, &agent, &subscribers, &inventory);
+    let client = &client;
+    let agent = &agent;
+    let subscribers = &subscribers;
+    let inventory = &inventory;
     let work = |role| async move {
         match role {
             InstanceRole::Holder => follow(client, agent, subscribers, inventory).await,

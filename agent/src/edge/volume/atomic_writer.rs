@@ -49,7 +49,8 @@ const DIR_MODE: Mode = Mode::RWXU
 ///
 /// If `group` is set, the files belong to that group and are readable by it.
 pub(super) fn write_files(dir: &Path, files: &VolumeFiles, group: Option<u32>) -> io::Result<()> {
-    let (sum, checksum_file) = (checksum(files, group), checksum_path(dir));
+    let sum = checksum(files, group);
+    let checksum_file = checksum_path(dir);
     let is_there = dir.join(DATA_LINK).exists();
     if is_there && fs::read_to_string(&checksum_file).is_ok_and(|noted| noted == sum) {
         return Ok(());
@@ -251,7 +252,8 @@ mod tests {
     #[test]
     fn interrupted_update_is_repaired_without_following_symlinks() {
         let root = tempfile::tempdir().unwrap();
-        let (dir, beside) = (root.path().join("volume"), root.path().join("beside"));
+        let dir = root.path().join("volume");
+        let beside = root.path().join("beside");
         for path in [&dir.join("..1/x"), &beside] {
             fs::create_dir_all(path).unwrap();
         }

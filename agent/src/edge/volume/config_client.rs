@@ -150,7 +150,8 @@ impl ConfigClient {
         run: &RunContainers,
         tokens: &mut IssuedTokens,
     ) -> Result<(), VolumeConfigError> {
-        let (namespace, account) = (&identity.namespace, &identity.service_account);
+        let namespace = &identity.namespace;
+        let account = &identity.service_account;
         let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token");
         let missing = |reason: &str| {
             let text = format!("a token of the ServiceAccount \"{account}\" ({reason})");

@@ -41,7 +41,8 @@ impl VolumeManager {
         id: &RunId,
         images: BTreeMap<String, UnpackedImage>,
     ) -> Result<BTreeMap<String, PathBuf>, String> {
-        let (provisioner, id) = (Arc::clone(&self.provisioner), id.clone());
+        let provisioner = Arc::clone(&self.provisioner);
+        let id = id.clone();
         let mount = move |(name, image): (String, UnpackedImage)| {
             let path = provisioner.mount_image(&id, &name, &image.layers)?;
             Ok((name, path))

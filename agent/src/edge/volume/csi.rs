@@ -110,7 +110,8 @@ impl CsiVolumes {
     }
 
     async fn work(&self) {
-        let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut running = FuturesUnordered::new();
+        let mut busy = BTreeSet::new();
         loop {
             let due: Vec<_> = {
                 let queued = &mut self.state().queued;

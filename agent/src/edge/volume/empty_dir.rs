@@ -167,7 +167,9 @@ pub(super) fn disk_usage(root: &Path, limit: u64) -> u64 {
     let Ok(root) = open(root, DIR_FLAGS, Mode::empty()) else {
         return 0;
     };
-    let (mut bytes, mut pending, mut names) = (0_u64, vec![PathBuf::from(".")], 0_usize);
+    let mut bytes = 0_u64;
+    let mut pending = vec![PathBuf::from(".")];
+    let mut names = 0_usize;
     while let Some(path) = pending.pop() {
         names = names.saturating_sub(path.as_os_str().len());
         let dir = match open_beneath(&root, &path) {

@@ -119,14 +119,17 @@ impl PersistentVolumes {
             return Some(BTreeMap::new());
         }
         let mut is_cancelled = std::pin::pin!(is_cancelled);
-        let (mut objects, began) = (self.objects.subscribe(), Instant::now());
+        let mut objects = self.objects.subscribe();
+        let began = Instant::now();
         loop {
             let wanted = wanted_volumes(&objects.borrow_and_update(), &spec.namespace, pod);
             let has_failed = wanted
                 .iter()
                 .flatten()
                 .any(|one| reported_failure(&one.object).is_some());
-            let (this, run, task) = (Arc::clone(self), id.clone(), spec.name.clone());
+            let this = Arc::clone(self);
+            let run = id.clone();
+            let task = spec.name.clone();
             let taken = spawn_blocking(move || this.take_all(&run, &task, &wanted?)).await;
             let delay = match taken.map_err(|error| error.to_string()).flatten() {
                 Ok(paths) => return Some(paths),
@@ -410,7 +413,8 @@ fn size_violations(path: &Path) -> io::Result<Vec<(RunId, String)>> {
     let limits: Vec<(RunId, u64)> = limits.collect();
     let highest = limits.iter().map(|(_, limit)| *limit).max();
     let used = highest.map_or(0, |limit| disk_usage(&data, limit));
-    let (volume, size) = (&record.volume, size_text(record.bytes));
+    let volume = &record.volume;
+    let size = size_text(record.bytes);
     let message = format!("the Volume {volume} exceeds its size of {size}; its data is kept");
     let exceeded = limits.into_iter().filter(|(_, limit)| used > *limit);
     Ok(exceeded.map(|(id, _)| (id, message.clone())).collect())

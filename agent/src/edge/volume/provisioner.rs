@@ -76,7 +76,8 @@ impl VolumeProvisioner {
         files: &BTreeMap<String, VolumeFiles>,
         memory_bytes: Option<u64>,
     ) -> Result<ProvisionedVolumes, String> {
-        let (mut volumes, mut measured) = (BTreeMap::new(), Vec::new());
+        let mut volumes = BTreeMap::new();
+        let mut measured = Vec::new();
         let owner = EmptyDirOwner {
             group: volume_gid(pod),
             memory_bytes,

@@ -119,17 +119,16 @@ impl VolumeManager {
     async fn update(&self, id: &RunId, tracked: &TrackedVolumes, config: TaskConfigSnapshot) {
         let version = config.version.clone();
         let sources = self.config_sources(&tracked.task_ref, config, &tracked.tokens);
-        let (provisioner, run, pod) = (
-            Arc::clone(&self.provisioner),
-            id.clone(),
-            Arc::clone(&tracked.pod),
-        );
+        let provisioner = Arc::clone(&self.provisioner);
+        let run = id.clone();
+        let pod = Arc::clone(&tracked.pod);
         let done = spawn_blocking(move || provisioner.update(&run, &pod, &sources)).await;
         match done.map_err(|error| error.to_string()).flatten() {
             Ok(()) if self.set_version(id, &version) => {}
             Ok(()) => {
                 // The run finished during the update, so remove the files that were just written.
-                let (provisioner, run) = (Arc::clone(&self.provisioner), id.clone());
+                let provisioner = Arc::clone(&self.provisioner);
+                let run = id.clone();
                 let _swept_later = spawn_blocking(move || provisioner.dirs.remove(&run)).await;
             }
             // The files are left unchanged, and the next poll retries.

@@ -30,7 +30,8 @@ impl ExecutorManager {
     pub(super) fn resize(&mut self, keys: Vec<MesosTaskKey>) -> Vec<Effect> {
         let mut effects = Vec::new();
         for key in keys {
-            let (wanted, before) = (self.wanted_limits(&key), self.limits.remove(&key));
+            let wanted = self.wanted_limits(&key);
+            let before = self.limits.remove(&key);
             if let Some((run, _)) = &before
                 && wanted.as_ref().is_none_or(|(now, _)| now != run)
             {

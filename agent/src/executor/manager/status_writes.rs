@@ -22,7 +22,8 @@ impl ExecutorManager {
         if self.in_flight || !self.is_synced {
             return None;
         }
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while batch.len() < BATCH_MAX
             && bytes < BATCH_BYTES_MAX
             && let Some(target) = self.dirty.pop()

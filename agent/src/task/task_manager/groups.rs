@@ -99,7 +99,8 @@ impl DefaultExecutors {
 impl TaskManager {
     /// Registers a default executor. Call it before its run is created or stopped.
     pub(super) fn observe_default_executor(&mut self, observed: &ObservedTask, now_ms: u64) {
-        let (id, task) = (&observed.id, &observed.task);
+        let id = &observed.id;
+        let task = &observed.task;
         if !task.spec.is_default_executor() {
             return;
         }
@@ -121,8 +122,12 @@ impl TaskManager {
 
     /// Registers a task of a task group. Call it after its run is created.
     pub(super) fn observe_group_task(&mut self, observed: &ObservedTask, now_ms: u64) {
-        let (id, task) = (&observed.id, &observed.task);
-        let (Some(parent), Some(entry)) = (task.spec.mesos_parent(), self.runs.get(id)) else {
+        let id = &observed.id;
+        let task = &observed.task;
+        let Some(parent) = task.spec.mesos_parent() else {
+            return;
+        };
+        let Some(entry) = self.runs.get(id) else {
             return;
         };
         if let Some(executor) = entry.spec.parent_run() {

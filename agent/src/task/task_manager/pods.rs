@@ -46,12 +46,14 @@ impl TaskManager {
 
     /// Takes over the changes to a Pod's spec.
     pub(super) fn update_pod(&mut self, observed: &ObservedTask, effects: &mut Vec<Effect>) {
-        let (id, task) = (&observed.id, &observed.task);
+        let id = &observed.id;
+        let task = &observed.task;
         let entry = self.runs.get_mut(id);
         let Some(entry) = entry.filter(|entry| entry.spec.pod().is_some()) else {
             return;
         };
-        let (agent, pids_max) = (&self.settings.agent, self.settings.pids_max);
+        let agent = &self.settings.agent;
+        let pids_max = self.settings.pids_max;
         let Ok(wanted) = RunSpec::new(task, id, agent, &entry.spec.sandbox, pids_max) else {
             return;
         };

@@ -68,7 +68,8 @@ impl TaskManager {
         // What the previous cluster has stored may be lost.
         let is_outdated = std::mem::take(&mut self.is_batch_outdated);
         for (report, response) in responses {
-            let (id, state) = (report.id.clone(), report.state());
+            let id = report.id.clone();
+            let state = report.state();
             self.mark_dirty(&id);
             let Some(entry) = self.runs.get_mut(&id).filter(|_| !is_outdated) else {
                 continue;

@@ -58,7 +58,8 @@ fn in_zone(time: Timestamp, zone_name: &str) -> Result<Zoned, Error> {
     let Some((hours, minutes)) = zone_name.split_once(':') else {
         return zone_by_name(zone_name).map(|zone| time.to_zoned(zone));
     };
-    let (hours, minutes) = (parse_i32(hours)?, parse_i32(minutes)?);
+    let hours = parse_i32(hours)?;
+    let minutes = parse_i32(minutes)?;
     let minutes = if zone_name.starts_with('-') {
         hours * 60 - minutes
     } else {
@@ -114,7 +115,8 @@ mod tests {
 
     #[test]
     fn timestamp_accessors_use_the_time_zone() {
-        let (winter, summer) = ("2026-01-15T23:45:10.5Z", "2026-07-15T23:45:10Z");
+        let winter = "2026-01-15T23:45:10.5Z";
+        let summer = "2026-07-15T23:45:10Z";
         for (method, time, zone_name, expected) in [
             ("getHours", winter, "America/New_York", 18),
             ("getHours", summer, "America/New_York", 19),

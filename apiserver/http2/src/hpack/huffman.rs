@@ -42,7 +42,9 @@ const fn build_table() -> HuffmanTable {
         end: [0; LONGEST + 1],
         symbols: [0; 257],
     };
-    let (mut next, mut placed, mut length) = (0, 0, SHORTEST);
+    let mut next = 0;
+    let mut placed = 0;
+    let mut length = SHORTEST;
     while length <= LONGEST {
         next <<= 1;
         code.first[length] = next;
@@ -65,7 +67,8 @@ const fn build_table() -> HuffmanTable {
 /// Decodes a string and appends it to `out`.
 pub(crate) fn decode(encoded: &[u8], out: &mut Vec<u8>) -> Result<(), HuffmanError> {
     // The next bits to decode are the highest ones.
-    let (mut bits, mut count) = (0_u64, 0_usize);
+    let mut bits = 0_u64;
+    let mut count = 0_usize;
     let mut rest = encoded.iter();
     loop {
         while count <= 56

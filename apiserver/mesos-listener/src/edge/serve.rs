@@ -271,7 +271,8 @@ impl MesosListener {
     ) {
         let state = HttpConnectionState::new(self.timeout);
         let socket = StallDetectingSocket::new(stream, Arc::clone(&state));
-        let (listener, connection_state) = (Arc::clone(&self), Arc::clone(&state));
+        let listener = Arc::clone(&self);
+        let connection_state = Arc::clone(&state);
         let service = service_fn(move |request: Request<Incoming>| {
             let guard = connection_state.start_request();
             // Spawn the handler so that hyper cannot cancel it. Some clients disconnect right after

@@ -58,7 +58,8 @@ async fn watch_agents(
     report: impl Fn(String, AgentChange),
 ) {
     let mut agents = ObjectWatcher::all(&client, Backoff::exponential(20, 1_000));
-    let (mut phases, mut windows) = (AgentPhases::default(), Reflector::default());
+    let mut phases = AgentPhases::default();
+    let mut windows = Reflector::default();
     let planned =
         |agent: &Agent| Some(agent.spec.maintenance.clone()).filter(|all| !all.is_empty());
     loop {

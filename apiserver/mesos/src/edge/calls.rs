@@ -233,7 +233,8 @@ impl SchedulerCallContext<'_> {
 
     /// Returns the Task name of the executor that a call refers to.
     fn executor_task_name(&self, body: &ExecutorMessageCall) -> Option<String> {
-        let (agent, id) = (&body.agent_id, &body.executor_id);
+        let agent = &body.agent_id;
+        let id = &body.executor_id;
         self.stream
             .with_session(|session| session.executor_task_name(agent, id).map(str::to_owned))
     }

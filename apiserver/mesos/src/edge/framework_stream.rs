@@ -332,7 +332,8 @@ async fn watch_objects(
     windows: &watch::Receiver<Arc<MaintenanceWindowsByAgent>>,
     client: &Client,
 ) {
-    let (namespace, framework) = (Some(stream.namespace.as_str()), &stream.framework);
+    let namespace = Some(stream.namespace.as_str());
+    let framework = &stream.framework;
     let own = format!("spec.framework={framework}");
     let backoff = Backoff::exponential(20, BACKOFF_MAX_MS);
     let mut tasks = ObjectWatcher::<Task>::selected(client, namespace, &own, backoff);
@@ -340,7 +341,8 @@ async fn watch_objects(
     let named = format!("metadata.name={framework}");
     let mut frameworks = ObjectWatcher::<Framework>::selected(client, namespace, &named, backoff);
     let mut addresses = AgentAddressCache::new(client.clone());
-    let (mut known_framework, mut known_offers) = (Reflector::default(), Reflector::default());
+    let mut known_framework = Reflector::default();
+    let mut known_offers = Reflector::default();
     let mut tick = tokio::time::interval(Duration::from_secs(1));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let period = Duration::from_secs(u64::from(events::HEARTBEAT_INTERVAL_S));

@@ -43,7 +43,8 @@ const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 impl SchedulerCallContext<'_> {
     pub(super) async fn accept(&self, body: OffersCall) -> kube::Result<()> {
         let mut offers = Vec::from_iter(body.offer_ids.into_iter().map(|id| id.0));
-        let (operations, refuse_seconds) = (body.operations, body.filters.refuse_seconds);
+        let operations = body.operations;
+        let refuse_seconds = body.filters.refuse_seconds;
         if operations.is_empty() {
             return self.decline(&offers, refuse_seconds).await;
         }
@@ -97,7 +98,8 @@ impl SchedulerCallContext<'_> {
         let first = offers.first().map_or("", String::as_str);
         let executors = self.resolve_executors(agent, operations).await?;
         let info = self.stream.with_session(|session| session.info().clone());
-        let (id, namespace) = (&self.stream.framework, &self.caller.namespace);
+        let id = &self.stream.framework;
+        let namespace = &self.caller.namespace;
         let mut refused = BTreeMap::new();
         let mut dropped = BTreeSet::new();
         let mut attempts = ATTEMPTS_MAX;

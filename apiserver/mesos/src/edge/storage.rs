@@ -232,7 +232,8 @@ impl CallerStorage {
     }
 
     async fn elect(&self) -> StorageResult<LogElection> {
-        let (head, writer) = (self.head().await?, uuid::Uuid::new_v4().to_string());
+        let head = self.head().await?;
+        let writer = uuid::Uuid::new_v4().to_string();
         let operations = head.replace(&self.layout, &writer, head.bounds)?;
         self.commit(operations).await?;
         let ending = head.bounds.ending;

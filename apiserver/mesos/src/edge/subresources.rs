@@ -114,7 +114,8 @@ impl SubresourceClient {
             body: removal.patch(),
         };
         let transaction = Transaction::new(Vec::new(), removals.iter().map(operation).collect());
-        let (path, backoff) = (client::transaction::PATH, Backoff::constant(0));
+        let path = client::transaction::PATH;
+        let backoff = Backoff::constant(0);
         let outcome =
             client::submit_as::<WrittenObjects>(&self.client, path, transaction, backoff, |_| {
                 false

@@ -53,7 +53,8 @@ async fn listen(
         // If the connection limit is reached, close the new connection. The client then retries
         // this server or the next one in its list.
         if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
-            let (session, stop) = (session(reached), stop.clone());
+            let session = session(reached);
+            let stop = stop.clone();
             tasks.spawn(async move {
                 let _permit = permit;
                 if let Some(Err(error)) = stop

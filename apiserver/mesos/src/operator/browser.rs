@@ -85,7 +85,9 @@ mod tests {
 
     #[test]
     fn cross_site_requests_are_rejected() {
-        let (host, site, origin) = ("host", "sec-fetch-site", "origin");
+        let host = "host";
+        let site = "sec-fetch-site";
+        let origin = "origin";
         for (headers, refused) in [
             (&[(host, "cluster.example:5050")][..], false),
             (&[(host, "127.0.0.1:5050"), (site, "none")], false),

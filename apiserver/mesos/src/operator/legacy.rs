@@ -196,7 +196,8 @@ pub(crate) fn tasks(
     query: &Query,
     writer: &mut ResponseWriter,
 ) {
-    let (framework, id) = (query.get("framework_id"), query.get("task_id"));
+    let framework = query.get("framework_id");
+    let id = query.get("task_id");
     let all = view.summaries().filter(|(_, summary)| {
         summary.is_task()
             && framework.is_none_or(|framework| framework == summary.framework_id)
@@ -213,7 +214,8 @@ pub(crate) fn tasks(
         Some(Ok(number)) => usize::try_from(number).unwrap_or(usize::MAX),
         Some(Err(_)) | None => default,
     };
-    let (offset, limit) = (number("offset", 0), number("limit", DEFAULT_TASK_LIMIT));
+    let offset = number("offset", 0);
+    let limit = number("limit", DEFAULT_TASK_LIMIT);
     let some = all.into_iter().skip(offset).take(limit);
     writer.list(
         "tasks",

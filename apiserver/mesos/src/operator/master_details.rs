@@ -48,7 +48,8 @@ impl MasterDetails {
     /// Returns the top-level fields of `/state`. Every server can serve the whole cluster, so each
     /// reports itself as the leader.
     pub(crate) fn state_fields(&self) -> Value {
-        let (info, started) = (&self.info, unix_seconds(self.started));
+        let info = &self.info;
+        let started = unix_seconds(self.started);
         let types = Vec::from_iter(info.capabilities.iter().map(|one| &one.type_));
         let leader = without_nulls(json!({
             "id": info.id, "pid": info.pid, "port": info.port, "hostname": info.hostname,

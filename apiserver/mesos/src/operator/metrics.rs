@@ -98,10 +98,12 @@ fn usize_to_f64(n: usize) -> f64 {
 }
 
 fn resources(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
-    let (total, sum) = (capacity(view.snapshot), &view.totals.all);
+    let total = capacity(view.snapshot);
+    let sum = &view.totals.all;
     let amount = |of: &Resources, name: &str| amounts::to_scalar(name, of.get(name));
     for name in [CPUS, MEM, DISK, GPUS] {
-        let (all, used) = (amount(&total, name), amount(&sum.used, name));
+        let all = amount(&total, name);
+        let used = amount(&sum.used, name);
         let taken = used + amount(&sum.offered, name);
         set(&format!("master/{name}_total"), all);
         set(&format!("master/{name}_used"), used);
@@ -121,7 +123,9 @@ fn resources(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
 }
 
 fn agents(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
-    let (mut active, mut inactive, mut unreachable) = (0, 0, 0);
+    let mut active = 0;
+    let mut inactive = 0;
+    let mut unreachable = 0;
     for agent in view.snapshot.agents.values() {
         match message::phase(agent) {
             AgentPhase::Ready if agent.spec.unschedulable => inactive += 1,
@@ -138,7 +142,8 @@ fn agents(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
 }
 
 fn frameworks(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
-    let (mut connected, mut disconnected) = (0, 0);
+    let mut connected = 0;
+    let mut disconnected = 0;
     let empty = UsageTotals::default();
     for (key, framework) in view.snapshot.frameworks.iter() {
         if message::has_ended(framework) {

@@ -220,7 +220,8 @@ pub(crate) async fn handle(
         }
         let coding = ResponseEncoding::from_request(request);
         let name = format!("{name} {query:?} {coding:?}");
-        let (master_details, params) = (details(context), query.clone());
+        let master_details = details(context);
+        let params = query.clone();
         let page =
             context
                 .cache

@@ -122,7 +122,8 @@ fn validated_request(role: &str, quota: Quota) -> Result<RoleQuotaRequest, Strin
         return Err("the default role '*' cannot have a quota".to_owned());
     }
     let exact = |list: &ResourceList| list.exact().unwrap_or_default();
-    let (guarantees, limits) = (exact(&quota.guarantees), exact(&quota.limits));
+    let guarantees = exact(&quota.guarantees);
+    let limits = exact(&quota.limits);
     let over = guarantees
         .scalars()
         .find(|(name, amount)| quota.limits.get(name).is_some() && *amount > limits.get(name));

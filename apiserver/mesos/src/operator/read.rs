@@ -167,7 +167,8 @@ pub(crate) fn quotas(snapshot: &OperatorSnapshot) -> Value {
         let is_set = !quota.guarantees.is_empty() || !quota.limits.is_empty();
         is_set.then(|| (names::role(name), quota))
     });
-    let (mut infos, mut configs) = (Vec::new(), Vec::new());
+    let mut infos = Vec::new();
+    let mut configs = Vec::new();
     for (role, quota) in set {
         infos.push(json!({"role": role, "guarantee": quota::resources(&quota.guarantees)}));
         configs.push(json!({

@@ -262,7 +262,8 @@ fn accepted_task(name: String, spec: TaskSpec, labels: BTreeMap<String, String>)
 /// task. Keys in Stoa's own domain are left out.
 fn selectable_labels(all: &MesosLabels) -> BTreeMap<String, String> {
     let valid = all.labels.iter().filter_map(|label| {
-        let (key, value) = (&label.key, &label.value);
+        let key = &label.key;
+        let value = &label.value;
         let problem = manifests::names::label_key(key).or(manifests::names::label_value(value));
         (problem.is_none() && !key.contains("stoa.dev/"))
             .then(|| (key.to_owned(), value.to_owned()))

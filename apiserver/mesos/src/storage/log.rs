@@ -115,7 +115,8 @@ impl StoredLogHead {
         layout: &StorageLayout,
         write: &LogWrite,
     ) -> Result<StoragePlan, StorageRefusal> {
-        let (position, LogBounds { beginning, ending }) = (write.position, self.bounds);
+        let position = write.position;
+        let LogBounds { beginning, ending } = self.bounds;
         if self.header.as_ref().map(|head| &head.tag) != Some(&write.writer) {
             return Ok(StoragePlan::Respond(StorageOutcome::Stale));
         }

@@ -22,10 +22,8 @@ impl ExtensionVersion {
             .as_ref()
             .map_or(&[][..], |list| &list.resources);
         let kind = |it: &APIResource| {
-            let (group, version) = (
-                it.group.as_ref().unwrap_or(&self.group),
-                it.version.as_ref().unwrap_or(&self.version),
-            );
+            let group = it.group.as_ref().unwrap_or(&self.group);
+            let version = it.version.as_ref().unwrap_or(&self.version);
             super::kind(group, version, &it.kind)
         };
         // An adapter of metrics lists subresources without their resources, which clients would not find either.

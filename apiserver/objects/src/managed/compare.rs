@@ -100,7 +100,8 @@ pub(crate) fn compare(type_: &MergeType, old: Option<&Value>, new: Option<&Value
         (None, Some(after)) => compare_as(type_.granularity(after), old, new),
         (Some(before), Some(after)) if before == after => FieldDiff::default(),
         (Some(before), Some(after)) => {
-            let (was, is) = (type_.granularity(before), type_.granularity(after));
+            let was = type_.granularity(before);
+            let is = type_.granularity(after);
             let difference = compare_as(is, old, new);
             if was.is_same_kind(&is) {
                 return difference;
@@ -180,7 +181,8 @@ pub(crate) fn compare_maps(
 
 fn compare_lists(list: &MergeList, old: &[Value], new: &[Value]) -> FieldChanges {
     let mut changes = FieldChanges::default();
-    let (old, mut new) = (by_element(list, old), by_element(list, new));
+    let old = by_element(list, old);
+    let mut new = by_element(list, new);
     for (element, was) in &old {
         let is = new.remove(element).unwrap_or_default();
         changes.add(element, compare_entries(list, was, &is));

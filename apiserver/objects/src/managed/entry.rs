@@ -81,7 +81,8 @@ impl ManagerEntry {
             "Update" => ManagedFieldsOperation::Update,
             _ => return Err(EntryError::Operation),
         };
-        let (api_version, time) = (text("apiVersion")?, text("time")?);
+        let api_version = text("apiVersion")?;
+        let time = text("time")?;
         if api_version.is_empty() {
             return Err(EntryError::Version);
         }

@@ -12,7 +12,8 @@ use super::types::{Granularity, MergeList, MergeMap, MergeType};
 /// Returns the live value with all fields of the configuration merged in.
 #[must_use]
 pub fn merge(type_: &MergeType, live: Value, config: &Value) -> Value {
-    let (was, is) = (type_.granularity(&live), type_.granularity(config));
+    let was = type_.granularity(&live);
+    let is = type_.granularity(config);
     if !was.is_same_kind(&is) {
         return config.clone();
     }

@@ -60,7 +60,8 @@ fn all_paths(type_: &MergeType, object: &Value) -> ModelPaths {
 
 /// Whether the schema declares a path, and its map type if it is a map.
 fn schema_at<'t>(type_: &'t MergeType, path: &[String]) -> (bool, Option<&'t MergeMap>) {
-    let (mut at, mut declared) = (type_, false);
+    let mut at = type_;
+    let mut declared = false;
     for step in path {
         declared = false;
         at = match step.strip_prefix('.') {
@@ -131,7 +132,8 @@ fn prune(
         return merged.clone();
     }
     let specified = |paths: &ModelPaths| with_fields(type_, &specified_paths(type_, paths));
-    let (last, owned) = (with_fields(type_, last), with_fields(type_, owned));
+    let last = with_fields(type_, last);
+    let owned = with_fields(type_, owned);
     let all = specified(merged);
     let kept = &specified(&without(merged, &last)) | &owned;
     let wanted = specified(&without(merged, &(&all - &kept)));
@@ -345,8 +347,9 @@ fn joined(owners: &ModelOwners) -> BTreeMap<(String, bool), BTreeSet<String>> {
 }
 
 fn run_history(type_: &MergeType, steps: &[ApplyModelStep]) {
-    let (mut model, mut object, mut managed_fields) =
-        (ApplyModel::default(), json!({}), ManagedFields::default());
+    let mut model = ApplyModel::default();
+    let mut object = json!({});
+    let mut managed_fields = ManagedFields::default();
     for step in steps {
         let (ApplyModelStep::Apply(manager, ..) | ApplyModelStep::Update(manager, _)) = step;
         let writer = ManagerWrite {

@@ -252,7 +252,8 @@ mod tests {
             ("a a.b a.c", "a a.c", "a a.b a.c", "a a.c", "a.b"),
             ("a.b.c a.d", "a.b.c", "a.b.c a.d", "a.b.c", "a.d"),
         ] {
-            let (a, b) = (set(a), set(b));
+            let a = set(a);
+            let b = set(b);
             assert_eq!(a.clone().union(b.clone()), set(union));
             assert_eq!(b.clone().union(a.clone()), set(union));
             assert_eq!(a.intersection(&b), set(intersection));
@@ -264,11 +265,9 @@ mod tests {
     fn order_and_membership() {
         let set = set("b.x a.y a c");
         assert_eq!(set.to_strings(), [".a", ".c", ".a.y", ".b.x"]);
-        let (a, y, b) = (
-            Element::field("a"),
-            Element::field("y"),
-            Element::field("b"),
-        );
+        let a = Element::field("a");
+        let y = Element::field("y");
+        let b = Element::field("b");
         assert!(set.contains(&[&a]) && set.contains(&[&a, &y]));
         assert!(!set.contains(&[&b]) && !set.contains(&[&b, &y]) && !set.contains(&[]));
         assert_eq!(set.leaves().to_strings(), [".c", ".a.y", ".b.x"]);

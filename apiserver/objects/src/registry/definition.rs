@@ -180,7 +180,9 @@ fn column(declared: &CrdColumn) -> Column {
 }
 
 fn deprecation(spec: &CrdSpec, version: &CrdVersionSpec) -> String {
-    let (group, name, kind) = (&spec.group, &version.name, &spec.names.kind);
+    let group = &spec.group;
+    let name = &version.name;
+    let kind = &spec.names.kind;
     let own = version
         .deprecation_warning
         .clone()

@@ -246,7 +246,8 @@ mod tests {
     fn objects_are_reindexed_when_their_value_changes() {
         let mut cache = FieldIndex::new("spec.agent");
         let on = |cache: &FieldIndex, value: &str| cache.keys(value).map_or(0, BTreeSet::len);
-        let (a1, a2) = (item("x", &json!("a1")), item("x", &json!("a2")));
+        let a1 = item("x", &json!("a1"));
+        let a2 = item("x", &json!("a2"));
         let none = item("y", &Value::Null);
         cache.update(None, Some(&a1));
         cache.update(None, Some(&none));

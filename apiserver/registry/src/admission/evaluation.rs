@@ -145,7 +145,8 @@ type Annotated = (Vec<(String, String)>, Vec<String>);
 /// The cost budget is exhausted.
 fn annotate(policy: &AdmissionPolicy, inputs: &mut Inputs<'_>) -> Result<Annotated, String> {
     inputs.set_budget(OBJECT_COST_MAX);
-    let (mut annotations, mut errors) = (Vec::new(), Vec::new());
+    let mut annotations = Vec::new();
+    let mut errors = Vec::new();
     for annotation in &policy.annotations {
         match inputs.evaluate(&annotation.value, &policy.variables) {
             Ok(Value::String(text)) if !text.trim().is_empty() => {

@@ -90,9 +90,11 @@ pub(crate) fn apply_defaults(items: &[LimitItem], task: &mut Value) {
 /// Like [`apply_defaults`], with the items for containers. Their author did not know Tasks, so a
 /// default is left out where it would contradict the task's own amounts.
 pub(crate) fn apply_command_defaults(items: &[LimitItem], spec: &TaskSpec, task: &mut Value) {
-    let (requests, limits) = (amounts_of(&spec.resources), amounts_of(&spec.limits));
+    let requests = amounts_of(&spec.resources);
+    let limits = amounts_of(&spec.limits);
     let filtered = |defaults: &Amounts, fits: &dyn Fn(&str, Milli) -> bool| {
-        let (parsed, mut kept) = (amounts(defaults), defaults.clone());
+        let parsed = amounts(defaults);
+        let mut kept = defaults.clone();
         kept.retain(|name, _| {
             let name = canonical(name);
             parsed.get(name).is_some_and(|amount| fits(name, *amount))
@@ -140,7 +142,8 @@ fn apply_field_defaults(defaults: &Map<String, Value>, field: &str, task: &mut V
 #[must_use]
 pub(crate) fn violations(items: &[LimitItem], task: &Value) -> Vec<String> {
     let own: TaskAmounts = partial::read(&task["spec"]);
-    let (requests, mut limits) = (amounts(&own.resources), amounts(&own.limits));
+    let requests = amounts(&own.resources);
+    let mut limits = amounts(&own.limits);
     // Without an explicit limit, the agent limits memory to the request.
     if let Some(memory) = requests.get(MEM) {
         limits.entry(MEM.to_owned()).or_insert(*memory);
@@ -190,7 +193,8 @@ pub(crate) fn claim_violations(items: &[LimitItem], size: Milli) -> Vec<String> 
         bounds.into_iter().filter_map(move |(list, word, outside)| {
             let bound = amounts(list).remove(STORAGE)?;
             (size.cmp(&bound) == outside).then(|| {
-                let (bound, size) = (bound.bytes_text(), size.bytes_text());
+                let bound = bound.bytes_text();
+let size = size.bytes_text();
                 format!(
                     "{word} storage usage per PersistentVolumeClaim is {bound}, but request is {size}"
                 )

@@ -167,7 +167,8 @@ impl AdmissionPolicy {
 
 /// The policy's variables. Each can read those before it.
 fn variables(spec: &Json, params: bool) -> (PolicyVariables, VariableTypes) {
-    let (mut variables, mut composed) = (PolicyVariables::default(), VariableTypes::default());
+    let mut variables = PolicyVariables::default();
+    let mut composed = VariableTypes::default();
     for one in list(spec, "variables") {
         let known = Declarations {
             params,
@@ -323,7 +324,9 @@ pub(super) struct BoundPolicy<'a> {
 impl BoundPolicy<'_> {
     /// Returns the response with which a policy of this kind denies the request.
     pub(super) fn denial(&self, kind: &str, message: &str, reason: &str) -> StatusError {
-        let (own, bound, request) = (&self.policy.name, &self.binding.name, self.request);
+        let own = &self.policy.name;
+        let bound = &self.binding.name;
+        let request = self.request;
         let text = format!("{kind} '{own}' with binding '{bound}' denied request: {message}");
         StatusError::policy_denied(
             &request.resource.group_resource(),
@@ -358,7 +361,8 @@ impl PolicyResults<'_> {
 
     /// Applies the binding's actions to a failed validation.
     fn apply_actions(&mut self, bound_policy: &BoundPolicy<'_>, violation: &PolicyViolation) {
-        let (own, bound) = (&bound_policy.policy.name, &bound_policy.binding.name);
+        let own = &bound_policy.policy.name;
+        let bound = &bound_policy.binding.name;
         let message = &violation.message;
         for action in &bound_policy.binding.actions {
             match action.as_str() {

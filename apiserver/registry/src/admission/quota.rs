@@ -213,7 +213,8 @@ fn charges_for(
     usage: Option<&TaskQuotaUsage>,
     before: Option<&TaskQuotaUsage>,
 ) -> Result<QuotaCharges, String> {
-    let (mut wanted, mut unspecified) = (QuotaCharges::new(), Vec::new());
+    let mut wanted = QuotaCharges::new();
+    let mut unspecified = Vec::new();
     let QuotaFields { spec, .. } = partial::read(quota);
     let is_outside = |usage: &TaskQuotaUsage| !QuotaScopes::of(&spec).cover(usage);
     if usage.is_some_and(is_outside) {

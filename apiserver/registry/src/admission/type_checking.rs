@@ -77,7 +77,9 @@ pub(crate) fn warnings(spec: &Json, registry: &ResourceRegistry) -> Vec<Json> {
 }
 
 fn format_warning(resource: &ResourceDescriptor, problem: &str) -> String {
-    let (group, version, kind) = (&resource.group, &resource.version, &resource.kind);
+    let group = &resource.group;
+    let version = &resource.version;
+    let kind = &resource.kind;
     let problem = problem.trim_start_matches("compilation failed: ");
     format!("{group}/{version}, Kind={kind}: {problem}\n")
 }

@@ -160,7 +160,8 @@ pub(crate) fn validate(
     dispatch: &mut WebhookDispatch<'_>,
     attrs: &AdmissionRequest<'_>,
 ) -> Result<Vec<String>, StatusError> {
-    let (mut results, mut decided) = (Vec::new(), true);
+    let mut results = Vec::new();
+    let mut decided = true;
     for hook in dispatch.hooks {
         if let Some(matched) = hook.matched_objects(attrs, dispatch.registry, dispatch.staged)? {
             let request = review::request(attrs, &matched);
@@ -195,7 +196,8 @@ pub(crate) fn mutate(
     apply: PatchApplier<'_>,
 ) -> Result<(Option<Value>, Vec<String>), StatusError> {
     let (mut changed, mut warnings): (Option<Value>, Vec<String>) = (None, Vec::new());
-    let (mut invoked, mut again) = (BTreeSet::new(), BTreeSet::new());
+    let mut invoked = BTreeSet::new();
+    let mut again = BTreeSet::new();
     let hooks = dispatch.hooks;
     for round in 0..2 {
         for (n, hook) in hooks.iter().enumerate() {

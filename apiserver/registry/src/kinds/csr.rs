@@ -80,7 +80,8 @@ fn prepare(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), St
         return object.edit(|new: &mut CertificateSigningRequest| new.spec = old.spec);
     }
     let reserved = object.edit(|new: &mut CertificateSigningRequest| {
-        let (spec, user) = (&mut new.spec, change.user.clone());
+        let spec = &mut new.spec;
+        let user = change.user.clone();
         spec.username = Some(user.name);
         spec.uid = Some(user.uid).filter(|uid| !uid.is_empty());
         spec.groups = Some(user.groups).filter(|all| !all.is_empty());
@@ -113,7 +114,8 @@ fn reserved_subject(named: &CsrSubject) -> Option<String> {
 fn prepare_status(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), StatusError> {
     let old = change.old.map(draft::decode).transpose()?;
     let CertificateSigningRequest { spec, status, .. } = old.unwrap_or_default();
-    let (old, decides) = (status.unwrap_or_default(), change.subresource == "approval");
+    let old = status.unwrap_or_default();
+    let decides = change.subresource == "approval";
     let new = object.edit(|request: &mut CertificateSigningRequest| {
         let new = request.status.get_or_insert_default();
         new.conditions.take_if(|all| all.is_empty());
@@ -244,7 +246,8 @@ fn is_signer(name: &str) -> bool {
 /// signed. Returns `None` if it is not approved, already finished, or for another signer.
 #[must_use]
 pub fn to_sign(request: &CertificateSigningRequest) -> Option<Result<(String, u64), String>> {
-    let (spec, status) = (&request.spec, request.status.as_ref()?);
+    let spec = &request.spec;
+    let status = request.status.as_ref()?;
     let ours = spec.signer_name == CLIENT_SIGNER && request.metadata.deletion_timestamp.is_none();
     let has = |kind| has_condition(status, kind);
     let is_done = !certificate(status).is_empty() || has("Denied") || has("Failed");

@@ -35,7 +35,8 @@ pub(crate) const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.
 
 /// Fills in names, conversion and status. The kind is served as soon as this write is committed.
 fn prepare(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), StatusError> {
-    let (object, is_system) = (object.json_mut(), change.user.is_system());
+    let object = object.json_mut();
+    let is_system = change.user.is_system();
     let mut crd: Crd = partial::read(object);
     if crd.spec.group == GROUP && !is_system {
         return Err(change.resource.forbidden(object, RESERVED));
@@ -216,7 +217,8 @@ fn check_stored_versions(crd: &Crd) -> Vec<StatusCause> {
 /// Checks the fields that cannot change: group and plural always, scope and kind once objects can
 /// exist.
 fn check_immutable(spec: &CrdSpec, old: &Crd) -> Vec<StatusCause> {
-    let (mut causes, before) = (FieldCauses::default(), &old.spec);
+    let mut causes = FieldCauses::default();
+    let before = &old.spec;
     if old.status.is_established() {
         causes.immutable("spec.scope", &spec.scope, &before.scope);
         causes.immutable("spec.names.kind", &spec.names.kind, &before.names.kind);

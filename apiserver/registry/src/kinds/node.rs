@@ -186,10 +186,8 @@ pub(crate) fn apply(agent: &mut Agent, node: &Node, is_new: bool) -> Vec<StatusC
         .annotations
         .clone_from(&node.metadata.annotations);
     agent.metadata.labels = None;
-    let (reported, mut own) = (
-        labels(agent),
-        node.metadata.labels.clone().unwrap_or_default(),
-    );
+    let reported = labels(agent);
+    let mut own = node.metadata.labels.clone().unwrap_or_default();
     if let Some((status, written)) = agent
         .status
         .as_mut()

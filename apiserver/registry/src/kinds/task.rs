@@ -57,7 +57,8 @@ const SET_AT_CREATION: [&str; 2] = ["group", "mesos"];
 
 /// Makes a new task Pending. Keeps the binding if an update leaves it out.
 fn prepare(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), StatusError> {
-    let (object, old) = (object.json_mut(), change.old.unwrap_or_default());
+    let object = object.json_mut();
+    let old = change.old.unwrap_or_default();
     if change.old.is_none() {
         object["status"] = json!({"state": TaskState::Pending, "attempt": 0});
         progress::on_state_change(object, old);
@@ -84,7 +85,8 @@ fn guard_binding(
         &SET_AT_CREATION[..]
     };
     for field in BINDING_FIELDS.iter().chain(written).copied() {
-        let (before, now) = (&old["spec"][field], &spec[field]);
+        let before = &old["spec"][field];
+        let now = &spec[field];
         if now.is_null() && !before.is_null() {
             spec[field] = before.clone();
         } else if now != before {
@@ -104,7 +106,8 @@ fn guard_binding(
 
 /// Controllers and administrators may write any status.
 fn prepare_status(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), StatusError> {
-    let (object, old) = (object.json_mut(), change.old.unwrap_or_default());
+    let object = object.json_mut();
+    let old = change.old.unwrap_or_default();
     queue_time::restore(object, old);
     earlier_runs::record(object, old, change.now);
     if !change.user.is_system() && !change.user.is_in(MASTERS) {
@@ -119,7 +122,8 @@ fn prepare_status(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result
 
 fn check_report(object: &Value, old: &Value) -> Vec<StatusCause> {
     let [old, new] = [old, object].map(|task| TaskFields::of(task).status);
-    let (before, after) = (old.state, new.state);
+    let before = old.state;
+    let after = new.state;
     // The agent mounts what this field names.
     if !new.process.claims.is_null() && new.process.claims != old.process.claims {
         return vec![StatusCause::forbidden(
@@ -224,7 +228,8 @@ mod tests {
 
     #[test]
     fn a_new_task_may_name_its_group_and_keeps_it() {
-        let (resource, person) = (ResourceDescriptor::default(), User::new("ann", "people"));
+        let resource = ResourceDescriptor::default();
+        let person = User::new("ann", "people");
         let member = json!({"spec": {"group": "g"}});
         guard_binding(&resource, &mut member.clone(), &Value::Null, &person).unwrap();
         let mut absent = json!({"spec": {}});

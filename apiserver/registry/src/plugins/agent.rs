@@ -53,7 +53,8 @@ pub(crate) fn check_agent(request: &mut AdmissionAttributes<'_>) -> Result<(), S
     if !request.context.user.is_in(AGENTS) {
         return Ok(());
     }
-    let (old, new) = (request.old.unwrap_or_default(), &*request.object);
+    let old = request.old.unwrap_or_default();
+    let new = &*request.object;
     let specs = [old, new].map(|object| object["spec"].as_object());
     let spec = specs.into_iter().flatten().flat_map(Map::keys);
     let spec = spec
@@ -140,7 +141,8 @@ pub(crate) fn check_volume(request: &mut AdmissionAttributes<'_>) -> Result<(), 
     if !request.context.user.is_in(AGENTS) {
         return Ok(());
     }
-    let (old, new) = (request.old.unwrap_or_default(), &*request.object);
+    let old = request.old.unwrap_or_default();
+    let new = &*request.object;
     let is_kept =
         |path: &str| new.pointer(path).and_then(non_empty) == old.pointer(path).and_then(non_empty);
     let mut released = metadata::finalizers(old);

@@ -41,7 +41,8 @@ struct AgentAttributesSpecJson {
 
 /// Warns about values in a new or changed spec that are valid but probably unintended.
 pub(crate) fn warn(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let (resource, object) = (&request.write.resource, &*request.object);
+    let resource = &request.write.resource;
+    let object = &*request.object;
     if resource.group != GROUP || !request.changes_spec() {
         return Ok(());
     }

@@ -58,7 +58,8 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
         return Ok(());
     };
     let object: &Value = &request.object;
-    let (named, field) = (|object| named_parents(kind, object), field(kind));
+    let named = |object| named_parents(kind, object);
+    let field = field(kind);
     if named(object).is_null() || request.old.map(named) == Some(named(object)) {
         return Ok(());
     }

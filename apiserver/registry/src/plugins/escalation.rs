@@ -27,12 +27,10 @@ const LINES_MAX: usize = 100;
 /// # Errors
 /// 403 with the missing permissions, 404 if the role of a binding does not exist.
 pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let (write, context, new, old) = (
-        request.write,
-        request.context,
-        &*request.object,
-        request.old,
-    );
+    let write = request.write;
+    let context = request.context;
+    let new = &*request.object;
+    let old = request.old;
     if is_superuser(context.user) || old.is_some_and(|old| same_permissions(old, new)) {
         return Ok(());
     }

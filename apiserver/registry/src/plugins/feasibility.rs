@@ -118,7 +118,8 @@ fn too_large(agents: &[Agent], request: &UpdatedRequest) -> Vec<StatusCause> {
         return vec![StatusCause::invalid(path, &resources, &text)];
     }
     let one = |shortfall: &ResourceShortfall| {
-        let (have, what) = (&shortfall.have, &shortfall.resource);
+        let have = &shortfall.have;
+        let what = &shortfall.resource;
         let text = format!("the largest agent has {have} {what}: request less, {RECREATE_HINT}");
         request.cause(what, &text)
     };

@@ -12,7 +12,8 @@ use crate::plugins::AdmissionAttributes;
 /// # Errors
 /// 403.
 pub(crate) fn check_tolerations(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let (old, context) = (request.old.unwrap_or_default(), request.context);
+    let old = request.old.unwrap_or_default();
+    let context = request.context;
     let [before, now] = [old, &*request.object].map(|own| own["spec"]["tolerations"].as_array());
     let before: HashSet<_> = before.into_iter().flatten().collect();
     let mut all = now.into_iter().flatten();

@@ -85,7 +85,8 @@ pub(super) fn container_violations(items: &[LimitItem], spec: &TaskSpec) -> Vec<
         .filter(|_| !items.is_empty())
         .flat_map(|container| {
             let own = container.resources.clone().unwrap_or_default();
-            let (requests, limits) = (amounts(json!(own.requests)), amounts(json!(own.limits)));
+            let requests = amounts(json!(own.requests));
+            let limits = amounts(json!(own.limits));
             limits::violations_of(items, &requests, &limits)
         });
     problems.collect()

@@ -82,7 +82,8 @@ pub fn with_account_uid(staged: &mut StagedTxn, secret: &Value) -> Option<Value>
 
 /// The fields that determine who can act as which account.
 fn credential<'a>(secret: &SecretFields<'a>) -> [Option<&'a str>; 4] {
-    let (annotations, data) = (&secret.metadata.annotations, &secret.data);
+    let annotations = &secret.metadata.annotations;
+    let data = &secret.data;
     let (holder, proof) = match secret.r#type {
         TYPE => (data.username, data.password),
         _ => (Some(annotations.account_uid), Some(data.token)),
@@ -129,10 +130,8 @@ fn authorize(
 }
 
 fn account_uid(staged: &mut StagedTxn, secret: &SecretFields<'_>) -> Option<String> {
-    let (namespace, account) = (
-        secret.metadata.namespace,
-        secret.metadata.annotations.account,
-    );
+    let namespace = secret.metadata.namespace;
+    let account = secret.metadata.annotations.account;
     let account = staged.read(&keys::object("", ACCOUNTS, Some(namespace), account))?;
     Some(metadata::text(&account, "uid").to_owned())
 }

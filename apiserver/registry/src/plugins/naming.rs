@@ -103,7 +103,8 @@ fn conflict(
             other.plural == spec.names.plural && other.origin == ResourceOrigin::Definition;
         other.group == spec.group && !is_own
     });
-    let (mut resources, mut kinds) = (Vec::new(), Vec::new());
+    let mut resources = Vec::new();
+    let mut kinds = Vec::new();
     for other in others {
         resources.extend([&other.plural, &other.singular]);
         resources.extend(&other.short_names);

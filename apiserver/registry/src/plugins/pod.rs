@@ -43,7 +43,8 @@ static TOKEN_VOLUME: LazyLock<Volume> = LazyLock::new(|| {
 /// # Errors
 /// 403 if the Pod names an object that does not exist, or contradicts one.
 pub(crate) fn mutate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let (staged, namespace) = (&*request.staged, request.namespace());
+    let staged = &*request.staged;
+    let namespace = request.namespace();
     let result = request.object.edit(|pod: &mut Pod| {
         // The Pods of a workload get the same volume, so that their specs are equal.
         let mut owners = pod.metadata.owner_references.iter().flatten();
@@ -69,7 +70,8 @@ pub(crate) fn mutate(request: &mut AdmissionAttributes<'_>) -> Result<(), Status
 /// # Errors
 /// 403.
 pub(crate) fn validate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let (old, object) = (request.old, &request.object);
+    let old = request.old;
+    let object = &request.object;
     let is_kept = |list| old.is_some_and(|old| old["spec"][list] == object["spec"][list]);
     // A deadline moves the Pod to the quotas with the scope `Terminating`.
     let is_charged = request.write.subresource == "resize" || !is_kept("activeDeadlineSeconds");

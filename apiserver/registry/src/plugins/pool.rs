@@ -60,13 +60,16 @@ type PoolQuotas = BTreeMap<String, Quota>;
 /// # Errors
 /// 422, listing every guarantee that cannot be met.
 pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let (staged, object, old) = (&*request.staged, &*request.object, request.old);
+    let staged = &*request.staged;
+    let object = &*request.object;
+    let old = request.old;
     let quota_of = |object: &Value| {
         codec::from_value::<PoolQuotaJson>(object)
             .ok()
             .and_then(|p| p.spec.quota)
     };
-    let (new, before) = (quota_of(object), old.and_then(quota_of));
+    let new = quota_of(object);
+    let before = old.and_then(quota_of);
     if new == before {
         return Ok(());
     }
@@ -149,7 +152,8 @@ impl<'a> GuaranteeTotals<'a> {
         let names: BTreeSet<&str> = quotas.keys().flat_map(|name| lineage(name)).collect();
         let mut names: Vec<&str> = names.into_iter().collect();
         names.sort_by_key(|name| Reverse(name.matches('.').count()));
-        let (mut effective, mut children) = (BTreeMap::new(), BTreeMap::<&str, Resources>::new());
+        let mut effective = BTreeMap::new();
+        let mut children = BTreeMap::<&str, Resources>::new();
         for name in names {
             let own = quotas.get(name).map(|quota| exact(&quota.guarantees));
             let theirs = children.get(name).cloned().unwrap_or_default();
@@ -177,7 +181,8 @@ impl<'a> GuaranteeTotals<'a> {
             let Some(quota) = self.quotas.get(name) else {
                 continue;
             };
-            let (guarantees, limits) = (exact(&quota.guarantees), exact(&quota.limits));
+            let guarantees = exact(&quota.guarantees);
+            let limits = exact(&quota.limits);
             for (resource, guaranteed) in self.children_sum(name).scalars() {
                 let mut compare = |bound: GuaranteeBound, list: &ResourceList, max: Milli| {
                     let mut named = list.iter().map(|(name, _)| canonical(name));
@@ -266,7 +271,8 @@ impl GuaranteeViolation {
     fn cause(&self, pool: &str, quota: &Quota, totals: &GuaranteeTotals<'_>) -> StatusCause {
         let resource = &self.resource;
         let text = |amount| amount_text(resource, amount);
-        let (guaranteed, max) = (text(self.guaranteed), text(self.max));
+        let guaranteed = text(self.guaranteed);
+        let max = text(self.max);
         let sum = |above: &str| {
             let terms = totals.terms(above, resource);
             format!("are guaranteed {guaranteed} {resource} together ({terms})")

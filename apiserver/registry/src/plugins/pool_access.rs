@@ -39,7 +39,8 @@ struct NamedNamespaces {
 
 /// Checks the annotation that confines a Namespace to some pools.
 pub(crate) fn check_namespace(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let (object, old) = (&request.object, request.old);
+    let object = &request.object;
+    let old = request.old;
     if old.is_some_and(|old| annotation(old) != annotation(object)) {
         let setting = format!("the annotation {POOLS_ANNOTATION}");
         check_cluster_wide_write(request.context, object, &setting)
@@ -75,7 +76,9 @@ pub(crate) fn check_use(request: &mut AdmissionAttributes<'_>) -> Result<(), Sta
 pub(crate) fn check_reservation_sources(
     request: &mut AdmissionAttributes<'_>,
 ) -> Result<(), StatusError> {
-    let (context, namespace, old) = (request.context, request.namespace(), request.old);
+    let context = request.context;
+    let namespace = request.namespace();
+    let old = request.old;
     check_reservation(request.staged, context, namespace, &request.object, old)
         .map_err(|text| request.forbidden(&text))
 }

@@ -14,7 +14,8 @@ use crate::plugins::AdmissionAttributes;
 
 /// Counts the present usage into the status of a quota that is written.
 pub(crate) fn fill_status(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let (view, cache) = (request.staged.view(), &mut QuotaUsageCache::default());
+    let view = request.staged.view();
+    let cache = &mut QuotaUsageCache::default();
     let status = quota::status(view, &request.object, request.namespace(), cache);
     request.object.json_mut()["status"] = status;
     Ok(())
@@ -55,17 +56,16 @@ pub(crate) fn check_reservation(request: &mut AdmissionAttributes<'_>) -> Result
     if !request.is_enforced() {
         return Ok(());
     }
-    let (namespace, old) = (request.namespace(), request.old);
+    let namespace = request.namespace();
+    let old = request.old;
     quota::reservations::check(request.staged, namespace, old, &request.object)
         .map_err(|text| request.forbidden(&text))
 }
 
 /// Charges the Task of a Pod that is created or resized, or gets a deadline.
 pub(crate) fn charge_pod_task(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let (spec, namespace) = (
-        request.object.decoded.task_spec.as_ref(),
-        request.namespace(),
-    );
+    let spec = request.object.decoded.task_spec.as_ref();
+    let namespace = request.namespace();
     let spec = spec.filter(|_| request.context.adopted_uid.is_none());
     let Some(spec) = spec.filter(|_| quota::applies_to(request.staged, namespace)) else {
         return Ok(());

@@ -33,8 +33,11 @@ pub(crate) fn confine(request: &mut AdmissionAttributes<'_>) -> Result<(), Statu
     if !request.is_enforced() {
         return Ok(());
     }
-    let (write, context, old) = (request.write, request.context, request.old);
-    let (staged, object) = (&mut *request.staged, request.object.json_mut());
+    let write = request.write;
+    let context = request.context;
+    let old = request.old;
+    let staged = &mut *request.staged;
+    let object = request.object.json_mut();
     let namespace = write.namespace.as_deref().unwrap_or_default();
     let is_enforced = levels(staged, namespace).enforce > PodSecurityLevel::Privileged;
     // `spec.mesos` cannot change later. Only the agent knows whether an rlimit exceeds its own.
@@ -125,7 +128,8 @@ pub(super) fn check_template(
     request: &mut AdmissionAttributes<'_>,
     spec: (&str, &TaskSpec),
 ) -> Result<(), StatusError> {
-    let (namespace, specs) = (request.namespace(), &[spec]);
+    let namespace = request.namespace();
+    let specs = &[spec];
     let levels = levels(request.staged, namespace);
     check_permissions(request, &levels, specs)?;
     let found = violations(levels.enforce, &levels, specs)
@@ -144,12 +148,10 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
     if !request.is_enforced() {
         return Ok(());
     }
-    let (write, context, object, old) = (
-        request.write,
-        request.context,
-        &*request.object,
-        request.old,
-    );
+    let write = request.write;
+    let context = request.context;
+    let object = &*request.object;
+    let old = request.old;
     if old.is_none() && write.is_task() {
         parent::check(request.staged, request.namespace(), context, object)?;
     }
@@ -178,7 +180,8 @@ pub(super) fn check_specs(
     request: &mut AdmissionAttributes<'_>,
     specs: &[(&str, &TaskSpec)],
 ) -> Result<(), StatusError> {
-    let (context, namespace) = (request.context, request.namespace());
+    let context = request.context;
+    let namespace = request.namespace();
     let levels = levels(request.staged, namespace);
     check_permissions(request, &levels, specs)?;
     if let Some(text) = violations(levels.audit, &levels, specs)
@@ -209,7 +212,8 @@ pub(crate) fn check_namespace(request: &mut AdmissionAttributes<'_>) -> Result<(
     if !is_open(&request.object) || request.old.is_some_and(is_open) {
         return Ok(());
     }
-    let (name, context) = (metadata::text(&request.object, "name"), request.context);
+    let name = metadata::text(&request.object, "name");
+    let context = request.context;
     let missing = HOST_ACCESS
         .into_iter()
         .filter(|permission| !host_permissions::may_use(name, context, permission));

@@ -26,7 +26,8 @@ use crate::staged_txn::StagedTxn;
 /// # Errors
 /// 403 for a missing permission, 422 for an address that cannot be used, 500 if a range is full.
 pub(crate) fn admit(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let (staged, object) = (&mut *request.staged, &mut request.object);
+    let staged = &mut *request.staged;
+    let object = &mut request.object;
     let old = request.old.map(decode::<Service>).transpose()?;
     permissions::check_service(
         staged,
@@ -40,7 +41,9 @@ pub(crate) fn admit(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
 
 /// Checks the addresses that a user writes to Endpoints or to an EndpointSlice.
 pub(crate) fn check_endpoints(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let (write, context, object) = (request.write, request.context, &request.object);
+    let write = request.write;
+    let context = request.context;
+    let object = &request.object;
     let is_kept = |field| request.old.is_some_and(|old| old[field] == object[field]);
     if context.user.is_system() || ["subsets", "endpoints", "ports"].into_iter().all(is_kept) {
         return Ok(());
@@ -70,7 +73,8 @@ pub(crate) fn default_ingress_class(
 pub(crate) fn resolve_ingress_class(
     request: &mut AdmissionAttributes<'_>,
 ) -> Result<(), StatusError> {
-    let (staged, warnings) = (&*request.staged, &mut request.warnings);
+    let staged = &*request.staged;
+    let warnings = &mut request.warnings;
     request.object.edit(|ingress: &mut Ingress| {
         let name = ingress_class(ingress).filter(|name| *name != BUILT_IN_CLASS);
         let class = name.and_then(|name| {

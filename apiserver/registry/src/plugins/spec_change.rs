@@ -23,7 +23,8 @@ pub(crate) fn apply(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
     let Some(old) = request.old.filter(|_| request.changes_spec()) else {
         return Ok(());
     };
-    let (resource, object) = (&request.write.resource, request.object.json_mut());
+    let resource = &request.write.resource;
+    let object = request.object.json_mut();
     let needs = if request.write.is_task() {
         let need = on_task_change(request.staged, object, old);
         keep_revocable(object, old);
@@ -49,11 +50,9 @@ fn on_task_change(staged: &StagedTxn, object: &mut Value, old: &Value) -> Option
     if !fields.any(is_changed) {
         return None;
     }
-    let (before, now, status) = (
-        decode_spec(old)?,
-        decode_spec(object)?,
-        decode_status(object)?,
-    );
+    let before = decode_spec(old)?;
+    let now = decode_spec(object)?;
+    let status = decode_status(object)?;
     // For an evicted run, the digest no longer identifies the spec it was started from.
     let is_changed_after_eviction =
         lifecycle::is_evicted(&status) && lifecycle::restarting_fields().any(is_changed);

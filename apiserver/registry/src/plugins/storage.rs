@@ -75,10 +75,8 @@ pub(crate) fn check_request(request: &mut AdmissionAttributes<'_>) -> Result<(),
     if !request.is_enforced() {
         return Ok(());
     }
-    let (staged, size) = (
-        &*request.staged,
-        storage::requested_size(request.object.typed()?),
-    );
+    let staged = &*request.staged;
+    let size = storage::requested_size(request.object.typed()?);
     let old = request.old.map(decode).transpose()?;
     match &old {
         Some(old) if size == storage::requested_size(old) => return Ok(()),
@@ -116,7 +114,8 @@ fn check_size(request: &AdmissionAttributes<'_>, size: Milli) -> Result<(), Stat
 }
 
 fn check_expansion(staged: &StagedTxn, claim: &PersistentVolumeClaim) -> Result<(), String> {
-    let (group, plural) = (StorageClass::GROUP, StorageClass::URL_PATH_SEGMENT);
+    let group = StorageClass::GROUP;
+    let plural = StorageClass::URL_PATH_SEGMENT;
     let name = storage::class_name(claim);
     let reason = match staged.peek::<StorageClass>(&keys::object(group, plural, None, name)) {
         Some(class) if class.allow_volume_expansion == Some(true) => return Ok(()),

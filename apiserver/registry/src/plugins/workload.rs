@@ -79,7 +79,8 @@ pub(crate) fn act_for_author(
     context: &mut WriteContext<'_>,
 ) -> Result<(), StatusError> {
     context.withheld.clear();
-    let (group, plural) = (&*write.resource.group, &*write.resource.plural);
+    let group = &*write.resource.group;
+    let plural = &*write.resource.plural;
     let is_workload = template_path(group, plural).is_some();
     let is_owned_kind = is_workload || write.is_pod() || (group, plural) == REVISIONS;
     let is_claim = write.resource.is::<PersistentVolumeClaim>();
@@ -192,8 +193,12 @@ fn act_as(context: &mut WriteContext<'_>, record: AuthorRecord) {
 /// # Errors
 /// 403 if the template needs a host permission that the requester lacks.
 pub(crate) fn admit(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let (write, context, namespace) = (request.write, request.context, request.namespace());
-    let (staged, object, old) = (&mut *request.staged, &*request.object, request.old);
+    let write = request.write;
+    let context = request.context;
+    let namespace = request.namespace();
+    let staged = &mut *request.staged;
+    let object = &*request.object;
+    let old = request.old;
     let is_revision = write.resource.is::<ControllerRevision>();
     let needs_author =
         is_revision && !context.user.is_system() || write.is_pod() && has_ephemeral_volume(object);

@@ -121,7 +121,8 @@ fn binding(parts: &ObjectKeyParts<'_>, object: &Value) -> RbacBinding {
 
 /// A subject. A service account without a namespace is in the binding's.
 fn subject(subject: &Value, namespace: Option<&str>) -> Option<RbacSubject> {
-    let (kind, name) = (text(subject, "kind"), text(subject, "name"));
+    let kind = text(subject, "kind");
+    let name = text(subject, "name");
     let (is_group, name, shown) = match kind {
         "User" => (false, name.to_owned(), name.to_owned()),
         "Group" => (true, name.to_owned(), name.to_owned()),

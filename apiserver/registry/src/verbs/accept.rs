@@ -141,7 +141,8 @@ fn additional_offers(
     acceptance: &Acceptance,
     context: &WriteContext<'_>,
 ) -> Result<Vec<StoredOffer>, StatusError> {
-    let (resource, namespace) = (&write.resource, write.namespace.as_deref());
+    let resource = &write.resource;
+    let namespace = write.namespace.as_deref();
     let mut found = Vec::with_capacity(acceptance.offers.len());
     for (n, name) in acceptance.offers.iter().enumerate() {
         let offer = staged.read(&keys::for_object(resource, namespace, name));
@@ -274,7 +275,8 @@ impl AcceptContext<'_> {
 }
 
 fn bind_failure(write: &ObjectWrite, refusal: bind::BindError) -> StatusError {
-    let (resource, name) = (&write.resource, write.name.as_str());
+    let resource = &write.resource;
+    let name = write.name.as_str();
     match refusal {
         bind::BindError::Stale(refusal) => conflict(write, refusal),
         bind::BindError::Invalid(causes) => {

@@ -48,7 +48,8 @@ pub fn run(
             Some((parts.namespace.map(String::from), parts.name.to_owned()))
         })
         .collect();
-    let (mut results, mut undecided) = (Vec::with_capacity(names.len()), None);
+    let mut results = Vec::with_capacity(names.len());
+    let mut undecided = None;
     for (namespace, name) in names {
         let write = ObjectWrite {
             action: WriteAction::Delete(wanted.options.clone()),

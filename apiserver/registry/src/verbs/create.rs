@@ -141,7 +141,8 @@ fn set_system_metadata(
     if metadata::text(object, "name").is_empty() {
         if base.is_empty() {
             let cause = StatusCause::required("metadata.name", "name or generateName is required");
-            let (group, kind) = (&write.resource.group, &write.resource.kind);
+            let group = &write.resource.group;
+            let kind = &write.resource.kind;
             return Err(StatusError::invalid(group, kind, "", vec![cause]));
         }
         let name = context.ids.name(&base);

@@ -82,7 +82,8 @@ pub(super) fn check_preconditions(
     let references = old["metadata"]["ownerReferences"].as_array();
     let owners = references.into_iter().flatten().map(|it| &it["uid"]);
     if wanted.owners.as_ref().is_some_and(|uids| owners.ne(uids)) {
-        let (resource, text) = (write.resource.group_resource(), "its owners have changed");
+        let resource = write.resource.group_resource();
+        let text = "its owners have changed";
         return Err(StatusError::conflict(&resource, &write.name, text));
     }
     Ok(())
@@ -96,7 +97,8 @@ pub(super) fn mark_or_remove(
     old: &Value,
     context: &WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
-    let (key, strategy) = (write.key(), kinds::strategy(write.resource.id()));
+    let key = write.key();
+    let strategy = kinds::strategy(write.resource.id());
     let mut object = old.clone();
     let mut finalizers = metadata::finalizers(old);
     if options.has_policy() {

@@ -159,10 +159,8 @@ fn charge_budget(
     let healthy = tasks
         .filter(|other| is_healthy(other) && selects(&selector, other))
         .count();
-    let (healthy, desired) = (
-        i32::try_from(healthy).unwrap_or(i32::MAX),
-        counted.desired_healthy.unwrap_or(0),
-    );
+    let healthy = i32::try_from(healthy).unwrap_or(i32::MAX);
+    let desired = counted.desired_healthy.unwrap_or(0);
     let left = healthy - i32::from(!is_unready);
     if left < desired {
         return Err(refusal(format!(

@@ -74,10 +74,8 @@ enum ManagedFieldsUpdate {
 fn after_apply(old: &Value, new: &Value, given: Option<Value>) -> ManagedFieldsUpdate {
     let before = old["metadata"].get(FIELD);
     let agree = || {
-        let (before, now) = (
-            ManagedFields::decode(before),
-            ManagedFields::decode(given.as_ref()),
-        );
+        let before = ManagedFields::decode(before);
+        let now = ManagedFields::decode(given.as_ref());
         before.is_ok_and(|before| now.is_ok_and(|now| now.has_same_ownership(&before)))
     };
     if same_except_managed_fields(old, new) && agree() {
@@ -109,7 +107,8 @@ fn after_tracked_update(
         // The object has never been applied, and was not tracked from its creation.
         return ManagedFieldsUpdate::Unchanged;
     }
-    let (resource, type_) = (&write.resource, write.resource.merge_type());
+    let resource = &write.resource;
+    let type_ = write.resource.merge_type();
     let changes = resource
         .write_scope(&write.subresource)
         .changes(type_, Some(old), new);
@@ -141,7 +140,8 @@ fn after_system_update(write: &ObjectWrite, old: &Value, new: &Value) -> Managed
     if entries.is_empty() || status_only {
         return ManagedFieldsUpdate::Unchanged;
     }
-    let (resource, type_) = (&write.resource, write.resource.merge_type());
+    let resource = &write.resource;
+    let type_ = write.resource.merge_type();
     let changes = resource
         .write_scope(&write.subresource)
         .changes(type_, Some(old), new);

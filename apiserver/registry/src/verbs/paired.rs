@@ -68,7 +68,8 @@ pub fn complete(
         gang.check(staged, offer)?;
     }
     // In the order of the writes, which is the order in which new Pods are queued.
-    let (mut pairs, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut pairs = Vec::new();
+    let mut seen = BTreeSet::new();
     for (key, object) in staged.writes() {
         let Some(parts) = keys::parse(key) else {
             continue;

@@ -167,7 +167,8 @@ pub(super) fn json_patch(
         json_patch::patch(object, std::slice::from_ref(operation)).map_err(|mut error| {
             error.operation = n;
             let cause = StatusCause::invalid_because("patch", error);
-            let (group, kind) = (&write.resource.group, &write.resource.kind);
+            let group = &write.resource.group;
+            let kind = &write.resource.kind;
             StatusError::invalid(group, kind, &write.name, vec![cause])
         })?;
     }
@@ -251,7 +252,8 @@ fn strict_decoding_error(write: &ObjectWrite, failure: StatusError) -> StatusErr
     let Some(problems) = failure.strict_decoding_problems() else {
         return failure;
     };
-    let (group, kind) = (&write.resource.group, &write.resource.kind);
+    let group = &write.resource.group;
+    let kind = &write.resource.kind;
     StatusError::invalid(
         group,
         kind,

@@ -118,7 +118,8 @@ fn deletion_warning(
     let is_lost = validation::differs_beyond_status(resource, old, new)
         || is_applied && body.next().is_some();
     is_lost.then(|| {
-        let (gr, name) = (resource.group_resource(), &write.name);
+        let gr = resource.group_resource();
+        let name = &write.name;
         format!(
             "{gr} \"{name}\" is being deleted, so this change will be lost: write it again once \
              it is gone"
@@ -197,7 +198,8 @@ fn starts_generation(
 fn check_identity(write: &ObjectWrite, old: &Value, new: &Value) -> Result<(), StatusError> {
     let gr = write.resource.group_resource();
     for field in ["name", "namespace"] {
-        let (is, wanted) = (metadata::text(old, field), metadata::text(new, field));
+        let is = metadata::text(old, field);
+        let wanted = metadata::text(new, field);
         if !wanted.is_empty() && wanted != is {
             let text = format!(
                 "the {field} of the object ({wanted}) does not match the {field} on the URL ({is})"
@@ -205,16 +207,15 @@ fn check_identity(write: &ObjectWrite, old: &Value, new: &Value) -> Result<(), S
             return Err(StatusError::bad_request(text));
         }
     }
-    let (is, wanted) = (metadata::text(old, "uid"), metadata::text(new, "uid"));
+    let is = metadata::text(old, "uid");
+    let wanted = metadata::text(new, "uid");
     if !wanted.is_empty() && wanted != is {
         let text =
             format!("Precondition failed: UID in precondition: {wanted}, UID in object meta: {is}");
         return Err(StatusError::conflict(&gr, &write.name, &text));
     }
-    let (is, wanted) = (
-        metadata::text(old, "resourceVersion"),
-        metadata::text(new, "resourceVersion"),
-    );
+    let is = metadata::text(old, "resourceVersion");
+    let wanted = metadata::text(new, "resourceVersion");
     if !wanted.is_empty() && wanted != is {
         return Err(StatusError::modified(&gr, &write.name));
     }
@@ -235,7 +236,8 @@ fn check_finalizers(write: &ObjectWrite, old: &Value, new: &Value) -> Result<(),
         "no new finalizers can be added if the object is being deleted, found new finalizers {added:?}"
     );
     let cause = StatusCause::forbidden("metadata.finalizers", &text);
-    let (group, kind) = (&write.resource.group, &write.resource.kind);
+    let group = &write.resource.group;
+    let kind = &write.resource.kind;
     Err(StatusError::invalid(group, kind, &write.name, vec![cause]))
 }
 

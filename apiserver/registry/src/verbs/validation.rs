@@ -186,7 +186,8 @@ pub fn check_review(resource: &ResourceDescriptor, object: &Value) -> Result<(),
     if causes.is_empty() {
         return Ok(());
     }
-    let (group, kind) = (&resource.group, &resource.kind);
+    let group = &resource.group;
+    let kind = &resource.kind;
     Err(StatusError::invalid(group, kind, "", causes))
 }
 
@@ -265,8 +266,10 @@ fn status_errors(
     if kinds::strategy(resource.id()).status_has_quantities {
         return validate::validate_with_schema(schema, &resource.kind, object);
     }
-    let (Some(schema), Some(status)) = (schema["properties"].get("status"), object.get("status"))
-    else {
+    let Some(schema) = schema["properties"].get("status") else {
+        return Vec::new();
+    };
+    let Some(status) = object.get("status") else {
         return Vec::new();
     };
     let mut errors = schema::validate(schema, status);
@@ -318,7 +321,8 @@ mod tests {
         };
         let count =
             |new: &Value, old| new_errors(validate::validate("Task", new), "Task", old).len();
-        let (valid, invalid) = (task(1, false), task(0, false));
+        let valid = task(1, false);
+        let invalid = task(0, false);
         assert_eq!(count(&invalid, None), 1);
         assert_eq!(count(&invalid, Some(&valid)), 1);
         assert_eq!(count(&task(0, true), Some(&invalid)), 0);

@@ -39,7 +39,8 @@ impl AuditRecord {
 
     /// Records the parts of a transaction. An oversized one is rejected as a whole, so it has no parts.
     pub(crate) fn record_transaction(&self, parsed: &Transaction, registry: &ResourceRegistry) {
-        let (user, policy) = (self.lock().user.clone(), &self.audit.policy);
+        let user = self.lock().user.clone();
+        let policy = &self.audit.policy;
         if policy.ignores(user.as_ref())
             || parsed.operations.len().max(parsed.guards.len()) > OPERATIONS_MAX
         {

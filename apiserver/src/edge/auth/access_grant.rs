@@ -282,7 +282,8 @@ pub(crate) fn check_certificate(
                 .ok()
                 .and_then(|s| Timestamp::from_second(s).ok())
         };
-        let (end, now) = (time(certificate.expires_s), time(now_s));
+        let end = time(certificate.expires_s);
+        let now = time(now_s);
         return Err(StatusError::unauthorized_text(format!(
             "the certificate has expired: it was valid until {}, and this server's clock says {}",
             end.unwrap_or_default(),

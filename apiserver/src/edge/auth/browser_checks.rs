@@ -86,8 +86,10 @@ pub(crate) fn set_cookie(
     value: &str,
     max_age_s: u64,
 ) -> String {
-    let (prefix, port) = (cookie_prefix(cluster_id), host_and_port(head).1);
-    let (port, secure) = (port.unwrap_or(0), if is_tls { "; Secure" } else { "" });
+    let prefix = cookie_prefix(cluster_id);
+    let port = host_and_port(head).1;
+    let port = port.unwrap_or(0);
+    let secure = if is_tls { "; Secure" } else { "" };
     format!(
         "{prefix}{port}={value}; Path=/; Max-Age={max_age_s}; HttpOnly; SameSite=Strict{secure}"
     )

@@ -219,7 +219,8 @@ impl CertRotator {
 
     /// Issues new certificates, and switches TLS to the serving CA and trusted CAs in `trust`.
     async fn reissue(&mut self, trust: TrustState, now_s: u64) -> Result<(), PkiError> {
-        let (files, signing) = (self.files.clone(), trust.clone());
+        let files = self.files.clone();
+        let signing = trust.clone();
         let own = blocking(move || files.renew(&signing, now_s)).await?;
         self.tls.replace(&trust, &own)?;
         self.record_expiry(&own);
@@ -306,7 +307,8 @@ impl CertRotator {
         now_s: u64,
     ) -> Result<(), PkiError> {
         let trust = change.trust(own)?;
-        let (files, kept) = (self.files.clone(), change.clone());
+        let files = self.files.clone();
+        let kept = change.clone();
         let shown = trust.serving.clone();
         let roots = self.context.engine.vault().roots().text().to_owned();
         blocking(move || files.save_rotation(&kept, &shown, &roots)).await?;

@@ -140,7 +140,8 @@ fn check_audiences(
 
 fn verify_unrevoked(context: &ApiContext, token: &str) -> Result<VerifiedToken, TokenRejection> {
     let verified = verify_cached(context, token)?;
-    let (id, user) = (verified.id.as_deref(), verified.user.name.as_str());
+    let id = verified.id.as_deref();
+    let user = verified.user.name.as_str();
     if context
         .engine
         .revoked()

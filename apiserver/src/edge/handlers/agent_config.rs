@@ -199,7 +199,8 @@ impl ConfigResponseBuilder<'_> {
 
     /// Adds the objects that exist. False if they are too large for one task.
     fn add(&mut self, namespace: &str, wanted: &[(&'static str, String)]) -> bool {
-        let (mut found, mut bytes) = (BTreeMap::new(), 0);
+        let mut found = BTreeMap::new();
+        let mut bytes = 0;
         for (plural, name) in wanted {
             let own = config_key(plural, namespace, name);
             if self.objects.contains_key(&own) {

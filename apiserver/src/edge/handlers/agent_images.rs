@@ -46,7 +46,8 @@ pub(crate) async fn handle(
         "delete" => Method::DELETE,
         _ => Method::GET,
     };
-    let (path, headers) = (format!("/v1/images?{query}"), HeaderMap::new());
+    let path = format!("/v1/images?{query}");
+    let headers = HeaderMap::new();
     let sent = agent_proxy::send_to_agent(context, &info, agent, (&method, &path, &headers));
     let (head, body) = sent.await?.into_parts();
     if !head.status.is_success() {

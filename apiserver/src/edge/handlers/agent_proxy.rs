@@ -266,7 +266,8 @@ fn agent_path(
     if params.flag("previous") && is_pod_task(task) {
         query += "&previous=true";
     }
-    let (name, query) = (subresource.name, query.trim_start_matches('&'));
+    let name = subresource.name;
+    let query = query.trim_start_matches('&');
     Ok(format!("{run}/{name}?{query}"))
 }
 

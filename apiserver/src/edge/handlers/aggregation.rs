@@ -188,11 +188,9 @@ pub(crate) async fn versions(
 }
 
 async fn version(context: Arc<ApiContext>, server: ExtensionServer) -> ExtensionVersion {
-    let (state, group, version) = (
-        context.extensions.of(&server),
-        server.group.clone(),
-        server.version.clone(),
-    );
+    let state = context.extensions.of(&server);
+    let group = server.group.clone();
+    let version = server.version.clone();
     if server.problem.is_some() {
         return ExtensionVersion {
             group,

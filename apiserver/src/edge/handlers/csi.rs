@@ -46,8 +46,10 @@ pub(crate) async fn handle(
     {
         add_tokens(context, (namespace, task), access)?;
     }
-    let (view, vault) = (context.store().view(), context.engine.vault());
-    let (mut secrets, mut read) = (BTreeMap::new(), BTreeMap::new());
+    let view = context.store().view();
+    let vault = context.engine.vault();
+    let mut secrets = BTreeMap::new();
+    let mut read = BTreeMap::new();
     for (calls, secret) in attachment::secrets(&instruction) {
         let [namespace, name] = [secret.namespace, secret.name].map(Option::unwrap_or_default);
         let Some(item) = view.get(&keys::object("", "secrets", Some(&namespace), &name)) else {

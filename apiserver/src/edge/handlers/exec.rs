@@ -69,7 +69,8 @@ pub(crate) async fn handle(
     }
     let query = request.uri().query().unwrap_or_default();
     let path = agent_path(&task, subresource, query);
-    let (subresource, name) = (subresource.to_owned(), name.to_owned());
+    let subresource = subresource.to_owned();
+    let name = name.to_owned();
     let failure = |code, text: &str| agent_proxy::agent_failure(code, &subresource, &name, text);
     proxy_session(context, info, (agent, &path), request, failure).await
 }

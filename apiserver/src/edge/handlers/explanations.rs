@@ -165,7 +165,8 @@ pub(crate) async fn handle(
     } else {
         InProcessClient::client(api, info.user)
     };
-    let (source, cancelled) = (Arc::clone(&routes.source), context.shutdown.child_token());
+    let source = Arc::clone(&routes.source);
+    let cancelled = context.shutdown.child_token();
     // Ends the work when the caller disconnects or the time is over.
     let _cancel_on_drop = cancelled.clone().drop_guard();
     // Decoding thousands of objects on an async worker would delay other requests.

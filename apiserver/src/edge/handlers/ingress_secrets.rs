@@ -45,8 +45,10 @@ pub(crate) async fn handle(
         return Err(StatusError::bad_request(text));
     }
     context.store().barrier().await?;
-    let (view, vault) = (context.store().view(), context.engine.vault());
-    let (mut secrets, mut read) = (Vec::new(), BTreeMap::new());
+    let view = context.store().view();
+    let vault = context.engine.vault();
+    let mut secrets = Vec::new();
+    let mut read = BTreeMap::new();
     for wanted in &body.secrets {
         let result = lookup(&view, vault, wanted);
         if let IngressSecretResult::Changed { data, .. } = &result {

@@ -179,14 +179,13 @@ pub(crate) fn ca_version(context: &ApiContext) -> String {
 /// Records which key owns an agent's name. A token lets a new agent join but cannot replace an
 /// active one, which keeps its name until it is Unreachable or deleted.
 async fn claim_name(context: &ApiContext, name: &str, key: Bytes) -> Result<(), StatusError> {
-    let (agent, identity) = (
-        keys::object(GROUP, "agents", None, name),
-        keys::agent_identity(name),
-    );
+    let agent = keys::object(GROUP, "agents", None, name);
+    let identity = keys::agent_identity(name);
     for _ in 0..CLAIM_ATTEMPTS {
         context.store().barrier().await?;
         let view = context.store().view();
-        let (present, known) = (view.get(&agent), view.get(&identity));
+        let present = view.get(&agent);
+        let known = view.get(&identity);
         if known.as_ref().is_some_and(|known| known.value == key) {
             return Ok(());
         }

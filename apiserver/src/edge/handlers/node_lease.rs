@@ -22,7 +22,8 @@ const NODES_PER_SECOND: usize = 5;
 /// Renews the Lease in the background. A replica has one such write at a time, and a later heartbeat makes up
 /// for one that is skipped or fails.
 pub(super) fn renew_if_due(context: &Arc<ApiContext>, agent: &str) {
-    let (view, now) = (context.store().view(), ambient::now());
+    let view = context.store().view();
+    let now = ambient::now();
     let lease = view
         .get(&node::lease_key(agent))
         .and_then(|item| object::decode_as::<Lease>(&item.value)?.spec);
@@ -38,7 +39,8 @@ pub(super) fn renew_if_due(context: &Arc<ApiContext>, agent: &str) {
     let nodes = view.keys(&keys::resource_prefix("", "nodes")).count();
     let duration_s =
         i32::try_from(DURATION_MIN_S.max(nodes / NODES_PER_SECOND)).unwrap_or(i32::MAX);
-    let (context, agent) = (Arc::clone(context), agent.to_owned());
+    let context = Arc::clone(context);
+    let agent = agent.to_owned();
     tokio::spawn(async move {
         let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
             node::renew_lease(staged, context, &agent, duration_s);

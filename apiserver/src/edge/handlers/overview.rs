@@ -51,7 +51,8 @@ pub(super) async fn handle(
 ) -> Result<Response, StatusError> {
     let namespace = parse_namespace(&info.params)?;
     let authorizer = context.engine.authorizer();
-    let (mut withheld, mut guards) = (BTreeMap::new(), Vec::new());
+    let mut withheld = BTreeMap::new();
+    let mut guards = Vec::new();
     for (section, needs) in sections(info.verb, namespace.as_deref()) {
         let mut denials = needs
             .iter()
@@ -177,7 +178,8 @@ impl OverviewSource {
         withheld: BTreeMap<&'static str, String>,
         is_watch: bool,
     ) -> Self {
-        let (live, has) = (&context.live, |section| !withheld.contains_key(section));
+        let live = &context.live;
+        let has = |section| !withheld.contains_key(section);
         let tasks = |namespace| WatchedIndex::open(context, &live.tasks, "tasks", namespace);
         let agents = || WatchedIndex::open(context, &live.agents, "agents", None);
         let pools = || WatchedIndex::open(context, &live.pools, "resourcepools", None);
@@ -219,7 +221,8 @@ impl OverviewSource {
         let read = move |index: &PoolIndex, _: &StoreView| index.shares(&total);
         self.unsent.pools = WatchedIndex::read(&mut self.pools, (context, is_due), read).await?;
 
-        let (is_due, (sent, generation)) = (tiles.is_some(), self.tiles.clone());
+        let is_due = tiles.is_some();
+        let (sent, generation) = self.tiles.clone();
         let read = move |sums: &TaskSums, _: &StoreView| {
             let is_outdated = sums.generation != generation;
             let mut tiles = tiles.or_else(|| is_outdated.then(|| sent.to_vec()))?;
@@ -239,7 +242,8 @@ impl OverviewSource {
         if let Some((feed, resource, latest)) = &mut self.events
             && let Some(changed) = feed.take()
         {
-            let (mut next, view) = (latest.clone(), self.context.store().view());
+            let mut next = latest.clone();
+            let view = self.context.store().view();
             let update = move || (Some(next.update(changed, &view)), next);
             (self.unsent.events, *latest) = self.context.live.run(resource, update).await?;
         }

@@ -179,7 +179,8 @@ async fn send(
 
 /// Splits a path after `/proxy`. Repeated slashes before that do not count, as in routing.
 fn split_path(path: &str) -> (String, String) {
-    let (mut prefix, mut rest) = (String::new(), path);
+    let mut prefix = String::new();
+    let mut rest = path;
     for _ in 0..PREFIX_SEGMENTS {
         let start = rest.trim_start_matches('/');
         let (segment, after) = start.split_at(start.find('/').unwrap_or(start.len()));

@@ -197,10 +197,8 @@ impl NameSearch {
         let floor = self.keys_left.saturating_sub(KIND_KEYS_MAX);
         for list in self.allowed_lists(resource, namespaces) {
             let namespace = Some(list.namespace.as_str()).filter(|name| !name.is_empty());
-            let (prefix, scope) = (
-                keys::list_prefix(resource, namespace),
-                ReadScope::new(resource, &list),
-            );
+            let prefix = keys::list_prefix(resource, namespace);
+            let scope = ReadScope::new(resource, &list);
             for (key, _) in self.view.keys(&prefix) {
                 if self.keys_left == floor {
                     self.is_complete = false;

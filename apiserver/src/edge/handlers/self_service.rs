@@ -38,7 +38,8 @@ pub(super) async fn handle(
         let text = format!("{resource} take no parameters and no body");
         return Err(StatusError::bad_request(text));
     }
-    let (name, sub) = (info.path.name.as_deref(), &info.path.subresource);
+    let name = info.path.name.as_deref();
+    let sub = &info.path.subresource;
     match (info.verb, resource, name, sub) {
         ("create", "consolelinks", None, None) => create_link(context, info).await,
         ("list", "consolesessions", None, None) => list_sessions(context, &info.user).await,
@@ -54,7 +55,8 @@ pub(super) async fn handle(
 }
 
 async fn create_link(context: &ApiContext, info: &RequestInfo) -> Result<Response, StatusError> {
-    let (authentication, secret) = (info.grant.authentication(), console_sessions::new_secret());
+    let authentication = info.grant.authentication();
+    let secret = console_sessions::new_secret();
     let link =
         console_sessions::create(context, SessionStage::Link, authentication, &secret).await?;
     let link = ConsoleLink {
@@ -80,7 +82,8 @@ async fn list_sessions(context: &ApiContext, user: &User) -> Result<Response, St
     } else {
         SessionStage::Session.key(&session::owner_prefix(&user.name))
     };
-    let (stored, now_s) = (view.prefix(&prefix), ambient::now_s());
+    let stored = view.prefix(&prefix);
+    let now_s = ambient::now_s();
     let records = stored.filter_map(|item| SessionRecord::decode(&item.value, now_s));
     let items: Vec<_> = records.map(|record| record.session).collect();
     let list = json!({"kind": "ConsoleSessionList", "apiVersion": API_VERSION, "items": items});

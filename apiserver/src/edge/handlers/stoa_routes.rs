@@ -165,7 +165,8 @@ async fn handle_cluster_route(
     request: Request,
 ) -> Result<Response, StatusError> {
     let path = &info.path;
-    let (name, sub) = (path.name.as_deref(), path.subresource.as_deref());
+    let name = path.name.as_deref();
+    let sub = path.subresource.as_deref();
     match (info.verb, path.resource.as_str(), name, sub) {
         ("create", "transactions", None, None) => transaction(context, info, request).await,
         ("create", "join", None, None) => join::handle(context, &info.user, request).await,

@@ -136,7 +136,8 @@ fn token_objects(
         })
     };
     let serviceaccount = find("serviceaccounts", name)?;
-    let (mut secret, mut pod) = (None, None);
+    let mut secret = None;
+    let mut pod = None;
     if let Some(bound) = spec.bound_object()? {
         let (slot, plural) = if bound.kind == "Pod" {
             (&mut pod, "pods")
@@ -222,10 +223,8 @@ fn issue(
     let now_s = ambient::now_s();
     let id = IdSequence::new(ambient::seed()).uid();
     let lifetime_s = spec.lifetime_s();
-    let (namespace, name) = (
-        objects.namespace.clone(),
-        objects.serviceaccount.name.clone(),
-    );
+    let namespace = objects.namespace.clone();
+    let name = objects.serviceaccount.name.clone();
     let mut audiences = spec.audiences.clone();
     if audiences.is_empty() {
         audiences.push(issuer.audience().to_owned());

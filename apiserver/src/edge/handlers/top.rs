@@ -65,10 +65,8 @@ pub(super) async fn handle(
         again = Some(usage::measure(context, agents, path.namespace.as_deref()).await);
     }
     let after = again.as_deref().unwrap_or(&before);
-    let (view, api_version) = (
-        context.store().view(),
-        format!("{METRICS_GROUP}/{METRICS_VERSION}"),
-    );
+    let view = context.store().view();
+    let api_version = format!("{METRICS_GROUP}/{METRICS_VERSION}");
     let items = rates(&before, after, path.resource == "nodes").into_iter().filter_map(|(namespace, name, mut item)| {
         let is_named = path.name.as_deref().is_none_or(|wanted| wanted == name);
         let stored = object::decode(&view.get(&keys::for_object(&measured, namespace, name)).filter(|_| is_named)?);

@@ -60,10 +60,8 @@ pub(super) async fn handle(
 }
 
 async fn scope(context: &ApiContext, info: &RequestInfo) -> Result<UsageScope, StatusError> {
-    let (path, name) = (
-        &info.path,
-        info.params.other("name").filter(|name| !name.is_empty()),
-    );
+    let path = &info.path;
+    let name = info.params.other("name").filter(|name| !name.is_empty());
     let kind = match (path.name.as_deref(), &path.namespace, &path.subresource) {
         (Some("tasks"), _, None) => UsageKind::Task,
         (Some("agents"), None, None) => UsageKind::Agent,
@@ -109,7 +107,8 @@ fn query(scope: UsageScope, params: &Params, now_s: i64) -> Result<UsageQuery, S
             ))
         })
     };
-    let (since_s, until_s) = (time("since", "1h")?, time("until", "0s")?);
+    let since_s = time("since", "1h")?;
+    let until_s = time("until", "0s")?;
     if since_s >= until_s.min(now_s) {
         return Err(StatusError::bad_request(
             "since: must be in the past, and before until",

@@ -84,7 +84,8 @@ struct ViewSource {
 impl ViewSource {
     /// The columns of a custom resource can change, and the resource can be removed.
     fn check_definition(&self) -> Result<(), StatusError> {
-        let (own, registry) = (&self.index.resource, self.context.engine.registry());
+        let own = &self.index.resource;
+        let registry = self.context.engine.registry();
         match registry.lookup(&own.group, &own.version, &own.plural) {
             Some(now) if now.crd_revision == own.crd_revision => Ok(()),
             Some(_) => Err(StatusError::unavailable(
@@ -102,11 +103,10 @@ impl LiveSource for ViewSource {
             None => self.check_definition()?,
         }
         let changed = self.feed.take();
-        let (engine, resource) = (
-            self.context.engine.clone(),
-            Arc::clone(&self.index.resource),
-        );
-        let (wanted, scope) = (Arc::clone(&self.wanted), self.scope.clone());
+        let engine = self.context.engine.clone();
+        let resource = Arc::clone(&self.index.resource);
+        let wanted = Arc::clone(&self.wanted);
+        let scope = self.scope.clone();
         let is_aged = self.refreshed.elapsed() >= REFRESH_INTERVAL
             && resource.columns.iter().any(|column| {
                 matches!(column.source, ColumnSource::Strategy | ColumnSource::Health)

@@ -82,7 +82,8 @@ impl<I: ObjectIndex> IndexCache<I> {
         empty: impl FnOnce() -> I,
     ) -> Arc<SharedIndex<I>> {
         let prefix = keys::list_prefix(resource, namespace);
-        let (version, definition) = (resource.api_version(), resource.crd_revision);
+        let version = resource.api_version();
+        let definition = resource.crd_revision;
         let id = format!("{prefix:?} {version} {definition:?} {variant}");
         let mut all = lock(&self.0);
         let index = match all.iter().position(|one| one.id == id) {
@@ -134,7 +135,8 @@ impl<I: ObjectIndex> SharedIndex<I> {
             if !state.is_current() {
                 self.check_capacity(state.index.keys().len())?;
             }
-            let (engine, resource) = (context.engine.clone(), Arc::clone(&self.resource));
+            let engine = context.engine.clone();
+            let resource = Arc::clone(&self.resource);
             let changed = changed.take();
             let step = move || {
                 let recent = match changed {
@@ -183,7 +185,8 @@ impl<I: ObjectIndex> SharedIndex<I> {
 fn recent_changes(store: &ReplicatedStore, after: Revision) -> Option<ChangedKeys> {
     let now = store.view().revision();
     let is_recent = after > 0 && now.saturating_sub(after) <= HISTORY_CHANGES_MAX;
-    let (mut cursor, mut keys) = (store.changes(after).ok().filter(|_| is_recent)?, Vec::new());
+    let mut cursor = store.changes(after).ok().filter(|_| is_recent)?;
+    let mut keys = Vec::new();
     while cursor.position() < now {
         let changes = cursor.next().now_or_never()?.ok()?;
         keys.extend(changes.iter().map(|one| (one.key.clone(), one.revision)));
@@ -244,9 +247,11 @@ mod tests {
 
     #[tokio::test]
     async fn indexes_are_shared_and_only_unused_ones_are_evicted() {
-        let (cache, resource) = (IndexCache::default(), Arc::default());
+        let cache = IndexCache::default();
+        let resource = Arc::default();
         let open = |variant: &str| cache.open((&resource, None), variant, PoolIndex::default);
-        let (used, large) = (open("used"), open("large"));
+        let used = open("used");
+        let large = open("large");
         for variant in 0..2 * UNUSED_MAX {
             open(&variant.to_string());
         }

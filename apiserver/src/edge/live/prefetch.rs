@@ -39,7 +39,9 @@ async fn update_indexes(context: &ApiContext) -> Result<(), StatusError> {
         let found = context.engine.registry().by_plural(GROUP, plural);
         found.ok_or_else(StatusError::no_such_resource)
     };
-    let (live, tasks, agents) = (&context.live, resource("tasks")?, resource("agents")?);
+    let live = &context.live;
+    let tasks = resource("tasks")?;
+    let agents = resource("agents")?;
     update(context, live.agents.open_default(&agents, None)).await?;
     update(context, live.tasks.open_default(&tasks, None)).await?;
     let all = ViewRequest::parse(&Params::default(), &tasks)?.query;

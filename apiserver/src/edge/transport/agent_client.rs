@@ -119,7 +119,8 @@ impl AgentProxy {
         agent: &str,
         address: Option<&str>,
     ) -> Result<Box<dyn DialledStream>, String> {
-        let (mut not_relayed, mut not_dialled) = (String::new(), String::new());
+        let mut not_relayed = String::new();
+        let mut not_dialled = String::new();
         let relayed = async {
             let relayed = self.relay.connect(tunnels).await;
             let stream = relayed.map_err(|error| not_relayed = error.to_string())?;

@@ -322,7 +322,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
 
     /// Resets streams whose peer has not read the response for too long.
     fn reset_stalled(&mut self, limit: Duration) {
-        let (session, now) = (&self.session, Instant::now());
+        let session = &self.session;
+        let now = Instant::now();
         let tasks = self.tasks.iter_mut();
         let stuck = tasks
             .filter_map(|(stream, task)| task.is_stalled(session, now, limit).then_some(stream));

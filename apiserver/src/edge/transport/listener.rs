@@ -78,7 +78,9 @@ impl ApiListener {
             tasks: TaskTracker::new(),
             last_logged: Mutex::new(None),
         });
-        let (acceptor, permits, unauthenticated) = (&acceptor, &permits, &unauthenticated);
+        let acceptor = &acceptor;
+        let permits = &permits;
+        let unauthenticated = &unauthenticated;
         let listeners = [(tcp, true)].into_iter().chain(console.zip(Some(false)));
         let loops = listeners.map(|(tcp, is_tls)| async move {
             let mut failure_log = LogThrottle::new();
@@ -96,7 +98,8 @@ impl ApiListener {
                     permit: Arc::new(permit),
                     tasks: acceptor.tasks.clone(),
                 };
-                let (own, tasks) = (Arc::clone(acceptor), &acceptor.tasks);
+                let own = Arc::clone(acceptor);
+let tasks = &acceptor.tasks;
                 if is_tls {
 tasks.spawn(own.handshake(stream, (peer, slot), lease))
 } else {
@@ -257,7 +260,8 @@ impl ConnectionAcceptor {
         lease: ConnectionLease,
     ) {
         let stream = CoalescingStream::new(stream);
-        let (unbuffered, body_timeout) = (stream.unbuffered(), self.limits.body_timeout);
+        let unbuffered = stream.unbuffered();
+        let body_timeout = self.limits.body_timeout;
         let service = service_fn(move |request: http::Request<Incoming>| {
             // Reading would make a client that waits for `100 Continue` send its body after all.
             let mut request = if request.headers().contains_key(http::header::EXPECT) {

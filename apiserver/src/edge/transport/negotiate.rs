@@ -100,7 +100,9 @@ fn representation(clause: &AcceptClause<'_>, kind: ResponseKind) -> Option<Repre
             .iter()
             .find_map(|(own, value)| (*own == key).then_some(*value))
     };
-    let (as_, group, version) = (parameter("as"), parameter("g"), parameter("v"));
+    let as_ = parameter("as");
+    let group = parameter("g");
+    let version = parameter("v");
     let meta = group == Some("meta.k8s.io") && version == Some("v1");
     let discovery = group == Some("apidiscovery.k8s.io") && version == Some("v2");
     match (as_, kind) {

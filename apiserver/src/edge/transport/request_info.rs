@@ -204,7 +204,9 @@ mod tests {
         };
         let or = |word: &Option<String>| word.clone().unwrap_or_else(|| "-".into());
         let watch = if p.watch { " watch" } else { "" };
-        let (namespace, name, subresource) = (or(&p.namespace), or(&p.name), or(&p.subresource));
+        let namespace = or(&p.namespace);
+        let name = or(&p.name);
+        let subresource = or(&p.subresource);
         let ResourcePath {
             group,
             version,

@@ -308,7 +308,8 @@ mod tests {
         let tunnels = TunnelRegistry::default();
         let open = || RegisteredTunnel::new(tunnels.entry("a1"), true);
         for _ in 0..1_000 {
-            let (one, other) = (open(), open());
+            let one = open();
+            let other = open();
             assert!(tunnels.is_connected("a1"));
             thread::scope(|scope| {
                 scope.spawn(|| drop(one));

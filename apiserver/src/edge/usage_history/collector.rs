@@ -50,7 +50,8 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Records until the server stops, if the history is enabled. It takes a thread, because listing and
 /// summing 100,000 tasks would delay requests.
 pub(crate) fn spawn_collector(context: &Arc<ApiContext>) {
-    let (context, runtime) = (Arc::clone(context), tokio::runtime::Handle::current());
+    let context = Arc::clone(context);
+    let runtime = tokio::runtime::Handle::current();
     tokio::task::spawn_blocking(move || {
         let history = context.usage_history.get()?;
         runtime.block_on(context.shutdown.run_until_cancelled(async {
@@ -152,7 +153,8 @@ impl<'a> UsageCollector<'a> {
     /// Applies each change at the time of its stamp, which is the same on all replicas. Returns
     /// their number.
     fn apply(&self, changes: &[HistoryRecord], end_ms: u64) -> usize {
-        let (view, now_ms) = (self.context.store().view(), self.now_ms());
+        let view = self.context.store().view();
+        let now_ms = self.now_ms();
         let mut cluster = self.cluster.borrow_mut();
         for change in changes {
             let stamp_ms = change.stamp_ms.saturating_add_signed(-self.origin.1);

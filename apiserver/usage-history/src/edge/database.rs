@@ -62,7 +62,8 @@ impl UsageDatabase {
         prefix: &[u8],
         first: &[u8],
     ) -> impl Iterator<Item = HistoryResult<(Vec<u8>, Vec<u8>)>> + use<'a> {
-        let (first, prefix) = (stored_key(id, first.max(prefix)), stored_key(id, prefix));
+        let first = stored_key(id, first.max(prefix));
+        let prefix = stored_key(id, prefix);
         let entries = self.entries(first);
         let is_within = move |entry: &HistoryResult<(IVec, IVec)>| {
             !entry

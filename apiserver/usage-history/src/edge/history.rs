@@ -134,7 +134,8 @@ impl UsageRecorder {
         if self.needs_compaction() {
             self.compact()?;
         }
-        let (start_s, finest) = (interval.start_s, self.options.tiers[0]);
+        let start_s = interval.start_s;
+        let finest = self.options.tiers[0];
         let window = |at_s| floor(at_s, finest.window_s);
         // Only a clock that keeps jumping back can fill the journal within one window.
         let is_full = self.catalog.journal.len() as i64 > 2 * finest.window_s / finest.step_s;
@@ -163,7 +164,8 @@ impl UsageRecorder {
 
     /// Writes the head as segments, and merges the windows that have ended into the coarser tiers.
     fn seal(&mut self, sealed_s: i64, now_s: i64) -> HistoryResult {
-        let (head, tiers) = (mem::take(&mut self.head), self.options.tiers);
+        let head = mem::take(&mut self.head);
+        let tiers = self.options.tiers;
         self.catalog.journal.clear();
         for kind in UsageKind::ALL {
             let mut segment = self.catalog.new_segment(kind, 0, sealed_s);

@@ -150,7 +150,8 @@ impl UsageWorker {
         if directory.begin_attempt()? >= OPEN_ATTEMPTS_MAX {
             return Err(damaged("the server died repeatedly while opening it"));
         }
-        let (options, (sender, receiver)) = (self.options.clone(), mpsc::sync_channel(1));
+        let options = self.options.clone();
+        let (sender, receiver) = mpsc::sync_channel(1);
         let open = move || sender.send(UsageRecorder::open(&options, catalog)).is_ok();
         let spawned = thread::Builder::new()
             .name("usage-open".to_owned())

@@ -40,7 +40,8 @@ pub async fn explain_object(
 ) -> ReadResult<Why> {
     let requested: Value = read::get(client, path).await?;
     let own = ObjectOutline::read(&requested);
-    let (name, namespace) = (&own.metadata.name, own.metadata.namespace.as_str());
+    let name = &own.metadata.name;
+    let namespace = own.metadata.namespace.as_str();
     // A Pod is explained by its Task, and a Node by its Agent.
     let paired = match own.type_() {
         ("v1", "Pod") => Some(read::stoa_object(Some(namespace), "tasks", name)),
@@ -51,7 +52,8 @@ pub async fn explain_object(
         Some(path) => (&read::get(client, &path).await?, None),
         None => (&requested, singular),
     };
-    let (outline, missing) = (&ObjectOutline::read(object), Mutex::default());
+    let outline = &ObjectOutline::read(object);
+    let missing = Mutex::default();
     let diagnosis = Diagnosis::new(client, namespace)
         .at(now)
         .recording_missing(&missing);
@@ -136,8 +138,10 @@ fn named_in_fields(object: &Value, outline: &ObjectOutline) -> ReadResult<Vec<Wh
     let (agents, other): (Vec<String>, _) = match outline.type_() {
         (API_VERSION, "Task") => {
             let task: Task = decode(object)?;
-            let (status, namespace) = (task.status.unwrap_or_default(), task.metadata.namespace);
-            let (name, namespace) = (&task.spec.framework, namespace.as_deref());
+            let status = task.status.unwrap_or_default();
+            let namespace = task.metadata.namespace;
+            let name = &task.spec.framework;
+            let namespace = namespace.as_deref();
             (
                 refused_agents(status.waiting)
                     .chain(status.agent)

@@ -175,7 +175,8 @@ impl UndecodedList {
 
 /// Returns the text that arrives before the response ends, breaks or exceeds [`TEXT_BYTES_MAX`].
 pub(super) async fn text(client: &Client, path: &str) -> ReadResult<String> {
-    let (mut body, mut bytes) = (open(client, path, "*/*").await?.into_body(), Vec::new());
+    let mut body = open(client, path, "*/*").await?.into_body();
+    let mut bytes = Vec::new();
     while bytes.len() < TEXT_BYTES_MAX
         && let Some(Ok(frame)) = body.frame().await
     {

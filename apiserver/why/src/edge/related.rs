@@ -142,7 +142,8 @@ impl<'a> RelatedObjects<'a> {
             lines.extend(above.as_ref().map(pool::usage_line));
         }
         if let Some(status) = resource_pool.status.as_ref() {
-            let (running, waiting) = (status.running, status.waiting);
+            let running = status.running;
+            let waiting = status.waiting;
             lines.push(format!(
                 "{running} of its tasks are placed, {waiting} pending"
             ));

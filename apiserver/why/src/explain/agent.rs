@@ -36,10 +36,8 @@ pub(crate) fn describe(agent: &Agent, tasks: &[Task], reservations: &[Reservatio
     let all = status.allocatable.exact().unwrap_or_default();
     let free = in_whole_mebibytes(all.saturating_sub(&used));
     lines.push(format!("not used by any task: {free}"));
-    let (idle, taken) = (
-        status.revocable.exact().unwrap_or_default().get(CPUS),
-        used.get(REVOCABLE_CPUS),
-    );
+    let idle = status.revocable.exact().unwrap_or_default().get(CPUS);
+    let taken = used.get(REVOCABLE_CPUS);
     if !idle.is_zero() || !taken.is_zero() {
         lines.push(format!("requested and idle: cpus {idle}; revocable tasks have cpus {taken} of that, at idle priority"));
     }
@@ -109,7 +107,8 @@ fn tasks_by_framework(tasks: &[Task]) -> Vec<String> {
     let listed = frameworks.iter().take(FRAMEWORKS_MAX);
     let mut lines: Vec<String> = listed
         .map(|(framework, tasks)| {
-            let (count, used) = (tasks.len(), allocated(tasks.iter().copied()));
+            let count = tasks.len();
+            let used = allocated(tasks.iter().copied());
             let noun = if count == 1 { "task" } else { "tasks" };
             format!("runs {count} {noun} of framework {framework}: {used}")
         })
@@ -184,10 +183,8 @@ mod tests {
             "spec": { "pool": "q", "resources": { "cpus": "3" }, "exclusive": true },
             "status": { "bound": 1, "agents": ["a1"] },
         });
-        let (agent, reservation) = (
-            serde_json::from_value(agent).unwrap(),
-            serde_json::from_value(reservation).unwrap(),
-        );
+        let agent = serde_json::from_value(agent).unwrap();
+        let reservation = serde_json::from_value(reservation).unwrap();
         assert_eq!(
             describe(&agent, &[task("x"), task("y")], &[reservation]),
             [

@@ -10,11 +10,9 @@ use super::pool::format_resources;
 
 /// Explains a group: its size, and what keeps it from growing or shrinking.
 pub(crate) fn describe(group: &AgentGroup, now: Timestamp) -> Vec<String> {
-    let (name, spec, status) = (
-        group.name_any(),
-        &group.spec,
-        group.status.clone().unwrap_or_default(),
-    );
+    let name = group.name_any();
+    let spec = &group.spec;
+    let status = group.status.clone().unwrap_or_default();
     let mut lines = vec![format!(
         "agentgroup/{name} has {}: {} ready, {} starting, {} stopping",
         count(status.agents as usize, "agent"),

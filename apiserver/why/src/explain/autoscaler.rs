@@ -13,7 +13,8 @@ pub(crate) fn describe(
     target: Option<&WorkloadView>,
 ) -> Vec<String> {
     let name = scaler.metadata.name.as_deref().unwrap_or_default();
-    let (spec, status) = (&scaler.spec, scaler.status.clone().unwrap_or_default());
+    let spec = &scaler.spec;
+    let status = scaler.status.clone().unwrap_or_default();
     let to = &spec.scale_target_ref;
     let mut lines = vec![format!(
         "horizontalpodautoscaler/{name} keeps {}/{} between {} and {} replicas; it has {}",
@@ -36,10 +37,8 @@ pub(crate) fn describe(
     let problems = conditions.into_iter();
     let problems = problems.filter(|one| (one.type_ == "ScalingLimited") == (one.status == "True"));
     lines.extend(problems.map(|one| {
-        let (reason, message) = (
-            one.reason.unwrap_or_default(),
-            one.message.unwrap_or_default(),
-        );
+        let reason = one.reason.unwrap_or_default();
+        let message = one.message.unwrap_or_default();
         format!("{}={}: {reason}, {message}", one.type_, one.status)
     }));
     lines
@@ -71,7 +70,8 @@ fn metric_line(source: &ResourceMetricSource, current: &[MetricStatus]) -> Strin
 /// Names a container without the request that a utilisation is relative to.
 fn missing_request(source: &ResourceMetricSource, target: &WorkloadView) -> Option<String> {
     source.target.average_utilization?;
-    let (resource, pod) = (&source.name, target.spec.template.spec.as_ref()?);
+    let resource = &source.name;
+    let pod = target.spec.template.spec.as_ref()?;
     let container = pod.containers.iter().find(|container| {
         // A limit is the default of the request.
         let own = container.resources.iter().chain(&pod.resources);

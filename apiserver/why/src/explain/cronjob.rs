@@ -9,7 +9,8 @@ use k8s_openapi::api::batch::v1::CronJob;
 /// Explains a CronJob without its Jobs, starting with a one-line summary.
 pub(crate) fn describe(job: &CronJob, now: Timestamp) -> Vec<String> {
     let name = job.metadata.name.as_deref().unwrap_or_default();
-    let (spec, status) = (&job.spec, job.status.clone().unwrap_or_default());
+    let spec = &job.spec;
+    let status = job.status.clone().unwrap_or_default();
     let runs = runs(job, now);
     let state = match &runs {
         _ if spec.suspend == Some(true) => {

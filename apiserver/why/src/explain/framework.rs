@@ -230,7 +230,8 @@ fn format_demand(demand: &DemandStatus) -> String {
         }
         DemandSource::Agent => "; the size is a guess, for which no task is preempted: it has launched nothing that shows it",
     });
-    let (tasks, size) = (count(demand.count as usize, "task"), &demand.size);
+    let tasks = count(demand.count as usize, "task");
+    let size = &demand.size;
     format!(
         "{tasks} of {} without an offer{source}",
         format_resources(size)
@@ -252,7 +253,9 @@ fn format_past_offer(offer: &PastOffer) -> String {
         OfferOutcome::Expired => "expired",
         OfferOutcome::Rescinded => "rescinded",
     };
-    let (at, agent, resources) = (offer.at.0, &offer.agent, format_resources(&offer.resources));
+    let at = offer.at.0;
+    let agent = &offer.agent;
+    let resources = format_resources(&offer.resources);
     format!("offer {outcome} at {at}: {resources} on {agent}")
 }
 

@@ -60,7 +60,8 @@ pub(crate) fn excerpt(log: &str) -> Vec<String> {
     let matching = |is_it: fn(&str) -> bool| -> Vec<usize> {
         (0..lines.len()).filter(|at| is_it(lines[*at])).collect()
     };
-    let (mut shown, errors) = (matching(is_fatal), matching(has_error_word));
+    let mut shown = matching(is_fatal);
+    let errors = matching(has_error_word);
     if shown.is_empty() {
         shown.clone_from(&errors);
     }
@@ -107,7 +108,8 @@ fn without_stack_traces(log: &str) -> Vec<&str> {
         |line: &str| line.starts_with('\t') && (line.contains(".go:") || line.contains(".s:"));
     let is_python_file = |line: &str| line.starts_with("  File \"");
     let is_frame = |at: usize| {
-        let (line, text) = (all[at], all[at].trim_start());
+        let line = all[at];
+        let text = all[at].trim_start();
         let starts = |marks: &[&str]| marks.iter().any(|mark| text.starts_with(mark));
         is_indented(line) && (starts(&["at ", "... "]) || at > 0 && is_python_file(all[at - 1]))
             || is_python_file(line)

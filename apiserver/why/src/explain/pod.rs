@@ -72,10 +72,8 @@ pub(super) fn unfinished_sidecars(pod: &Pod) -> Option<String> {
         Some(found.map(|one| &*one.name).collect::<Vec<_>>().join(", "))
             .filter(|names| !names.is_empty())
     };
-    let (ended, running) = (
-        names(|it| it.terminated.is_some())?,
-        names(|it| it.running.is_some())?,
-    );
+    let ended = names(|it| it.terminated.is_some())?;
+    let running = names(|it| it.running.is_some())?;
     Some(format!(
         "container {ended} has completed, but {running} still runs; if that is a sidecar, move it to \
          initContainers with restartPolicy: Always"

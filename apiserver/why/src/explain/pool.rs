@@ -192,7 +192,8 @@ pub(crate) fn siblings_ahead(
 ) -> Option<String> {
     let parent = |pool: &ResourcePool| with_ancestors(name(pool)).nth(1).map(str::to_owned);
     let waits = |pool: &&ResourcePool| pool.status.as_ref().is_some_and(|s| s.waiting > 0);
-    let (own_share, own_parent) = (weighted_share(pool, total), parent(pool));
+    let own_share = weighted_share(pool, total);
+    let own_parent = parent(pool);
     if !waits(&pool) {
         return None;
     }

@@ -68,7 +68,8 @@ impl FailedProbe<'_> {
 
     /// Returns what is wrong with the probe, or with the place where the program listens.
     pub(crate) fn cause(&self, sockets: Option<&str>) -> Option<String> {
-        let (line, kind) = (LogLine::new(&self.message), &self.kind);
+        let line = LogLine::new(&self.message);
+        let kind = &self.kind;
         if line.says(&["failed no response within"]) {
             let seconds = self.probe.timeout_seconds.unwrap_or(1);
             return Some(format!(
@@ -173,7 +174,8 @@ mod tests {
                 "terminated: {{exitCode: 1, startedAt: '2026-01-01T00:00:00Z', finishedAt: '2026-01-01T00:00:{second}Z'}}"
             )
         };
-        let (early, late) = (ended("05"), ended("25"));
+        let early = ended("05");
+        let late = ended("25");
         let table = format!("
             running: {{}} | Connection refused | TCP 0.0.0.0:80 | but it listens on 0.0.0.0:80
             running: {{}} | Connection refused | TCP 127.0.0.1:81 | make it listen on 0.0.0.0:81

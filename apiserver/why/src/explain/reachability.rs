@@ -48,7 +48,8 @@ impl SampleEndpoint {
             let ready =
                 all.filter(|one| one.conditions.as_ref().and_then(|it| it.ready) != Some(false));
             ready.filter_map(|one| {
-                let (target, ports) = (one.target_ref.as_ref()?, slice.ports.iter().flatten());
+                let target = one.target_ref.as_ref()?;
+                let ports = slice.ports.iter().flatten();
                 Some(Self {
                     kind: target.kind.as_ref()?.to_lowercase(),
                     name: target.name.clone()?,

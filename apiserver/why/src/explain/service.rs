@@ -235,13 +235,11 @@ pub(crate) fn backend_problem(
     let found = ports.find(|port| {
         Some(port.port) == wanted.number || (port.name.is_some() && port.name == wanted.name)
     });
-    let (name, port) = (
-        &backend.name,
-        wanted
-            .number
-            .map(|number| number.to_string())
-            .or(wanted.name.clone())?,
-    );
+    let name = &backend.name;
+    let port = wanted
+        .number
+        .map(|number| number.to_string())
+        .or(wanted.name.clone())?;
     let Some(found) = found else {
         return Some(("BackendMissing", missing_port(service, &port)));
     };
@@ -297,10 +295,8 @@ pub(crate) fn host_closers(all: &[Ingress]) -> HostClosers<'_> {
             .any(|it| it.effect == ProblemEffect::HostsClosed)
     };
     let hosts = all.iter().filter(closes).flat_map(|one| {
-        let (namespace, name) = (
-            one.metadata.namespace.as_deref(),
-            one.metadata.name.as_deref(),
-        );
+        let namespace = one.metadata.namespace.as_deref();
+        let name = one.metadata.name.as_deref();
         ingress_hosts(one)
             .into_iter()
             .map(move |host| ((namespace, host), name.unwrap_or_default()))

@@ -163,7 +163,8 @@ impl<'a> ContainerSettings<'a> {
             return (context.read_only_root_filesystem? && !path.is_some_and(is_kernel_file))
                 .then(|| text.to_owned());
         };
-        let (name, at) = (&volume.name, &mount.mount_path);
+        let name = &volume.name;
+        let at = &mount.mount_path;
         if volume.config_map.is_some() || volume.secret.is_some() || volume.projected.is_some() {
             return Some(format!(
                 "the volume {name} at {at} is read-only, like every ConfigMap and Secret; copy its files to an emptyDir"
@@ -300,7 +301,9 @@ impl MountedPath<'_> {
         line: &LogLine<'_>,
         keys: Option<BTreeSet<String>>,
     ) -> Option<String> {
-        let (path, name, at) = (self.path, &self.volume.name, &self.mount.mount_path);
+        let path = self.path;
+        let name = &self.volume.name;
+        let at = &self.mount.mount_path;
         let inside = self.inside();
         if let Some(host) = &self.volume.host_path {
             let has_type = host

@@ -225,7 +225,8 @@ pub(crate) fn persistent_volume(volume: &PersistentVolume) -> Vec<String> {
     let status = volume.status.clone().unwrap_or_default();
     let phase = status.phase.as_deref().unwrap_or("Pending");
     let claim = storage::claim_ref(volume).map(|to| {
-        let (name, namespace) = (to.name.as_deref(), to.namespace.as_deref());
+        let name = to.name.as_deref();
+        let namespace = to.namespace.as_deref();
         (name.unwrap_or_default(), namespace.unwrap_or_default())
     });
     let uid = storage::claim_ref(volume).and_then(|to| to.uid.as_deref());
@@ -272,7 +273,8 @@ pub(crate) fn is_settled(volume: &VolumeObject) -> bool {
 /// Explains a Volume, starting with a one-line summary.
 pub(crate) fn volume(volume: &VolumeObject) -> Vec<String> {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
-    let (spec, status) = (&volume.spec, volume.status.clone().unwrap_or_default());
+    let spec = &volume.spec;
+    let status = volume.status.clone().unwrap_or_default();
     let agent = &spec.agent;
     let is_unusable = volume
         .condition("Ready")

@@ -167,10 +167,8 @@ fn is_initializing(pod: &Pod) -> bool {
 
 fn container_obstacle(container: &ContainerStatus, now: Timestamp) -> Option<PodObstacle> {
     let text = container_problem(container).or_else(|| pod::restart_note(container, now))?;
-    let (end, waiting) = (
-        pod::relevant_end(container, now),
-        pod::waiting_reason(container),
-    );
+    let end = pod::relevant_end(container, now);
+    let waiting = pod::waiting_reason(container);
     let name = container.name.clone();
     // A container alternates between an error, the backoff and the next run. All have one cause.
     let (key, is_shared) = match (waiting, end) {
@@ -216,7 +214,8 @@ pub(crate) fn condition_line(one: &Condition) -> String {
 
 /// Returns what the workload's spec, conditions and own warnings say about its state.
 pub(crate) fn controller_notes(workload: &WorkloadView, warnings: Vec<Event>) -> Vec<String> {
-    let (label, mut lines) = (workload.label(), Vec::new());
+    let label = workload.label();
+    let mut lines = Vec::new();
     if workload.spec.paused {
         lines.push(format!(
             "changes of its template wait for `stoa rollout resume {label}`"
@@ -323,7 +322,8 @@ mod tests {
     #[test]
     fn pods_are_grouped_by_their_root_cause() {
         let waiting = |reason: &str| json!({"waiting": {"reason": reason}});
-        let (exit, none) = (json!({"terminated": {"exitCode": 3}}), json!({}));
+        let exit = json!({"terminated": {"exitCode": 3}});
+        let none = json!({});
         let unscheduled = |message: &str| {
             let condition = json!({"type": "PodScheduled", "status": "False", "message": message});
             pod(&json!({"conditions": [condition]}))
@@ -393,10 +393,8 @@ mod tests {
     fn pods_that_hold_each_other_up_are_named() {
         use crate::workload::fixtures::read;
         let scheduled = "conditions: [{type: PodScheduled, status: 'True'}]";
-        let (runs, ended) = (
-            "ready: true, state: {running: {}}",
-            "state: {terminated: {exitCode: 0}}",
-        );
+        let runs = "ready: true, state: {running: {}}";
+        let ended = "state: {terminated: {exitCode: 0}}";
         for (spec, statuses, wanted) in [
             (
                 "restartPolicy: Never",

@@ -136,7 +136,8 @@ fn format_status(rotation: &Value) -> String {
         lines.push(format!("  server {name}: {reason}"));
     }
     if !status.late.is_empty() {
-        let (count, late) = (status.late_count, status.late.join(", "));
+        let count = status.late_count;
+        let late = status.late.join(", ");
         lines.push(format!("  {count} still with an old certificate: {late}"));
         if status.stage == "Done" {
             lines.push(REJOIN_HINT.to_owned());

@@ -185,7 +185,8 @@ impl SecretCommand {
         let (entries, name, type_) = match self {
             Self::Generic { data, type_ } => (data.entries()?, data.name, type_),
             Self::Tls { name, cert, key } => {
-                let (cert, key) = (read(&cert)?, read(&key)?);
+                let cert = read(&cert)?;
+                let key = read(&key)?;
                 check_key_pair(&cert, &key).map_err(CliError::new)?;
                 let entries = [("tls.crt".to_owned(), cert), ("tls.key".to_owned(), key)];
                 (entries.into(), name, Some("kubernetes.io/tls".to_owned()))
@@ -223,7 +224,8 @@ fn check_key_pair(cert: &[u8], key: &[u8]) -> Result<(), &'static str> {
 
 impl RegistryLoginFlags {
     fn docker_config(&self) -> Vec<u8> {
-        let (user, password) = (&self.docker_username, &self.docker_password);
+        let user = &self.docker_username;
+        let password = &self.docker_password;
         let auth = STANDARD.encode(format!("{user}:{password}"));
         let mut login = json!({"username": user, "password": password, "auth": auth});
         if let Some(email) = &self.docker_email {

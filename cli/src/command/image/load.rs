@@ -64,10 +64,12 @@ impl ArchiveFlags {
             );
         }
         if is_stdin {
-            let (reader, size) = (Box::new(tokio::io::stdin()), None);
+            let reader = Box::new(tokio::io::stdin());
+            let size = None;
             return Ok(ArchiveInput { reader, size, name });
         }
-        let (unreadable, word) = (format!("cannot read {}", file.display()), quoted(&file));
+        let unreadable = format!("cannot read {}", file.display());
+        let word = quoted(&file);
         let opened = tokio::fs::File::open(&file).await.map_err(|error| {
             let hint =
                 format!("for an image of Docker, run `docker save {word} | stoa image load -`");
@@ -80,17 +82,21 @@ impl ArchiveFlags {
                 .with_cause("it is a directory")
                 .hint(hint));
         }
-        let (reader, size) = (Box::new(opened), found.is_file().then_some(found.len()));
+        let reader = Box::new(opened);
+        let size = found.is_file().then_some(found.len());
         Ok(ArchiveInput { reader, size, name })
     }
 }
 
 pub(super) async fn run(mut input: ArchiveInput, targets: &ImageTargets) -> CliResult {
-    let (progress, mut queues, name) = (LoadProgress::default(), Vec::new(), input.name.take());
+    let progress = LoadProgress::default();
+    let mut queues = Vec::new();
+    let name = input.name.take();
     let sessions = join_all(targets.agents.iter().map(|agent| {
         let (queue, frames) = mpsc::channel(4);
         queues.push(queue);
-        let (path, progress) = (images_path(agent, name.as_deref()), &progress);
+        let path = images_path(agent, name.as_deref());
+        let progress = &progress;
         let report = move |text| drop(progress.borrow_mut().insert(agent, text));
         async move {
             let loaded = load_on_agent(&targets.cluster, &path, frames, input.size, report).await;
@@ -110,7 +116,8 @@ pub(super) async fn run(mut input: ArchiveInput, targets: &ImageTargets) -> CliR
         never = draw(&mut screen, &progress) => match never {},
     };
     screen.clear();
-    let (mut loaded, mut failures) = (BTreeMap::<String, Vec<&str>>::new(), Vec::new());
+    let mut loaded = BTreeMap::<String, Vec<&str>>::new();
+    let mut failures = Vec::new();
     let (results, uploaded) = results?;
     for (agent, result) in results {
         match result {
@@ -192,9 +199,8 @@ async fn load_on_agent(
     let opened = socket::dial(cluster.client(), path).await;
     let (writer, mut reader) = opened.map_err(|error| cluster.to_cli_error(error))?;
     let receive = async {
-        let (mut names, text) = (Vec::new(), |data: &[u8]| {
-            String::from_utf8_lossy(data).into_owned()
-        });
+        let mut names = Vec::new();
+        let text = |data: &[u8]| String::from_utf8_lossy(data).into_owned();
         while let Some(frame) = reader.recv_frame().await {
             match frame {
                 ChannelFrame::Data(STDOUT, name) => names.push(text(&name)),
@@ -224,7 +230,8 @@ async fn send(
     size: Option<u64>,
     report: &impl Fn(String),
 ) -> CliResult {
-    let (mut sent, total) = (0, size.map(|size| format!(" of {}", format_size(size))));
+    let mut sent = 0;
+    let total = size.map(|size| format!(" of {}", format_size(size)));
     while let Some(frame) = frames.recv().await {
         if let ChannelFrame::Data(_, chunk) = &frame {
             sent += chunk.len() as u64;

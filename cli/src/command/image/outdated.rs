@@ -20,7 +20,8 @@ pub(super) async fn report(
     targets: &ImageTargets,
     loaded: &BTreeMap<String, Vec<&str>>,
 ) -> CliResult {
-    let (cluster, mut new) = (&targets.cluster, NewImages::new());
+    let cluster = &targets.cluster;
+    let mut new = NewImages::new();
     for name in loaded.keys() {
         let (images, _was_printed) = targets.query(Some(name), CliRequest::get).await;
         let own = images.into_iter().filter(|(_, image)| image.name == *name);

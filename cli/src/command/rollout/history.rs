@@ -40,7 +40,8 @@ impl RolloutHistory {
         let own = sets.into_iter();
         let own = own.filter(|set| is_controlled_by(&set.metadata, &owner));
         let revisions = own.filter_map(|set| {
-            let (number, mut template) = (revision_of(&set.metadata)?, set.spec?.template?);
+            let number = revision_of(&set.metadata)?;
+            let mut template = set.spec?.template?;
             template
                 .metadata
                 .as_mut()?

@@ -22,8 +22,11 @@ pub(super) fn report(view: &WorkloadView, revision: i64) -> RolloutReport {
         | PodOwnerKind::ReplicationController
         | PodOwnerKind::Job => ("deployment", "replicas"),
     };
-    let (name, status, desired) = (view.name(), &view.status, view.desired());
-    let (updated, available) = (status.updated_replicas, status.available_replicas);
+    let name = view.name();
+    let status = &view.status;
+    let desired = view.desired();
+    let updated = status.updated_replicas;
+    let available = status.available_replicas;
     if view.updates_on_delete() {
         let text = "rollout status is only available for RollingUpdate strategy type";
         return RolloutReport::Failed(text.to_owned());
@@ -59,7 +62,8 @@ pub(super) fn report(view: &WorkloadView, revision: i64) -> RolloutReport {
 
 fn stateful_set(view: &WorkloadView) -> RolloutReport {
     let unready = view.desired().saturating_sub(view.status.ready_replicas);
-    let (updated, wanted) = (view.status.updated_replicas, view.desired_updated());
+    let updated = view.status.updated_replicas;
+    let wanted = view.desired_updated();
     if unready > 0 {
         RolloutReport::Waiting(format!("Waiting for {unready} pods to be ready..."))
     } else if updated < wanted {

@@ -36,7 +36,8 @@ pub(super) fn render(report: &ReplayReport) -> String {
         "POOL", "WEIGHT", "SHARE", "DUE", "WAITS", "P50", "P90", "P99", "LONGEST",
     ]);
     for pool in report.pools.iter().take(ROWS_MAX) {
-        let (share, due) = (percent(pool.share), percent(pool.due));
+        let share = percent(pool.share);
+        let due = percent(pool.due);
         let mut row = vec![pool.name.clone(), pool.weight.to_string(), share, due];
         row.extend(cells(&pool.waits));
         pools.add_row(row);
@@ -118,7 +119,8 @@ fn summary(report: &ReplayReport) -> Vec<String> {
     parts.push(if evictions.is_empty() {
         "evictions: none".to_owned()
     } else {
-        let (which, lost) = (evictions.join(", "), report.lost);
+        let which = evictions.join(", ");
+        let lost = report.lost;
         format!("evictions: {which}; {lost} of work was lost")
     });
     if report.tasks.timed_out > 0 {
@@ -149,7 +151,8 @@ fn cells(waits: &WaitStats) -> [String; 5] {
 pub(super) fn render_what_if(effect: &WhatIf) -> String {
     let mut pools = Grid::new(&["POOL", "WEIGHT", "SHARE", "DUE"]);
     for pool in &effect.pools {
-        let (before, after) = (pool.before, pool.after);
+        let before = pool.before;
+        let after = pool.after;
         pools.add_row(vec![
             pool.name.clone(),
             format!("{} -> {}", before.weight, after.weight),
@@ -168,8 +171,10 @@ pub(super) fn render_what_if(effect: &WhatIf) -> String {
     ] {
         let mut text = format!("{} would {verb}", count(moved.count, "task"));
         for task in moved.tasks.iter().take(ROWS_MAX) {
-            let (namespace, name, pool, agent) =
-                (&task.namespace, &task.name, &task.pool, &task.agent);
+            let namespace = &task.namespace;
+            let name = &task.name;
+            let pool = &task.pool;
+            let agent = &task.agent;
             text.push_str(&format!("\n  {namespace}/{name} of pool {pool} on {agent}"));
         }
         parts.push(text);

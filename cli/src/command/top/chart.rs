@@ -31,7 +31,8 @@ pub(super) fn charts(history: &UsageHistory, series: &UsageSeries) -> String {
             .strftime("%F %RZ")
             .to_string()
     };
-    let (since, until) = (time(history.since), time(history.until));
+    let since = time(history.since);
+    let until = time(history.until);
     let width = points.cpu_used.len();
     let rest = width.saturating_sub(since.len()).max(until.len() + 2);
     let axis = format!(
@@ -98,7 +99,8 @@ mod tests {
 
     #[test]
     fn zero_differs_from_a_gap_and_the_allocation_sets_the_scale() {
-        let (used, allocated) = ([Some(0.0), None, Some(1.0), Some(0.3)], [Some(2.0); 4]);
+        let used = [Some(0.0), None, Some(1.0), Some(0.3)];
+        let allocated = [Some(2.0); 4];
         assert_eq!(sparkline(&used, &allocated), "▁·▄▁");
         assert_eq!(sparkline(&[Some(0.0)], &[]), "▁");
         let plot = plot(&used, &allocated, format_cores);

@@ -60,7 +60,8 @@ pub(super) async fn print(args: &super::Args, cluster: &ClusterConnection) -> Cl
     output::warn(&history.warnings);
     // Less than a thousandth is no more than a restart of the server.
     if history.coverage < 0.999 && history.until > history.since {
-        let (server, percent) = (&history.server, (history.coverage * 1e3).floor() / 10.0);
+        let server = &history.server;
+        let percent = (history.coverage * 1e3).floor() / 10.0;
         let part = if percent == 0.0 && history.coverage > 0.0 {
             "less than 0.1%".to_owned()
         } else {
@@ -158,7 +159,8 @@ fn averages(
     series: &UsageSeries,
 ) -> UsageQuantities<Option<f64>> {
     let recorded_s = history.coverage * (history.until - history.since) as f64;
-    let (sum, totals) = (&series.sum, &series.sum.totals);
+    let sum = &series.sum;
+    let totals = &series.sum.totals;
     let over = |total: f64, own_s: f64| {
         (own_s > 0.0).then(|| {
             total
@@ -193,7 +195,8 @@ fn table(args: &super::Args, history: &UsageHistory) -> String {
     let mut grid = Grid::new(&headings[skipped..]);
     let cell = |value: Option<f64>, format: fn(f64) -> String| value.map_or("-".to_owned(), format);
     for series in &history.series {
-        let (average, points) = (averages(args.of, history, series), &series.points);
+        let average = averages(args.of, history, series);
+        let points = &series.points;
         let cells = [
             series.namespace.clone().unwrap_or_default(),
             series.name.clone(),

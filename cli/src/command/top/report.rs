@@ -24,7 +24,8 @@ pub(super) fn csv(of: TopKind, history: &UsageHistory) -> String {
 }
 
 fn row(history: &UsageHistory, series: &UsageSeries) -> String {
-    let (sum, totals) = (&series.sum, &series.sum.totals);
+    let sum = &series.sum;
+    let totals = &series.sum.totals;
     let names = [
         series.namespace.as_ref(),
         Some(&series.name),

@@ -28,7 +28,8 @@ struct ShareRow {
 impl ShareRow {
     fn new(cells: Vec<String>, used: &ResourceList) -> Self {
         let used = used.exact().unwrap_or_default();
-        let (cpus, mem) = (used.get("cpus"), used.get("mem"));
+        let cpus = used.get("cpus");
+        let mem = used.get("mem");
         Self { cells, cpus, mem }
     }
 }

@@ -225,7 +225,8 @@ async fn log_output(
     token: Option<String>,
     last: Arc<Mutex<VecDeque<String>>>,
 ) {
-    let (mut reader, mut bytes) = (BufReader::new(pipe), Vec::new());
+    let mut reader = BufReader::new(pipe);
+    let mut bytes = Vec::new();
     while (&mut reader)
         .take(READ_BYTES_MAX)
         .read_until(b'\n', &mut bytes)

@@ -250,10 +250,8 @@ impl ProvisionService {
 
     /// Lets a standby take over at once. Otherwise it does so when the lease has ended.
     async fn release(&mut self) {
-        let (groups, name) = (
-            Api::<AgentGroup>::all(self.hosts.home.clone()),
-            &self.hosts.group.0,
-        );
+        let groups = Api::<AgentGroup>::all(self.hosts.home.clone());
+        let name = &self.hosts.group.0;
         let Ok(group) = in_time(groups.get(name)).await else {
             return;
         };
@@ -271,10 +269,8 @@ async fn perform(
     action: ProvisionAction,
     control: CommandControl,
 ) -> Option<ProvisionEvent> {
-    let (agents, params) = (
-        Api::<Agent>::all(hosts.home.clone()),
-        PatchParams::default(),
-    );
+    let agents = Api::<Agent>::all(hosts.home.clone());
+    let params = PatchParams::default();
     match action {
         ProvisionAction::WriteLease(patch) => {
             return Some(ProvisionEvent::LeaseWritten(
@@ -339,10 +335,8 @@ async fn stop(hosts: &GroupHosts, agent: &str) -> Result<(), String> {
 }
 
 async fn write_lease(hosts: &GroupHosts, patch: Value) -> Option<Box<AgentGroup>> {
-    let (groups, patch) = (
-        Api::<AgentGroup>::all(hosts.home.clone()),
-        Patch::Merge(patch),
-    );
+    let groups = Api::<AgentGroup>::all(hosts.home.clone());
+    let patch = Patch::Merge(patch);
     written(
         hosts,
         in_time(groups.patch_status(&hosts.group.0, &PatchParams::default(), &patch)).await,

@@ -213,7 +213,8 @@ impl ReplayAgents {
             }
         }
         let Some((task, state)) = now else { return };
-        let (profile, pool) = (self.profile(task), charged_pool(cache, task));
+        let profile = self.profile(task);
+        let pool = charged_pool(cache, task);
         let job = task.group.as_ref().unwrap_or(key).clone();
         let amount = task.charged_resources().without_ports();
         if entry.is_none() && task.attempt == 0 {

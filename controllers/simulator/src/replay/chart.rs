@@ -127,7 +127,8 @@ impl ReplayReport {
             ),
             ("Tasks", vec![running, waiting], AxisUnit::Count),
         ];
-        let (height, label) = (HEADING_HEIGHT + PANEL_SPACING * 4.0, escape(title));
+        let height = HEADING_HEIGHT + PANEL_SPACING * 4.0;
+        let label = escape(title);
         let mut svg = format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" \
              aria-label=\"{label}\"><title>{label}</title><style>{STYLE}</style>\n"
@@ -197,7 +198,8 @@ impl ReplayReport {
     fn draw_panel(&self, svg: &mut String, top: f64, lines: &[ChartSeries], unit: AxisUnit) {
         let values = lines.iter().flat_map(|line| &line.values).copied();
         let vertical = ChartAxis::new(values.fold(1.0, f64::max), unit, 5);
-        let (right, bottom) = (WIDTH - RIGHT, top + HEIGHT);
+        let right = WIDTH - RIGHT;
+        let bottom = top + HEIGHT;
         let lasted_ms = to_f64(self.lasted.ms().max(1));
         let x_of = |ms: f64| LEFT + (right - LEFT) * ms / lasted_ms;
         let y_of = |value: f64| bottom - HEIGHT * value / vertical.end;
@@ -219,13 +221,15 @@ impl ReplayReport {
             draw_text(svg, x, bottom + 20.0, "m", label);
         }
         for line in lines {
-            let (colour, dashed) = (line.colour, if line.is_dashed { " d" } else { "" });
+            let colour = line.colour;
+            let dashed = if line.is_dashed { " d" } else { "" };
             push(
                 svg,
                 format_args!("<polyline class=\"c{colour}{dashed}\" points=\""),
             );
             for (sample, value) in self.course.iter().zip(&line.values) {
-                let (x, y) = (x_of(to_f64(sample.at.ms())), y_of(*value));
+                let x = x_of(to_f64(sample.at.ms()));
+                let y = y_of(*value);
                 push(svg, format_args!("{x:.1},{y:.1} "));
             }
             svg.push_str("\"/>\n");
@@ -234,7 +238,9 @@ impl ReplayReport {
 }
 
 fn draw_legend(svg: &mut String, top: f64, lines: &[ChartSeries]) {
-    let (from, to, mut y) = (WIDTH - RIGHT + 14.0, WIDTH - RIGHT + 34.0, top + 10.0);
+    let from = WIDTH - RIGHT + 14.0;
+    let to = WIDTH - RIGHT + 34.0;
+    let mut y = top + 10.0;
     for line in lines.iter().filter(|line| !line.is_dashed) {
         let colour = line.colour;
         push(

@@ -210,7 +210,8 @@ impl<'a> ReplayDriver<'a> {
         let tasks = cache.tasks.iter().filter(|it| it.awaits_parents());
         let groups = cache.groups.iter().filter(|it| it.awaits_parents());
         let mut keys = tasks.map(|it| &it.key).chain(groups.map(|it| &it.key));
-        let (first, count) = (keys.next()?, 1 + keys.count());
+        let first = keys.next()?;
+        let count = 1 + keys.count();
         Some(format!(
             "dependants that are left out, because a parent is missing or has not ended as required: \
              {count}, such as {first}"
@@ -222,7 +223,8 @@ impl<'a> ReplayDriver<'a> {
         let (resource, object) = job.object();
         // The server model would replace a group.
         if self.server.objects.get(resource, &job.key).is_some() {
-            let (what, why) = (job.key.to_string(), "its name is in use".to_owned());
+            let what = job.key.to_string();
+            let why = "its name is in use".to_owned();
             return Err(ReplayError::Rejected { what, why });
         }
         self.agents.register(job);
@@ -341,7 +343,8 @@ impl<'a> ReplayDriver<'a> {
     /// Delivers watch events to the controllers and lets the agents react. Returns false if there
     /// were none.
     fn deliver_events(&mut self) -> bool {
-        let (mut busy, mut touched) = (false, BTreeSet::new());
+        let mut busy = false;
+        let mut touched = BTreeSet::new();
         for resource in resources() {
             while let Some(event) = self.server.objects.deliver(resource) {
                 busy = true;

@@ -34,7 +34,8 @@ impl TryFrom<Value> for DurationRange {
             });
         };
         let read = |text: &str| text.parse::<Span>().map_err(|error| error.to_string());
-        let (min, max) = (read(min)?, read(max)?);
+        let min = read(min)?;
+        let max = read(max)?;
         if max < min {
             return Err(format!("{value} ends before it starts"));
         }

@@ -67,7 +67,8 @@ pub(super) fn fair_shares(
             continue;
         }
         node.demand = node.demand.min(settings(name).limit);
-        let (has, wants) = (node.allocated, node.demand);
+        let has = node.allocated;
+        let wants = node.demand;
         let parent = name.rsplit_once('.').map_or("", |(parent, _)| parent);
         if let Some(above) = nodes.get_mut(parent) {
             above.allocated += has;
@@ -84,7 +85,8 @@ pub(super) fn fair_shares(
         if name.is_empty() {
             node.fair = node.allocated;
         }
-        let (own, amount) = (node.own, node.fair);
+        let own = node.own;
+        let amount = node.fair;
         let below = children.remove(name).unwrap_or_default().into_iter();
         let wanting = below.map(|child| {
             let wants = nodes.get(child).map_or(0.0, |node| node.demand);

@@ -165,7 +165,8 @@ impl ReplayMeter {
 
     /// Builds the report.
     pub(super) fn report(self, cache: &ObjectCache, notes: Vec<String>) -> ReplayReport {
-        let (mut course, mean) = (self.series.samples(), self.series.mean());
+        let mut course = self.series.samples();
+        let mean = self.series.mean();
         self.jobs.fill(&mut course, self.elapsed_ms, &self.capacity);
         let resources = mean.used.iter().map(|(name, mean)| {
             let samples = course.iter().filter_map(|sample| sample.used.get(name));

@@ -200,7 +200,8 @@ impl ReplayPlan {
 
     /// Checks that hosts start in time. An agent whose group is not in the plan stays.
     fn complete_groups(&mut self) -> Result<(), ReplayError> {
-        let (groups, start) = (self.keys("agentgroups"), self.host_start());
+        let groups = self.keys("agentgroups");
+        let start = self.host_start();
         for (_, object) in &mut self.objects {
             let group = object["spec"]["group"]["name"].as_str();
             if group.is_some_and(|name| !groups.contains(&ObjectKey::new("", name))) {

@@ -87,7 +87,8 @@ impl TimeSeries {
 
     /// Returns the mean over the whole series.
     pub(super) fn mean(&self) -> ReportSample {
-        let (mut ms, mut sums) = (0, ReportSample::default());
+        let mut ms = 0;
+        let mut sums = ReportSample::default();
         for bucket in &self.buckets {
             ms += bucket.ms;
             add(&mut sums, &bucket.sums, 1.0);

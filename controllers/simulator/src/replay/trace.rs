@@ -150,7 +150,8 @@ impl TraceReader {
         layouts: &'static [TraceLayout],
     ) -> Result<Option<&'static str>, TraceError> {
         let mut table = TraceTable::new(layouts, self.format);
-        let (mut bytes, mut line) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut line = 0;
         while read_line(&mut text, &mut bytes)? {
             line += 1;
             let result = table.parse_line(&String::from_utf8_lossy(&bytes), &mut self.records);

@@ -211,7 +211,8 @@ impl<'a> CapacityPlanner<'a> {
             }
             used.push(at);
         }
-        let (shares, total) = (&self.allocator.shares, unit.total());
+        let shares = &self.allocator.shares;
+        let total = unit.total();
         while shares.has_unmet_guarantees() && !unit.is_critical() {
             let excess = shares.withheld_excess(&pool.name, &self.free, &total);
             if excess.is_zero() {
@@ -242,7 +243,8 @@ impl<'a> CapacityPlanner<'a> {
         wanted: (&ColocatedRequest<'_>, &PlacementRequest<'_>),
         progress: &mut ClassProgress,
     ) -> Option<usize> {
-        let (id, resources) = (wanted.1.shapes.first()?.id, wanted.1.resources);
+        let id = wanted.1.shapes.first()?.id;
+        let resources = wanted.1.resources;
         let known = progress
             .cursors
             .iter()

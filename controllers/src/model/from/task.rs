@@ -348,8 +348,8 @@ mod tests {
             (vec!["Killed"], false),
             (vec!["Pending", "Killed"], false),
         ] {
-            let (mut cache, mut shapes) =
-                (KindCache::<CachedTask>::default(), ShapeInterner::default());
+            let mut cache = KindCache::<CachedTask>::default();
+            let mut shapes = ShapeInterner::default();
             for state in &states {
                 let task = json!({
                     "apiVersion": "stoa.dev/v1", "kind": "Task",

@@ -172,7 +172,8 @@ impl<'a> VictimSearch<'a> {
         member: &ColocatedRequest<'_>,
         request: &PlacementRequest<'_>,
     ) -> Option<(&'a CachedAgent, Vec<Victim<'a>>)> {
-        let (mut candidates, mut examined) = (Vec::new(), 0);
+        let mut candidates = Vec::new();
+        let mut examined = 0;
         for agent in self
             .agents_with_victims()
             .filter_map(|name| self.cache.agents.get(name))
@@ -237,7 +238,8 @@ impl<'a> VictimSearch<'a> {
         count: usize,
     ) -> Vec<PackingSlot<'a>> {
         let slots = self.ledger.by_load().filter_map(|(_, name)| {
-            let (agent, account) = (self.cache.agents.get(name)?, self.account(draft, name)?);
+            let agent = self.cache.agents.get(name)?;
+            let account = self.account(draft, name)?;
             let groups = self.groups_on(draft, name, &self.shortage(&account, &self.policy.total));
             let tasks = groups
                 .iter()
@@ -280,10 +282,8 @@ impl<'a> VictimSearch<'a> {
             .iter()
             .take_while(|offer| offer.target.agent == *agent)
         {
-            let (owner, sources) = (
-                ChargeOwner::Offer(offer.key.clone()),
-                (&offer.charged_reserved, &offer.target.source),
-            );
+            let owner = ChargeOwner::Offer(offer.key.clone());
+            let sources = (&offer.charged_reserved, &offer.target.source);
             account = account.without_charge(&owner, sources, &offer.charged);
         }
         if self.budgets.is_none() {

@@ -68,7 +68,8 @@ impl UnmetGuarantees {
 }
 
 fn requests_by_pool(cluster: &ReconcileContext<'_>) -> BTreeMap<ObjectName, Resources> {
-    let (cache, mut requests) = (cluster.cache, BTreeMap::<ObjectName, Resources>::new());
+    let cache = cluster.cache;
+    let mut requests = BTreeMap::<ObjectName, Resources>::new();
     for (framework, class, ..) in cluster.queue.classes() {
         let pools = cache
             .queued_framework(framework)

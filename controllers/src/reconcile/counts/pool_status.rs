@@ -35,7 +35,8 @@ impl CountsReconciler {
         pool: &CachedPool,
         now_ms: u64,
     ) -> Option<ReconcileWrite> {
-        let (shares, stored) = (cluster.shares, &pool.status);
+        let shares = cluster.shares;
+        let stored = &pool.status;
         let counts = self.task_counts.pool(&pool.name);
         let mut conditions = stored.conditions.clone();
         let guaranteed = unmet.condition(cluster, pool, counts.waiting, now_ms);

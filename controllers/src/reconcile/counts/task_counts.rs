@@ -230,7 +230,8 @@ mod tests {
 
     #[test]
     fn pool_counts_descendants_once_the_framework_is_known() {
-        let (f, mut task_counts) = (ObjectKey::new("default", "f"), TaskCountIndex::default());
+        let f = ObjectKey::new("default", "f");
+        let mut task_counts = TaskCountIndex::default();
         let one = TaskCounts {
             running: 1,
             waiting: 2,

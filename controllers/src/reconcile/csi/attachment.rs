@@ -42,7 +42,8 @@ pub(super) fn operations(
     key: &ObjectKey,
 ) -> Option<Vec<TransactionOperation>> {
     let cached = cache.attachments.get(key)?;
-    let (attachment, object) = (&cached.object, object_ref(&**cached));
+    let attachment = &cached.object;
+    let object = object_ref(&**cached);
     let volume = csi::attached_volume(attachment)?;
     let is_orphaned = cache
         .agents

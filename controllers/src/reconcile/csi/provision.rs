@@ -111,7 +111,8 @@ pub(super) fn for_volume(
     key: &ObjectKey,
 ) -> Option<Vec<TransactionOperation>> {
     let cached = cache.volumes.get(key)?;
-    let (volume, meta) = (&cached.object, &cached.meta);
+    let volume = &cached.object;
+    let meta = &cached.meta;
     let spec = volume.spec.csi.as_ref()?;
     let created = volume.status.as_ref().and_then(|own| own.csi.as_ref());
     let claim = volume.annotations().get(PROVISIONING_ANNOTATION);
@@ -189,7 +190,8 @@ fn bind(
     claim: &RawObject<PersistentVolumeClaim>,
     data: &CachedVolume,
 ) -> Option<Vec<TransactionOperation>> {
-    let (spec, status) = (data.object.spec.csi.as_ref()?, data.object.status.as_ref()?);
+    let spec = data.object.spec.csi.as_ref()?;
+    let status = data.object.status.as_ref()?;
     let created = status.csi.as_ref()?;
     let affinity =
         csi::topology_terms(&created.topologies).map(|node_selector_terms| VolumeNodeAffinity {

@@ -124,7 +124,8 @@ fn next_state(
         WorkProgress::Failed if required == RequiredEnd::Success => (NeverMet, "has failed"),
         WorkProgress::Failed => (Met, "has failed"),
     };
-    let (parent, verb) = (&dependency.parent, verb(required));
+    let parent = &dependency.parent;
+    let verb = verb(required);
     let message = match state {
         Met => format!("{parent} {phrase}"),
         Waiting => format!("waits for {parent} to {verb}"),

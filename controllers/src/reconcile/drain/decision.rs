@@ -87,10 +87,8 @@ pub(super) fn decide(
     may_stop: impl FnOnce() -> Result<(), ObjectKey>,
     now_ms: u64,
 ) -> DrainDecision {
-    let (drain, taint) = (
-        transitions::active_drain(agent).filter(|_| !stays_during_drain(&task.shape)),
-        taints::first_eviction(cache, task, &agent.taints, HoldScope::Cluster, now_ms),
-    );
+    let drain = transitions::active_drain(agent).filter(|_| !stays_during_drain(&task.shape));
+    let taint = taints::first_eviction(cache, task, &agent.taints, HoldScope::Cluster, now_ms);
     let tainted = taint.filter(|(at_ms, _)| *at_ms <= now_ms);
     let is_ending = notice_ms(task, agent).is_some_and(|at_ms| at_ms <= now_ms);
     if drain.is_none() && tainted.is_none() && !is_ending {

@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn agent_has_at_most_one_timer() {
-        let (mut alarms, [a, b]) = (DrainTimers::default(), ["a", "b"].map(ObjectName::from));
+        let mut alarms = DrainTimers::default();
+        let [a, b] = ["a", "b"].map(ObjectName::from);
         alarms.set(&a, Some(5));
         alarms.set(&b, Some(7));
         alarms.set(&a, Some(9));

@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn history_keeps_the_newest_and_unacknowledged_tasks() {
-        let (mut history, none) = (CompletedHistory::default(), json!([]));
+        let mut history = CompletedHistory::default();
+        let none = json!([]);
         let unheard = task("unheard", 1, &json!([{}]));
         assert_eq!(history.insert(&unheard, false), None);
         for n in 0..TASKS_MAX as u64 {

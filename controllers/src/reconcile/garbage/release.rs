@@ -111,7 +111,8 @@ impl GarbageCollector {
                 let operation = self.check_owners(cache, &one, &dependent);
                 writes.extend(operation.map(|operation| reconcile_write(object, operation)));
             } else if let Some(finalizer) = foreign_finalizer(&dependent) {
-                let (kind, name) = (&one.resource_type.kind, &one.key.name);
+                let kind = &one.resource_type.kind;
+                let name = &one.key.name;
                 // Events about a cluster-scoped owner go to the `default` namespace, so they must
                 // not name dependents in other namespaces.
                 let same_namespace = object.resource_type.namespaced
@@ -201,7 +202,8 @@ impl GarbageCollector {
     /// Whether `object` is the object with `uid`, or waits directly or transitively for that
     /// object's deletion.
     fn waits_for(&self, cache: &ObjectCache, object: &ObjectRef, uid: &str) -> bool {
-        let (mut open, mut known) = (vec![object], BTreeSet::new());
+        let mut open = vec![object];
+        let mut known = BTreeSet::new();
         while let Some(object) = open.pop() {
             let Some(meta) = self.meta(cache, object) else {
                 continue;

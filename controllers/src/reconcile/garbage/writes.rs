@@ -74,7 +74,8 @@ pub(super) fn event(
     message: &str,
     now_ms: u64,
 ) -> TransactionOperation {
-    let (resource, key) = (&object.resource_type, &object.key);
+    let resource = &object.resource_type;
+    let key = &object.key;
     let kind = (&*resource.api_version, &*resource.kind);
     let report = EventReport {
         about: object_reference(kind, (&key.namespace, &key.name), uid),

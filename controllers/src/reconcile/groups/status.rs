@@ -207,7 +207,8 @@ fn created_condition(
     members: &[MemberDiff<'_>],
     rejection: Option<&str>,
 ) -> CreatedCondition {
-    let (mut taken, mut leaving) = (Vec::new(), Vec::new());
+    let mut taken = Vec::new();
+    let mut leaving = Vec::new();
     for member in members {
         let name = &member.key.name;
         match &member.action {

@@ -146,7 +146,8 @@ fn update_task(task: &CachedTask, member: &MemberDiff<'_>) -> TransactionOperati
     let mut spec = member.entry.fields();
     // If a user killed the task, leave it killed, unless the `killed` field of the member's entry
     // in the group's spec changed.
-    let (now, before) = (member.entry.spec.killed, member.record);
+    let now = member.entry.spec.killed;
+    let before = member.record;
     if before.is_some_and(|before| before.killed == now) {
         spec.remove("killed");
     } else {

@@ -122,7 +122,8 @@ pub(in crate::reconcile) fn unreachable_message(
     agent: &CachedAgent,
     task: &Arc<CachedTask>,
 ) -> String {
-    let (name, since) = (&agent.name, txn::format_time(agent.since_ms));
+    let name = &agent.name;
+    let since = txn::format_time(agent.since_ms);
     let at_ms = replacement_ms(cache, agent, &colocated_tasks(cache, task));
     let next = match (
         cache.recovery.held_by(HoldScope::LostHosts),

@@ -122,7 +122,8 @@ fn evaluate(
 }
 
 fn deletion_failures(contents: &NamespaceContents) -> DeletionProblem {
-    let (count, all) = (contents.failures.len(), contents.failures.join(", "));
+    let count = contents.failures.len();
+    let all = contents.failures.join(", ");
     let text = format!("Failed to delete all resource types, {count} remaining: {all}");
     (count > 0).then_some(("ContentDeletionFailed", text))
 }

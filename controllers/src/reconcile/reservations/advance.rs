@@ -104,8 +104,10 @@ pub(super) fn yield_to_own_tasks(
 /// Keeps the planned agents that still suit, and adds others: ready ones first, then hosts that are
 /// starting. A planned agent that is unavailable stays only if no other is found.
 fn choose(fit: &BookingFit<'_>, choice: &mut ReservationChoice) {
-    let (cache, reservation) = (fit.cluster.cache, fit.reservation);
-    let (planned, count) = (&reservation.status.planned, reservation.count);
+    let cache = fit.cluster.cache;
+    let reservation = fit.reservation;
+    let planned = &reservation.status.planned;
+    let count = reservation.count;
     let mut quota = BookingQuota::new(fit);
     let mut spare: Vec<(ObjectName, ReservationObstacle)> = Vec::new();
     let known = planned.iter();

@@ -280,7 +280,8 @@ pub(super) fn evictions_needed(
 ) -> Option<usize> {
     let account = ledger.get(agent)?;
     check_no_other_reservation(account, reservation).ok()?;
-    let (mut count, mut freed) = (0, account.uncharged());
+    let mut count = 0;
+    let mut freed = account.uncharged();
     for task in foreign_tasks(cache, reservation, agent) {
         if !restarts_elsewhere(task) {
             return None;

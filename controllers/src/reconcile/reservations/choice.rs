@@ -83,7 +83,8 @@ fn choose(
     choice: &mut ReservationChoice,
     now_ms: u64,
 ) {
-    let (cache, ledger) = (cluster.cache, &*cluster.ledger);
+    let cache = cluster.cache;
+    let ledger = &*cluster.ledger;
     let spare = choice.keep_chosen(cache, ledger, (reservation, origin), now_ms);
     choice.waiting = cluster
         .demands

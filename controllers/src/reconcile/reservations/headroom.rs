@@ -73,7 +73,8 @@ impl<'a> ReservationHeadroom<'a> {
     /// # Errors
     /// Returns the limit that would be exceeded. Nothing is counted in that case.
     pub(super) fn admit(&mut self, agent: &str) -> Result<(), ReservationObstacle> {
-        let (cache, reservation) = (self.cluster.cache, self.reservation);
+        let cache = self.cluster.cache;
+        let reservation = self.reservation;
         let account = self.cluster.ledger.get(agent);
         let Some(account) = account.filter(|_| !self.levels.is_empty()) else {
             return Ok(());
@@ -186,7 +187,8 @@ pub(super) fn check_limits(
 ) -> Result<(), LimitExceeded> {
     for (resource, limit) in &pool.limits {
         let limit = Milli::new(*limit).unwrap_or_default();
-        let (used, requested) = (used.get(resource), requested.get(resource));
+        let used = used.get(resource);
+        let requested = requested.get(resource);
         if !requested.is_zero() && used.as_u128() + requested.as_u128() > limit.as_u128() {
             return Err(LimitExceeded {
                 pool: ObjectName::clone(&pool.name),

@@ -87,10 +87,8 @@ pub(super) fn build_advance_status(
     };
     let is_growing = report.growth_ms.is_some_and(|at_ms| at_ms <= now_ms);
     let message = (!report.is_whole).then(|| {
-        let (found, count) = (
-            choice.agents.len() - choice.lacking.len(),
-            reservation.count,
-        );
+        let found = choice.agents.len() - choice.lacking.len();
+        let count = reservation.count;
         let reasons = explain(choice, &reservation.key.namespace);
         let earliest = report.earliest_ms.map(txn::format_time);
         let growth = report.growth_ms.map(txn::format_time);

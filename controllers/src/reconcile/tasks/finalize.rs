@@ -36,7 +36,8 @@ pub(in crate::reconcile) fn remove_agent_finalizer(task: &CachedTask) -> Transac
 /// Returns the write that sets a pending task's state to `Killed`. The task is not bound to an
 /// agent, so no agent will write that status.
 fn kill(task: &CachedTask, now_ms: u64) -> TransactionOperation {
-    let (state, reason) = (TaskState::Killed, "KilledBeforeStart");
+    let state = TaskState::Killed;
+    let reason = "KilledBeforeStart";
     let message = "killed before it was placed";
     let status = json!({
         "state": state,

@@ -189,7 +189,8 @@ impl HoldPlanner<'_> {
 fn take_first(candidates: &mut Vec<StarvedUnit>, shares: &Shares) -> Option<StarvedUnit> {
     let all = candidates.iter().enumerate();
     let (first, _) = all.reduce(|best, other| {
-        let (ours, theirs) = (&other.1.contender, &best.1.contender);
+        let ours = &other.1.contender;
+        let theirs = &best.1.contender;
         let is_first = ours.framework != theirs.framework
             && if other.1.is_overdue == best.1.is_overdue {
                 shares.precedence(ours, theirs).is_some()

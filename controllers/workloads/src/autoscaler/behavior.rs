@@ -76,7 +76,8 @@ impl ScaleHistory {
         now: Timestamp,
     ) -> (i32, LimitReason) {
         let step = |is_up| rules(spec, is_up).and_then(|it| self.step_max(it, is_up, current, now));
-        let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
+        let min = spec.min_replicas.unwrap_or(1);
+        let max = spec.max_replicas;
         // Without rules, the replicas may double or reach 4, and fall at any rate.
         let up = current.saturating_add(step(true).unwrap_or(current.max(4 - current)));
         let down = current - step(false).unwrap_or(current);
@@ -100,7 +101,8 @@ impl ScaleHistory {
         let steps = rules.policies.iter().flatten().map(|policy| {
             let changes = recent(&self.changes, policy.period_seconds, now);
             let changed: i64 = changes.map(i64::from).sum();
-            let (start, value) = (i64::from(current) - changed, i64::from(policy.value));
+            let start = i64::from(current) - changed;
+            let value = i64::from(policy.value);
             let allowed = match &*policy.type_ {
                 "Percent" => start.saturating_mul(value).saturating_add(99) / 100,
                 _ => value,

@@ -95,10 +95,8 @@ impl MetricInputs<'_> {
         let sum = amounts
             .reduce(|sum, amount| Ok(sum? + amount?))
             .ok_or("the adapter reports no value")??;
-        let (replicas, mut current) = (
-            i128::from(self.replicas.max(1)),
-            MetricValueStatus::default(),
-        );
+        let replicas = i128::from(self.replicas.max(1));
+        let mut current = MetricValueStatus::default();
         let positive =
             |amount: &Option<Quantity>| thousandths(amount.as_ref()?).filter(|it| *it > 0);
         let (total, pods) = if let Some(average) = positive(&target.average_value) {

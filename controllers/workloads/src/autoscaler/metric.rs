@@ -136,7 +136,8 @@ impl MetricInputs<'_> {
                 return (status, Err(("FailedGetContainerResourceMetric", error)));
             }
         };
-        let (name, is_relative) = (resource.clone(), current.average_utilization.is_some());
+        let name = resource.clone();
+        let is_relative = current.average_utilization.is_some();
         status.type_.clone_from(&spec.type_);
         match container.map(str::to_owned) {
             Some(container) => {
@@ -185,7 +186,8 @@ impl MetricInputs<'_> {
                 ..missing
             })
         };
-        let (used, target) = (total.used * 100, total.target);
+        let used = total.used * 100;
+        let target = total.target;
         let excess = if is_up { used - target } else { target - used };
         if excess * 1_000 / target <= self.tolerance(is_up) {
             return Ok((self.replicas, current));
@@ -291,7 +293,8 @@ impl ResourceMetric<'_> {
             let sidecars = init.filter(|one| one.restart_policy.as_deref() == Some("Always"));
             spec.containers.iter().chain(sidecars)
         });
-        let (resource, name) = (self.resource, pod.name());
+        let resource = self.resource;
+        let name = pod.name();
         let requests = containers
             .filter(|it| self.applies_to(&it.name))
             .map(|one| {

@@ -103,7 +103,8 @@ impl<'a> DaemonChanges<'a> {
     }
 
     fn replace(&mut self, nodes: &[&DaemonNode<'a>], unavailable_max: usize) {
-        let (mut allowed, mut candidates) = (unavailable_max, Vec::new());
+        let mut allowed = unavailable_max;
+        let mut candidates = Vec::new();
         for node in nodes
             .iter()
             .filter(|node| node.fit == DaemonFit::Runs || !node.pods.is_empty())
@@ -121,7 +122,8 @@ impl<'a> DaemonChanges<'a> {
     }
 
     fn surge(&mut self, nodes: &[&DaemonNode<'a>], surge_max: usize) {
-        let (mut allowed, mut candidates) = (surge_max, Vec::new());
+        let mut allowed = surge_max;
+        let mut candidates = Vec::new();
         let mut desired = nodes.iter().filter(|node| node.fit == DaemonFit::Runs);
         let is_covered = desired.all(|node| node.active().any(|it| it.is_available));
         for node in nodes {

@@ -167,7 +167,8 @@ impl RolloutSizes {
             .current
             .map(|index| self.sets[index])
             .unwrap_or_default();
-        let (limits, current) = (self.limits, self.current);
+        let limits = self.limits;
+        let current = self.current;
         let all = self.sets.iter_mut().enumerate();
         let mut old: Vec<_> = all
             .filter(|(index, _)| Some(*index) != current)
@@ -201,7 +202,8 @@ impl RolloutSizes {
 
     /// Applies the Deployment's replicas without advancing the rollout.
     pub(super) fn resize(&mut self) {
-        let (in_use, replicas) = (self.in_use(), self.limits.replicas);
+        let in_use = self.in_use();
+        let replicas = self.limits.replicas;
         let latest = self.current.or(self.sets.len().checked_sub(1));
         let only = in_use
             .first()

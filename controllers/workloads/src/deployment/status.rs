@@ -206,10 +206,8 @@ impl<'a> StatusWriter<'a> {
             .flatten();
         match conditions.find(|one| one.type_ == REPLICA_FAILURE).cloned() {
             Some(one) => {
-                let (reason, message) = (
-                    one.reason.unwrap_or_default(),
-                    one.message.unwrap_or_default(),
-                );
+                let reason = one.reason.unwrap_or_default();
+                let message = one.message.unwrap_or_default();
                 self.set(REPLICA_FAILURE, &one.status, &reason, message);
             }
             None => self.remove(REPLICA_FAILURE),

@@ -103,7 +103,8 @@ pub(super) async fn run(client: Client, epoch: u64) {
     };
     let evaluate = async {
         let api = AutoscalerClient { client, epoch };
-        let (mut histories, mut recorder) = (BTreeMap::new(), WorkloadRecorder::default());
+        let mut histories = BTreeMap::new();
+        let mut recorder = WorkloadRecorder::default();
         let mut period = interval(PERIOD);
         period.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -285,7 +286,8 @@ impl AutoscalerClient {
         autoscaler: &HorizontalPodAutoscaler,
         resources: &mut HashMap<GroupVersionKind, ApiResource>,
     ) -> Result<(TransactionTarget, ScaleTarget), String> {
-        let (reference, namespace) = (&autoscaler.spec.scale_target_ref, autoscaler.namespace());
+        let reference = &autoscaler.spec.scale_target_ref;
+        let namespace = autoscaler.namespace();
         let api_version = reference.api_version.as_deref().unwrap_or("v1");
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         // These become parts of a URL.

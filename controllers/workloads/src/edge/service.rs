@@ -65,7 +65,9 @@ pub fn run(
             core.resume();
         }
         let (inbox, mut inputs) = mpsc::channel(INBOX_CAPACITY);
-        let (mut tasks, mut watched, mut batch) = (JoinSet::new(), BTreeSet::new(), Vec::new());
+        let mut tasks = JoinSet::new();
+        let mut watched = BTreeSet::new();
+        let mut batch = Vec::new();
         tasks.spawn(super::autoscaler::run(client.clone(), epoch));
         while !core.needs_restart() {
             for kind in WATCHED_KINDS {

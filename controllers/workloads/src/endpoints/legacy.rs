@@ -60,7 +60,8 @@ impl WorkloadController for EndpointsController {
 
     fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
         let mut plan = WritePlan::default();
-        let (stored, was_deleted) = (context.cache.endpoints.get(key), self.deleted.remove(key));
+        let stored = context.cache.endpoints.get(key);
+        let was_deleted = self.deleted.remove(key);
         let Some(service) = context.cache.services.get(key) else {
             let is_own = |it: &&Endpoints| was_deleted || it.label(MANAGER_LABEL) == Some(MANAGER);
             stored
@@ -93,12 +94,14 @@ fn desired(service: &Service, stored: Option<&Endpoints>, cache: &WorkloadCache)
     if selected::is_headless(service) {
         labels.insert(HEADLESS_LABEL.to_owned(), String::new());
     }
-    let (mut subsets, mut count) = (Vec::new(), 0);
+    let mut subsets = Vec::new();
+    let mut count = 0;
     for (ports, endpoints) in selected::endpoints(service, cache) {
         if ports.is_empty() && !selected::is_headless(service) {
             continue;
         }
-        let (mut ready, mut unready) = (Vec::new(), Vec::new());
+        let mut ready = Vec::new();
+        let mut unready = Vec::new();
         for mut endpoint in endpoints {
             let conditions = endpoint.conditions.take().unwrap_or_default();
             let list = match (conditions.ready, conditions.terminating) {

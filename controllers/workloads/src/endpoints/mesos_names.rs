@@ -91,7 +91,9 @@ impl WorkloadController for MesosNameController {
     }
 
     fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
-        let (cache, mut groups, mut due) = (context.cache, EndpointGroups::new(), None);
+        let cache = context.cache;
+        let mut groups = EndpointGroups::new();
+        let mut due = None;
         if context.failure.is_some() {
             return WritePlan::default();
         }

@@ -95,7 +95,8 @@ fn cancellation(job: &Job, progress: &JobProgress<'_>) -> Option<JobOutcome> {
 }
 
 fn failure(progress: &JobProgress<'_>, is_late: bool) -> Option<JobOutcome> {
-    let (spec, failed_indexes) = (progress.spec, progress.failed_indexes.count());
+    let spec = progress.spec;
+    let failed_indexes = progress.failed_indexes.count();
     let by_policy = progress
         .failures
         .iter()
@@ -147,7 +148,8 @@ fn restarts(progress: &JobProgress<'_>) -> i64 {
 }
 
 fn match_success_policy(progress: &JobProgress<'_>) -> Option<JobOutcome> {
-    let (succeeded, completions) = (&progress.succeeded_indexes, progress.spec.completions?);
+    let succeeded = &progress.succeeded_indexes;
+    let completions = progress.spec.completions?;
     let mut rules = progress.spec.success_policy.as_ref()?.rules.iter();
     let index = rules.position(|rule| {
         let (count, needed) = match rule.succeeded_indexes.as_deref() {

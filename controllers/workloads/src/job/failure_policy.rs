@@ -47,7 +47,8 @@ pub(super) fn matching_action(spec: &JobSpec, pod: &CachedPod) -> Option<Failure
 }
 
 fn match_exit_code(rule: &PodFailurePolicyRule, pod: &CachedPod) -> Option<String> {
-    let (wanted, status) = (rule.on_exit_codes.as_ref()?, pod.status.as_ref()?);
+    let wanted = rule.on_exit_codes.as_ref()?;
+    let status = pod.status.as_ref()?;
     let containers = [&status.container_statuses, &status.init_container_statuses];
     containers.into_iter().flatten().flatten().find_map(|one| {
         let code = one.state.as_ref()?.terminated.as_ref()?.exit_code;
@@ -55,7 +56,9 @@ fn match_exit_code(rule: &PodFailurePolicyRule, pod: &CachedPod) -> Option<Strin
         let matches = code != 0
             && name.is_none_or(|name| *name == one.name)
             && wanted.values.contains(&code) == (wanted.operator == "In");
-        let (container, namespace, name) = (&one.name, pod.namespace(), pod.name());
+        let container = &one.name;
+        let namespace = pod.namespace();
+        let name = pod.name();
         matches.then(|| {
             format!("Container {container} for pod {namespace}/{name} failed with exit code {code}")
         })
@@ -67,6 +70,8 @@ fn match_condition(rule: &PodFailurePolicyRule, pod: &CachedPod) -> Option<Strin
         let status = pattern.status.as_deref().unwrap_or("True");
         pods::condition(pod, &pattern.type_).is_some_and(|found| found.status == status)
     })?;
-    let (namespace, name, type_) = (pod.namespace(), pod.name(), &pattern.type_);
+    let namespace = pod.namespace();
+    let name = pod.name();
+    let type_ = &pattern.type_;
     Some(format!("Pod {namespace}/{name} has condition {type_}"))
 }

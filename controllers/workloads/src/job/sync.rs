@@ -47,7 +47,8 @@ pub(super) fn reconcile(
 ) -> WritePlan {
     let status = job.status.clone().unwrap_or_default();
     let progress = JobProgress::new(job, spec, &status, pods, context.cache);
-    let (mut plan, mut gang_rejection) = (WritePlan::default(), None);
+    let mut plan = WritePlan::default();
+    let mut gang_rejection = None;
     if let Some(failure) = context.failure {
         let (reason, verb) = match failure.verb {
             TransactionVerb::Create => ("FailedCreate", "creating"),
@@ -213,11 +214,13 @@ impl<'a> JobSync<'a> {
             return pods;
         }
         pods.sort_by_key(|pod| {
-            let (is_running, ready) = (pods::phase(pod) == "Running", pods::ready_since(pod));
+            let is_running = pods::phase(pod) == "Running";
+            let ready = pods::ready_since(pod);
             let stage = (is_placed(pod), is_running, ready.is_some());
             (Reverse(stage), pod.created())
         });
-        let (ended, mut indexes) = (progress.ended_or_used_by(&[]), BTreeSet::new());
+        let ended = progress.ended_or_used_by(&[]);
+        let mut indexes = BTreeSet::new();
         let (kept, mut surplus): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| {
             let is_first = |index| !ended.contains(index) && indexes.insert(index);
             !progress.is_indexed() || progress.index(pod).is_some_and(is_first)
@@ -266,7 +269,8 @@ impl<'a> JobSync<'a> {
         // A Job that fails counts the Pods that it stops as failed.
         let fails = outcome.is_some_and(|outcome| !outcome.is_success);
         let deleted: BTreeSet<&str> = self.deleted.iter().map(|pod| pod.uid()).collect();
-        let (mut uncounted, mut patches_left) = (0, self.batch_max());
+        let mut uncounted = 0;
+        let mut patches_left = self.batch_max();
         for &pod in progress.all {
             let is_deleted = deleted.contains(pod.uid());
             let last = progress.index(pod).and_then(|it| progress.retried.get(&it));
@@ -315,7 +319,8 @@ impl<'a> JobSync<'a> {
 
     /// Records the Pods and indexes as they are after the plan.
     fn record_pods(&mut self) {
-        let (progress, status) = (self.progress, &mut self.status);
+        let progress = self.progress;
+        let status = &mut self.status;
         let ready = |pods: &[&CachedPod]| {
             let ready = pods.iter().filter(|pod| pods::ready_since(pod).is_some());
             ready.count()

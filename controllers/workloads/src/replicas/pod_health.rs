@@ -86,7 +86,8 @@ mod tests {
         let ready = json!({"type": "Ready", "status": "True"});
         let pod = json!({"status": {"conditions": [ready], "containerStatuses": [container]}});
         let pod = CachedPod::decode(&pod.to_string(), &mut Default::default()).unwrap();
-        let (mut plan, mut conditions) = (WritePlan::default(), None::<Vec<ReplicaSetCondition>>);
+        let mut plan = WritePlan::default();
+        let mut conditions = None::<Vec<ReplicaSetCondition>>;
         report_pod_health(&mut plan, &mut conditions, &[&pod], at(11));
         let first = conditions.clone().unwrap();
         assert_eq!(first[0].reason.as_deref(), Some("CrashLoopBackOff"));

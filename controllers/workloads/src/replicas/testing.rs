@@ -46,7 +46,8 @@ pub(crate) fn pod(kind: &str, text: &str) -> Value {
     metadata["labels"]["statefulset.kubernetes.io/pod-name"] = metadata["name"].clone();
     let mut ready =
         json!({"type": "Ready", "status": "True", "lastTransitionTime": "2029-12-31T23:59:00Z"});
-    let (mut phase, mut node) = ("Running", Some("n1"));
+    let mut phase = "Running";
+    let mut node = Some("n1");
     for word in words {
         match word {
             "old" => metadata["labels"]["controller-revision-hash"] = revision(word).into(),

@@ -187,7 +187,8 @@ mod tests {
     fn a_flapping_condition_is_logged_once_a_minute() {
         let start = start();
         let mut throttle = LogThrottle::new();
-        let (mut begins, mut ends) = (Vec::new(), Vec::new());
+        let mut begins = Vec::new();
+        let mut ends = Vec::new();
         for second in (0..180).step_by(2) {
             let at = |second| start + Duration::from_secs(second);
             if throttle.observe((), at(second)).is_some() {

@@ -112,12 +112,11 @@ impl ExecPlugin {
         if self.status.token.is_none() {
             return client;
         }
-        let (plugin, namespace) = (
-            Arc::new(Mutex::new(self)),
-            client.default_namespace().to_owned(),
-        );
+        let plugin = Arc::new(Mutex::new(self));
+        let namespace = client.default_namespace().to_owned();
         let send = move |mut request: Request<Body>| {
-            let (plugin, client) = (Arc::clone(&plugin), client.clone());
+            let plugin = Arc::clone(&plugin);
+            let client = client.clone();
             async move {
                 let value = plugin.lock().await.authorization().await?;
                 request.headers_mut().insert(AUTHORIZATION, value);

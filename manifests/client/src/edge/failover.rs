@@ -159,7 +159,9 @@ impl Failover {
         let count = self.servers.len();
         let first = self.current.load(Ordering::Relaxed);
         let order = self.servers.iter().enumerate().cycle().skip(first);
-        let (mut unavailable, mut tried, mut last) = (None, Vec::new(), None);
+        let mut unavailable = None;
+        let mut tried = Vec::new();
+        let mut last = None;
         for (attempt, (index, server)) in order.take(count).enumerate() {
             let body = body
                 .try_clone()

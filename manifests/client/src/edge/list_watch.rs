@@ -107,7 +107,8 @@ impl<S: ListWatchSource> ListWatcher<S> {
                 self.failures += 1;
                 self.cursor.on_error(&failure);
                 self.back_off();
-                let (name, error) = (self.source.name(), error_chain(&failure));
+                let name = self.source.name();
+                let error = error_chain(&failure);
                 tracing::debug!(name, error, "list or watch failed; will retry");
                 // An expired resourceVersion is not reported: the relist recovers from it.
                 if !failure.is_expired() {

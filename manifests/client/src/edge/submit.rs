@@ -47,7 +47,8 @@ pub async fn submit_as<R: TransactionResponseBody>(
             ));
         }
     };
-    let (mut attempts, started) = (TransactionAttempts::default(), Instant::now());
+    let mut attempts = TransactionAttempts::default();
+    let started = Instant::now();
     loop {
         let failure = match post(client, path, body.clone()).await {
             Ok(result) => return TransactionOutcome::Applied(result),

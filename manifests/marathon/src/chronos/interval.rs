@@ -195,7 +195,9 @@ impl RepeatingInterval {
             Some(_) => start.datetime(),
             None => start.with_time_zone(TimeZone::UTC).datetime(),
         };
-        let (minute, hour, day) = (at.minute(), at.hour(), at.day());
+        let minute = at.minute();
+        let hour = at.hour();
+        let day = at.day();
         // Every `step`th of `count` values from `lowest` on, among them `own`.
         let every = |own: i8, step: i64, lowest: i64, count: i64| match step {
             1 => Some("*".to_owned()),

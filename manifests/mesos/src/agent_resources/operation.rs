@@ -59,7 +59,8 @@ impl AgentResources {
         if list.is_empty() {
             return Err(Invalid("no resources are specified".to_owned()));
         }
-        let (mut after, mut converted) = (self.clone(), Vec::new());
+        let mut after = self.clone();
+        let mut converted = Vec::new();
         for resource in list {
             let is_volume = resource.volume_id().is_some();
             if resource.stack.is_empty() {

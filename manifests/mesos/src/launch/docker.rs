@@ -24,7 +24,8 @@ impl SpecDraft {
     }
 
     fn add_parameter(&mut self, key: &str, value: &str) -> Result<(), String> {
-        let (own, flag) = (value.to_owned(), value != "false");
+        let own = value.to_owned();
+        let flag = value != "false";
         match (key, value) {
             // Labels have no effect in Docker either. They stay in the `TaskInfo`.
             ("label", _) => {}

@@ -29,7 +29,8 @@ impl SpecDraft {
 
     /// Each of the two sets defaults to the other.
     fn add_capabilities(&mut self, from: &LinuxInfo) -> Result<(), TaskInfoError> {
-        let (current, deprecated) = (&from.effective_capabilities, &from.capability_info);
+        let current = &from.effective_capabilities;
+        let deprecated = &from.capability_info;
         if current.is_some() && deprecated.is_some() {
             let names = "'capability_info' and 'effective_capabilities'";
             return Err(format!(

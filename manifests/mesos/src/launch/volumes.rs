@@ -39,7 +39,8 @@ impl SpecDraft {
             ("SANDBOX_PATH", _, Some(own), _) => Ok(in_sandbox(&own.path, own.type_ == "PARENT")),
             ("SECRET", _, _, Some(secret)) => {
                 let (name, key) = self.add_secret(secret, DEFAULT_SECRET_KEY)?;
-                let (path, mode) = (SECRET_FILE.to_owned(), None);
+                let path = SECRET_FILE.to_owned();
+                let mode = None;
                 let secret = SecretVolumeSource {
                     secret_name: Some(name),
                     items: Some(vec![KeyToPath { key, mode, path }]),
@@ -124,7 +125,8 @@ impl SpecDraft {
 }
 
 fn on_host(path: &str) -> Volume {
-    let (path, type_) = (path.to_owned(), None);
+    let path = path.to_owned();
+    let type_ = None;
     Volume {
         host_path: Some(HostPathVolumeSource { path, type_ }),
         ..Volume::default()

@@ -31,7 +31,8 @@ pub(super) fn validate(
     if let Some(network) = &task.network {
         causes.below(path, |causes| settings(causes, network));
     }
-    let (mut names, mut taken) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut taken = BTreeSet::new();
     for (_, path, container) in containers {
         probed_ports(causes, path, container, task);
         for (path, port) in indexed(&format!("{path}.ports"), container.ports.as_ref()) {

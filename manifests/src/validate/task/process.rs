@@ -117,10 +117,8 @@ fn unsupported_fields(causes: &mut FieldCauses, path: &str, container: &Containe
             causes.forbidden(format!("{path}.{field}"), advice);
         }
     };
-    let (security, resources) = (
-        container.security_context.as_ref(),
-        container.resources.as_ref(),
-    );
+    let security = container.security_context.as_ref();
+    let resources = container.resources.as_ref();
     let labels = security.and_then(|it| it.se_linux_options.as_ref());
     forbid(
         "resizePolicy",

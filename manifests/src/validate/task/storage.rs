@@ -97,7 +97,8 @@ fn source(causes: &mut FieldCauses, volume: &Volume) {
 /// Rejects a mount on the root, and mount paths that differ only in a trailing slash.
 pub(super) fn mount_paths(causes: &mut FieldCauses, processes: &[ListedContainer<'_>]) {
     for (_, path, container) in processes {
-        let (mounts, mut targets) = (container.volume_mounts.as_ref(), BTreeSet::new());
+        let mounts = container.volume_mounts.as_ref();
+        let mut targets = BTreeSet::new();
         for (path, mount) in indexed(&format!("{path}.volumeMounts"), mounts) {
             let target = mount.mount_path.trim_end_matches('/');
             if target.is_empty() {

@@ -86,7 +86,8 @@ impl SemanticValidator {
 }
 
 fn validate(spec: &ValueAtPath<'_>, task: &TaskSpec) -> RuleViolations {
-    let (path, kind) = (spec.path.as_str(), SpecKind::Task);
+    let path = spec.path.as_str();
+    let kind = SpecKind::Task;
     let mut shared = FieldCauses::lenient();
     let mut own = FieldCauses::lenient();
     let top_level = process::top_level_container(task);

@@ -55,7 +55,8 @@ pub(crate) async fn ensure_final_identity(
         // A member that arrives during the commit must not derive another id.
         responder.set_formed(formed.cluster_id, formed.founders.clone());
         identity.cluster_id = formed.cluster_id;
-        let (path, own) = (dir.to_owned(), identity.clone());
+        let path = dir.to_owned();
+        let own = identity.clone();
         let written = tokio::task::spawn_blocking(move || commit(&path, restore, &own, &formed));
         let written = written.await.map_err(io::Error::other).flatten();
         written.map_err(io_error_at(dir))?;

@@ -154,7 +154,8 @@ impl SurvivingMember {
     /// Returns the voters that accept connections, if they form a majority with this member. In
     /// that case the cluster is not lost: it works, or will once this member starts.
     pub async fn reachable_majority(&self) -> Option<Vec<String>> {
-        let (own, membership) = (self.identity.node_id, &self.image.membership);
+        let own = self.identity.node_id;
+        let membership = &self.image.membership;
         let voters: Vec<NodeId> = membership.voter_ids().collect();
         let others = voters.iter().filter(|id| **id != own);
         let others: Vec<&RaftNode> = others.filter_map(|id| membership.get_node(id)).collect();
@@ -318,7 +319,8 @@ fn swap_dirs(dir: &Path, staging: &Path, old_data: &Path) -> io::Result<()> {
 
 /// Returns this member's entry in the membership.
 fn own_node(identity: &ReplicaIdentity, image: &StateImage) -> Result<RaftNode, RecoverError> {
-    let (own, name) = (identity.node_id, identity.name.clone());
+    let own = identity.node_id;
+    let name = identity.name.clone();
     match image.membership.get_node(&own) {
         None => Err(RecoverError::NotAMember { name }),
         Some(me) => Ok(me.clone()),
@@ -332,7 +334,8 @@ async fn replay(
     cluster_id: u128,
     log: &LogStore,
 ) -> Result<(StateImage, u64), StartError> {
-    let (faults, all) = (Faults::default(), ValueMemoryPolicy::default());
+    let faults = Faults::default();
+    let all = ValueMemoryPolicy::default();
     let checkpointer = Arc::new(Checkpointer::in_dir(dir, cluster_id, &faults, &all));
     let state = log.state();
     let image = load(dir, &checkpointer, state.purged.map(|(_, index)| index)).await?;

@@ -278,7 +278,8 @@ fn write_data_dir(
     let dir = &options.data_dir;
     identity::begin_restore(dir)?;
     let generation = dir.join(GENERATIONS[0]);
-    let (faults, all) = (Faults::default(), ValueMemoryPolicy::default());
+    let faults = Faults::default();
+    let all = ValueMemoryPolicy::default();
     StateDir::new(generation, options.cluster_id, faults, all).write(image, None)?;
     // Start the log after the image, so that the image is never treated as dispensable.
     let begins = image.applied.map(log::position);

@@ -58,7 +58,8 @@ impl<'a> StateFileReader<'a> {
         mut visit: impl FnMut(DecodedBlock) -> Result<(), ArchiveDefect>,
     ) -> Result<Trailer, ArchiveCorruption> {
         loop {
-            let (offset, block) = (self.scan.offset(), self.scan.ordinal());
+            let offset = self.scan.offset();
+            let block = self.scan.ordinal();
             let found = self.next().and_then(|found| match found {
                 DecodedBlock::End(trailer) => self.check_end(*trailer).map(Some),
                 other @ (DecodedBlock::Items(_)

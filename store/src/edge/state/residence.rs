@@ -119,7 +119,8 @@ impl GenerationValueFiles {
         throttle: impl Fn(),
     ) -> io::Result<()> {
         let file = self.open(path)?;
-        let (resident, mut freed) = (image.state.resident(), Vec::new());
+        let resident = image.state.resident();
+        let mut freed = Vec::new();
         let allowed = value_budget(self.memory_policy.bytes_max, image.state.view().len());
         for (n, (slot, offset)) in value_offsets(image.state.view(), changed).enumerate() {
             if (resident.bytes() > allowed || slot.is_read_from(self.owner))

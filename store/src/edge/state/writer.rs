@@ -44,7 +44,8 @@ pub(super) fn write(
     throttle: &CheckpointThrottle,
 ) -> io::Result<u64> {
     let mut out = File::create(path)?;
-    let (mut bytes, mut unsynced) = (0, 0);
+    let mut bytes = 0;
+    let mut unsynced = 0;
     let mut began = Instant::now();
     for block in blocks {
         let block = block?;

@@ -93,7 +93,8 @@ impl GroupCommit {
             failure: None,
             closed: false,
         };
-        let (files, pool) = (Arc::clone(&disk.files), Arc::clone(&disk.pool));
+        let files = Arc::clone(&disk.files);
+        let pool = Arc::clone(&disk.pool);
         let faults = disk.faults.clone();
         let sync_state = WalSyncState {
             disk,

@@ -172,11 +172,9 @@ impl FetchCache {
         file: File,
         record: FetchCacheRecord,
     ) -> Result<File, FetchError> {
-        let (path, staging_path, max) = (
-            self.dir.join(key),
-            staging_path.to_path_buf(),
-            self.bytes_max,
-        );
+        let path = self.dir.join(key);
+        let staging_path = staging_path.to_path_buf();
+        let max = self.bytes_max;
         let stored = spawn_blocking(move || store(file, &staging_path, &path, &record, max)).await;
         let stored = stored.map_err(io::Error::other).flatten();
         stored.map_err(FetchError::disk("cache it"))

@@ -96,7 +96,8 @@ impl Downloader {
         request: DownloadRequest<'_>,
         sink: &mut DownloadSink,
     ) -> Result<DownloadOutcome, FetchError> {
-        let (mut validators, mut failures) = (HttpValidators::default(), 0);
+        let mut validators = HttpValidators::default();
+        let mut failures = 0;
         let mut furthest = sink.received();
         loop {
             let error = match self.attempt(request, &mut validators, sink).await {

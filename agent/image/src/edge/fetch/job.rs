@@ -59,7 +59,8 @@ impl FetchJob {
     pub(super) async fn run(self: &Arc<Self>, items: Vec<FetchItem>) -> Result<(), FetchFailure> {
         let downloads = stream::iter(items.into_iter().map(Arc::new).enumerate());
         let downloads = downloads.map(|(index, item)| {
-            let (job, wanted) = (Arc::clone(self), Arc::clone(&item));
+            let job = Arc::clone(self);
+            let wanted = Arc::clone(&item);
             // Spawn the download, so that it continues while another file is being extracted.
             let download = tokio::spawn(async move { job.obtain(index, &wanted).await });
             let download = AbortOnDropHandle::new(download);
@@ -73,7 +74,8 @@ impl FetchJob {
             };
             let download = download.map_err(|panic| failed(from_panic(panic)))?;
             let download = download.map_err(failed)?;
-            let (job, installed) = (Arc::clone(self), Arc::clone(&item));
+            let job = Arc::clone(self);
+            let installed = Arc::clone(&item);
             let permit = self.extraction_permit(&item).await;
             let installed = spawn_blocking(move || {
                 // Hold the permit until the thread finishes, even if the fetch is cancelled first.
@@ -114,7 +116,8 @@ impl FetchJob {
                 has_digest: digest.is_some(),
             };
             self.downloader.download(request, &mut sink).await?;
-            let (file, staging_path) = (sink.finish(digest).await?, Some(staging_path));
+            let file = sink.finish(digest).await?;
+            let staging_path = Some(staging_path);
             return Ok(DownloadedFile { file, staging_path });
         }
         let cache_staging_path = self.staging_dir.join(format!("{index}.kept"));
@@ -146,7 +149,8 @@ impl FetchJob {
     ) -> Result<DownloadedFile, FetchError> {
         let mut sink = self.create_sink(index, &staging_path, &self.budget).await?;
         sink.copy(from).await?;
-        let (file, staging_path) = (sink.finish(digest).await?, Some(staging_path));
+        let file = sink.finish(digest).await?;
+        let staging_path = Some(staging_path);
         Ok(DownloadedFile { file, staging_path })
     }
 

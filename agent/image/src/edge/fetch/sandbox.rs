@@ -99,10 +99,8 @@ impl Sandbox {
 
     /// Recursively sets the UID and GID of the sandbox's contents. Does not follow symlinks.
     pub fn chown_all(&self, uid: u32, gid: u32) -> io::Result<()> {
-        let (user, group) = (
-            Some(Uid::from_raw(file_owner(uid)?)),
-            Some(Gid::from_raw(file_owner(gid)?)),
-        );
+        let user = Some(Uid::from_raw(file_owner(uid)?));
+        let group = Some(Gid::from_raw(file_owner(gid)?));
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut pending = vec![PathBuf::new()];
         while let Some(path) = pending.pop() {
@@ -138,7 +136,8 @@ impl Sandbox {
             found => return found,
         }
         // Use a loop instead of recursion, because an archive may nest directories 2,000 deep.
-        let (mut path, mut here) = (PathBuf::new(), self.open_beneath(Path::new(""), DIR_FLAGS)?);
+        let mut path = PathBuf::new();
+        let mut here = self.open_beneath(Path::new(""), DIR_FLAGS)?;
         for part in dir.components() {
             path.push(part);
             here = match self.open_beneath(&path, DIR_FLAGS) {

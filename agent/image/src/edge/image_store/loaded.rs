@@ -45,7 +45,8 @@ impl ImageStore {
     /// Makes the images and their names durable. Returns the images that had these names before.
     pub(in crate::edge) fn name_loaded(&self, images: &[LoadedImage]) -> io::Result<Vec<Digest>> {
         fs::create_dir_all(self.loaded_dir())?;
-        let (mut drafts, mut replaced) = (Vec::new(), Vec::new());
+        let mut drafts = Vec::new();
+        let mut replaced = Vec::new();
         for image in images {
             let draft = self.staging_path();
             fs::write(draft.path(), serde_json::to_vec(image)?)?;

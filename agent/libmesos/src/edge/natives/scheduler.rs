@@ -214,7 +214,8 @@ fn boolean_field(env: &mut Env<'_>, this: &JObject<'_>, name: &JNIStr, default: 
 /// this process.
 pub(super) fn complete_framework_info(env: &mut Env<'_>, info: Vec<u8>) -> Result<Vec<u8>> {
     let is_empty = |field| frames::bytes(&info, field).is_none_or(<[u8]>::is_empty);
-    let (wants_user, wants_hostname) = (is_empty(1), is_empty(7));
+    let wants_user = is_empty(1);
+    let wants_hostname = is_empty(7);
     let mut info = ProtoBuilder::from_bytes(info);
     if wants_user {
         let name = env.new_string("user.name")?;

@@ -33,10 +33,8 @@ pub(super) fn znode_target(
     znode: JObject<'_>,
     digest: Vec<u8>,
 ) -> Result<StorageTarget> {
-    let (servers, znode) = (
-        java::read_string(env, servers)?,
-        java::read_string(env, znode)?,
-    );
+    let servers = java::read_string(env, servers)?;
+    let znode = java::read_string(env, znode)?;
     // A path after the servers is ZooKeeper's chroot, a prefix of the znode.
     let chroot = servers.find('/').map_or("", |at| &servers[at..]);
     let path = format!("{chroot}/{znode}");
@@ -82,7 +80,8 @@ pub(super) fn to_java<'local>(
         StorageOutput::Variable(None) => Ok(JObject::null()),
         StorageOutput::Variable(Some(variable)) => new_variable(env, variable),
         StorageOutput::Boolean(value) => {
-            let (class, method) = (jni_str!("java/lang/Boolean"), jni_str!("valueOf"));
+            let class = jni_str!("java/lang/Boolean");
+            let method = jni_str!("valueOf");
             let signature = jni_sig!("(Z)Ljava/lang/Boolean;");
             let boxed = env.call_static_method(class, method, signature, &[JValue::Bool(value)]);
             Ok(boxed?.l()?)

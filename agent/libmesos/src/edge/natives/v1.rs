@@ -60,7 +60,8 @@ fn start(env: &mut Env<'_>, this: &JObject<'_>, v0_info: Option<Vec<u8>>) -> Res
 
 fn send(env: &mut Env<'_>, this: &JObject<'_>, call: &JObject<'_>) -> Result<()> {
     let call = java::serialize_message(env, call)?;
-    let (runtime, is_teardown) = (DRIVERS.get(env, this)?, V1Protocol::is_teardown(&call));
+    let runtime = DRIVERS.get(env, this)?;
+    let is_teardown = V1Protocol::is_teardown(&call);
     runtime.with_driver(|driver| driver.send(call));
     // The application may exit as soon as this returns.
     if is_teardown {

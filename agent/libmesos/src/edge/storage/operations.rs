@@ -63,7 +63,8 @@ impl StorageSession {
     }
 
     pub(in crate::edge) fn expunge(&mut self, variable: &StateVariable) -> StorageResult {
-        let (name, expected) = (&variable.name, &variable.version);
+        let name = &variable.name;
+        let expected = &variable.version;
         let result = self.call(&StorageCall::Expunge { name, expected })?;
         Ok(StorageOutput::Boolean(match result {
             StorageWriteResult::Applied => true,

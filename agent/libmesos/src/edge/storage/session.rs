@@ -146,7 +146,8 @@ impl StorageSession {
         search: &mut MasterSearch,
         problem: &mut String,
     ) -> Result<MasterConnection, StorageFailure> {
-        let (mut is_first, mut has_tls_error) = (!self.was_repeated, false);
+        let mut is_first = !self.was_repeated;
+        let mut has_tls_error = false;
         while Instant::now() < self.deadline {
             let failure = match search.next(system::random_fraction()) {
                 MasterSearchStep::Try(address) => match MasterConnection::open_master(&address) {

@@ -77,7 +77,10 @@ impl BridgeManager {
         id: &RunId,
         mtu: Option<u32>,
     ) -> io::Result<Option<IpLease>> {
-        let (Some(device), Some(endpoint)) = (&self.device, self.endpoints.get(id)) else {
+        let Some(device) = &self.device else {
+            return Ok(None);
+        };
+        let Some(endpoint) = self.endpoints.get(id) else {
             return Ok(None);
         };
         let veth = veth_name(&device.name, device.subnet, endpoint.address);

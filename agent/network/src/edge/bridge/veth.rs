@@ -47,10 +47,8 @@ pub(in crate::edge) fn connect(
     let _missing = fs::write("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", "1");
     let outside = outer.link_index(&name)?;
     configure_port(outer, outside)?;
-    let (inside, gateway) = (
-        inner.link_index(link::CONTAINER_INTERFACE)?,
-        lease.subnet.gateway(),
-    );
+    let inside = inner.link_index(link::CONTAINER_INTERFACE)?;
+    let gateway = lease.subnet.gateway();
     for (socket, end, rate) in [
         (outer, outside, bandwidth.ingress),
         (inner, inside, bandwidth.egress),

@@ -34,7 +34,8 @@ pub fn keep_output(
 }
 
 fn move_output(data_dir: &AgentDataDir, id: &RunId, to: &Path) -> io::Result<()> {
-    let (sandbox, records) = (data_dir.sandbox(id), data_dir.run(id));
+    let sandbox = data_dir.sandbox(id);
+    let records = data_dir.run(id);
     for log in log_names(records.path()) {
         let segments = LogSegments::new(&sandbox, records.path(), &log);
         let rotated = segments.numbers()?.into_iter();
@@ -91,7 +92,8 @@ mod tests {
         let data_dir = AgentDataDir::open(root.path()).unwrap();
         for (uid, output) in [("loud", "text"), ("quiet", "")] {
             let id = RunId::new(uid, 0).unwrap();
-            let (records, sandbox) = (data_dir.run(&id), data_dir.sandbox(&id));
+            let records = data_dir.run(&id);
+            let sandbox = data_dir.sandbox(&id);
             records.create(&RunSpec::default()).unwrap();
             fs::create_dir(&sandbox).unwrap();
             for index in ["web.stdout.1", "web.stdout.2", "web.stderr.1"] {

@@ -127,7 +127,8 @@ fn sandbox_candidates(data_dir: &AgentDataDir, id: &RunId) -> Vec<ReclaimCandida
 }
 
 fn segment_candidates(data_dir: &AgentDataDir, id: &RunId) -> Vec<ReclaimCandidate> {
-    let (sandbox, records) = (data_dir.sandbox(id), data_dir.run(id));
+    let sandbox = data_dir.sandbox(id);
+    let records = data_dir.run(id);
     let mut found = Vec::new();
     for name in log_names(records.path()) {
         let segments = LogSegments::new(&sandbox, records.path(), &name);
@@ -187,7 +188,8 @@ mod tests {
     /// Creates a run with a rotated segment, an active segment and a task file.
     fn run(data_dir: &AgentDataDir, uid: &str, age_s: u64, is_over: bool) -> RunId {
         let id = RunId::new(uid, 0).unwrap();
-        let (records, sandbox) = (data_dir.run(&id), data_dir.sandbox(&id));
+        let records = data_dir.run(&id);
+        let sandbox = data_dir.sandbox(&id);
         records.create(&RunSpec::default()).unwrap();
         fs::create_dir_all(sandbox.join("dir/deep")).unwrap();
         for name in ["stdout", "stdout.1", "stdout.txt"] {

@@ -51,7 +51,8 @@ impl LogTimeEntry {
 
     fn decode(bytes: &[u8; ENTRY_BYTES]) -> Self {
         let [a, b, c, d, rest @ ..] = *bytes;
-        let (second, rest) = (u32::from_le_bytes([a, b, c, d]), u64::from_le_bytes(rest));
+        let second = u32::from_le_bytes([a, b, c, d]);
+        let rest = u64::from_le_bytes(rest);
         Self {
             time_us: i64::from(second) * 1_000_000 + (rest >> OFFSET_BITS).cast_signed(),
             offset: rest & ((1 << OFFSET_BITS) - 1),
@@ -83,7 +84,8 @@ impl LogTimeIndex {
     /// Removes the last entries if a power cut has zeroed them or lost their output. Readers rely on
     /// ascending offsets.
     pub(crate) fn truncated_to(self, segment_bytes: u64) -> io::Result<Self> {
-        let (mut length, mut bytes) = (self.file.metadata()?.len(), [0; ENTRY_BYTES]);
+        let mut length = self.file.metadata()?.len();
+        let mut bytes = [0; ENTRY_BYTES];
         while let Some(last) = length.checked_sub(ENTRY_BYTES as u64) {
             self.file.read_exact_at(&mut bytes, last)?;
             let offset = LogTimeEntry::decode(&bytes).offset;
@@ -185,7 +187,8 @@ pub fn read_entries(path: &Path, from: u64, count_max: usize) -> io::Result<Vec<
         io::Result::Ok(entries.collect::<Vec<_>>())
     };
     // A binary search, because an index can have megabytes and is read for every chunk of the log.
-    let (mut first, mut end) = (0, if from == 0 { 0 } else { total });
+    let mut first = 0;
+    let mut end = if from == 0 { 0 } else { total };
     while end > first + 1 {
         let middle = first.midpoint(end);
         if read(middle, 1)?.iter().all(|entry| entry.offset <= from) {

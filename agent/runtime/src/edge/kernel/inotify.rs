@@ -233,7 +233,8 @@ mod tests {
     #[tokio::test]
     async fn every_watcher_of_a_file_is_notified() {
         let root = tempfile::tempdir().unwrap();
-        let (file, other) = (root.path().join("file"), root.path().join("other"));
+        let file = root.path().join("file");
+        let other = root.path().join("other");
         fs::write(&file, "").unwrap();
         fs::write(&other, "").unwrap();
         // More watchers than the per-user limit of inotify instances.

@@ -33,9 +33,12 @@ pub fn unshare() -> io::Result<()> {
 
 /// Makes this single-threaded process an agent in the namespaces of the process `holder`.
 pub fn join(holder: u32, has_uplink: bool) -> io::Result<()> {
-    let (uid, gid) = (geteuid().as_raw(), getegid().as_raw());
+    let uid = geteuid().as_raw();
+    let gid = getegid().as_raw();
     let open = |kind| File::open(format!("/proc/{holder}/ns/{kind}"));
-    let (users, mounts, network) = (open("user")?, open("mnt")?, open("net")?);
+    let users = open("user")?;
+    let mounts = open("mnt")?;
+    let network = open("net")?;
     let dir = env::current_dir();
     move_into_link_name_space(users.as_fd(), Some(LinkNameSpaceType::User))?;
     move_into_link_name_space(mounts.as_fd(), Some(LinkNameSpaceType::Mount))?;

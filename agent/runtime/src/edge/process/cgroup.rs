@@ -105,7 +105,8 @@ pub fn problems() -> Vec<HostProblem> {
                 ),
             });
         };
-        let (flags, path) = (statvfs(&mount.path).ok()?.f_flag, mount.path.display());
+        let flags = statvfs(&mount.path).ok()?.f_flag;
+        let path = mount.path.display();
         flags
             .contains(StatVfsMountFlags::RDONLY)
             .then(|| HostProblem {
@@ -147,7 +148,8 @@ impl Cgroups {
     /// Creates a run's cgroups. Returns their directories and descriptions of the limits that could
     /// not be set.
     pub fn prepare(&self, run: &str, limits: &CgroupLimits) -> (Vec<PathBuf>, Vec<String>) {
-        let (mut directories, mut not_enforced) = (Vec::new(), self.not_enforced.clone());
+        let mut directories = Vec::new();
+        let mut not_enforced = self.not_enforced.clone();
         for (controller, hierarchy, parent) in &self.parents {
             if controller.is_for_containers() && !limits.few_devices && !limits.per_container {
                 continue;

@@ -125,7 +125,8 @@ impl ContainerExec {
         if has_other_namespace(pid, "pid") {
             move_into_thread_name_spaces(pidfd.as_fd(), ThreadNameSpaceType::PROCESS_ID)?;
         }
-        let (parent, signals) = (ParentProcess::current()?, SupervisorSignals::block()?);
+        let parent = ParentProcess::current()?;
+        let signals = SupervisorSignals::block()?;
         if let Some(command) = single_threaded.fork()? {
             return wait_for_command(command, &signals);
         }

@@ -323,10 +323,8 @@ mod tests {
             ..before
         };
         setrlimit(Resource::Nofile, none).unwrap();
-        let (attended, is_alive) = (
-            is_supervised(&claim),
-            procs::is_alive(claim.pid, claim.ticks),
-        );
+        let attended = is_supervised(&claim);
+        let is_alive = procs::is_alive(claim.pid, claim.ticks);
         setrlimit(Resource::Nofile, before).unwrap();
         assert!(
             attended.is_err() && is_alive.is_err(),

@@ -121,7 +121,8 @@ impl ForkServer {
         // Use a read-only mount, because every supervisor and every container's init process is a
         // fork of this executable.
         let exe = ReadOnlyExe::new(Path::new(program));
-        let (kind, flags) = (SocketType::SEQPACKET, SocketFlags::CLOEXEC);
+        let kind = SocketType::SEQPACKET;
+        let flags = SocketFlags::CLOEXEC;
         let (socket, theirs) = socketpair(AddressFamily::UNIX, kind, flags, None)?;
         let mut command = Command::new(exe.path());
         command

@@ -140,7 +140,8 @@ fn freezer_path(mounts: &str, group: &Path) -> Option<FreezerPath> {
     let lines = mounts
         .lines()
         .map(|line| line.split(' ').collect::<Vec<_>>());
-    let (mut below, mut freezer) = (None, None);
+    let mut below = None;
+    let mut freezer = None;
     for fields in lines {
         let [_, mount, "cgroup", options, ..] = fields[..] else {
             continue;

@@ -42,7 +42,8 @@ fn forward_signals_until_exit(
     command: Pid,
     stop_signal: Option<i32>,
 ) -> io::Result<(ProcessExit, Option<i32>)> {
-    let (signals, mut received) = (SignalRelay::block()?, None);
+    let signals = SignalRelay::block()?;
+    let mut received = None;
     loop {
         if let Some(status) = reap(command)? {
             return Ok((status, received));

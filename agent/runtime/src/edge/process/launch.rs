@@ -183,7 +183,8 @@ pub(super) fn apply_process_steps(
 /// Changes to the working directory. In an image, the path must not pass through a link such as
 /// `/proc/PID/root`, which could lead to the host's files.
 pub(super) fn enter_working_dir(plan: &ProcessPlan) -> io::Result<()> {
-    let (path, flags) = (&plan.working_dir, OFlags::PATH | OFlags::CLOEXEC);
+    let path = &plan.working_dir;
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
     let entered = if plan.has_image() {
         open("/", flags, Mode::empty())
             .and_then(|root| resolve::open(root, path, flags, ResolveFlags::NO_MAGICLINKS))

@@ -132,7 +132,8 @@ mod tests {
             uid,
             ..HostAccount::default()
         };
-        let (owner, other) = (account(geteuid().as_raw()), account(u32::MAX));
+        let owner = account(geteuid().as_raw());
+        let other = account(u32::MAX);
         assert_eq!(dir_to_mask(&data_dir, Some(&owner)), Some(&*data_dir));
         assert_eq!(dir_to_mask(&data_dir, Some(&other)), Some(home.path()));
         assert_eq!(dir_to_mask(&data_dir, None), None);

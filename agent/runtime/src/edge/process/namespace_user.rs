@@ -82,7 +82,8 @@ pub(super) fn ensure_account_files(spec: &RunSpec) -> io::Result<()> {
     else {
         return Ok(());
     };
-    let (name, home_dir) = (NamespaceUser::name(&spec.namespace), spec.sandbox.display());
+    let name = NamespaceUser::name(&spec.namespace);
+    let home_dir = spec.sandbox.display();
     let entries = [
         format!("{name}:x:{id}:{id}::{home_dir}:/bin/sh\n"),
         format!("{name}:x:{id}:\n"),

@@ -103,7 +103,8 @@ pub fn repair(data_dir: &AgentDataDir, id: &RunId, spec: &RunSpec) -> io::Result
     if !spec.is_resumable() {
         return Ok(());
     }
-    let (dir, sandbox) = (data_dir.run(id), data_dir.sandbox(id));
+    let dir = data_dir.run(id);
+    let sandbox = data_dir.sandbox(id);
     let was_launched = dir.path().join("supervisor.log").exists();
     if was_launched {
         dir.preallocate()?;

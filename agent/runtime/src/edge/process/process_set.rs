@@ -339,7 +339,8 @@ impl<'a> SupervisedRun<'a> {
         let Some(process) = &container.process else {
             return Ok(());
         };
-        let (child_pid, at_us) = (process.pid.as_raw_nonzero().get(), process.started_us);
+        let child_pid = process.pid.as_raw_nonzero().get();
+        let at_us = process.started_us;
         let child = if container.plan.own_pids {
             procs::first_child(child_pid)
         } else {

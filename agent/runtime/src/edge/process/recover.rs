@@ -119,7 +119,9 @@ fn recover_run(
         interrupted::reset(dir, downtime)?;
         dir.discard_stale_instances(&spec)?;
     }
-    let (claimed, kill, reported) = (dir.read_claim()?, dir.kill_record()?, dir.is_reported()?);
+    let claimed = dir.read_claim()?;
+    let kill = dir.kill_record()?;
+    let reported = dir.is_reported()?;
     let end = match dir.exit()? {
         Some(end) if reported || kill.is_some() => Some(end),
         Some(end) => Some(revise_exit(dir, &end, downtime)?),

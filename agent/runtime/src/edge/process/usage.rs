@@ -58,7 +58,8 @@ impl ProcessTree {
 
     /// Returns the usage of the processes below `pid`. Shared memory counts once for each of them.
     pub fn usage_below(&mut self, pid: i32) -> ResourceUsageSample {
-        let (mut sum, mut parents) = (ResourceUsageSample::default(), vec![pid]);
+        let mut sum = ResourceUsageSample::default();
+        let mut parents = vec![pid];
         // Each entry is taken only once, so PIDs that were reused during the scan cause no cycle.
         while let Some(parent) = parents.pop() {
             for child in self.0.remove(&parent).unwrap_or_default() {

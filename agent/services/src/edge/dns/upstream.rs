@@ -95,7 +95,8 @@ impl Upstreams {
             && *probe_at <= now()
         {
             *probe_at = now() + PROBE_INTERVAL;
-            let (this, question) = (Arc::clone(self), question.clone());
+            let this = Arc::clone(self);
+            let question = question.clone();
             tokio::spawn(async move { this.query(resolver, &question).await });
         }
     }

@@ -123,7 +123,8 @@ impl Drop for PendingEntry {
 }
 
 fn write_lines(path: &Path, lines: &Receiver<Vec<u8>>) {
-    let (mut file, mut throttle) = (None, LogThrottle::new());
+    let mut file = None;
+    let mut throttle = LogThrottle::new();
     while let Ok(mut batch) = lines.recv() {
         batch.extend(lines.try_iter().take(QUEUE_MAX).flatten());
         if let Err(error) = append(path, &mut file, &batch)

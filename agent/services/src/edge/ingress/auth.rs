@@ -276,7 +276,8 @@ fn question(
         };
         head.headers.insert(HOST, text.try_into().ok()?);
     }
-    let (url, target) = (policy::original_url(request), request.target.to_string());
+    let url = policy::original_url(request);
+    let target = request.target.to_string();
     for (name, value) in [
         ("x-original-url", url.as_str()),
         ("x-original-uri", &target),

@@ -161,7 +161,8 @@ pub(super) async fn send_request(
     (url, request): (&AuthUrl, &ClientRequest),
     mut head: Parts,
 ) -> Result<response::Parts, &'static str> {
-    let (own, restrictions) = (&rule.origin.namespace, &context.restrictions);
+    let own = &rule.origin.namespace;
+    let restrictions = &context.restrictions;
     let host = match &url.host {
         AuthHost::Requested => &request.host,
         AuthHost::Named(host) => host,

@@ -195,13 +195,12 @@ impl IngressContext {
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         client: Arc<IngressConnection>,
     ) {
-        let (closing, stopping) = (
-            client.closing.clone(),
-            self.handle.listeners().closing.clone(),
-        );
+        let closing = client.closing.clone();
+        let stopping = self.handle.listeners().closing.clone();
         let stream = InterimStream::new(stream, client.interim.clone());
         let service = service_fn(move |request| {
-            let (context, client) = (Arc::clone(&self), Arc::clone(&client));
+            let context = Arc::clone(&self);
+            let client = Arc::clone(&client);
             Box::pin(async move {
                 Ok::<_, Infallible>(forward::respond(&context, request, &client).await)
             })
@@ -265,9 +264,11 @@ async fn read_hello(stream: &mut IngressClientStream) -> io::Result<(Accepted, V
 /// Reads a header of the PROXY protocol and no byte more. Returns the client and the address that it
 /// has connected to, or `None` for the proxy's own connection.
 async fn read_proxy_header(stream: &mut TcpStream) -> io::Result<Option<(IpAddr, SocketAddr)>> {
-    let (mut header, mut chunk) = (Vec::new(), vec![0; 512]);
+    let mut header = Vec::new();
+    let mut chunk = vec![0; 512];
     loop {
-        let (known, count) = (header.len(), stream.peek(&mut chunk).await?);
+        let known = header.len();
+        let count = stream.peek(&mut chunk).await?;
         header.extend(&chunk[..count]);
         match ProxyHeader::parse(&header, ParseConfig::default()) {
             Ok((parsed, length)) => {

@@ -65,7 +65,8 @@ pub(super) async fn respond(
     request: Request<Incoming>,
     connection: &IngressConnection,
 ) -> Response<ResponseBody> {
-    let (began, version) = (now(), request.version());
+    let began = now();
+    let version = request.version();
     let origin = request.headers().get(ORIGIN).cloned();
     let log_entry = context
         .access_log
@@ -218,10 +219,8 @@ fn pass_on(
 ) -> Result<Response<ResponseBody>, IngressRefusal> {
     let mut protocol = None;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let (client, backend) = (
-            client_upgrade.ok_or(BROKEN)?,
-            hyper::upgrade::on(&mut response),
-        );
+        let client = client_upgrade.ok_or(BROKEN)?;
+        let backend = hyper::upgrade::on(&mut response);
         protocol = response.headers().get(UPGRADE).cloned();
         exchange
             .connection
@@ -296,7 +295,8 @@ pub(super) fn target<'a>(
     if main.backend == IngressTarget::None {
         return Err(NO_RULE);
     }
-    let (services, settings) = (context.handle.table(), &main.origin.settings);
+    let services = context.handle.table();
+    let settings = &main.origin.settings;
     if !services.is_usable() {
         return Err(STARTING);
     }
@@ -317,7 +317,8 @@ pub(super) fn target<'a>(
 
 async fn tunnel(client: OnUpgrade, backend: OnUpgrade) {
     if let Ok((client, backend)) = tokio::try_join!(client, backend) {
-        let (mut client, mut backend) = (TokioIo::new(client), TokioIo::new(backend));
+        let mut client = TokioIo::new(client);
+        let mut backend = TokioIo::new(backend);
         let _closed = copy_bidirectional(&mut client, &mut backend).await;
     }
 }

@@ -99,7 +99,8 @@ impl BackendPools {
 
     /// Closes the idle connections that their backends have closed, or that are no longer needed.
     pub(super) fn close_unused(&self) {
-        let (pools, now) = (Vec::from_iter(lock(&self.0).values().cloned()), now());
+        let pools = Vec::from_iter(lock(&self.0).values().cloned());
+        let now = now();
         for endpoint in pools
             .iter()
             .flat_map(|pool| Vec::from_iter(lock(&pool.endpoints).values().cloned()))

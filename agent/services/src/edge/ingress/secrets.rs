@@ -154,7 +154,8 @@ impl IngressSecrets {
 }
 
 pub(super) async fn keep_loaded(context: Arc<IngressContext>, client: kube::Client, node: String) {
-    let (changed, mut throttle) = (&context.secrets.changed, LogThrottle::new());
+    let changed = &context.secrets.changed;
+    let mut throttle = LogThrottle::new();
     let mut reports = SecretReports::default();
     loop {
         let mut is_complete = lock(&context.table).is_synced();
@@ -214,10 +215,8 @@ fn wanted(context: &IngressContext) -> Vec<(SecretKey, IngressSecretRef)> {
     let mut secrets = lock(&context.secrets.secrets);
     secrets.retain(|key, _| named.contains_key(key));
     let reference = |(key, ingress): (SecretKey, String)| {
-        let (seen, (namespace, secret)) = (
-            secrets.get(&key).map(|one| one.version.clone()),
-            key.0.clone(),
-        );
+        let seen = secrets.get(&key).map(|one| one.version.clone());
+        let (namespace, secret) = key.0.clone();
         (
             key,
             IngressSecretRef {

@@ -43,10 +43,8 @@ pub(super) async fn serve(listener: &Arc<ProxyListener>, socket: TcpListener) {
 
 /// The status and the body are kube-proxy's.
 fn response(listener: &ProxyListener) -> Response<String> {
-    let (table, id) = (
-        listener.context.handle.table(),
-        &listener.frontend.port.service,
-    );
+    let table = listener.context.handle.table();
+    let id = &listener.frontend.port.service;
     let hosts = table
         .service(id)
         .into_iter()

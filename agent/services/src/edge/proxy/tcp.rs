@@ -55,7 +55,8 @@ async fn connect(
     listener: &ProxyListener,
     accepted: &AcceptedStream<SharePermit>,
 ) -> Option<(TcpStream, EndpointLease)> {
-    let (handle, port) = (&listener.context.handle, &listener.frontend.port);
+    let handle = &listener.context.handle;
+    let port = &listener.frontend.port;
     let mut demand = listener.demand(accepted.client)?;
     while demand.failed.len() < ATTEMPTS_MAX {
         let lease = handle.lease(port, &listener.balancer, &demand)?;

@@ -109,7 +109,8 @@ impl ExportedPod {
 impl PodLogExporter {
     fn export_all(&mut self) -> io::Result<()> {
         let mut known = std::mem::take(&mut self.runs);
-        let (mut result, mut has_changed) = (Ok(()), known.is_empty());
+        let mut result = Ok(());
+        let mut has_changed = known.is_empty();
         for entry in fs::read_dir(self.data_dir.root().join("tasks"))?.flatten() {
             let Some(id) = entry
                 .file_name()
@@ -152,7 +153,8 @@ impl PodLogExporter {
 
     fn export_pod(&self, id: &RunId, pod: &mut ExportedPod) -> io::Result<()> {
         let run = self.data_dir.run(id);
-        let (has_ended, mut has_more) = (run.is_finished()?, false);
+        let has_ended = run.is_finished()?;
+        let mut has_more = false;
         let records = pod_log_records(&self.data_dir).join(pod.dir_name());
         // Ephemeral containers are added while the Pod runs.
         for entry in fs::read_dir(run.path())?.flatten() {
@@ -196,7 +198,8 @@ impl PodLogExporter {
         container: &str,
         before: ExportProgress,
     ) -> io::Result<ExportProgress> {
-        let (run, sandbox) = (self.data_dir.run(id), self.data_dir.sandbox(id));
+        let run = self.data_dir.run(id);
+        let sandbox = self.data_dir.sandbox(id);
         let instances = LogInstances::new(run.path(), container);
         let Some(instance) = instances
             .read()?

@@ -147,7 +147,8 @@ impl SegmentReader {
                 bytes: Bytes::from_static(GAP_MARKER),
             });
         }
-        let (mut rest, spans_before) = (chunk, self.pending.len());
+        let mut rest = chunk;
+        let spans_before = self.pending.len();
         for next in entries.iter().skip(1) {
             let length = usize::try_from(next.offset.saturating_sub(self.offset));
             let bytes = rest.split_to(length.unwrap_or(usize::MAX).min(rest.len()));
@@ -234,7 +235,8 @@ fn tail_position(
 ) -> io::Result<LogPosition> {
     let end = end.unwrap_or((u32::MAX, 0));
     let mut begin = (0, 0);
-    let (mut left, mut is_last_byte) = (lines, true);
+    let mut left = lines;
+    let mut is_last_byte = true;
     let numbers = segments.numbers()?.into_iter().rev();
     for number in numbers.filter(|number| *number <= end.0) {
         let Some(file) = segments.open(number)? else {

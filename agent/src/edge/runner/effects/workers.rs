@@ -13,7 +13,8 @@ use crate::task::{Event, RunEvent};
 impl EffectRunner {
     /// Starts a run's worker. It is registered on return, so that the next effect finds it.
     pub(super) fn manage_containers(&self, id: RunId) {
-        let (this, worker) = (self.clone(), self.workers.manage(&id));
+        let this = self.clone();
+        let worker = self.workers.manage(&id);
         tokio::spawn(async move {
             if let Some(cause) = worker.await {
                 this.abort_before_start(id, RunSpec::default(), cause).await;

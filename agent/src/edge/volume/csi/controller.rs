@@ -45,7 +45,10 @@ impl CsiVolumes {
         else {
             return Ok(());
         };
-        let (Some(spec), Some(client)) = (&volume.spec.csi, self.client.get()) else {
+        let Some(spec) = &volume.spec.csi else {
+            return Ok(());
+        };
+        let Some(client) = self.client.get() else {
             return Ok(());
         };
         let mut status = volume.status.clone().unwrap_or_default();
@@ -115,7 +118,8 @@ impl CsiVolumes {
         let attaches = described
             .controller
             .contains(&message::PUBLISH_UNPUBLISH_VOLUME);
-        let (volume_id, node_id) = (source.volume_handle, access.node_id.clone());
+        let volume_id = source.volume_handle;
+        let node_id = access.node_id.clone();
         let secrets = secrets(
             response,
             CsiSecret::ControllerPublish,
@@ -221,7 +225,8 @@ impl VolumeCalls<'_> {
     }
 
     async fn expand(&self, bytes: i64, status: &mut VolumeStatus) -> Result<(), String> {
-        let (described, created) = (&self.plugin.description, status.csi.get_or_insert_default());
+        let described = &self.plugin.description;
+        let created = status.csi.get_or_insert_default();
         let (size, needs_node) = if described
             .controller
             .contains(&message::CONTROLLER_EXPAND_VOLUME)

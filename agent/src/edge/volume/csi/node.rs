@@ -59,7 +59,8 @@ impl CsiVolumes {
         report: &(dyn Fn(String) + Send + Sync),
         is_cancelled: impl Future<Output = ()>,
     ) -> Option<BTreeMap<String, PathBuf>> {
-        let (mut paths, mut is_cancelled) = (BTreeMap::new(), pin!(is_cancelled));
+        let mut paths = BTreeMap::new();
+        let mut is_cancelled = pin!(is_cancelled);
         for (key, wanted) in wanted_volumes(id, pod) {
             let name = &wanted.names[0];
             let user = CsiUser {
@@ -101,10 +102,8 @@ impl CsiVolumes {
             .or_default()
             .insert(key.to_owned());
         let mut dir = self.release_ended_runs(key).await?;
-        let (run, boot) = (
-            id.to_string(),
-            clock::boot_id().map_err(|it| it.to_string())?,
-        );
+        let run = id.to_string();
+        let boot = clock::boot_id().map_err(|it| it.to_string())?;
         let published = CsiPublication::Published(boot);
         match dir.record.users.get(&run) {
             Some(known) if known.publication == published => return Ok(dir.target(&run)),
@@ -249,10 +248,8 @@ impl CsiVolumeDir {
         run: &str,
         volume: &AttachedVolume,
     ) -> Result<(), String> {
-        let (plugin, source) = (
-            &volume.plugin.description,
-            volume.access.volume.csi.clone().unwrap_or_default(),
-        );
+        let plugin = &volume.plugin.description;
+        let source = volume.access.volume.csi.clone().unwrap_or_default();
         let stages =
             plugin.node.contains(&message::STAGE_UNSTAGE_VOLUME) && !key.starts_with(INLINE_PREFIX);
         let is_registered = plugin.published.registered;

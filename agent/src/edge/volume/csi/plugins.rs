@@ -114,7 +114,8 @@ impl CsiVolumes {
         timeout: Duration,
     ) {
         let agents = Api::<Agent>::all(client.clone());
-        let (mut last, mut published) = (PluginScan::default(), None);
+        let mut last = PluginScan::default();
+        let mut published = None;
         for scan in 0_u64.. {
             let must_probe = scan.is_multiple_of(SCANS_PER_PROBE);
             let found = self.scan(must_probe, timeout, &mut last).await;
@@ -173,10 +174,8 @@ impl CsiVolumes {
                 }
             });
         let checked = join_all(checks).await;
-        let (mut drivers, logged) = (
-            BTreeMap::<_, PluginClient>::new(),
-            std::mem::take(last).problems,
-        );
+        let mut drivers = BTreeMap::<_, PluginClient>::new();
+        let logged = std::mem::take(last).problems;
         for (found, checked) in checked {
             let problem = checked.and_then(|plugin| {
                 last.instances.insert(found.clone(), plugin.clone());

@@ -33,7 +33,8 @@ impl AttachedVolume {
         target: &Path,
         user: &CsiUser,
     ) -> Result<(), String> {
-        let (plugin, access) = (&self.plugin, &self.access);
+        let plugin = &self.plugin;
+        let access = &self.access;
         let readonly = !user.is_writable || is_read_only(&access.volume);
         let mut group = user.fs_group.filter(|_| !readonly);
         let mut capability = self.capability();

@@ -80,7 +80,8 @@ impl CsiVolumes {
                 continue;
             };
             let (access, response) = self.attach(key, &id, &user).await?;
-            let (volume, target) = (self.with_plugin(access, response)?, dir.target(&run));
+            let volume = self.with_plugin(access, response)?;
+            let target = dir.target(&run);
             volume.expand(&mut dir, &target).await?;
             let access = &volume.access;
             if let Some(bytes) = (access.node_expansion_bytes).filter(|_| access.awaits_expansion) {

@@ -59,7 +59,8 @@ pub(super) fn ensure_allocated(path: &Path, min_free: DiskThreshold) -> io::Resu
 /// Fails if `path` cannot grow to `bytes` without causing disk pressure. The message omits the free
 /// space, because each change of it would be a status update.
 pub(super) fn check_space(path: &Path, bytes: u64, min_free: DiskThreshold) -> io::Result<()> {
-    let (mut stats, missing) = (measure(path)?, bytes.saturating_sub(allocated_bytes(path)?));
+    let mut stats = measure(path)?;
+    let missing = bytes.saturating_sub(allocated_bytes(path)?);
     let fits = missing <= stats.free_bytes;
     stats.free_bytes = stats.free_bytes.saturating_sub(missing);
     if missing == 0 || (fits && shortage(stats, min_free, true) != Some(DiskShortage::Space)) {

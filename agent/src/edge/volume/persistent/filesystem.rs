@@ -157,7 +157,8 @@ impl<'a> VolumeImage<'a> {
     /// Returns how the file system has failed, as the end of a sentence about it. Writes nothing.
     pub(super) fn failure(&self) -> Option<&'static str> {
         if !self.is_mounted() {
-            let (file, mut state) = (File::open(self.file()).ok()?, [0; 4]);
+            let file = File::open(self.file()).ok()?;
+            let mut state = [0; 4];
             let is_clean = file.read_exact_at(&mut state, STATE_OFFSET).is_ok()
                 && state == CLEAN_STATE
                 && !self.dir.join(NEEDS_CHECK).exists();
@@ -307,7 +308,8 @@ pub(super) fn limit(root: &Path, bytes: u64, empty_bytes: u64) -> io::Result<()>
     let reserved = options.open(root.join("reserved"))?;
     // Blocks of deleted files become free with the next commit of the journal.
     syncfs(&reserved)?;
-    let (stats, before) = (statvfs(root)?, reserved.metadata()?.len());
+    let stats = statvfs(root)?;
+    let before = reserved.metadata()?.len();
     let usable = (stats.f_blocks - (stats.f_bfree - stats.f_bavail)) * stats.f_frsize;
     let after = usable.saturating_sub(empty_bytes + bytes + SLACK_BYTES);
     if after > before {

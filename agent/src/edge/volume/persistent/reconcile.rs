@@ -113,7 +113,8 @@ impl PersistentVolumes {
         client: &kube::Client,
         volume: &Arc<VolumeObject>,
     ) -> io::Result<Duration> {
-        let (this, object) = (Arc::clone(self), Arc::clone(volume));
+        let this = Arc::clone(self);
+        let object = Arc::clone(volume);
         let report = spawn_blocking(move || this.reconcile(&object)).await??;
         let has_failed =
             matches!(&report, VolumeReport::Status(status) if failure_message(status).is_some());
@@ -121,7 +122,8 @@ impl PersistentVolumes {
             debug!(error = %error_chain(&error), "cannot update a Volume; retrying");
             return Ok(RETRY_DELAY);
         }
-        let (this, object) = (Arc::clone(self), Arc::clone(volume));
+        let this = Arc::clone(self);
+        let object = Arc::clone(volume);
         if has_failed && spawn_blocking(move || this.stop_users(&object)).await?? {
             return Ok(RETRY_DELAY);
         }
@@ -214,7 +216,8 @@ pub(in crate::edge::volume) async fn send_report(
 ) -> kube::Result<()> {
     let namespace = volume.namespace().unwrap_or_default();
     let volumes = Api::<VolumeObject>::namespaced(client.clone(), &namespace);
-    let (name, params) = (volume.name_any(), PatchParams::default());
+    let name = volume.name_any();
+    let params = PatchParams::default();
     let mut patch = json!({"metadata": {"resourceVersion": volume.resource_version()}});
     match report {
         VolumeReport::Status(status) if *status != volume.status.clone().unwrap_or_default() => {

@@ -105,7 +105,8 @@ async fn next_batch(
     removals: &mut mpsc::Receiver<Dequeue>,
     delay: Duration,
 ) -> Option<Vec<Dequeue>> {
-    let (deadline, mut batch) = (Instant::now() + delay, Vec::new());
+    let deadline = Instant::now() + delay;
+    let mut batch = Vec::new();
     removals.recv_many(&mut batch, BATCH_MAX).await;
     while Instant::now() < deadline {
         let limit = BATCH_MAX - batch.len();

@@ -44,7 +44,8 @@ impl SchedulerCallContext<'_> {
                 .map(str::to_owned)
         });
         let mut name = running.unwrap_or_else(|| numbered(0));
-        let (tasks, mut run) = (self.tasks(), 0);
+        let tasks = self.tasks();
+        let mut run = 0;
         loop {
             if !self
                 .stream

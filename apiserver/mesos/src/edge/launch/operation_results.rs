@@ -23,7 +23,8 @@ impl SchedulerCallContext<'_> {
         &self,
         body: &AcknowledgeCall,
     ) -> kube::Result<()> {
-        let (frameworks, name) = (self.frameworks(), &self.stream.framework);
+        let frameworks = self.frameworks();
+        let name = &self.stream.framework;
         for _ in 0..ATTEMPTS_MAX {
             let framework = frameworks.get(name).await?;
             let mut results = framework.status.unwrap_or_default().operations;

@@ -34,7 +34,8 @@ pub(crate) fn schedule(snapshot: &OperatorSnapshot) -> Value {
 /// Builds `maintenance::ClusterStatus`. A host with a maintenance window is reported as draining
 /// until the window starts, and as down from then on.
 pub(crate) fn status(snapshot: &OperatorSnapshot, now: Timestamp) -> Value {
-    let (mut draining, mut down) = (Vec::new(), Vec::new());
+    let mut draining = Vec::new();
+    let mut down = Vec::new();
     for ((_, name), agent) in snapshot.agents.iter() {
         let windows = &agent.spec.maintenance;
         let mut ahead = windows.iter().filter(|one| !is_over(one, now)).peekable();
@@ -182,7 +183,8 @@ impl<'a> MaintenanceTargets<'a> {
     fn from_snapshot(snapshot: &'a OperatorSnapshot) -> Self {
         let mut all: BTreeMap<String, BTreeMap<&'a str, &'a Agent>> = BTreeMap::new();
         for ((_, name), agent) in snapshot.agents.iter() {
-            let (name, agent) = (name.as_str(), &**agent);
+            let name = name.as_str();
+            let agent = &**agent;
             let (host, _) = host_and_port(name, agent);
             for word in [name, host] {
                 let those = all.entry(word.to_ascii_lowercase()).or_default();
@@ -199,7 +201,8 @@ impl<'a> MaintenanceTargets<'a> {
         let mut found = BTreeMap::new();
         for id in ids {
             let text = |field: &str| id[field].as_str().filter(|text| !text.is_empty());
-            let (hostname, ip) = (text("hostname"), text("ip"));
+            let hostname = text("hostname");
+            let ip = text("ip");
             let wanted = hostname.or(ip).unwrap_or_default();
             let fits = |name: &str, agent: &Agent| {
                 let (host, _) = host_and_port(name, agent);

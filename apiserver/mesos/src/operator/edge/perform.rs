@@ -218,7 +218,8 @@ impl OperatorCallContext<'_> {
         kind: &str,
         body: &Value,
     ) -> Result<StatusCode, OperatorError> {
-        let (mut snapshot, mut tries) = (self.snapshot.clone(), 1);
+        let mut snapshot = self.snapshot.clone();
+        let mut tries = 1;
         let author = (
             self.caller.namespace.as_str(),
             self.caller.principal.as_deref(),

@@ -21,7 +21,8 @@ impl AcceptPlanner<'_> {
             return;
         };
         let infos = &group.task_group.tasks;
-        let (remaining, count) = (self.remaining.clone(), self.plan.tasks.len());
+        let remaining = self.remaining.clone();
+        let count = self.plan.tasks.len();
         let Err(reason) = self.add_group(&group.executor, infos) else {
             return;
         };
@@ -38,9 +39,11 @@ impl AcceptPlanner<'_> {
     fn add_group(&mut self, executor: &ExecutorInfo, infos: &[TaskInfo]) -> Result<(), String> {
         validate::group(self.framework_id(), executor, infos)?;
         let first = infos.first().map_or("", |info| &info.task_id);
-        let (group, start) = (names::group(first, self.now_s), self.plan.tasks.len());
+        let group = names::group(first, self.now_s);
+        let start = self.plan.tasks.len();
         for (index, info) in infos.iter().enumerate() {
-            let (id, mut info) = (&*info.task_id, info.clone());
+            let id = &*info.task_id;
+            let mut info = info.clone();
             info.executor = Some(Box::new(executor.clone()));
             let added = self.add(info, LaunchOperation::Group);
             added.map_err(|reason| format!("Task '{id}' is invalid: {reason}"))?;

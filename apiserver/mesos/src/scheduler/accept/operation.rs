@@ -112,7 +112,8 @@ impl AcceptPlanner<'_> {
 
     /// As in Mesos, a launch has no operation feedback: its tasks have status updates.
     pub(super) fn reject_launch_with_id(&mut self, operation: &OfferOperation) {
-        let (kind, id) = (&operation.type_, operation.id.as_deref().unwrap_or(""));
+        let kind = &operation.type_;
+        let id = operation.id.as_deref().unwrap_or("");
         let message = format!("An operation of type {kind:?} must not have an id");
         let reason = if kind == "LAUNCH" {
             "REASON_TASK_INVALID"

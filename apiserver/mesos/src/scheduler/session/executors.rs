@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn offers_name_an_executor_from_its_launch_until_it_stops() {
-        let (mut session, open) = (SchedulerSession::new("s", &Default::default()), json!({}));
+        let mut session = SchedulerSession::new("s", &Default::default());
+        let open = json!({});
         let named = json!([{"value": "E"}]);
         session.plan_executor("e0", "a1", "E", 0);
         assert_eq!(offer(&mut session, "1", &open), Value::Null);

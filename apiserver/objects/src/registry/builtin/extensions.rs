@@ -19,7 +19,8 @@ pub(super) fn descriptors() -> impl Iterator<Item = ResourceDescriptor> {
     };
     // kube-scheduler binds no Pod until it has listed the first group, and an extension server is
     // not ready until it has listed the second.
-    let (devices, flows) = ("resource.k8s.io", "flowcontrol.apiserver.k8s.io");
+    let devices = "resource.k8s.io";
+    let flows = "flowcontrol.apiserver.k8s.io";
     let always_empty = [
         (devices, "DeviceClass", "deviceclasses", false),
         (devices, "ResourceClaim", "resourceclaims", true),

@@ -64,10 +64,8 @@ pub(super) fn descriptors() -> [ResourceDescriptor; 7] {
         columns: vec![path_column("Handler", "string", ".handler"), age_column()],
         ..typed::<RuntimeClass>()
     };
-    let (nodes, pods) = (
-        metrics("NodeMetrics", "nodes"),
-        metrics("PodMetrics", "pods"),
-    );
+    let nodes = metrics("NodeMetrics", "nodes");
+    let pods = metrics("PodMetrics", "pods");
     [
         pod(),
         template,

@@ -214,7 +214,8 @@ fn check_names(all: &CrdNames, causes: &mut Vec<StatusCause>) {
             }
         }
     }
-    let (kind, list) = (&*all.kind, &*all.list_kind);
+    let kind = &*all.kind;
+    let list = &*all.list_kind;
     if !kind.is_empty() && kind == list {
         const TEXT: &str = "kind and listKind may not be the same";
         causes.push(StatusCause::invalid(

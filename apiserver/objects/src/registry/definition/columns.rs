@@ -52,7 +52,8 @@ fn check_column(column: &Value, field_path: &str, causes: &mut Vec<StatusCause>)
     if string_at(column, "/name").is_empty() {
         causes.push(StatusCause::required(format!("{field_path}.name"), ""));
     }
-    let (kind, format) = (string_at(column, "/type"), string_at(column, "/format"));
+    let kind = string_at(column, "/type");
+    let format = string_at(column, "/format");
     let text = format!("must be one of {}", TYPES.join(","));
     if kind.is_empty() {
         causes.push(StatusCause::required(format!("{field_path}.type"), &text));

@@ -197,10 +197,8 @@ fn check_rules(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
         .and_then(Value::as_array);
     for (n, entry) in all.into_iter().flatten().enumerate() {
         let at = |part: &str| format!("{field}.x-kubernetes-validations[{n}].{part}");
-        let (rule, message) = (
-            string_keyword(entry, "rule").trim(),
-            string_keyword(entry, "message"),
-        );
+        let rule = string_keyword(entry, "rule").trim();
+        let message = string_keyword(entry, "message");
         let broken = |text: &str| text.contains(['\n', '\r']);
         let shown = || message.into();
         if rule.is_empty() {

@@ -175,7 +175,8 @@ fn check_declared(
         )
     };
     if let Some(items) = branch.get("items").filter(|items| items.is_object()) {
-        let (child, field_path) = (format!("{field}.items"), format!("{field_path}.items"));
+        let child = format!("{field}.items");
+        let field_path = format!("{field_path}.items");
         match schema.get("items") {
             Some(schema) => check_declared(items, schema, &child, &field_path, causes),
             None => causes.push(missing(&child, &field_path)),

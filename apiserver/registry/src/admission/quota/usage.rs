@@ -53,7 +53,8 @@ pub(crate) fn status(
             cache.volumes.refresh(view, &prefix, read);
         }
     }
-    let (scopes, mut used) = (QuotaScopes::of(&spec), Map::new());
+    let scopes = QuotaScopes::of(&spec);
+    let mut used = Map::new();
     for (name, measure) in measures {
         let amount = match &measure {
             QuotaMeasure::Count(..) if reads_tasks && measure == all_tasks => {

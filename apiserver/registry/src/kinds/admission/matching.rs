@@ -118,7 +118,8 @@ fn check_resources(words: &[&str], path: &str, causes: &mut Vec<StatusCause>) {
     if words.is_empty() {
         return causes.push(StatusCause::required(path, ""));
     }
-    let (mut of_all, mut all_of) = (Vec::new(), Vec::new());
+    let mut of_all = Vec::new();
+    let mut all_of = Vec::new();
     for (n, found) in words.iter().enumerate() {
         if found.is_empty() {
             causes.push(StatusCause::required(format!("{path}[{n}]"), ""));

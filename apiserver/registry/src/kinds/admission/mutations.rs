@@ -58,10 +58,8 @@ fn check_mutation(
     known: Declarations<'_>,
     causes: &mut Vec<StatusCause>,
 ) {
-    let (given, types) = (
-        str_field(mutation, "patchType"),
-        PATCH_TYPES.map(|row| row.0),
-    );
+    let given = str_field(mutation, "patchType");
+    let types = PATCH_TYPES.map(|row| row.0);
     if !types.contains(&given) {
         return causes.push(not_supported(&format!("{path}.patchType"), given, &types));
     }

@@ -112,7 +112,8 @@ fn check_param_kind(param: &Value, causes: &mut Vec<StatusCause>) {
     let mut wrong = |path: &str, found: &str, problem: &str| {
         causes.push(StatusCause::invalid(path, &found.into(), problem));
     };
-    let (whole, kind) = (str_field(param, "apiVersion"), str_field(param, "kind"));
+    let whole = str_field(param, "apiVersion");
+    let kind = str_field(param, "kind");
     let (group, version) = whole.split_once('/').unwrap_or(("", whole));
     if version.contains('/') {
         let problem = format!("unexpected GroupVersion string: {whole}");

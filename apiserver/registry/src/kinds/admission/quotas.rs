@@ -64,10 +64,8 @@ fn scope_problem(
     quota: &QuotaSpecFields,
     scope: &ScopedResourceSelectorRequirement,
 ) -> Option<&'static str> {
-    let (name, has_values) = (
-        &*scope.scope_name,
-        scope.values.iter().any(|all| !all.is_empty()),
-    );
+    let name = &*scope.scope_name;
+    let has_values = scope.values.iter().any(|all| !all.is_empty());
     let mut measures = quota
         .hard
         .keys()

@@ -120,10 +120,8 @@ fn check_item(item: &Value, path: &str, causes: &mut Vec<StatusCause>) {
         for (name, amount) in entries.into_iter().flatten() {
             let text = amount.as_str().unwrap_or_default();
             if !is_known_resource(str_field(item, "type"), name) {
-                let (at, text) = (
-                    format!("{path}.{list}[{name}]"),
-                    "must be a standard resource type or fully qualified",
-                );
+                let at = format!("{path}.{list}[{name}]");
+                let text = "must be a standard resource type or fully qualified";
                 causes.push(StatusCause::invalid(at, &name.as_str().into(), text));
             }
             match text.parse::<Milli>() {
@@ -145,7 +143,10 @@ fn check_item(item: &Value, path: &str, causes: &mut Vec<StatusCause>) {
     for name in names {
         let get = |list: &str| lists.get(list).and_then(|list| list.get(name)).copied();
         for (less, more, field, less_words, more_words) in ORDER {
-            let (Some((_, small, low)), Some((_, large, high))) = (get(less), get(more)) else {
+            let Some((_, small, low)) = get(less) else {
+                continue;
+            };
+            let Some((_, large, high)) = get(more) else {
                 continue;
             };
             if low > high {

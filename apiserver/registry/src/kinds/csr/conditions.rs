@@ -65,7 +65,8 @@ pub(super) fn check_changes(old: &Status, new: &Status, decides: bool) -> Vec<St
     let count = |status: &Status, kind: &str| iter(status).filter(|one| one.type_ == kind).count();
     let mut causes = Vec::new();
     for kind in FINAL {
-        let (before, after) = (count(old, kind), count(new, kind));
+        let before = count(old, kind);
+        let after = count(new, kind);
         let what = if after < before {
             "remove"
         } else if after > before && !decides && DECISIONS.contains(&kind) {
@@ -178,7 +179,8 @@ mod tests {
         let mut new = request("Seen=False Approved");
         keep_decisions(&old, &mut new);
         stamp(&old, &mut new, now);
-        let (seen, approved) = (&json!(new)["conditions"][0], &json!(new)["conditions"][1]);
+        let seen = &json!(new)["conditions"][0];
+        let approved = &json!(new)["conditions"][1];
         assert_eq!(
             (&approved["reason"], &approved["lastTransitionTime"]),
             (&json!("Boss"), &json!(THEN))

@@ -40,7 +40,8 @@ impl KindStrategy for IPAddress {
         let parent = &self.spec.parent_ref;
         let group = parent.group.as_ref().map(|group| format!(".{group}"));
         let place = parent.namespace.as_ref().map(|name| format!("/{name}"));
-        let (group, place) = (group.unwrap_or_default(), place.unwrap_or_default());
+        let group = group.unwrap_or_default();
+        let place = place.unwrap_or_default();
         vec![format!("{}{group}{place}/{}", parent.resource, parent.name).into()]
     }
 }

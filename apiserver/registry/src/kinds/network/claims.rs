@@ -46,7 +46,8 @@ impl ServiceClaim {
     pub(crate) fn key(self) -> Bytes {
         match self {
             Self::Address(address) => {
-                let (group, plural) = (IPAddress::GROUP, IPAddress::URL_PATH_SEGMENT);
+                let group = IPAddress::GROUP;
+                let plural = IPAddress::URL_PATH_SEGMENT;
                 keys::object(group, plural, None, &address.to_string())
             }
             Self::NodePort(number) => keys::node_port(number),
@@ -185,7 +186,8 @@ pub fn record(staged: &mut StagedTxn, key: &Bytes, service: &Value, now: Timesta
     else {
         return;
     };
-    let (claims, parent) = (ServiceClaim::all_of(&service), parent_of(&service));
+    let claims = ServiceClaim::all_of(&service);
+    let parent = parent_of(&service);
     release(staged, key, &claims);
     for claim in claims {
         let is_recorded = claim.owner(staged).as_ref() == Some(&parent);

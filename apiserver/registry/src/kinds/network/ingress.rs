@@ -126,10 +126,8 @@ fn host_pattern(text: &str) -> Option<String> {
 }
 
 fn http_path(causes: &mut FieldCauses, path: &str, rule: &HTTPIngressPath) {
-    let (field, text) = (
-        format!("{path}.path"),
-        rule.path.as_deref().unwrap_or_default(),
-    );
+    let field = format!("{path}.path");
+    let text = rule.path.as_deref().unwrap_or_default();
     match rule.path_type.as_str() {
         "" => causes.required(format!("{path}.pathType"), "pathType must be specified"),
         other => causes.one_of(format!("{path}.pathType"), Some(other), &PATH_TYPES),
@@ -216,7 +214,8 @@ impl KindStrategy for IngressClass {
             "its Ingress controller has no parameters",
         );
         reference(causes, PATH, own.api_group.as_deref(), &own.kind, &own.name);
-        let (scope, field) = (own.scope.as_deref(), format!("{PATH}.namespace"));
+        let scope = own.scope.as_deref();
+        let field = format!("{PATH}.namespace");
         causes.one_of(format!("{PATH}.scope"), scope, &["Cluster", "Namespace"]);
         if scope == Some("Namespace") {
             let namespace = own.namespace.as_deref().unwrap_or_default();

@@ -80,7 +80,8 @@ fn ports(causes: &mut FieldCauses, rule: &str, ports: Option<&Vec<NetworkPolicyP
             port.protocol.as_deref(),
             &PROTOCOLS,
         );
-        let (first, last) = (format!("{path}.port"), format!("{path}.endPort"));
+        let first = format!("{path}.port");
+        let last = format!("{path}.endPort");
         match &port.port {
             Some(IntOrString::Int(number)) => {
                 causes.within(first, Some(*number), PORTS);
@@ -102,7 +103,8 @@ fn ports(causes: &mut FieldCauses, rule: &str, ports: Option<&Vec<NetworkPolicyP
 
 fn peers(causes: &mut FieldCauses, list: &str, peers: Option<&Vec<NetworkPolicyPeer>>) {
     for (path, peer) in indexed(list, peers) {
-        let (pods, namespaces) = (peer.pod_selector.as_ref(), peer.namespace_selector.as_ref());
+        let pods = peer.pod_selector.as_ref();
+        let namespaces = peer.namespace_selector.as_ref();
         selector(causes, &format!("{path}.podSelector"), pods);
         selector(causes, &format!("{path}.namespaceSelector"), namespaces);
         match (&peer.ip_block, pods.or(namespaces)) {

@@ -112,7 +112,8 @@ fn ports(causes: &mut FieldCauses, spec: &ServiceSpec) {
     if count == 0 && spec.has_cluster_ip() && spec.cluster_ip.as_deref() != Some(HEADLESS) {
         causes.required("spec.ports", "");
     }
-    let (mut labels, mut numbers) = (BTreeSet::new(), BTreeSet::new());
+    let mut labels = BTreeSet::new();
+    let mut numbers = BTreeSet::new();
     let mut node_ports = BTreeSet::new();
     for (path, port) in indexed("spec.ports", spec.ports.as_ref()) {
         let protocol = port.protocol.as_deref().unwrap_or_default();
@@ -180,7 +181,8 @@ fn traffic(causes: &mut FieldCauses, spec: &ServiceSpec) {
 
 fn load_balancer(causes: &mut FieldCauses, spec: &ServiceSpec) {
     const SOURCES: &str = "spec.loadBalancerSourceRanges";
-    let (class, sources) = (&spec.load_balancer_class, &spec.load_balancer_source_ranges);
+    let class = &spec.load_balancer_class;
+    let sources = &spec.load_balancer_source_ranges;
     let allocates = spec.allocate_load_balancer_node_ports;
     for (field, is_set) in [
         (SOURCES, sources.is_some()),

@@ -11,10 +11,8 @@ const NONE: &str = "<none>";
 
 /// Ready, Status, Restarts, IP, Node, Nominated Node, Readiness Gates.
 pub(super) fn cells(pod: &Pod, age: AgeFormatter<'_>) -> Vec<Value> {
-    let (spec, status) = (
-        pod.spec.clone().unwrap_or_default(),
-        pod.status.clone().unwrap_or_default(),
-    );
+    let spec = pod.spec.clone().unwrap_or_default();
+    let status = pod.status.clone().unwrap_or_default();
     let init = spec
         .init_containers
         .iter()
@@ -131,7 +129,8 @@ fn restarts_text<'a>(
     containers: impl Iterator<Item = &'a ContainerStatus>,
     age: AgeFormatter<'_>,
 ) -> String {
-    let (mut count, mut last) = (0, None);
+    let mut count = 0;
+    let mut last = None;
     for container in containers {
         count += i64::from(container.restart_count);
         let end = container

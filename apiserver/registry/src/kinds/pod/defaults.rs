@@ -32,10 +32,8 @@ pub(super) fn template(spec: &mut PodSpec) {
     spec.resources.iter_mut().for_each(canonicalize);
     containers_mut(spec).for_each(container);
     for ephemeral in spec.ephemeral_containers.iter_mut().flatten() {
-        let (mut common, target) = (
-            as_container(ephemeral),
-            ephemeral.target_container_name.take(),
-        );
+        let mut common = as_container(ephemeral);
+        let target = ephemeral.target_container_name.take();
         container(&mut common);
         *ephemeral = convert(&common);
         ephemeral.target_container_name = target;

@@ -11,7 +11,10 @@ const VALUE_BYTES_MAX: usize = 63;
 /// Adds the Pod's own values of `matchLabelKeys` and `mismatchLabelKeys` to the selectors of its
 /// spread constraints and affinity terms, as Kubernetes does in a new Pod.
 pub(super) fn merge_label_keys(pod: &mut Pod) {
-    let (Some(labels), Some(spec)) = (&pod.metadata.labels, &mut pod.spec) else {
+    let Some(labels) = &pod.metadata.labels else {
+        return;
+    };
+    let Some(spec) = &mut pod.spec else {
         return;
     };
     let merge =

@@ -107,7 +107,8 @@ fn is_task_active(staged: &mut StagedTxn, pod: &Value) -> Option<bool> {
 /// Sets the grace period of a Pod that is being deleted. A Pod that runs nowhere needs none, and a
 /// later deletion can only shorten it.
 pub(super) fn set_grace(deletion: &mut ObjectDeletion<'_>, pod: &mut Value) {
-    let (old, now) = (deletion.old, deletion.now);
+    let old = deletion.old;
+    let now = deletion.now;
     let is_active = is_task_active(deletion.staged, old).unwrap_or(false);
     let own_s = old["spec"]["terminationGracePeriodSeconds"].as_i64();
     let running = metadata::is_deleting(old).then(|| remaining_grace_s(old));

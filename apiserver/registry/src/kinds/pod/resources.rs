@@ -99,7 +99,8 @@ pub(in crate::kinds) fn validate_amounts(
 
 /// Validates the resources of a container.
 pub(super) fn validate(causes: &mut FieldCauses, path: &str, resources: &ResourceRequirements) {
-    let (requests, limits) = (format!("{path}.requests"), format!("{path}.limits"));
+    let requests = format!("{path}.requests");
+    let limits = format!("{path}.limits");
     validate_amounts(causes, &limits, resources.limits.as_ref());
     validate_amounts(causes, &requests, resources.requests.as_ref());
     for (name, request) in resources.requests.iter().flatten() {

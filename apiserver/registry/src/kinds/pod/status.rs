@@ -85,10 +85,8 @@ fn resize_condition(
     agent: &dyn Fn() -> Option<AgentStatus>,
 ) -> Option<(&'static str, &'static str, &'static str)> {
     let process = run.process.as_ref().filter(|_| run.state.is_active())?;
-    let (charged, wanted) = (
-        process.resources.exact().ok()?,
-        task.resources.exact().ok()?,
-    );
+    let charged = process.resources.exact().ok()?;
+    let wanted = task.resources.exact().ok()?;
     if charged.without_ports() != wanted {
         let total = agent().and_then(|own| own.allocatable.exact().ok());
         return Some(if total.is_some_and(|total| !total.contains(&wanted)) {

@@ -50,7 +50,8 @@ pub(crate) fn task_spec(pod: &Pod) -> TaskSpec {
         .metadata
         .deletion_grace_period_seconds
         .or(spec.termination_grace_period_seconds);
-    let (settings, network) = (settings(pod, spec), network(pod, spec));
+    let settings = settings(pod, spec);
+    let network = network(pod, spec);
     let mut task = TaskSpec {
         init_containers: spec
             .init_containers

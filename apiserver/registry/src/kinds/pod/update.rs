@@ -21,7 +21,10 @@ const IMMUTABLE: &str = "pod updates may not change fields other than `spec.cont
     previously negative)";
 
 pub(super) fn prepare(pod: &mut Pod, old: &Pod, subresource: &str, causes: &mut FieldCauses) {
-    let (Some(spec), Some(before)) = (&mut pod.spec, &old.spec) else {
+    let Some(spec) = &mut pod.spec else {
+        return;
+    };
+    let Some(before) = &old.spec else {
         return;
     };
     match subresource {

@@ -223,7 +223,8 @@ fn dns(causes: &mut FieldCauses, path: &str, spec: &PodSpec) {
         }
         return;
     };
-    let (servers, searches) = (format!("{path}.nameservers"), format!("{path}.searches"));
+    let servers = format!("{path}.nameservers");
+    let searches = format!("{path}.searches");
     match &config.nameservers {
         None if is_required => causes.required(
             &servers,

@@ -34,7 +34,13 @@ impl KindStrategy for PersistentVolumeClaim {
     }
 
     fn prepare_update(&mut self, old: &Self, _subresource: &str, causes: &mut FieldCauses) {
-        let (Some(spec), Some(before), Some(status)) = (&self.spec, &old.spec, &old.status) else {
+        let Some(spec) = &self.spec else {
+            return;
+        };
+        let Some(before) = &old.spec else {
+            return;
+        };
+        let Some(status) = &old.status else {
             return;
         };
         if *spec != with_mutable_fields(before, spec, status) {
@@ -49,7 +55,10 @@ impl KindStrategy for PersistentVolumeClaim {
     }
 
     fn validate(&self, causes: &mut FieldCauses) {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return;
+        };
+        let Some(status) = &self.status else {
             return;
         };
         validate_spec(causes, spec);
@@ -71,7 +80,10 @@ impl KindStrategy for PersistentVolumeClaim {
     }
 
     fn cells(&self, _age: AgeFormatter<'_>) -> Vec<Value> {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return Vec::new();
+        };
+        let Some(status) = &self.status else {
             return Vec::new();
         };
         let capacity = status.capacity.as_ref().and_then(|all| all.get(STORAGE));
@@ -92,7 +104,8 @@ fn with_mutable_fields(
     new: &PersistentVolumeClaimSpec,
     status: &PersistentVolumeClaimStatus,
 ) -> PersistentVolumeClaimSpec {
-    let (mut allowed, new) = (old.clone(), new.clone());
+    let mut allowed = old.clone();
+    let new = new.clone();
     allowed.volume_name = allowed.volume_name.or(new.volume_name);
     allowed.storage_class_name = allowed.storage_class_name.or(new.storage_class_name);
     if status.phase.as_deref() == Some("Bound") {

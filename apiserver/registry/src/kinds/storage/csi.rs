@@ -40,8 +40,10 @@ impl KindStrategy for CSIDriver {
     }
 
     fn prepare_update(&mut self, old: &Self, _subresource: &str, causes: &mut FieldCauses) {
-        let (spec, old) = (&self.spec, &old.spec);
-        let (attaches, modes) = (&spec.attach_required, &spec.volume_lifecycle_modes);
+        let spec = &self.spec;
+        let old = &old.spec;
+        let attaches = &spec.attach_required;
+        let modes = &spec.volume_lifecycle_modes;
         causes.immutable("spec.attachRequired", attaches, &old.attach_required);
         let before = &old.volume_lifecycle_modes;
         causes.immutable("spec.volumeLifecycleModes", modes, before);
@@ -180,7 +182,8 @@ impl KindStrategy for VolumeAttachment {
     }
 
     fn validate(&self, causes: &mut FieldCauses) {
-        let (spec, source) = (&self.spec, &self.spec.source);
+        let spec = &self.spec;
+        let source = &self.spec.source;
         validate_driver_name(causes, "spec.attacher", &spec.attacher);
         causes.required_name("spec.nodeName", &spec.node_name, names::dns_subdomain);
         let name = source.persistent_volume_name.as_deref().unwrap_or_default();

@@ -48,7 +48,10 @@ impl KindStrategy for PersistentVolume {
     }
 
     fn prepare_update(&mut self, old: &Self, _subresource: &str, causes: &mut FieldCauses) {
-        let (Some(spec), Some(before)) = (&self.spec, &old.spec) else {
+        let Some(spec) = &self.spec else {
+            return;
+        };
+        let Some(before) = &old.spec else {
             return;
         };
         // A volume that was provisioned without the secret for expansion can still get one.
@@ -96,7 +99,10 @@ impl KindStrategy for PersistentVolume {
     }
 
     fn cells(&self, _age: AgeFormatter<'_>) -> Vec<Value> {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return Vec::new();
+        };
+        let Some(status) = &self.status else {
             return Vec::new();
         };
         let size = spec.capacity.as_ref().and_then(|all| all.get(STORAGE));

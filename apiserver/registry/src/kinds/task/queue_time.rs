@@ -31,7 +31,8 @@ pub(super) fn assign(staged: &StagedTxn, context: &mut WriteContext<'_>, object:
     // Any user may name a group in a task, but only the controllers create its members.
     let task = context.user.is_system().then(|| TaskFields::of(object));
     let group = task.and_then(|task| {
-        let (namespace, name) = (metadata::text(object, "namespace"), task.spec.group?);
+        let namespace = metadata::text(object, "namespace");
+        let name = task.spec.group?;
         let key = keys::object(GROUP, "taskgroups", Some(namespace), name);
         staged.peek::<QueuedGroupJson>(&key)
     });

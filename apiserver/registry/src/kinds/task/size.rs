@@ -29,7 +29,8 @@ pub(crate) fn complete(object: &mut Value, old: &Value) {
     };
     let before = decode_spec(old);
     for (field, compute) in SIZES {
-        let (has, had) = (&fields[field], &previous[field]);
+        let has = &fields[field];
+        let had = &previous[field];
         let is_absent = has.is_null() || has.as_object().is_some_and(Map::is_empty);
         let was_computed = || {
             let before = before.as_ref().map(|before| json!(compute(before)));
@@ -72,7 +73,9 @@ mod tests {
             }
             task
         };
-        let (none, two, said) = (Value::Null, json!({"cpus": "2"}), json!({"cpus": "9"}));
+        let none = Value::Null;
+        let two = json!({"cpus": "2"});
+        let said = json!({"cpus": "9"});
         for (before, resources, expected) in [
             (None, &none, json!({"cpus": "3"})),
             (None, &said, said.clone()),

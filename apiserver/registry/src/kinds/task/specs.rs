@@ -25,7 +25,8 @@ pub(crate) fn all<'a>(
     object: &'a Value,
     old: Option<&'a Value>,
 ) -> Vec<EmbeddedTaskSpec<'a>> {
-    let (now, before) = (&object["spec"], old.map(|old| &old["spec"]));
+    let now = &object["spec"];
+    let before = old.map(|old| &old["spec"]);
     if resource.kind == "Task" {
         return vec![EmbeddedTaskSpec {
             pointer: "/spec".to_owned(),

@@ -50,7 +50,8 @@ impl KindStrategy for HorizontalPodAutoscaler {
     }
 
     fn validate(&self, causes: &mut FieldCauses) {
-        let (spec, target) = (&self.spec, &self.spec.scale_target_ref);
+        let spec = &self.spec;
+        let target = &self.spec.scale_target_ref;
         causes.within("spec.minReplicas", spec.min_replicas, 1..=i64::MAX);
         if spec.max_replicas < spec.min_replicas.unwrap_or(1) {
             let text = "must be greater than or equal to `minReplicas`";
@@ -93,7 +94,8 @@ impl KindStrategy for HorizontalPodAutoscaler {
     }
 
     fn cells(&self, _age: AgeFormatter<'_>) -> Vec<Value> {
-        let (spec, status) = (&self.spec, self.status.clone().unwrap_or_default());
+        let spec = &self.spec;
+        let status = self.status.clone().unwrap_or_default();
         let metrics = spec.metrics.as_deref().unwrap_or_default();
         let current = status.current_metrics.unwrap_or_default();
         let shown = metrics.iter().take(SHOWN_METRICS).enumerate();

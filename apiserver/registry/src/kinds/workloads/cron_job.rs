@@ -61,7 +61,8 @@ impl KindStrategy for CronJob {
     }
 
     fn cells(&self, age: AgeFormatter<'_>) -> Vec<Value> {
-        let (spec, status) = (&self.spec, self.status.clone().unwrap_or_default());
+        let spec = &self.spec;
+        let status = self.status.clone().unwrap_or_default();
         let cells = [
             spec.schedule.as_str().into(),
             spec.time_zone.as_deref().unwrap_or(NONE).into(),

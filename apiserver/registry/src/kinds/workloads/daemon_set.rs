@@ -37,7 +37,10 @@ impl KindStrategy for DaemonSet {
     }
 
     fn prepare_update(&mut self, old: &Self, _subresource: &str, causes: &mut FieldCauses) {
-        let (Some(spec), Some(before)) = (&self.spec, &old.spec) else {
+        let Some(spec) = &self.spec else {
+            return;
+        };
+        let Some(before) = &old.spec else {
             return;
         };
         causes.immutable("spec.selector", &spec.selector, &before.selector);
@@ -46,7 +49,10 @@ impl KindStrategy for DaemonSet {
     }
 
     fn validate(&self, causes: &mut FieldCauses) {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return;
+        };
+        let Some(status) = &self.status else {
             return;
         };
         let counts = [
@@ -77,7 +83,10 @@ impl KindStrategy for DaemonSet {
     }
 
     fn cells(&self, _age: AgeFormatter<'_>) -> Vec<Value> {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return Vec::new();
+        };
+        let Some(status) = &self.status else {
             return Vec::new();
         };
         let nodes = spec.template.spec.as_ref();
@@ -113,7 +122,10 @@ fn validate_strategy(causes: &mut FieldCauses, strategy: &DaemonSetUpdateStrateg
         type_,
         &[ROLLING_UPDATE, "OnDelete"],
     );
-    let (Some(limits), Some(ROLLING_UPDATE)) = (&strategy.rolling_update, type_) else {
+    let Some(limits) = &strategy.rolling_update else {
+        return;
+    };
+    let Some(ROLLING_UPDATE) = type_ else {
         return;
     };
     let both = [limits.max_unavailable.as_ref(), limits.max_surge.as_ref()];

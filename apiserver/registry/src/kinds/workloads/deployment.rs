@@ -41,7 +41,10 @@ impl KindStrategy for Deployment {
     }
 
     fn validate(&self, causes: &mut FieldCauses) {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return;
+        };
+        let Some(status) = &self.status else {
             return;
         };
         let counts = [
@@ -71,7 +74,10 @@ impl KindStrategy for Deployment {
     }
 
     fn cells(&self, _age: AgeFormatter<'_>) -> Vec<Value> {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return Vec::new();
+        };
+        let Some(status) = &self.status else {
             return Vec::new();
         };
         let cells = [

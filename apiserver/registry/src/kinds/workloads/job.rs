@@ -64,7 +64,13 @@ impl KindStrategy for Job {
             .then(|| rerun::reopen(self, old, causes))
             .flatten();
         let old = reopened.as_ref().unwrap_or(old);
-        let (Some(spec), Some(before), Some(status)) = (&self.spec, &old.spec, &old.status) else {
+        let Some(spec) = &self.spec else {
+            return;
+        };
+        let Some(before) = &old.spec else {
+            return;
+        };
+        let Some(status) = &old.status else {
             return;
         };
         default_labels(&mut self.metadata, &spec.template);
@@ -88,7 +94,10 @@ impl KindStrategy for Job {
     }
 
     fn validate(&self, causes: &mut FieldCauses) {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return;
+        };
+        let Some(status) = &self.status else {
             return;
         };
         validate_spec(causes, &self.metadata, spec);
@@ -115,7 +124,10 @@ impl KindStrategy for Job {
     }
 
     fn cells(&self, age: AgeFormatter<'_>) -> Vec<Value> {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return Vec::new();
+        };
+        let Some(status) = &self.status else {
             return Vec::new();
         };
         let first = |types: &[&'static str]| types.iter().copied().find(|one| is_true(status, one));

@@ -139,7 +139,8 @@ fn success_rule(causes: &mut FieldCauses, path: &str, rule: &SuccessPolicyRule, 
 
 /// Returns how many indexes a text such as `1,3-5` lists, or `None` if it is invalid.
 pub(super) fn count_indexes(text: &str, completions: i64) -> Option<i64> {
-    let (mut count, mut previous) = (0, -1);
+    let mut count = 0;
+    let mut previous = -1;
     for interval in text.split(',') {
         let (first, last) = interval.split_once('-').unwrap_or((interval, interval));
         let (first, last): (i64, i64) = (first.parse().ok()?, last.parse().ok()?);

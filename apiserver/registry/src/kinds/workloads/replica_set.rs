@@ -29,7 +29,10 @@ impl KindStrategy for ReplicaSet {
     }
 
     fn validate(&self, causes: &mut FieldCauses) {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return;
+        };
+        let Some(status) = &self.status else {
             return;
         };
         let counts = [
@@ -52,7 +55,10 @@ impl KindStrategy for ReplicaSet {
     }
 
     fn cells(&self, _age: AgeFormatter<'_>) -> Vec<Value> {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return Vec::new();
+        };
+        let Some(status) = &self.status else {
             return Vec::new();
         };
         let counts = [spec.replicas, Some(status.replicas), status.ready_replicas];
@@ -80,7 +86,10 @@ impl KindStrategy for ReplicationController {
     }
 
     fn validate(&self, causes: &mut FieldCauses) {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return;
+        };
+        let Some(status) = &self.status else {
             return;
         };
         let counts = [
@@ -105,7 +114,10 @@ impl KindStrategy for ReplicationController {
     }
 
     fn cells(&self, _age: AgeFormatter<'_>) -> Vec<Value> {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return Vec::new();
+        };
+        let Some(status) = &self.status else {
             return Vec::new();
         };
         let counts = [spec.replicas, Some(status.replicas), status.ready_replicas];

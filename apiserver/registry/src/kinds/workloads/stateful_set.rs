@@ -54,7 +54,10 @@ impl KindStrategy for StatefulSet {
     }
 
     fn prepare_update(&mut self, old: &Self, _subresource: &str, causes: &mut FieldCauses) {
-        let (Some(spec), Some(before)) = (&self.spec, &old.spec) else {
+        let Some(spec) = &self.spec else {
+            return;
+        };
+        let Some(before) = &old.spec else {
             return;
         };
         if spec.selector != before.selector
@@ -67,7 +70,10 @@ impl KindStrategy for StatefulSet {
     }
 
     fn validate(&self, causes: &mut FieldCauses) {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return;
+        };
+        let Some(status) = &self.status else {
             return;
         };
         // The names become the hostname and the subdomain of each Pod.
@@ -110,7 +116,10 @@ impl KindStrategy for StatefulSet {
     }
 
     fn cells(&self, _age: AgeFormatter<'_>) -> Vec<Value> {
-        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+        let Some(spec) = &self.spec else {
+            return Vec::new();
+        };
+        let Some(status) = &self.status else {
             return Vec::new();
         };
         let ready = ratio_cell(status.ready_replicas, spec.replicas);

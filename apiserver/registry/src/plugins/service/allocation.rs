@@ -210,7 +210,8 @@ impl<'a> ServiceAllocator<'a> {
 
     /// Ports with the same number and different protocols share a node port.
     fn fill_node_ports(&mut self, spec: &mut ServiceSpec) -> Result<(), StatusError> {
-        let (mut by_port, mut used) = (BTreeMap::new(), BTreeSet::new());
+        let mut by_port = BTreeMap::new();
+        let mut used = BTreeSet::new();
         for port in spec.ports.iter().flatten() {
             by_port.extend(port.node_port.map(|number| (port.port, number)));
             used.extend(port.node_port.map(|number| (number, port.protocol.clone())));
@@ -265,7 +266,8 @@ impl<'a> ServiceAllocator<'a> {
         skipped: Range<u32>,
         claim: impl Fn(u32) -> ServiceClaim,
     ) -> Option<u32> {
-        let (first, end) = (*range.start(), range.end() + 1);
+        let first = *range.start();
+        let end = range.end() + 1;
         let split = (first + static_count).min(end);
         for band in [split..end, first..split]
             .into_iter()

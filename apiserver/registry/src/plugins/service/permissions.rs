@@ -93,7 +93,8 @@ pub(super) fn check_endpoints(
     object: &Value,
     addresses: &[ListedAddress<'_>],
 ) -> Result<(), StatusError> {
-    let (resource, name) = (&write.resource, metadata::text(object, "name"));
+    let resource = &write.resource;
+    let name = metadata::text(object, "name");
     let causes = addresses.iter().filter_map(|one| {
         let problem = host_local_problem(one.address.parse().ok()?)?;
         Some(StatusCause::invalid(

@@ -267,7 +267,8 @@ fn mark_accepted(
     tasks: &[TaskToBind],
     acceptance: &Acceptance,
 ) -> Vec<Value> {
-    let (offer, acceptor) = (accepted.offer, accepted.acceptor);
+    let offer = accepted.offer;
+    let acceptor = accepted.acceptor;
     let launched = tasks.iter().map(|task| Launched {
         name: task.name().to_owned(),
         uid: metadata::text(&task.task, "uid").to_owned(),
@@ -353,7 +354,8 @@ fn check_acceptor(accepted: &AcceptedOffers<'_>, causes: &mut Vec<StatusCause>) 
 }
 
 fn check_tasks(accepted: &AcceptedOffers<'_>, tasks: &[TaskToBind], causes: &mut Vec<StatusCause>) {
-    let (framework, pool) = (accepted.acceptor, &accepted.offer.spec.pool);
+    let framework = accepted.acceptor;
+    let pool = &accepted.offer.spec.pool;
     let mut uids = BTreeSet::new();
     for (n, TaskToBind { task, spec, .. }) in tasks.iter().enumerate() {
         if spec.framework != framework {
@@ -436,7 +438,8 @@ mod tests {
 
     #[test]
     fn unknown_fields_and_the_place_in_the_queue_stay() {
-        let (mut offer, mut task) = (offer(), task("x", "1"));
+        let mut offer = offer();
+        let mut task = task("x", "1");
         offer["spec"]["newer"] = 1.into();
         task["spec"]["newer"] = 2.into();
         task["status"]["queuedAt"] = "2026-01-01T00:00:01.000100Z".into();
@@ -454,7 +457,8 @@ mod tests {
     #[test]
     fn a_run_records_the_spec_it_was_started_from() {
         let read = |task: &Value| -> (TaskSpec, TaskStatus) {
-            let (spec, status) = (task["spec"].clone(), task["status"].clone());
+            let spec = task["spec"].clone();
+            let status = task["status"].clone();
             let spec = serde_json::from_value(spec).unwrap();
             (spec, serde_json::from_value(status).unwrap())
         };

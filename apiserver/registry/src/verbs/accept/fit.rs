@@ -23,7 +23,8 @@ pub(super) fn offered_total(
     let mut names = BTreeSet::from([accepted.offer.name()]);
     let mut available = offered(accepted.offer);
     for (n, offer) in accepted.additional.iter().enumerate() {
-        let (name, path) = (offer.name(), format!("offers[{n}]"));
+        let name = offer.name();
+        let path = format!("offers[{n}]");
         let differences = [
             ("agent", offer.spec.agent != first.agent),
             ("pool", offer.spec.pool != first.pool),
@@ -171,7 +172,8 @@ fn take(
 /// Returns true if the task is an executor of this framework that is running on the offer's agent.
 /// Its tasks share its cgroup, so those on revocable CPUs need an executor at idle priority.
 pub(super) fn is_executor(task: &Task, offer: &OfferSpec, framework: &str) -> bool {
-    let (spec, state) = (&task.spec, task.status.as_ref().map(|it| it.state));
+    let spec = &task.spec;
+    let state = task.status.as_ref().map(|it| it.state);
     spec.mesos.as_ref().is_some_and(|it| it.executor.is_some())
         && spec.framework == framework
         && spec.agent.as_ref() == Some(&offer.agent)

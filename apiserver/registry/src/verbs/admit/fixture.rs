@@ -55,7 +55,8 @@ impl AdmissionFixture {
     pub(crate) const WEBHOOK_CALLED: &str = "a webhook is called";
 
     pub(crate) fn new() -> Self {
-        let (user, store) = (User::new("ann", MASTERS), MemoryStore::default());
+        let user = User::new("ann", MASTERS);
+        let store = MemoryStore::default();
         let mut fixture = Self {
             user,
             now: Timestamp::UNIX_EPOCH,
@@ -162,7 +163,8 @@ impl AdmissionFixture {
     ) -> Result<Vec<String>, String> {
         let view = self.store.view().clone();
         let snapshot = Derived::<AdmissionSnapshot>::default().at(&view);
-        let (calls, now) = (WebhookCalls::default(), self.now);
+        let calls = WebhookCalls::default();
+        let now = self.now;
         let seed = view.revision().into();
         let mut context =
             WriteContext::new(&self.user, self.authorizer.clone(), &REGISTRY, now, seed);

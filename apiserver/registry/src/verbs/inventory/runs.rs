@@ -48,7 +48,9 @@ pub(super) fn classify(
         return InventoryVerdict::Unknown;
     };
     let TaskFields { spec, status } = TaskFields::of(task);
-    let (state, attempt, own) = (status.state, status.attempt, u64::from(run.attempt));
+    let state = status.state;
+    let attempt = status.attempt;
+    let own = u64::from(run.attempt);
     let is_here = spec.agent == Some(agent);
     if own < attempt {
         InventoryVerdict::Superseded

@@ -49,7 +49,8 @@ pub(super) fn sync(
     context: &WriteContext<'_>,
     removed: &mut RemovedObjects,
 ) -> Result<(), StatusError> {
-    let (mut claims, mut volumes) = (BTreeSet::new(), BTreeSet::new());
+    let mut claims = BTreeSet::new();
+    let mut volumes = BTreeSet::new();
     for (key, _) in staged.writes() {
         let Some(parts) = keys::parse(key) else {
             continue;

@@ -103,13 +103,11 @@ fn provision_if_selected(
     let mut claim: PersistentVolumeClaim = read(staged, key)?;
     let metadata = Some(&claim.metadata)
         .filter(|it| it.deletion_timestamp.is_none() && storage::volume_name(&claim).is_none())?;
-    let (agent, namespace) = (
-        metadata
-            .annotations
-            .as_ref()?
-            .get(SELECTED_NODE_ANNOTATION)?,
-        metadata.namespace.as_ref()?,
-    );
+    let agent = metadata
+        .annotations
+        .as_ref()?
+        .get(SELECTED_NODE_ANNOTATION)?;
+    let namespace = metadata.namespace.as_ref()?;
     staged
         .peek::<StorageClass>(&class_key(&claim))
         .filter(|class| class.provisioner == LOCAL_DRIVER)?;
@@ -240,10 +238,8 @@ impl ClaimingTask<'_> {
         claim: &PersistentVolumeClaim,
         class: &StorageClass,
     ) -> Result<PersistentVolume, String> {
-        let (name, size) = (
-            storage::provisioned_name(claim),
-            storage::local_size(claim)?.bytes_text(),
-        );
+        let name = storage::provisioned_name(claim);
+        let size = storage::local_size(claim)?.bytes_text();
         if staged.exists(&volume_key(&name)) || staged.exists(&persistent_volume_key(&name)) {
             return Err(format!("cannot be provisioned, because {name} exists"));
         }

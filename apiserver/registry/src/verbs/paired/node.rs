@@ -28,10 +28,8 @@ pub fn sync(
     name: &str,
     removed: &mut RemovedObjects,
 ) -> Result<(), StatusError> {
-    let (node_key, agent_key) = (
-        keys::object("", "nodes", None, name),
-        keys::object(GROUP, "agents", None, name),
-    );
+    let node_key = keys::object("", "nodes", None, name);
+    let agent_key = keys::object(GROUP, "agents", None, name);
     let stored = staged
         .read(&node_key)
         .map(|node| draft::decode::<Node>(&node))

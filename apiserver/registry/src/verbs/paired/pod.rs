@@ -58,10 +58,8 @@ pub fn sync(
     (namespace, name): (&str, &str),
     removed: &mut RemovedObjects,
 ) -> Result<(), StatusError> {
-    let (pod_key, task_key) = (
-        keys::object("", "pods", Some(namespace), name),
-        task_key(namespace, name),
-    );
+    let pod_key = keys::object("", "pods", Some(namespace), name);
+    let task_key = task_key(namespace, name);
     let Some(stored) = staged.read_encoded(&pod_key) else {
         if run_record::release(staged, &task_key) {
             remove(staged, &task_key, removed);

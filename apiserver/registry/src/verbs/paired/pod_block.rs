@@ -160,7 +160,8 @@ fn claim_block(
             let spec = network
                 .ok_or_else(|| invalid("there is no PodNetwork"))?
                 .spec;
-            let (prefix, range) = (spec.block_prefix, parse_pod_range(&spec));
+            let prefix = spec.block_prefix;
+            let range = parse_pod_range(&spec);
             if !range.is_ok_and(|range| range.has_block(prefix, block)) {
                 return Err(invalid(&format!("must be a /{prefix} of {}", spec.cidr)));
             }

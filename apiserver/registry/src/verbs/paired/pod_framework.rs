@@ -81,10 +81,8 @@ fn ensure_builtin(
     }
     let key = keys::object(GROUP, "resourcepools", None, pool);
     if pool == DEFAULT_POOL && !exists(staged, &key) {
-        let (metadata, spec) = (
-            new_metadata(context, None, pool),
-            ResourcePoolSpec::defaults_for(pool),
-        );
+        let metadata = new_metadata(context, None, pool);
+        let spec = ResourcePoolSpec::defaults_for(pool);
         put(
             staged,
             &key,

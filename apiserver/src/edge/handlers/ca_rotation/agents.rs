@@ -24,7 +24,8 @@ pub(crate) async fn record(context: &ApiContext, certificate: &CertIdentity) {
     if !trust.is_rotated() {
         return;
     }
-    let (key, ca) = (keys::agent_ca(name), trust.issuing.hash());
+    let key = keys::agent_ca(name);
+    let ca = trust.issuing.hash();
     let recorded = context.store().view().get(&key);
     let is_recorded = recorded.is_some_and(|item| item.value == ca.as_bytes());
     let op = match (certificate.ca_hash == ca, is_recorded) {

@@ -27,7 +27,8 @@ pub(super) fn rewrite(prefix: &str, headers: &mut HeaderMap, body: Body) -> Body
         return body;
     }
     headers.remove(header::CONTENT_LENGTH);
-    let (prefix, mut pending) = (prefix.to_owned(), Vec::new());
+    let prefix = prefix.to_owned();
+    let mut pending = Vec::new();
     let chunks = body
         .into_data_stream()
         .map(Some)
@@ -59,7 +60,8 @@ fn complete_length(html: &[u8]) -> usize {
 }
 
 fn with_prefix(html: &[u8], prefix: &[u8]) -> Vec<u8> {
-    let (mut out, mut is_in_tag) = (Vec::with_capacity(html.len()), false);
+    let mut out = Vec::with_capacity(html.len());
+    let mut is_in_tag = false;
     for (n, byte) in html.iter().enumerate() {
         out.push(*byte);
         let follows = |name: &&[u8]| {

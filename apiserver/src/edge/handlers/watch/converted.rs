@@ -89,7 +89,8 @@ impl WatchConverter {
             .convert_items(&self.encoder.resource, items)
             .await?
             .into_iter();
-        let (mut out, mut previous) = (BytesMut::new(), None);
+        let mut out = BytesMut::new();
+        let mut previous = None;
         for line in lines {
             match line {
                 WatchLine::Event(kind, _) => {

@@ -119,10 +119,8 @@ mod tests {
         let ready_list = Arc::new(ReadyList::default());
         let count = Arc::new(WakeCounter(AtomicUsize::new(0)));
         ready_list.register(&Waker::from(Arc::clone(&count)));
-        let (one, two) = (
-            StreamWaker::new(1, &ready_list),
-            StreamWaker::new(3, &ready_list),
-        );
+        let one = StreamWaker::new(1, &ready_list);
+        let two = StreamWaker::new(3, &ready_list);
         one.notify();
         two.notify();
         two.notify();

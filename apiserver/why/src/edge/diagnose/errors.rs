@@ -289,7 +289,8 @@ impl Diagnosis<'_> {
     }
 
     async fn connection_cause(self, own: &Pod, to: &Service, port: Option<u16>) -> Option<String> {
-        let (spec, name) = (to.spec.as_ref()?, to.name_any());
+        let spec = to.spec.as_ref()?;
+        let name = to.name_any();
         // A headless Service leads to any port of its Pods.
         let has_port = |port: u16| {
             spec.cluster_ip.as_deref() == Some("None")

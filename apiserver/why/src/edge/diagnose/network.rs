@@ -251,7 +251,8 @@ impl Diagnosis<'_> {
 
     pub(in crate::edge) async fn ingress(self, own: &Ingress) -> Vec<String> {
         let problems = service::annotation_problems(own);
-        let (awaited, missing) = (ingress_conflicts(own), self.missing_secrets(own).await);
+        let awaited = ingress_conflicts(own);
+        let missing = self.missing_secrets(own).await;
         let others = self
             .list("apis/networking.k8s.io/v1", "ingresses", "")
             .await

@@ -35,7 +35,8 @@ impl Diagnosis<'_> {
         if tasks.is_empty() {
             return Vec::new();
         }
-        let (mut states, mut causes) = (BTreeMap::new(), BTreeMap::new());
+        let mut states = BTreeMap::new();
+        let mut causes = BTreeMap::new();
         for task in &tasks {
             let state = explain::state(task);
             *states.entry(state.to_string()).or_insert(0) += 1;

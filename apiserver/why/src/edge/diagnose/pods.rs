@@ -28,7 +28,8 @@ impl Diagnosis<'_> {
     }
 
     pub(in crate::edge) async fn pod_cause(self, group: &PodsWithCause<'_>) -> Vec<String> {
-        let (example, mut lines) = (group.example, vec![group.headline()]);
+        let example = group.example;
+        let mut lines = vec![group.headline()];
         lines.extend(self.pod_evidence(example, Some(&group.cause)).await);
         // The agent is blamed only if no other cause follows the log.
         let log = lines

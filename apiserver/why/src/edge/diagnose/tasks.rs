@@ -20,7 +20,8 @@ impl Diagnosis<'_> {
         if !UnmetDependency::of_task(task).is_empty() {
             return lines;
         }
-        let (health, state) = (health::of_task(task, self.now), explain::state(task));
+        let health = health::of_task(task, self.now);
+        let state = explain::state(task);
         if state == TaskState::Running {
             lines[0] += &explain::health_suffix(&health);
         }

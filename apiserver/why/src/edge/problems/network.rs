@@ -60,10 +60,8 @@ pub(super) async fn add_network(
         let slices = slices
             .get(&(namespace.clone(), name.clone()))
             .map_or(&[][..], Vec::as_slice);
-        let (key, subject) = (
-            (namespace, format!("service/{name}")),
-            format!("service/{name}"),
-        );
+        let key = (namespace, format!("service/{name}"));
+        let subject = format!("service/{name}");
         if let Some(reason) =
             service::endpoint_problem(&own, slices).filter(|_| !groups.waits_for_workload(&own))
         {
@@ -154,14 +152,12 @@ async fn add_ingresses(
     }
     let closers = service::host_closers(&all);
     for (index, own) in all.iter().enumerate() {
-        let (namespace, mut reason) = (
-            own.namespace().unwrap_or_default(),
-            service::closed_hosts(own, &closers)
-                .pop()
-                .or_else(|| service::refused_passthrough(own, &all))
-                .map(|_| ProblemEffect::HostsClosed.reason())
-                .or_else(|| ingress_problem(own, services)),
-        );
+        let namespace = own.namespace().unwrap_or_default();
+        let mut reason = service::closed_hosts(own, &closers)
+            .pop()
+            .or_else(|| service::refused_passthrough(own, &all))
+            .map(|_| ProblemEffect::HostsClosed.reason())
+            .or_else(|| ingress_problem(own, services));
         if reason.is_none() && index < SERVICES_MAX {
             let missing = Diagnosis::new(client, &namespace)
                 .missing_secrets(own)

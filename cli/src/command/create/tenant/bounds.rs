@@ -81,7 +81,8 @@ pub(super) struct TenantBounds {
 impl TenantBounds {
     /// Returns the LimitRange, unless there are no defaults.
     pub(super) fn limit_range(&self, namespace: &str) -> Option<Value> {
-        let (requests, limits) = (&self.default_requests, &self.default_limits);
+        let requests = &self.default_requests;
+        let limits = &self.default_limits;
         let item = json!({"type": "Container", "defaultRequest": requests, "default": limits});
         (!requests.is_empty() || !limits.is_empty()).then(|| {
             json!({
@@ -106,7 +107,8 @@ impl TenantBounds {
 
     /// Returns the title and the value of each setting.
     pub(super) fn summary(&self, pool_limits: &ResourceList) -> [(&'static str, String); 4] {
-        let (entries, most) = (self.entries(pool_limits), self.objects_max());
+        let entries = self.entries(pool_limits);
+        let most = self.objects_max();
         let others = entries
             .iter()
             .filter(|(name, amount)| !name.starts_with("count/") || amount.to_string() != most);

@@ -246,10 +246,8 @@ impl AllocatorSnapshot {
         }
         driver.run_until_idle()?;
         if let Some(WeightChange { pool, weight }) = change {
-            let (key, patch) = (
-                ObjectKey::new("", pool),
-                json!({ "spec": { "weight": weight } }),
-            );
+            let key = ObjectKey::new("", pool);
+            let patch = json!({ "spec": { "weight": weight } });
             let patched = driver.server.patch("resourcepools", &key, &patch);
             patched.map_err(|_not_found| ReplayError::Rejected {
                 what: format!("ResourcePool {pool}"),
@@ -277,7 +275,8 @@ impl ReplayDriver<'_> {
     }
 
     fn outcome(&self, fair_shares: &BTreeMap<String, f64>) -> WhatIfRun {
-        let (cache, shares) = (&self.core.cache, self.sample().shares);
+        let cache = &self.core.cache;
+        let shares = self.sample().shares;
         let pools = cache.pools.iter().map(|pool| {
             let share = WhatIfShare {
                 weight: weight(cache, &pool.name),

@@ -185,7 +185,8 @@ impl TaskSetSpec {
             gang_size: self.gang,
             last_member_resources: None,
         });
-        let (every, lasts) = (self.every.unwrap_or_default(), self.lasts);
+        let every = self.every.unwrap_or_default();
+        let lasts = self.lasts;
         let mut at_ms = self.at.map_or(0, Span::ms);
         let names = names(&self.name, self.count);
         (0_u32..).zip(names).map(move |(number, name)| {

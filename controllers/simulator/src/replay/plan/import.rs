@@ -143,7 +143,8 @@ impl ImportedObject {
 
     fn into_job(mut self) -> ReplayJob {
         self.remove_spec_fields(&["agent", "reservation", "pool", "mesos", "group"]);
-        let (metadata, spec) = (json!(self.metadata), Value::from(self.spec));
+        let metadata = json!(self.metadata);
+        let spec = Value::from(self.spec);
         // The server model reports an invalid spec when the task arrives.
         let task: TaskSpec = codec::from_value(&spec).unwrap_or_default();
         ReplayJob {

@@ -219,7 +219,8 @@ fn parse_pod(records: &mut TraceRecords, row: &TraceRow<'_>) -> Result<(), Strin
         deleted,
         scheduled,
     ] = row.cells();
-    let (name, at_ms) = (name.identifier()?, created.seconds_as_ms()?);
+    let name = name.identifier()?;
+    let at_ms = created.seconds_as_ms()?;
     let mut template = template(&qos.identifier()?, &size_with_gpus(cpus, mem, gpus)?);
     if let Some(models) = models.present() {
         let models: Vec<&str> = models.text.split('|').collect();

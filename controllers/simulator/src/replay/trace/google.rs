@@ -137,8 +137,10 @@ fn parse_task(
     bands: [u32; 3],
 ) -> Result<(), String> {
     let [time, job, index, event, priority, cpus, mem] = row.cells();
-    let (at_us, id) = (time.whole()?, (job.whole()?, index.whole()?));
-    let (kind, size) = (decode(event, kinds)?, size(cpus, mem)?);
+    let at_us = time.whole()?;
+    let id = (job.whole()?, index.whole()?);
+    let kind = decode(event, kinds)?;
+    let size = size(cpus, mem)?;
     let priority = priority.present().map(TraceCell::count).transpose()?;
     if at_us >= AFTER_TRACE_US {
         records.note(
@@ -201,8 +203,10 @@ fn parse_host(
     exists: &[bool],
 ) -> Result<(), String> {
     let [time, id, event, cpus, mem] = row.cells();
-    let (at_us, name) = (time.whole()?, format!("m{}", id.whole()?));
-    let (exists, size) = (decode(event, exists)?, size(cpus, mem)?);
+    let at_us = time.whole()?;
+    let name = format!("m{}", id.whole()?);
+    let exists = decode(event, exists)?;
+    let size = size(cpus, mem)?;
     if at_us >= AFTER_TRACE_US {
         records.note(
             "rows left out because they are after the end of the trace",

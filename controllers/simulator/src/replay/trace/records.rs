@@ -99,10 +99,8 @@ impl TraceRecords {
             google::finish(&mut self, plan);
         }
         plan.jobs.append(&mut self.jobs);
-        let (count, max) = (
-            self.task_count.saturating_sub(self.tasks_max),
-            self.tasks_max,
-        );
+        let count = self.task_count.saturating_sub(self.tasks_max);
+        let max = self.tasks_max;
         if count > 0 {
             plan.notes.push(format!(
                 "{count} tasks of the trace are left out: it has more than {max}"

@@ -81,7 +81,8 @@ impl SwfLog {
     /// Adds the cluster of the comments to the plan, and returns the CPUs of one agent. Nodes are
     /// merged until a gang can span all agents.
     fn add_agents(&self, plan: &mut ReplayPlan) -> Option<u32> {
-        let (total, nodes) = (self.cpus.or(self.nodes)?, self.nodes.unwrap_or(1));
+        let total = self.cpus.or(self.nodes)?;
+        let nodes = self.nodes.unwrap_or(1);
         let size = total
             .div_ceil(nodes)
             .saturating_mul(nodes.div_ceil(GANG_SIZE_MAX));
@@ -101,7 +102,8 @@ impl SwfJob {
         let each = agent_cpus
             .max(self.cpus.div_ceil(GANG_SIZE_MAX))
             .min(self.cpus);
-        let (count, rest) = (self.cpus.div_ceil(each), self.cpus % each);
+        let count = self.cpus.div_ceil(each);
+        let rest = self.cpus % each;
         let mut spec = json!({ "framework": self.pool, "resources": { "cpus": each } });
         if let Some(ms) = self.requested_ms {
             spec["expectedDuration"] = json!(Span::from_ms(ms));
@@ -130,7 +132,8 @@ fn parse_job(records: &mut TraceRecords, row: &TraceRow<'_>) -> Result<(), Strin
     ] = row.cells();
     let count = |cell: TraceCell<'_>| cell.known().map(TraceCell::count).transpose();
     let time_ms = |cell: TraceCell<'_>| cell.known().map(TraceCell::seconds_as_ms).transpose();
-    let (number, at_ms) = (number.whole()?, time_ms(submit)?);
+    let number = number.whole()?;
+    let at_ms = time_ms(submit)?;
     let run_ms = time_ms(run)?.filter(|ms| *ms > 0);
     let requested_ms = time_ms(limit)?.filter(|ms| *ms > 0);
     let cpus = [count(allocated)?, count(requested)?];

@@ -184,7 +184,8 @@ impl TraceTable {
                         .widths
                         .as_ref()
                         .is_some_and(|it| row.len() < *it.end());
-                    let (header, first_row) = (header.clone(), row.clone());
+                    let header = header.clone();
+                    let first_row = row.clone();
                     let reading = TableReading {
                         splitter,
                         layout,
@@ -229,7 +230,8 @@ impl TraceTable {
         };
         let unnamed = closest.unnamed(header);
         if closest.named_count(header) > unnamed.len() && !unnamed.is_empty() {
-            let (table, names) = (closest.name, unnamed.join(", "));
+            let table = closest.name;
+            let names = unnamed.join(", ");
             return format!("the header line resembles {table}, but has no column named {names}");
         }
         let tables = self.layouts.iter().map(|layout| match &layout.widths {
@@ -299,7 +301,8 @@ impl TableReading {
                 .flatten()
                 .any(|index| *index >= cells.len());
         if is_short || filled_width(cells) > width.max(self.header.len()) {
-            let (count, table) = (cells.len(), self.layout.name);
+            let count = cells.len();
+            let table = self.layout.name;
             return Err(format!(
                 "it has {count} columns, but the first row of this {table} has {width}"
             ));
@@ -332,7 +335,8 @@ impl CellSplitter {
         } else {
             line
         };
-        let (mut bytes, mut ends) = (vec![0; line.len() + 1], vec![0; line.len() + 1]);
+        let mut bytes = vec![0; line.len() + 1];
+        let mut ends = vec![0; line.len() + 1];
         self.csv.reset();
         let (_, _, written, count) = self.csv.read_record(line.as_bytes(), &mut bytes, &mut ends);
         // Empty input ends the last cell.

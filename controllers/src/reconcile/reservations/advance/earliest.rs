@@ -19,7 +19,8 @@ const TRIES_MAX: usize = 16;
 /// Returns a start at which the reservation fits for as long, or `None` if none is known. Something must
 /// end for that, so only such times are tried.
 pub(super) fn start_ms(fit: &BookingFit<'_>) -> Option<u64> {
-    let (cache, count) = (fit.cluster.cache, fit.reservation.count);
+    let cache = fit.cluster.cache;
+    let count = fit.reservation.count;
     let agents = candidates(cache, fit.reservation).map(|agent| &**agent);
     let agents =
         agents.filter(|it| it.phase == AgentPhase::Ready && fit.check_suitable(it).is_ok());
@@ -39,7 +40,8 @@ pub(super) fn start_ms(fit: &BookingFit<'_>) -> Option<u64> {
     let other_ends = later_seconds(fit, periods.map(|period| period.end_ms));
     // As far as tasks go, a later start is never worse.
     let is_too_early = |start_ms: &u64| {
-        let (later, none) = (at(*start_ms), Resources::default());
+        let later = at(*start_ms);
+        let none = Resources::default();
         let free = agents
             .iter()
             .filter(|it| later.check_tasks(it, &none).is_ok());

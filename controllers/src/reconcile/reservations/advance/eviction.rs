@@ -30,7 +30,8 @@ pub(in crate::reconcile::reservations) fn clear_planned_agents(
     (evictions, result): (&mut PendingEvictions, &mut ReconcileResult),
     now_ms: u64,
 ) -> Option<u64> {
-    let (cache, start_ms) = (cluster.cache, reservation.starts_ms?);
+    let cache = cluster.cache;
+    let start_ms = reservation.starts_ms?;
     let fit = BookingFit::at_start(cluster, reservation, now_ms);
     if reservation.period().overlaps(Period::instant(now_ms)) {
         result.writes.extend(fit.handovers());
@@ -60,7 +61,8 @@ pub(in crate::reconcile::reservations) fn clear_planned_agents(
                     reservation.key.describe("reservation", &task.key.namespace),
                     txn::format_time(start_ms)
                 );
-                let (tasks, cause) = (evicted_together(cache, task), EvictionCause::Reserved);
+                let tasks = evicted_together(cache, task);
+                let cause = EvictionCause::Reserved;
                 evictions.request_eviction(&tasks, cause, &message, now_ms, result);
             }
         }
@@ -77,7 +79,8 @@ fn in_the_way<'a>(
     agent: &CachedAgent,
     planned: &PlannedAgent,
 ) -> Vec<&'a Arc<CachedTask>> {
-    let (cache, reservation) = (fit.cluster.cache, fit.reservation);
+    let cache = fit.cluster.cache;
+    let reservation = fit.reservation;
     let mut tasks = fit.staying(agent);
     tasks.retain(|StayingTask { task, .. }| task.is_active() && !fit.ends_in_time(task));
     let reserved = fit.reserved_at_start(agent);

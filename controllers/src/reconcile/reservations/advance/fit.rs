@@ -162,7 +162,8 @@ impl<'a> BookingFit<'a> {
         taken: &Resources,
         staying: impl Iterator<Item = StayingTask<'a>>,
     ) -> Result<(), ReservationObstacle> {
-        let (cache, reservation) = (self.cluster.cache, self.reservation);
+        let cache = self.cluster.cache;
+        let reservation = self.reservation;
         let mut left = self.capacity(agent).saturating_sub(taken);
         for StayingTask {
             task, unreserved, ..

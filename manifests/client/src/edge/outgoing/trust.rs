@@ -117,7 +117,8 @@ impl ServerCertVerifier for AnchorVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let (anchors, roots) = self.anchors.get_or_init(|| {
-            let (mut anchors, mut roots) = (self.given.clone(), RootCertStore::empty());
+            let mut anchors = self.given.clone();
+            let mut roots = RootCertStore::empty();
             if self.includes_host {
                 anchors.extend(rustls_native_certs::load_native_certs().certs);
             }

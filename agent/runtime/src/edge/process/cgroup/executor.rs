@@ -60,7 +60,8 @@ fn apply(run: &RunId, spec: &RunSpec, limits: &CgroupLimits) -> bool {
 
 /// Removes the limits that `limits` does not have.
 fn remove_limits(cgroup: &Path, limits: &CgroupLimits) -> io::Result<()> {
-    let (has_cpu, has_memory) = (limits.cpu_limit.is_some(), limits.memory_bytes.is_some());
+    let has_cpu = limits.cpu_limit.is_some();
+    let has_memory = limits.memory_bytes.is_some();
     for (is_limited, file, unlimited) in [
         (has_cpu, "cpu.max", "max"),
         (has_cpu, "cpu.cfs_quota_us", "-1"),
@@ -83,7 +84,8 @@ mod tests {
 
     #[test]
     fn a_lower_memory_limit_waits_until_the_usage_fits() {
-        let (root, cgroup) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let root = tempfile::tempdir().unwrap();
+        let cgroup = tempfile::tempdir().unwrap();
         let write = |file, text| fs::write(cgroup.path().join(file), text).unwrap();
         let read = |file| fs::read_to_string(cgroup.path().join(file)).unwrap();
         write("cpu.weight", "1");

@@ -21,8 +21,12 @@ impl SupervisedRun<'_> {
     /// the container is to be stopped in the usual way.
     pub(super) fn stop_with_children(&self, index: usize) -> bool {
         let container = &self.containers[index];
-        let (plan, command) = (&container.plan, container.record.running);
-        let (Some(process), Some((pid, ticks))) = (&container.process, command) else {
+        let plan = &container.plan;
+        let command = container.record.running;
+        let Some(process) = &container.process else {
+            return false;
+        };
+        let Some((pid, ticks)) = command else {
             return false;
         };
         if plan.stops_children && plan.own_pids {

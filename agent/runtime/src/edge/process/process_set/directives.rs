@@ -199,7 +199,8 @@ impl SupervisedRun<'_> {
         if let Some(plan) = &own.next_plan {
             container.plan = plan.clone();
         }
-        let (plan, mut previous) = (&container.plan, mem::take(&mut container.record.history));
+        let plan = &container.plan;
+        let mut previous = mem::take(&mut container.record.history);
         previous.previous = None;
         let previous = previous.exit.is_some().then(|| Box::new(previous));
         container.termination = None;
@@ -233,7 +234,8 @@ impl SupervisedRun<'_> {
     pub(super) fn end_instance(&mut self, index: usize) {
         let is_interrupted = self.policy.reports_as_kubelet && self.is_interrupted();
         let container = &mut self.containers[index];
-        let (name, record) = (&container.plan.name, &mut container.record);
+        let name = &container.plan.name;
+        let record = &mut container.record;
         let mut exit = record.last_exit().unwrap_or_default();
         exit.started_us = record.started_us.or(exit.finished_us);
         let is_start_error = exit.cause == InstanceExitCause::StartError;

@@ -37,7 +37,8 @@ fn log_tail(dir: &RunDir, sandbox: &Path, name: &str) -> io::Result<Vec<u8>> {
         return Ok(Vec::new());
     };
     let logs = LogSegments::for_process(sandbox, dir.path(), name);
-    let (mut tail, mut left) = (Vec::new(), LOG_BYTES_MAX);
+    let mut tail = Vec::new();
+    let mut left = LOG_BYTES_MAX;
     for ((log, start), (segment, end)) in logs.iter().zip(starts).zip(ends).rev() {
         if let Some(file) = log.open(segment)? {
             let first = if start.0 == segment { start.1 } else { 0 };

@@ -135,7 +135,8 @@ fn add_device(rootfs: &ContainerRoot, at: &Path, device: &Path) -> io::Result<De
         Err(Errno::PERM) => return bind_device(rootfs, &at, device).map(|()| rule),
         created => created?,
     }
-    let (user, group) = (Uid::from_raw(found.uid()), Gid::from_raw(found.gid()));
+    let user = Uid::from_raw(found.uid());
+    let group = Gid::from_raw(found.gid());
     let flags = AtFlags::SYMLINK_NOFOLLOW;
     chownat(parent.as_fd(), name, Some(user), Some(group), flags)?;
     Ok(rule)

@@ -58,10 +58,8 @@ fn explain_unmapped(error: io::Error) -> io::Error {
 /// Gives this process the identity's UID and GID in a user namespace of its own, unless it has them.
 pub(super) fn nest_as(identity: &ProcessIdentity) -> io::Result<()> {
     let account = resolve_user(identity)?;
-    let (own, wanted) = (
-        (geteuid().as_raw(), getegid().as_raw()),
-        (account.uid, account.gid),
-    );
+    let own = (geteuid().as_raw(), getegid().as_raw());
+    let wanted = (account.uid, account.gid);
     if own == wanted {
         return Ok(());
     }
@@ -78,7 +76,8 @@ pub(super) fn swap_with_root(identity: &ProcessIdentity) -> io::Result<()> {
 /// Adds a line to the image's `/etc/passwd` if the uid has none, because programs such as Hadoop
 /// fail without it. Never writes to a file of another mount.
 fn ensure_passwd_entry(uid: u32, entry: &str) -> io::Result<()> {
-    let (users, uid) = (read_account_file("/etc/passwd")?, uid.to_string());
+    let users = read_account_file("/etc/passwd")?;
+    let uid = uid.to_string();
     if users
         .lines()
         .any(|line| line.split(':').nth(2) == Some(&uid))
@@ -132,10 +131,8 @@ pub(in crate::edge::process) fn drop_privileges(id: u32) -> io::Result<()> {
 fn resolve_user(identity: &ProcessIdentity) -> io::Result<ResolvedUser> {
     let mut account = match &identity.user {
         Some(user) => {
-            let (users, groups) = (
-                read_account_file("/etc/passwd")?,
-                read_account_file("/etc/group")?,
-            );
+            let users = read_account_file("/etc/passwd")?;
+            let groups = read_account_file("/etc/group")?;
             let found = find_account(user, &users, &groups);
             found.map_err(|error| io::Error::new(ErrorKind::NotFound, error))?
         }
@@ -198,7 +195,8 @@ fn chown_for_user(account: &ResolvedUser, sandbox: Option<&Path>) -> io::Result<
 /// Chowns the stdio pipes, because programs that open `/dev/stdout` by name need permission on
 /// them.
 pub(super) fn chown_pipes(user: u32, group: Option<u32>) -> io::Result<()> {
-    let (user, group) = (Some(Uid::from_raw(user)), group.map(Gid::from_raw));
+    let user = Some(Uid::from_raw(user));
+    let group = group.map(Gid::from_raw);
     let all = [stdio::stdin(), stdio::stdout(), stdio::stderr()];
     let mut pipes = all.into_iter().filter(|file| is_pipe(*file));
     Ok(pipes.try_for_each(|pipe| fchown(pipe, user, group))?)

@@ -30,7 +30,8 @@ pub(in crate::edge::process) fn replace_init_files() -> io::Result<()> {
     {
         return Ok(());
     }
-    let (covered, options) = (find(&proc, "1/fd")?, c"mode=555,size=4k");
+    let covered = find(&proc, "1/fd")?;
+    let options = c"mode=555,size=4k";
     mount(
         "tmpfs",
         fd_path(&covered),

@@ -163,10 +163,8 @@ pub(super) fn open_bind(
 /// Checks that mounts can propagate to the mount that has `path`.
 pub(super) fn check_shared(path: &Path) -> io::Result<()> {
     let found = rustix::fs::statx(rustix::fs::CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?;
-    let (table, id) = (
-        std::fs::read("/proc/self/mountinfo")?,
-        format!("{} ", found.stx_mnt_id),
-    );
+    let table = std::fs::read("/proc/self/mountinfo")?;
+    let id = format!("{} ", found.stx_mnt_id);
     let table = String::from_utf8_lossy(&table);
     if table
         .lines()

@@ -49,7 +49,8 @@ impl UserNamespace {
     /// namespace also enters it, so a short-lived child process creates the namespace.
     pub(in crate::edge::process) fn new(single_threaded: SingleThreaded) -> io::Result<Self> {
         let (root_id, claim) = reserve_range()?;
-        let ((mut is_created, created), (mut is_done, done)) = (io::pipe()?, io::pipe()?);
+        let (mut is_created, created) = io::pipe()?;
+        let (mut is_done, done) = io::pipe()?;
         let Some(child) = single_threaded.fork()? else {
             drop(done);
             let unshared = raw::unshare_namespaces(UnshareFlags::NEWUSER);

@@ -40,7 +40,8 @@ pub(super) fn mount_image_volume(
     backing: &Path,
 ) -> io::Result<()> {
     let dir = rootfs.ensure(at, MountPointKind::Directory)?;
-    let (found, root) = (fstat(&dir)?, fstat(&rootfs.root)?);
+    let found = fstat(&dir)?;
+    let root = fstat(&rootfs.root)?;
     let is_root = (found.st_dev, found.st_ino) == (root.st_dev, root.st_ino);
     if is_root || mount_point_kind(&dir)? != MountPointKind::Directory {
         return Ok(());

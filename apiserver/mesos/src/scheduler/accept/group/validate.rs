@@ -66,7 +66,8 @@ fn executor_rules(framework: &str, executor: &ExecutorInfo) -> [GroupRule; 6] {
 
 fn task_rules(executor: &ExecutorInfo, task: &TaskInfo) -> [GroupRule; 5] {
     let is_other = |own| !is_same_executor(own, executor);
-    let (container, health_check) = (task.container.as_ref(), task.health_check.as_ref());
+    let container = task.container.as_ref();
+    let health_check = task.health_check.as_ref();
     let has_network = container.is_some_and(|it| !it.network_infos.is_empty());
     [
         (
