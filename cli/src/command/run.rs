@@ -91,7 +91,6 @@ impl Args {
     async fn task(&self, connect: &ConnectionFlags) -> CliResult<(Value, Option<ArrayRequest>)> {
         let name = self.name.as_deref();
         let script = self.script.as_deref().map(JobScript::read).transpose()?;
-        let after = self.parents.clone().resolve(connect).await?;
         let mut array = self.array.clone();
         let mut task = if let Some(script) = &script {
             if array.is_none()
@@ -104,13 +103,14 @@ impl Args {
                 script,
                 name,
                 arguments: &self.command,
-                has_parents: after != After::default(),
+                has_parents: !self.parents.is_empty(),
                 is_array: array.is_some(),
             };
             submission.manifest(&self.shape)?
         } else {
             manifest::task_manifest(&self.shape, name, &self.command)?
         };
+        let after = self.parents.clone().resolve(connect).await?;
         if after != After::default() {
             task["spec"]["after"] = json!(after);
         }

@@ -20,6 +20,10 @@ pub(super) struct ParentFlags {
 }
 
 impl ParentFlags {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.after.is_empty() && self.after_failure.is_empty() && self.after_end.is_empty()
+    }
+
     /// Returns the parents with their kinds. Only one whose kind is given may be created later.
     pub(super) async fn resolve(self, connect: &ConnectionFlags) -> CliResult<After> {
         let mut lists = [self.after, self.after_failure, self.after_end];
