@@ -290,7 +290,10 @@ impl AgentGroupController {
             now_ms,
         };
         let lost = lost.plan(|agent| removal.has_data(agent), &mut pass);
-        let removable = views.iter().flat_map(|it| removal.removable(it)).collect();
+        let removable = views
+            .iter()
+            .flat_map(|view| removal.removable(view))
+            .collect();
         let leaving: Vec<_> = views
             .iter()
             .flat_map(|view| removal.select(view, &lost, &mut pass))
@@ -339,14 +342,20 @@ impl AgentGroupController {
         leaving: &[LeavingAgent<'_>],
         pass: &mut ScalingPass,
     ) {
-        let closed = leaving.iter().map(|one| one.agent.name.clone()).collect();
+        let closed = leaving
+            .iter()
+            .map(|candidate| candidate.agent.name.clone())
+            .collect();
         pass.writes.extend(allocator.set_retiring(cache, closed));
         let is_current = self.reservation_writes.are_observed(cache);
-        for one in leaving.iter().filter(|one| one.may_delete(allocator)) {
-            if is_current && !self.writing.contains(&object_ref(one.agent)) {
-                let state = self.groups.entry(one.group.clone()).or_default();
-                state.deleted.insert(one.agent.name.clone());
-                one.delete(cache, &mut self.writing, pass);
+        for candidate in leaving
+            .iter()
+            .filter(|candidate| candidate.may_delete(allocator))
+        {
+            if is_current && !self.writing.contains(&object_ref(candidate.agent)) {
+                let state = self.groups.entry(candidate.group.clone()).or_default();
+                state.deleted.insert(candidate.agent.name.clone());
+                candidate.delete(cache, &mut self.writing, pass);
             }
         }
     }
@@ -404,5 +413,7 @@ fn request_agents(
 
 /// Returns the finalizers without the one that waits for hosts.
 fn other_finalizers(all: &[String]) -> Vec<&String> {
-    all.iter().filter(|one| *one != HOST_FINALIZER).collect()
+    all.iter()
+        .filter(|finalizer| *finalizer != HOST_FINALIZER)
+        .collect()
 }

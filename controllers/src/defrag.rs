@@ -194,7 +194,7 @@ impl<'a> DefragSearch<'a> {
         }
         let others: Vec<_> = self
             .least_loaded_agents()
-            .filter(|it| *it != agent)
+            .filter(|other| *other != agent)
             .collect();
         self.find_destinations(&others, &leaving)
     }
@@ -258,7 +258,11 @@ impl<'a> DefragSearch<'a> {
             failures: None,
             is_in_gang: task.group.is_some(),
             pool_tolerations: cached.map_or(&[], |pool| &pool.tolerations),
-            framework: self.cache.frameworks.get(&task.framework).map(|own| &**own),
+            framework: self
+                .cache
+                .frameworks
+                .get(&task.framework)
+                .map(|framework| &**framework),
             strategy: cached.map_or(Strategy::Spread, |pool| pool.placement),
             expected_ms: task.expected_ms,
             has_pool_time_limit: self.cache.run_time_of(pool).is_limited(),

@@ -143,9 +143,10 @@ impl Demands {
 
     fn observe_framework(&mut self, delta: &ObjectDelta<CachedFramework>, now_ms: u64) {
         let key = &delta.latest().key;
-        let [old, new] = [&delta.old, &delta.new].map(|own| {
-            own.as_deref()
-                .filter(|own| own.scheduler == Scheduler::External)
+        let [old, new] = [&delta.old, &delta.new].map(|version| {
+            version
+                .as_deref()
+                .filter(|framework| framework.scheduler == Scheduler::External)
         });
         let Some(new) = new else {
             self.outdated
@@ -186,7 +187,7 @@ impl Demands {
         if self
             .entries
             .get(framework)
-            .is_some_and(|it| it.source.is_some() || it.has_pending)
+            .is_some_and(|demand| demand.source.is_some() || demand.has_pending)
         {
             self.outdated.insert(framework.clone());
         }
@@ -196,7 +197,7 @@ impl Demands {
     pub(crate) fn has_launched(&self, framework: &ObjectKey) -> bool {
         self.entries
             .get(framework)
-            .is_some_and(|it| it.history.has_launched())
+            .is_some_and(|demand| demand.history.has_launched())
     }
 
     /// Returns the size of the framework's next task, or else of its last one.
@@ -222,7 +223,7 @@ impl Demands {
         let Some((demand, next)) = self
             .entries
             .get(framework)
-            .and_then(|own| Some((own, own.placeholders.first()?)))
+            .and_then(|demand| Some((demand, demand.placeholders.first()?)))
         else {
             return false;
         };
@@ -234,18 +235,18 @@ impl Demands {
     /// Returns the external frameworks that wait, in order, each with the request of its first
     /// placeholder and whether the size of that is a guess.
     pub(crate) fn requests(&self) -> impl Iterator<Item = (&ObjectKey, &Arc<NextRequest>, bool)> {
-        self.entries
-            .iter()
-            .filter_map(|(owner, own)| Some((owner, own.request.as_ref()?, is_guess(own.source?))))
+        self.entries.iter().filter_map(|(owner, demand)| {
+            Some((owner, demand.request.as_ref()?, is_guess(demand.source?)))
+        })
     }
 
     /// Whether the framework has let its last offer expire, and is not taken to want anything that it
     /// is entitled to.
     #[must_use]
     pub(crate) fn is_hoarding(&self, framework: &ObjectKey) -> bool {
-        self.entries.get(framework).is_some_and(|own| {
-            own.history.expiries > 0
-                && own
+        self.entries.get(framework).is_some_and(|demand| {
+            demand.history.expiries > 0
+                && demand
                     .source
                     .is_none_or(|source| source == DemandSource::Agent)
         })
@@ -269,8 +270,8 @@ impl Demands {
         let demand = unit
             .tasks
             .first()
-            .and_then(|it| self.entries.get(&it.framework));
-        demand.is_some_and(|own| own.history.has_declined((cache, ledger), unit))
+            .and_then(|task| self.entries.get(&task.framework));
+        demand.is_some_and(|demand| demand.history.has_declined((cache, ledger), unit))
     }
 
     /// Records why the owner's first task or placeholder waits.
@@ -295,7 +296,7 @@ impl Demands {
     pub(crate) fn last_offers(&self, framework: &ObjectKey) -> Vec<PastOffer> {
         self.entries
             .get(framework)
-            .map(|own| own.history.last_offers())
+            .map(|demand| demand.history.last_offers())
             .unwrap_or_default()
     }
 

@@ -117,7 +117,7 @@ fn essential_members<'a>(cache: &'a ObjectCache, task: &'a CachedTask) -> Vec<&'
         .into_iter()
         .flat_map(|group| cache.members_of(group));
     let mut members: Vec<_> = members
-        .filter(|it| it.is_active() && !it.is_stopping())
+        .filter(|member| member.is_active() && !member.is_stopping())
         .collect();
     if let Some(size) = task.pod_group().and(task.gang_size()) {
         sort_pod_group(&mut members);
@@ -133,7 +133,7 @@ pub(crate) fn is_surplus(cache: &ObjectCache, task: &CachedTask) -> bool {
         || task.pod_group().is_some()
             && essential_members(cache, task)
                 .iter()
-                .all(|it| it.key != task.key)
+                .all(|member| member.key != task.key)
 }
 
 /// Whether an evicted task restarts elsewhere, through its restart policy or its Mesos framework.

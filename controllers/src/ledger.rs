@@ -150,7 +150,7 @@ impl Ledger {
         self.node_ports = Arc::new(ports);
         let accounts = self.accounts.iter();
         let totals: Vec<_> = accounts
-            .map(|(agent, it)| (agent.clone(), it.total().clone()))
+            .map(|(agent, account)| (agent.clone(), account.total().clone()))
             .collect();
         for (agent, total) in totals {
             self.set_capacity(&agent, total);
@@ -240,7 +240,9 @@ impl Ledger {
     /// Records whether a closed agent takes the tasks that tolerate its cordon.
     pub(crate) fn set_only_cordoned(&mut self, agent: &ObjectName, is_only_cordoned: bool) {
         if self.account(agent).is_only_cordoned != is_only_cordoned {
-            self.update_account(agent, true, |it| it.is_only_cordoned = is_only_cordoned);
+            self.update_account(agent, true, |account| {
+                account.is_only_cordoned = is_only_cordoned
+            });
         }
     }
 
@@ -358,7 +360,7 @@ impl Ledger {
     /// Undoes [`Self::add_task`] for the task with this uid.
     pub(crate) fn remove_task(&mut self, agent: &ObjectName, uid: &str) {
         let account = self.accounts.get(agent);
-        if account.is_some_and(|it| it.csi_users.contains(uid)) {
+        if account.is_some_and(|account| account.csi_users.contains(uid)) {
             self.update_account(agent, true, |account| account.csi_users.remove(uid));
         }
         if self.affinity.remove(agent, uid) {

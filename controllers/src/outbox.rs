@@ -320,8 +320,9 @@ mod tests {
         let mut pending_bindings = outbox.flush();
         while let Some(Effect::Submit(batch, operations)) = pending_bindings.pop() {
             sent += operations.len();
-            let is_stale = |one: &WriteOperation| {
-                one.to_json()
+            let is_stale = |operation: &WriteOperation| {
+                operation
+                    .to_json()
                     .target
                     .name
                     .ends_with(['1', '3', '5', '7', '9'])
@@ -336,7 +337,7 @@ mod tests {
             ended.extend(outbox.complete(batch, response));
             pending_bindings.extend(outbox.flush());
         }
-        let applied = ended.iter().filter(|one| one.result.is_ok()).count();
+        let applied = ended.iter().filter(|write| write.result.is_ok()).count();
         assert_eq!((ended.len(), applied), (512, 256));
         assert!(sent < 512 * 12, "{sent} operations were sent");
     }

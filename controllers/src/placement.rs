@@ -84,7 +84,9 @@ impl<'a> PlacementRequest<'a> {
 
     /// Returns the tolerations of the task, its framework and its pool.
     fn tolerations<'s>(&'s self, shape: &'s TaskShape) -> [&'s [Toleration]; 3] {
-        let framework = self.framework.map_or(&[][..], |own| &own.tolerations);
+        let framework = self
+            .framework
+            .map_or(&[][..], |framework| &framework.tolerations);
         [shape.tolerations(), framework, self.pool_tolerations]
     }
 
@@ -100,7 +102,7 @@ impl<'a> PlacementRequest<'a> {
 
     pub(crate) fn external_framework(&self) -> Option<&'a CachedFramework> {
         self.framework
-            .filter(|own| own.scheduler == Scheduler::External)
+            .filter(|framework| framework.scheduler == Scheduler::External)
     }
 
     fn is_critical_daemon(&self) -> bool {
@@ -115,7 +117,7 @@ impl<'a> PlacementRequest<'a> {
     }
 
     fn owns_hold(&self, held: &ReservationHold) -> bool {
-        held.serves(self.pool, self.framework.map(|it| &it.key))
+        held.serves(self.pool, self.framework.map(|framework| &framework.key))
     }
 
     /// Whether a task must run near other tasks.
@@ -268,7 +270,7 @@ pub(crate) fn check_suitability(
     request: &PlacementRequest<'_>,
 ) -> Result<(), PlacementObstacle> {
     if request.pinned_agent.is_some_and(|pin| *pin != agent.name)
-        || request.domain.is_some_and(|it| !it.contains(agent))
+        || request.domain.is_some_and(|domain| !domain.contains(agent))
     {
         return Err(PlacementObstacle::GroupElsewhere);
     }
@@ -314,7 +316,10 @@ fn check_agent_properties(
             constraints: &shape.constraints,
             abilities: shape.required_abilities,
             is_bridged: shape.is_bridged,
-            affinity: shape.rules.as_ref().and_then(|own| own.affinity.as_ref()),
+            affinity: shape
+                .rules
+                .as_ref()
+                .and_then(|rules| rules.affinity.as_ref()),
             tolerations: request.tolerations(shape),
             has_requests: [CPUS, MEM]
                 .iter()

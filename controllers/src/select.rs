@@ -47,7 +47,8 @@ pub(crate) fn required_node_terms(rules: &PlacementRules) -> Option<&[NodeSelect
 #[must_use]
 pub(crate) fn shape_allows(shape: &TaskShape, agent: &CachedAgent) -> bool {
     let constraints = shape.constraints.iter();
-    let mut broken = constraints.filter(|one| !one.is_satisfied_by(&agent.name, &agent.attributes));
+    let mut broken = constraints
+        .filter(|constraint| !constraint.is_satisfied_by(&agent.name, &agent.attributes));
     let terms = shape.rules.as_deref().and_then(required_node_terms);
     broken.next().is_none()
         && terms.is_none_or(|terms| terms.iter().any(|term| matches_agent(term, agent)))
@@ -56,7 +57,7 @@ pub(crate) fn shape_allows(shape: &TaskShape, agent: &CachedAgent) -> bool {
 /// Whether the task selects its agent by name, as a DaemonSet's Pod does.
 fn is_daemon(shape: &TaskShape) -> bool {
     let terms = shape.rules.as_deref().and_then(required_node_terms);
-    terms.is_some_and(|all| all.iter().all(|it| it.match_fields.is_some()))
+    terms.is_some_and(|all| all.iter().all(|term| term.match_fields.is_some()))
 }
 
 /// Whether the task is a daemon that tolerates a cordon.
@@ -173,7 +174,7 @@ impl TaskSelector {
             let unlabelled = TaskLabels::new();
             matches_labels(Some(selector), all.get(namespace).unwrap_or(&unlabelled))
         };
-        let in_namespace = self.namespaces.iter().any(|one| one == namespace)
+        let in_namespace = self.namespaces.iter().any(|name| name == namespace)
             || self.namespace_selector.as_ref().is_some_and(is_selected);
         let has = |(key, value): &(String, String)| labels.get(key) == Some(value);
         in_namespace

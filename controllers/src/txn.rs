@@ -188,6 +188,6 @@ pub(crate) fn explanation_patch(explanation: &Explanation) -> Value {
         "notes": explanation.notes,
         "earliestStart": explanation.earliest_start,
         "held": explanation.held,
-        "planned": explanation.planned.as_ref().map(|it| json!({ "agent": it.agent, "end": it.end })),
+        "planned": explanation.planned.as_ref().map(|start| json!({ "agent": start.agent, "end": start.end })),
     })
 }

@@ -72,7 +72,7 @@ pub(super) fn displaced_units(
             tasks: tasks.into_iter().cloned().collect(),
             colocated: cache
                 .group_of(task)
-                .is_some_and(|it| it.placement == GroupPlacement::SameAgent),
+                .is_some_and(|group| group.placement == GroupPlacement::SameAgent),
             pinned_agent: None,
         });
     }
@@ -124,8 +124,12 @@ pub(super) fn waiting_classes<'a>(
             ),
         }
     });
-    let reservations = cache.reservations.iter().filter(|one| lacks_agents(one));
-    let reservations = reservations.map(|one| reservation_class(cache, allocator, one));
+    let reservations = cache
+        .reservations
+        .iter()
+        .filter(|reservation| lacks_agents(reservation));
+    let reservations =
+        reservations.map(|reservation| reservation_class(cache, allocator, reservation));
     reservations.chain(queued).collect()
 }
 
@@ -168,7 +172,8 @@ fn reservation_class<'a>(
     });
     let booked = reservation.booked_agents();
     let booked = booked.filter_map(|name| cache.agents.get(name));
-    let booked = booked.filter(|it| it.is_schedulable() || it.phase == AgentPhase::Registering);
+    let booked =
+        booked.filter(|agent| agent.is_schedulable() || agent.phase == AgentPhase::Registering);
     let chosen = reservation.status.agents.len() + booked.count() + held.count();
     let missing = reservation.count.saturating_sub(chosen);
     let unit = SchedulingUnit::single(

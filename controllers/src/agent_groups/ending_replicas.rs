@@ -29,9 +29,17 @@ pub(super) struct EndingReplicas<'a> {
 impl HostNotices {
     pub(super) fn observe(&mut self, delta: &ObjectDelta<CachedAgent>, now_ms: u64) {
         let name = &delta.latest().name;
-        if delta.new.as_ref().is_none_or(|it| it.ends_ms().is_none()) {
+        if delta
+            .new
+            .as_ref()
+            .is_none_or(|agent| agent.ends_ms().is_none())
+        {
             self.0.remove(name);
-        } else if delta.old.as_ref().is_some_and(|it| it.ends_ms().is_none()) {
+        } else if delta
+            .old
+            .as_ref()
+            .is_some_and(|agent| agent.ends_ms().is_none())
+        {
             self.0.insert(name.clone(), now_ms);
         }
     }

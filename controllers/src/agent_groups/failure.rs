@@ -16,7 +16,7 @@ pub(super) fn is_starting(cache: &ObjectCache, agent: &CachedAgent, spec: &Agent
             agent
                 .taints
                 .iter()
-                .any(|it| spec.template.is_startup_taint(it))
+                .any(|taint| spec.template.is_startup_taint(taint))
                 && cache.work_on(&agent.name).next().is_none()
         }
         AgentPhase::Unreachable => false,

@@ -59,14 +59,17 @@ impl GroupState {
             .as_ref()
             .zip(delta.new.as_ref())
             .is_some_and(|(old, new)| old.meta.uid == new.meta.uid);
-        let [old, new] = [&delta.old, &delta.new]
-            .map(|own| own.as_ref().and_then(|own| own.object.status.as_ref()));
+        let [old, new] = [&delta.old, &delta.new].map(|version| {
+            version
+                .as_ref()
+                .and_then(|group| group.object.status.as_ref())
+        });
         if !is_same {
             self.backoff = new.and_then(|status| status.backoff.clone());
         }
-        let [old, new] = [old.filter(|_| is_same), new].map(|own| {
-            own.map_or([None, None], |own| {
-                [own.provisioner.as_ref(), own.standby.as_ref()]
+        let [old, new] = [old.filter(|_| is_same), new].map(|status| {
+            status.map_or([None, None], |status| {
+                [status.provisioner.as_ref(), status.standby.as_ref()]
             })
         });
         if self.lease_ends_ms[0] <= now_ms {
@@ -102,7 +105,7 @@ impl GroupState {
             (Ok(written), Some(version)) => {
                 *version = written
                     .first()
-                    .and_then(|one| one.metadata.resource_version.parse().ok());
+                    .and_then(|object| object.metadata.resource_version.parse().ok());
                 self.rejection = None;
             }
             (Err(rejection), Some(_)) => {
@@ -120,8 +123,8 @@ impl GroupState {
         now_ms: u64,
     ) -> [Option<&'a ProvisionerLease>; 2] {
         let status = group.and_then(|group| group.object.status.as_ref());
-        let mut leases = status.map_or([None, None], |own| {
-            [own.provisioner.as_ref(), own.standby.as_ref()]
+        let mut leases = status.map_or([None, None], |status| {
+            [status.provisioner.as_ref(), status.standby.as_ref()]
         });
         for (lease, end_ms) in leases.iter_mut().zip(self.lease_ends_ms) {
             lease.take_if(|_| end_ms <= now_ms);
@@ -148,8 +151,9 @@ impl GroupState {
         now_ms: u64,
     ) {
         // A list that is newer than an agent and lacks it shows that it is already gone.
-        self.requested
-            .retain(|_, version| version.is_none_or(|own| cache.agents.list_version() < own));
+        self.requested.retain(|_, version| {
+            version.is_none_or(|written| cache.agents.list_version() < written)
+        });
         self.deleted.retain(|agent| self.members.contains(agent));
         self.failed.retain(|agent| self.members.contains(agent));
         let Some(group) = group else { return };
@@ -326,7 +330,7 @@ impl<'a> GroupView<'a> {
                 .meta
                 .finalizers
                 .iter()
-                .any(|one| one == HOST_FINALIZER)
+                .any(|finalizer| finalizer == HOST_FINALIZER)
         });
         if self.blocker.is_none() && is_protected {
             self.bounds.1.saturating_sub(self.state.size())
@@ -345,7 +349,7 @@ impl<'a> GroupView<'a> {
         let timeouts = cache
             .agent_groups
             .iter()
-            .map(|it| it.object.spec.start_timeout().ms());
+            .map(|group| group.object.spec.start_timeout().ms());
         let memory_ms = timeouts.fold(BACKOFF_MAX_MS, u64::saturating_add);
         Some(self.state.backoff_until_ms()).filter(|ms| now_ms < ms.saturating_add(memory_ms))
     }

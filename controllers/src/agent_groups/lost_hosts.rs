@@ -68,7 +68,7 @@ pub(super) fn hold_for_members(cache: &ObjectCache) -> Option<&RecoveryHold> {
         hold.cause,
         OutageCause::MassPartition | OutageCause::MostAgentsLost
     );
-    (is_partition && !cache.agents.iter().any(|it| shows_partition(it))).then_some(hold)
+    (is_partition && !cache.agents.iter().any(|agent| shows_partition(agent))).then_some(hold)
 }
 
 impl LostHosts<'_> {
@@ -115,7 +115,10 @@ impl LostHosts<'_> {
             Some(own_ms) => is_held.then_some(own_ms),
             None => default_ms.filter(|_| !task.waits_for_agent),
         });
-        let reservations = cache.reservations.iter().filter(|it| it.is_on(&agent.name));
+        let reservations = cache
+            .reservations
+            .iter()
+            .filter(|reservation| reservation.is_on(&agent.name));
         let mut waits = tasks.chain(reservations.map(|_| default_ms));
         let wait_ms = waits.try_fold(0, |longest, ms| Some(ms?.max(longest)))?;
         let due_ms = if is_held {
@@ -143,7 +146,7 @@ impl LostHosts<'_> {
     ) -> Option<u64> {
         let quiet_ms = unix_ms(&hold.changed_at).max(own.state.provided_since_ms);
         let usable = self.views.iter().filter(|view| {
-            let is_local = view.group.is_some_and(|it| !it.object.spec.borrowed);
+            let is_local = view.group.is_some_and(|group| !group.object.spec.borrowed);
             is_local && (view.name == own.name || !own.checks_hosts())
         });
         let silent_ms = lost.since_ms.saturating_sub(self.agent_timeout_ms);
@@ -196,6 +199,6 @@ fn timeout_ms(cache: &ObjectCache, task: &CachedTask) -> Option<u64> {
         );
     }
     let framework = cache.frameworks.get(&task.framework);
-    let is_external = framework.is_some_and(|it| it.scheduler == Scheduler::External);
+    let is_external = framework.is_some_and(|framework| framework.scheduler == Scheduler::External);
     Some(task.unreachable_timeout.duration(is_external)?.ms())
 }

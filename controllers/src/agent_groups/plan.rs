@@ -320,7 +320,7 @@ impl<'a> CapacityPlanner<'a> {
             .first()
             .and_then(|task| cache.queued_framework(&task.framework));
         let Some((framework, members)) = framework
-            .filter(|own| !own.meta.deleting)
+            .filter(|framework| !framework.meta.deleting)
             .zip(unit.members(ledger.total()))
         else {
             return false;

@@ -122,7 +122,7 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
         let attached = cache
             .attachments
             .iter()
-            .map(|one| one.object.spec.node_name.as_str());
+            .map(|attachment| attachment.object.spec.node_name.as_str());
         let bound = allocator.pending_bindings.agents().map(|agent| &**agent);
         Self {
             with_volumes: volumes.map(|spec| spec.agent.as_str()).collect(),
@@ -289,10 +289,10 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
             .cache
             .agents
             .iter()
-            .filter(|one| !one.is_borrowed() && one.is_ready() && !one.meta.deleting);
-        let plain = plain.filter(|one| !self.allocator.is_retiring(&one.name));
+            .filter(|other| !other.is_borrowed() && other.is_ready() && !other.meta.deleting);
+        let plain = plain.filter(|other| !self.allocator.is_retiring(&other.name));
         let removed = sum_scalars([&self.removed, &agent.allocatable]);
-        let total = sum_scalars(plain.map(|one| &one.allocatable)).saturating_sub(&removed);
+        let total = sum_scalars(plain.map(|other| &other.allocatable)).saturating_sub(&removed);
         let withheld: Vec<Resources> = shares
             .withheld_by_pool()
             .map(|(_, amount)| amount)

@@ -32,7 +32,7 @@ impl ReservationWrites {
         if is_reservation(about) {
             self.in_flight = self.in_flight.saturating_sub(1);
             let written = outcome.as_ref().ok().and_then(|all| all.first());
-            let version = written.and_then(|one| one.metadata.resource_version.parse().ok());
+            let version = written.and_then(|object| object.metadata.resource_version.parse().ok());
             self.versions
                 .extend(version.map(|version| (about.key.clone(), version)));
         }
@@ -49,7 +49,7 @@ impl ReservationWrites {
             cache
                 .reservations
                 .get(key)
-                .is_some_and(|one| one.meta.version < *version)
+                .is_some_and(|reservation| reservation.meta.version < *version)
         });
     }
 }

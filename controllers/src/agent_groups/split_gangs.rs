@@ -79,7 +79,7 @@ impl SplitGangs {
             !gang
                 .waiting
                 .iter()
-                .any(|it| preemptor.is_nominated(&it.key))
+                .any(|task| preemptor.is_nominated(&task.key))
         });
         if !due.is_empty() {
             let budgets = DisruptionBudgets::from_cache(cache);
@@ -189,7 +189,7 @@ fn missing_members(cache: &ObjectCache, key: &ObjectKey) -> Option<Vec<Arc<Cache
 fn may_move(cache: &ObjectCache, task: &CachedTask) -> bool {
     let levels = task.pool.iter().flat_map(|name| self_and_ancestors(name));
     let mut pools = levels.filter_map(|name| cache.pools.get(name));
-    let is_retried = task.controller().is_some() && pools.any(|it| it.ignores_disruptions);
+    let is_retried = task.controller().is_some() && pools.any(|pool| pool.ignores_disruptions);
     let agent = task.agent.as_ref().and_then(|name| cache.agents.get(name));
     (task.restarts || task.workload().is_some() || is_retried)
         && task.state != TaskState::Unreachable

@@ -102,7 +102,7 @@ fn status(
         ("DuplicateHost", true, duplicate(view)),
     ] {
         let Some((reason, message)) = finding else {
-            status.conditions.retain(|one| one.kind != kind);
+            status.conditions.retain(|condition| condition.kind != kind);
             continue;
         };
         let wanted = Condition {
@@ -130,7 +130,8 @@ fn architecture<'a>(view: &GroupView<'a>) -> Option<&'a String> {
 /// Says what the group does about its unreachable hosts.
 fn unreachable(view: &GroupView<'_>) -> Option<Finding> {
     let mut members = view.members.iter().map(|(agent, _)| agent);
-    let agent = members.find(|it| it.phase == AgentPhase::Unreachable && !it.meta.deleting)?;
+    let agent =
+        members.find(|agent| agent.phase == AgentPhase::Unreachable && !agent.meta.deleting)?;
     let when = match view.held_by {
         Some(cause) => format!("nothing is replaced for now, because {}", cause.describe()),
         None => "its host is stopped once no task waits for it, unless it has a volume".to_owned(),
@@ -194,7 +195,7 @@ fn problem(view: &GroupView<'_>) -> Option<Finding> {
         .state
         .backoff
         .as_ref()
-        .filter(|one| is_backing_off || one.reason != HostProvisioning::HOST_ENDED)?;
+        .filter(|backoff| is_backing_off || backoff.reason != HostProvisioning::HOST_ENDED)?;
     finding(&backoff.reason, backoff.message.clone())
 }
 

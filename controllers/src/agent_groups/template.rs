@@ -57,7 +57,7 @@ pub(super) fn once_ready(
         .object
         .status
         .as_ref()
-        .and_then(|it| it.architecture.as_deref());
+        .and_then(|status| status.architecture.as_deref());
     for (key, value) in [
         ("kubernetes.io/os", "linux"),
         (ARCHITECTURE_LABEL, known.unwrap_or(DEFAULT_ARCHITECTURE)),
@@ -84,14 +84,14 @@ pub(super) fn once_ready(
 
 /// Whether the agent was made from this version of the template, and has not been tainted since.
 pub(super) fn is_like(agent: &CachedAgent, new: &CachedAgent) -> bool {
-    let [own, wanted] = [agent, new].map(|one| one.member.as_ref().map(|host| &host.resources));
+    let [own, wanted] = [agent, new].map(|agent| agent.member.as_ref().map(|host| &host.resources));
     let mut attributes = new.offered_attributes.iter();
     own == wanted
         && attributes.all(|(name, value)| agent.attributes.get(name) == Some(value))
         && agent.taints.iter().all(|taint| {
             new.taints
                 .iter()
-                .any(|one| (&one.key, &one.effect) == (&taint.key, &taint.effect))
+                .any(|expected| (&expected.key, &expected.effect) == (&taint.key, &taint.effect))
         })
 }
 

@@ -13,7 +13,7 @@ use crate::placement::is_better_than_idle_agent;
 /// Returns `consolidateAfter` of the agent's group, unless the agent is exempt.
 fn consolidate_after_ms(cache: &ObjectCache, agent: &str) -> Option<u64> {
     let host = cache.agents.get(agent)?.member.as_ref();
-    let host = host.filter(|it| it.allows_consolidation)?;
+    let host = host.filter(|host| host.allows_consolidation)?;
     let group = cache.agent_groups.get(&ObjectKey::new("", &host.group))?;
     Some(group.object.spec.consolidate_after?.ms())
 }
@@ -45,7 +45,7 @@ impl<'a> DefragSearch<'a> {
                 let moves = self.find_destinations(&others, &tasks)?;
                 moves
                     .iter()
-                    .all(|one| self.avoids_idle_agents(one))
+                    .all(|task_move| self.avoids_idle_agents(task_move))
                     .then_some((agent, moves))
             })
     }

@@ -60,8 +60,8 @@ impl OfferedSlot {
                 .tasks
                 .iter()
                 .take(1)
-                .map(|it| StarvedId {
-                    framework: it.framework.clone(),
+                .map(|task| StarvedId {
+                    framework: task.framework.clone(),
                     rank: 0,
                 })
                 .collect(),

@@ -121,7 +121,7 @@ fn largest_agent(
                     .cache
                     .reservations
                     .get(*key)
-                    .is_some_and(|own| own.expires_ms.is_some());
+                    .is_some_and(|reservation| reservation.expires_ms.is_some());
                 !held.pool.is_empty() && !is_within(&pool.name, &held.pool) && !expires
             });
             let staying = view.cache.tasks_on(name).filter(|task| {

@@ -160,13 +160,13 @@ impl OfferHistory {
         if task.is_executor() {
             return;
         }
-        let [was, is] =
-            [&delta.old, &delta.new].map(|own| own.as_ref().is_some_and(|own| own.is_active()));
-        let [was_pending, is_pending] =
-            [&delta.old, &delta.new].map(|own| own.as_ref().is_some_and(|own| own.is_pending()));
+        let [was, is] = [&delta.old, &delta.new]
+            .map(|version| version.as_ref().is_some_and(|task| task.is_active()));
+        let [was_pending, is_pending] = [&delta.old, &delta.new]
+            .map(|version| version.as_ref().is_some_and(|task| task.is_pending()));
         self.running = (self.running + u32::from(is)).saturating_sub(u32::from(was));
         let [waited, waits] = [&delta.old, &delta.new]
-            .map(|own| u32::from(own.as_deref().is_some_and(CachedTask::awaits_parents)));
+            .map(|version| u32::from(version.as_deref().is_some_and(CachedTask::awaits_parents)));
         self.dependants = (self.dependants + waits).saturating_sub(waited);
         if was != is || is_pending && !was_pending {
             self.end_pauses();
@@ -204,10 +204,11 @@ impl OfferHistory {
     /// Whether the framework has lately declined an offer that contains these resources.
     pub(super) fn has_seen(&self, resources: &Resources, now_ms: u64) -> bool {
         let pause_ms = self.pause_ms(PAUSE_MS);
-        self.declined.iter().any(|one| {
-            one.paused_at_ms
+        self.declined.iter().any(|decline| {
+            decline
+                .paused_at_ms
                 .is_some_and(|at_ms| now_ms < at_ms + pause_ms)
-                && one.slot.capacity.left.contains(resources)
+                && decline.slot.capacity.left.contains(resources)
         })
     }
 
@@ -268,7 +269,7 @@ impl OfferHistory {
                 let gangs = offer
                     .fitting
                     .iter()
-                    .filter(|it| matches!(it, TaskClass::Gang(_)));
+                    .filter(|class| matches!(class, TaskClass::Gang(_)));
                 self.record_declined(Declined {
                     slot: OfferedSlot::new(offer, &offer.resources),
                     gangs: gangs.cloned().collect(),
@@ -327,7 +328,7 @@ impl OfferHistory {
     fn end_pauses(&mut self) {
         self.declined
             .iter_mut()
-            .for_each(|one| one.paused_at_ms = None);
+            .for_each(|decline| decline.paused_at_ms = None);
     }
 
     /// Returns until when the framework is not taken to want this task, because it has declined
@@ -339,11 +340,12 @@ impl OfferHistory {
         is_stated: bool,
     ) -> u64 {
         let pause_ms = self.pause_ms(if is_stated { STATED_MS } else { PAUSE_MS });
-        let ends = self.fitting(state, unit).map(|one| {
-            let at_ms = one
+        let ends = self.fitting(state, unit).map(|decline| {
+            let at_ms = decline
                 .paused_at_ms
-                .filter(|_| !(is_stated && one.is_remainder));
-            one.filter_until_ms
+                .filter(|_| !(is_stated && decline.is_remainder));
+            decline
+                .filter_until_ms
                 .max(at_ms.map_or(0, |at_ms| at_ms + pause_ms))
         });
         ends.max().unwrap_or(0)
@@ -357,7 +359,7 @@ impl OfferHistory {
         unit: &SchedulingUnit,
     ) -> bool {
         self.fitting(state, unit)
-            .any(|one| one.paused_at_ms.is_some() && !one.is_remainder)
+            .any(|decline| decline.paused_at_ms.is_some() && !decline.is_remainder)
     }
 
     fn fitting(
@@ -366,10 +368,14 @@ impl OfferHistory {
         unit: &SchedulingUnit,
     ) -> impl Iterator<Item = &Declined> {
         let members = unit.members(state.1.total()).unwrap_or_default();
-        self.declined.iter().filter(move |one| match &members[..] {
-            [only] => one.slot.fits(state, unit, only, one.filter_until_ms),
-            _ => one.gangs.contains(&unit.class),
-        })
+        self.declined
+            .iter()
+            .filter(move |decline| match &members[..] {
+                [only] => decline
+                    .slot
+                    .fits(state, unit, only, decline.filter_until_ms),
+                _ => decline.gangs.contains(&unit.class),
+            })
     }
 
     /// Returns until when no task is preempted for the framework.

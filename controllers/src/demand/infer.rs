@@ -123,7 +123,7 @@ fn coverage<'a>(view: &DemandView<'a>, framework: &CachedFramework) -> OfferCove
         cache: view.cache,
         ledger: view.ledger,
         slots: charged
-            .map(|it| OfferedSlot::new(it, &it.charged))
+            .map(|offer| OfferedSlot::new(offer, &offer.charged))
             .collect(),
         now_ms: view.now_ms,
     }

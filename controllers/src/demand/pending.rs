@@ -119,7 +119,7 @@ impl OwnerDemand {
         let pending = pending.unwrap_or_else(|| {
             let own = offers
                 .for_framework(owner)
-                .map(|it| (it.key.clone(), Vec::new()));
+                .map(|offer| (offer.key.clone(), Vec::new()));
             PendingDemand {
                 fitting: own.collect(),
                 ..PendingDemand::default()

@@ -152,7 +152,7 @@ impl OwnerDemand {
         owner: &ObjectKey,
     ) -> Option<Wanted> {
         let framework = view.cache.frameworks.get(owner);
-        let framework = framework.filter(|own| own.scheduler == Scheduler::External)?;
+        let framework = framework.filter(|framework| framework.scheduler == Scheduler::External)?;
         let nominated = self
             .placeholders
             .iter()
@@ -176,7 +176,7 @@ impl OwnerDemand {
             .cloned();
         let found = found
             .as_deref()
-            .filter(|own| reservation::lacks_agents(own));
+            .filter(|reservation| reservation::lacks_agents(reservation));
         let timer_ms = self
             .reservation
             .update_hold(owner, found, context.ledger, context.now_ms);

@@ -31,12 +31,17 @@ pub(crate) fn reserved_during(
     selects: impl Fn(&CachedReservation) -> bool,
 ) -> Resources {
     let all = cache.reservations.iter();
-    let counted =
-        all.filter(|it| it.parent.is_none() && it.period().overlaps(period) && selects(it));
-    let totals = counted.map(|own| {
-        let parts = own.all_agents().map(|it| reserved_on(ledger, own, it));
+    let counted = all.filter(|reservation| {
+        reservation.parent.is_none()
+            && reservation.period().overlaps(period)
+            && selects(reservation)
+    });
+    let totals = counted.map(|reservation| {
+        let parts = reservation
+            .all_agents()
+            .map(|agent| reserved_on(ledger, reservation, agent));
         let total = parts.fold(Resources::default(), |sum, part| sum.saturating_add(&part));
-        (own.period(), total)
+        (reservation.period(), total)
     });
     let totals: Vec<(Period, Resources)> = totals.collect();
     period.peak(totals.iter().map(|(period, total)| (*period, total)))
@@ -56,8 +61,10 @@ impl<'a> ReservedPeaks<'a> {
         selects: impl Fn(&CachedReservation) -> bool,
     ) -> Self {
         let mut peaks = Self::default();
-        let all = cache.reservations.iter().map(|it| &**it);
-        for reservation in all.filter(|it| it.parent.is_none() && selects(it)) {
+        let all = cache.reservations.iter().map(|reservation| &**reservation);
+        for reservation in
+            all.filter(|reservation| reservation.parent.is_none() && selects(reservation))
+        {
             for agent in reservation.all_agents() {
                 let parts = peaks.by_agent.entry(agent).or_default();
                 parts.push((reservation, reserved_on(ledger, reservation, agent)));
@@ -79,15 +86,15 @@ impl<'a> ReservedPeaks<'a> {
         agent: &str,
     ) -> Resources {
         let all = self.by_agent.get(agent).into_iter().flatten();
-        let others = all.filter(|(it, _)| it.key != reservation.key);
-        let beside = period.peak(others.map(|(it, amount)| (it.period(), amount)));
+        let others = all.filter(|(other, _)| other.key != reservation.key);
+        let beside = period.peak(others.map(|(other, amount)| (other.period(), amount)));
         let peak = beside.saturating_add(&reserved_on(ledger, reservation, agent));
         peak.saturating_sub(&self.peak_on(agent))
     }
 
     fn peak_on(&self, agent: &str) -> Resources {
         let all = self.by_agent.get(agent).into_iter().flatten();
-        Period::ALWAYS.peak(all.map(|(it, amount)| (it.period(), amount)))
+        Period::ALWAYS.peak(all.map(|(reservation, amount)| (reservation.period(), amount)))
     }
 }
 
@@ -124,7 +131,8 @@ impl<'a> GuaranteeHeadroom<'a> {
     ) -> Self {
         let is_guaranteed = |level: &str| {
             let pool = cache.pools.get(level);
-            !is_within(&reservation.pool, level) && pool.is_some_and(|it| !it.guarantees.is_zero())
+            !is_within(&reservation.pool, level)
+                && pool.is_some_and(|pool| !pool.guarantees.is_zero())
         };
         // The guarantee of a pool includes those of its descendants.
         let others = cache.pools.iter().filter(|other| {
@@ -135,13 +143,14 @@ impl<'a> GuaranteeHeadroom<'a> {
         let mut owed = Resources::default();
         let mut spare = ledger.total().without_ports();
         for other in others {
-            let is_inside = |it: &CachedReservation| is_within(&it.pool, &other.name);
+            let is_inside =
+                |reservation: &CachedReservation| is_within(&reservation.pool, &other.name);
             let reserved = reserved_during(cache, ledger, period, is_inside);
             owed = owed.saturating_add(&other.guarantees);
             spare = spare.saturating_sub(&Resources::max(&other.guarantees, &reserved));
         }
-        let is_outside = |it: &CachedReservation| {
-            selects(it) && !self_and_ancestors(&it.pool).any(is_guaranteed)
+        let is_outside = |reservation: &CachedReservation| {
+            selects(reservation) && !self_and_ancestors(&reservation.pool).any(is_guaranteed)
         };
         let peaks = if owed.is_zero() {
             ReservedPeaks::default()

@@ -132,7 +132,7 @@ impl ReservationWait {
         ledger: &mut Ledger,
         now_ms: u64,
     ) -> Option<u64> {
-        let agents = reservation.map(|own| own.status.agents.len());
+        let agents = reservation.map(|reservation| reservation.status.agents.len());
         if self.held_on.is_some() && self.held_since.is_none() {
             self.held_since = agents.map(|agents| (now_ms, agents));
         }
@@ -226,7 +226,7 @@ impl ReservationWait {
                 && account.holds().values().all(|held| held.pool.is_empty())
                 && constraints
                     .iter()
-                    .all(|one| one.is_satisfied_by(name, &agent.attributes))
+                    .all(|constraint| constraint.is_satisfied_by(name, &agent.attributes))
                 && whole.contains(&reservation.resources);
             let is_stuck = !evicts && leaving.iter().any(|task| task.is_service);
             is_suitable.then(|| {

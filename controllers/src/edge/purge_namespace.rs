@@ -79,7 +79,13 @@ async fn namespaced_resources(client: &Client) -> Result<Vec<ApiResource>, Error
             && capabilities.supports_operation(verbs::DELETE)
     });
     let mut resources: Vec<ApiResource> = fit.map(|(resource, _)| resource).collect();
-    resources.sort_by_cached_key(|it| (it.group.clone(), it.plural != PODS, it.plural.clone()));
+    resources.sort_by_cached_key(|resource| {
+        (
+            resource.group.clone(),
+            resource.plural != PODS,
+            resource.plural.clone(),
+        )
+    });
     Ok(resources)
 }
 

@@ -46,7 +46,13 @@ pub(crate) fn reservable_at_start(
     booking: &Booking,
 ) -> Resources {
     let reservation = cache.reservations.get(&booking.reservation);
-    let planned = reservation.and_then(|own| own.status.planned.iter().find(|it| it.name == agent));
+    let planned = reservation.and_then(|reservation| {
+        reservation
+            .status
+            .planned
+            .iter()
+            .find(|planned| planned.name == agent)
+    });
     let Some((reservation, planned)) = reservation.zip(planned) else {
         return account.total().clone();
     };

@@ -213,10 +213,11 @@ fn missing_topology_key(
 ) -> Option<PlacementObstacle> {
     use AffinityViolation::{MissingKey, UnknownKey};
     let shapes = request.shapes.iter();
-    let checks = shapes
-        .filter_map(|shape| account.with_topology_counts(cache, shape, |it| it.admits(agent)));
+    let checks = shapes.filter_map(|shape| {
+        account.with_topology_counts(cache, shape, |counts| counts.admits(agent))
+    });
     let mut violations = checks.filter_map(Result::err);
-    let missing = violations.find(|it| matches!(it, MissingKey(_) | UnknownKey(_)));
+    let missing = violations.find(|violation| matches!(violation, MissingKey(_) | UnknownKey(_)));
     missing.map(PlacementObstacle::InterTaskAffinity)
 }
 
@@ -253,8 +254,9 @@ impl AgentScan {
             // Offers are not the cause if the task would not fit without them either.
             let without =
                 TrackedOffer::account_without(account, allocator.offers.on_agent(&agent.name));
-            let without = without.filter(|it| {
-                !request.is_placeholder && check_fit(cache, agent, it, &request, now_ms).is_err()
+            let without = without.filter(|account| {
+                !request.is_placeholder
+                    && check_fit(cache, agent, account, &request, now_ms).is_err()
             });
             let account = without.as_ref().unwrap_or(account);
             let Err(obstacle) = check_fit(cache, agent, account, &request, now_ms) else {

@@ -83,20 +83,30 @@ impl ExpectedStarts {
         if self.forecast.is_none() {
             self.forecast = StartForecast::begin(allocator, cache, queue, now_ms).map(Box::new);
             // A task that fails to end in time changes no object.
-            let first_ms = self.forecast.as_ref().and_then(|it| it.next_event_ms());
+            let first_ms = self
+                .forecast
+                .as_ref()
+                .and_then(|forecast| forecast.next_event_ms());
             self.outdated_ms = first_ms.map(|ms| ms.max(now_ms).saturating_add(LATE_END_MS));
         }
-        if self.forecast.as_mut().is_some_and(|it| !it.resume(cache)) {
+        if self
+            .forecast
+            .as_mut()
+            .is_some_and(|forecast| !forecast.resume(cache))
+        {
             self.paused_until_ms = now_ms + STEP_INTERVAL_MS;
             return Vec::new();
         }
         let done = self.forecast.take();
         let took_ms = done
             .as_ref()
-            .map_or(0, |it| now_ms.saturating_sub(it.began_ms));
+            .map_or(0, |forecast| now_ms.saturating_sub(forecast.began_ms));
         let size = (cache.agents.len() + cache.tasks.len() / 10) as u64;
         self.paused_until_ms = now_ms + FORECAST_INTERVAL_MS.max(size + 2 * took_ms);
-        self.replace(done.map(|it| it.starts).unwrap_or_default(), now_ms)
+        self.replace(
+            done.map(|forecast| forecast.starts).unwrap_or_default(),
+            now_ms,
+        )
     }
 
     fn replace(
@@ -136,7 +146,7 @@ impl ExpectedStarts {
 }
 
 fn is_close(old: &PlannedStart, new: &PlannedStart, now_ms: u64) -> bool {
-    let length_ms = |it: &PlannedStart| it.end_ms.map(|ms| ms - it.start_ms);
+    let length_ms = |start: &PlannedStart| start.end_ms.map(|ms| ms - start.start_ms);
     let tolerance_ms = new.start_ms.saturating_sub(now_ms) / TOLERANCE_DIVISOR;
     old.agent == new.agent
         && length_ms(old) == length_ms(new)

@@ -182,7 +182,7 @@ impl Explainer {
         // A new or changed pending task affects only the other members of its group.
         let is_new = !self.tasks.contains_key(&task.key) || is_new_attempt(delta);
         let is_changed = request_changed(delta);
-        let has_group = delta.versions().any(|it| it.group.is_some());
+        let has_group = delta.versions().any(|task| task.group.is_some());
         self.changes += u64::from((is_new || is_changed) && has_group);
         if is_new {
             self.forget(&task.key);

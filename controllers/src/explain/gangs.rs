@@ -15,7 +15,11 @@ pub(super) fn describe_incomplete(cache: &ObjectCache, class: &TaskClass) -> Str
         if let Some(text) = describe_pod_group(cache, gang) {
             return text;
         }
-        if cache.groups.get(gang).is_some_and(|it| it.has_started()) {
+        if cache
+            .groups
+            .get(gang)
+            .is_some_and(|group| group.has_started())
+        {
             event = "stop, so that all start again together";
         }
     }
@@ -25,7 +29,7 @@ pub(super) fn describe_incomplete(cache: &ObjectCache, class: &TaskClass) -> Str
 fn describe_pod_group(cache: &ObjectCache, gang: &ObjectKey) -> Option<String> {
     let pending: Vec<_> = cache
         .members_of(gang)
-        .filter(|it| it.is_pending())
+        .filter(|member| member.is_pending())
         .collect();
     let first = pending.first()?;
     let name = first.pod_group()?;

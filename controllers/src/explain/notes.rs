@@ -210,7 +210,7 @@ fn never_preempts(
         .unit
         .tasks
         .iter()
-        .filter_map(|it| view.cache.tasks.get(&it.key));
+        .filter_map(|task| view.cache.tasks.get(&task.key));
     match view.allocator.demands.source(framework) {
         _ if stored.any(|task| task.never_preempts) => "it has `preemptionPolicy: Never`",
         Some(DemandSource::Agent) => {
@@ -271,7 +271,7 @@ fn add_own_hold(
     explanation: &mut Explanation,
 ) {
     let starved = view.allocator.starvation.unit_in(framework, class);
-    let Some((starved, task)) = starved.and_then(|it| Some((it, it.task()?))) else {
+    let Some((starved, task)) = starved.and_then(|starved| Some((starved, starved.task()?))) else {
         return;
     };
     let agents: Vec<String> = starved.agents.iter().map(ToString::to_string).collect();
@@ -308,7 +308,10 @@ fn add_unknown_start(
     };
     let pool = &request.pool.name;
     let unit = &request.unit;
-    let is_planned = unit.tasks.iter().any(|it| view.starts.contains(&it.key));
+    let is_planned = unit
+        .tasks
+        .iter()
+        .any(|task| view.starts.contains(&task.key));
     // The search does not count tasks.
     if is_planned || shares.exceeded_cap(pool, unit.running_count()).is_some() {
         return;

@@ -66,7 +66,7 @@ pub(crate) fn describe_obstacle(
         ),
         PlacementObstacle::Held(SoftHoldOwner::Starved(id)) => {
             let mut units = allocator.starvation.units().iter();
-            let starved = describe_starved(units.find(|it| it.id() == *id), namespace);
+            let starved = describe_starved(units.find(|starved| starved.id() == *id), namespace);
             (Cause::FairShare, format!("holds capacity {starved}"))
         }
         PlacementObstacle::Booked(reservation, start_ms) => (
@@ -152,8 +152,8 @@ fn describe_hold(
         let framework = cache
             .reservations
             .get(hold)
-            .and_then(|it| it.framework.as_ref());
-        let user = framework.map_or(pool, |it| format!("framework {}", it.name));
+            .and_then(|reservation| reservation.framework.as_ref());
+        let user = framework.map_or(pool, |framework| format!("framework {}", framework.name));
         format!("reservation {hold} holds resources for {user}")
     } else {
         "a reservation of another namespace holds resources for another pool".to_owned()

@@ -95,7 +95,7 @@ pub(super) fn explain_preemption(
 fn describe_victims(victims: Vec<&ObjectKey>, namespace: &str) -> String {
     let (own, foreign): (Vec<_>, Vec<_>) = victims
         .into_iter()
-        .partition(|it| *it.namespace == *namespace);
+        .partition(|victim| *victim.namespace == *namespace);
     let others = match foreign[..] {
         [] => None,
         [one] => Some(one.describe("task", namespace)),

@@ -33,7 +33,7 @@ pub(super) fn note(
         .unwrap_or_default();
     let others: Vec<String> = lacks
         .iter()
-        .filter(|one| one.resource != REVOCABLE_CPUS)
+        .filter(|shortage| shortage.resource != REVOCABLE_CPUS)
         .map(ToString::to_string)
         .collect();
     let but =

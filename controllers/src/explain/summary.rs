@@ -81,17 +81,18 @@ fn waits_for(lead: Cause, closest: Option<&ClosestAgent>, wanted: &str, is_gang:
         Some(AgentRemedy::Capacity | AgentRemedy::Opening) | None => {}
     }
     let first = match lead {
-        Cause::Reserved if closest.is_some_and(|it| it.is_booked) => {
+        Cause::Reserved if closest.is_some_and(|agent| agent.is_booked) => {
             "a shorter time limit, that reservation to end (or to start, if it is for the task's pool)"
         }
         Cause::Reserved => "that reservation to end",
         Cause::Guaranteed => "that guarantee to be lowered or lent",
         Cause::FairShare if closest.is_some() => "that task to start",
         Cause::AgentNotReady => "that agent to become ready",
-        Cause::Cordoned if closest.is_some_and(|it| it.is_ending) => {
+        Cause::Cordoned if closest.is_some_and(|agent| agent.is_ending) => {
             return "another agent".to_owned();
         }
-        Cause::Cordoned => match closest.map(|own| (own.is_cordoned, own.awaits_maintenance)) {
+        Cause::Cordoned => match closest.map(|agent| (agent.is_cordoned, agent.awaits_maintenance))
+        {
             Some((true, true)) => {
                 "that agent to be uncordoned, and its maintenance window to end or be removed"
             }

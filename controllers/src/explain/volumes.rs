@@ -85,7 +85,7 @@ fn volume_problem(
         Some(_) => return None,
     };
     let is_unreachable =
-        (cache.agents.get(name)).is_some_and(|it| it.phase == AgentPhase::Unreachable);
+        (cache.agents.get(name)).is_some_and(|agent| agent.phase == AgentPhase::Unreachable);
     let remedy = if is_unreachable && &*key.namespace == VOLUME_NAMESPACE {
         format!(
             "if the host is permanently gone, run `stoa delete agent {name}`, and restore a backup \

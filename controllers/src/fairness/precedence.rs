@@ -56,7 +56,9 @@ impl Shares {
             node.as_ref().and_then(|node| node.half_life_ms()),
             self.now_ms,
         );
-        let claim = node.as_ref().map(|it| entry.claim(it, &next, &self.basis));
+        let claim = node
+            .as_ref()
+            .map(|node| entry.claim(node, &next, &self.basis));
         entry.active_pools.insert(pool.clone(), next);
         self.outdated.insert(pool.clone());
         if let Some(node) = node {
@@ -126,7 +128,10 @@ impl Shares {
                 self.next_in(child)
             }
         });
-        others.chain(sibling).filter(|it| it != next).collect()
+        others
+            .chain(sibling)
+            .filter(|client| client != next)
+            .collect()
     }
 
     /// Recomputes the outdated claims. A child's name sorts after its parent's, so each is computed

@@ -69,7 +69,7 @@ impl Shares {
     pub(crate) fn is_capped_below(&self, pool: &str, count: usize) -> bool {
         let mut levels = self.self_and_ancestors(pool);
         levels.any(|node| {
-            (node.pool.as_ref()).is_some_and(|it| it.max_running.is_some_and(|cap| cap < count))
+            (node.pool.as_ref()).is_some_and(|pool| pool.max_running.is_some_and(|cap| cap < count))
         })
     }
 }

@@ -26,8 +26,8 @@ impl DecayedUsage {
     /// Reads the pool's status, and assumes that the allocation recorded there lasted until now.
     pub(super) fn restore(pool: &CachedPool, now_ms: u64) -> Option<Self> {
         let stored = pool.status.past_usage.as_ref()?;
-        let valid = stored.resources.iter().filter(|one| one.average >= 0.0);
-        let averages = valid.map(|one| (one.name.as_str().into(), one.average * 1_000.0));
+        let valid = stored.resources.iter().filter(|usage| usage.average >= 0.0);
+        let averages = valid.map(|usage| (usage.name.as_str().into(), usage.average * 1_000.0));
         let mut usage = Self {
             at_ms: u64::try_from(stored.at.0.as_millisecond())
                 .ok()?

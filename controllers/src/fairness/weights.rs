@@ -37,7 +37,9 @@ impl Shares {
             return;
         }
         self.next_weights_ms = self.now_ms + INTERVAL_MS;
-        let waiting: BTreeSet<&str> = waiting().flat_map(|it| self_and_ancestors(it)).collect();
+        let waiting: BTreeSet<&str> = waiting()
+            .flat_map(|pool| self_and_ancestors(pool))
+            .collect();
         let is_busy = |node: &PoolNode| !node.subtree.is_empty() || waiting.contains(&*node.name);
         let mut busy: BTreeMap<ObjectName, WeightAndUsage> = BTreeMap::new();
         for node in self.pools.values().filter(|node| is_busy(node)) {

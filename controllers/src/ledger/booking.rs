@@ -36,7 +36,8 @@ impl AgentAccount {
 
     /// Returns the bookings that start while a task is there that is gone at `leaves_ms`, or never.
     pub(crate) fn bookings_before(&self, leaves_ms: Option<u64>) -> impl Iterator<Item = &Booking> {
-        let starts_first = move |it: &&Booking| leaves_ms.is_none_or(|ms| it.period.start_ms < ms);
+        let starts_first =
+            move |booking: &&Booking| leaves_ms.is_none_or(|ms| booking.period.start_ms < ms);
         self.bookings.iter().take_while(starts_first)
     }
 
@@ -44,7 +45,7 @@ impl AgentAccount {
     #[must_use]
     pub(crate) fn booked(&self, leaves_ms: Option<u64>) -> Resources {
         let bookings = self.bookings_before(leaves_ms);
-        Period::ALWAYS.peak(bookings.map(|it| (it.period, self.taken_by(it))))
+        Period::ALWAYS.peak(bookings.map(|booking| (booking.period, self.taken_by(booking))))
     }
 
     /// Returns when such a task and the units that are nominated here are all gone. A nominated unit fits
@@ -73,7 +74,7 @@ impl Ledger {
         booking: Option<Booking>,
     ) {
         let mut known = self.account(agent).bookings.iter();
-        let known = known.find(|it| it.reservation == *reservation);
+        let known = known.find(|booking| booking.reservation == *reservation);
         if known == booking.as_ref() {
             return;
         }
@@ -81,9 +82,13 @@ impl Ledger {
         self.booking_count += usize::from(booking.is_some());
         self.booking_count -= usize::from(was_booked);
         self.update_account(agent, was_booked, |account| {
-            account.bookings.retain(|it| it.reservation != *reservation);
+            account
+                .bookings
+                .retain(|booking| booking.reservation != *reservation);
             account.bookings.extend(booking);
-            account.bookings.sort_by_key(|it| it.period.start_ms);
+            account
+                .bookings
+                .sort_by_key(|booking| booking.period.start_ms);
         });
     }
 

@@ -19,8 +19,10 @@ impl Ledger {
     #[must_use]
     pub(crate) fn deadline_ms(&self, task: &CachedTask) -> Option<u64> {
         let assumed = self.extensions.get(&task.key);
-        let assumed = assumed.filter(|it| it.version == task.meta.version);
-        assumed.map(|it| it.deadline_ms).or(task.deadline_ms())
+        let assumed = assumed.filter(|extension| extension.version == task.meta.version);
+        assumed
+            .map(|extension| extension.deadline_ms)
+            .or(task.deadline_ms())
     }
 
     /// Records that this version of the task is being extended.

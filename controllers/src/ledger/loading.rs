@@ -27,6 +27,6 @@ impl Ledger {
         }
         self.accounts
             .get_mut(agent)
-            .filter(|it| it.holds().is_empty())
+            .filter(|account| account.holds().is_empty())
     }
 }

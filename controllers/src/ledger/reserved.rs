@@ -90,7 +90,7 @@ impl AgentAccount {
         amount: &Resources,
     ) -> Resources {
         let held = self.holds().get(reservation);
-        let is_held = |name: &str| held.is_some_and(|it| !it.resources.get(name).is_zero());
+        let is_held = |name: &str| held.is_some_and(|hold| !hold.resources.get(name).is_zero());
         Resources::new(amount.scalars().filter(|(name, _)| !is_held(name)))
     }
 

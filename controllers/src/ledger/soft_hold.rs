@@ -74,7 +74,7 @@ impl Ledger {
     /// Notes that a task has freed `amount`, which the agent's holds must no longer count on as well.
     pub(crate) fn record_task_end(&mut self, agent: &ObjectName, amount: &Resources) {
         let account = self.accounts.get_mut(agent).into_iter();
-        for hold in account.flat_map(|it| &mut it.soft_holds) {
+        for hold in account.flat_map(|account| &mut account.soft_holds) {
             hold.ending = hold.ending.saturating_sub(amount);
         }
     }

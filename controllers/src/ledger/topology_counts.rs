@@ -35,7 +35,7 @@ impl AffinityProfile {
             .shape
             .rules
             .as_ref()
-            .and_then(|it| it.affinity.as_ref());
+            .and_then(|rules| rules.affinity.as_ref());
         Self {
             anti_affinity_terms: anti_affinity_terms(affinity, &task.key.namespace, &task.labels),
             namespace: task.key.namespace.clone(),
@@ -138,9 +138,9 @@ fn topology_rules(rules: &PlacementRules) -> Vec<(TopologyRule, String, TaskSele
         let required = required.iter().flatten();
         aims.extend(required.map(|term| of_term(TopologyRule::Affinity, term)));
         let preferred = preferred.iter().flatten();
-        aims.extend(preferred.map(|one| {
-            let rule = TopologyRule::Preferred(i64::from(one.weight.max(0)));
-            of_term(rule, &one.pod_affinity_term)
+        aims.extend(preferred.map(|weighted| {
+            let rule = TopologyRule::Preferred(i64::from(weighted.weight.max(0)));
+            of_term(rule, &weighted.pod_affinity_term)
         }));
     }
     let anti_affinity = anti_affinity_terms(affinity, namespace, labels).into_iter();
@@ -148,9 +148,9 @@ fn topology_rules(rules: &PlacementRules) -> Vec<(TopologyRule, String, TaskSele
     if let Some(anti_affinity) = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref()) {
         let preferred = &anti_affinity.preferred_during_scheduling_ignored_during_execution;
         let preferred = preferred.iter().flatten();
-        aims.extend(preferred.map(|one| {
-            let rule = TopologyRule::Preferred(-i64::from(one.weight.max(0)));
-            of_term(rule, &one.pod_affinity_term)
+        aims.extend(preferred.map(|weighted| {
+            let rule = TopologyRule::Preferred(-i64::from(weighted.weight.max(0)));
+            of_term(rule, &weighted.pod_affinity_term)
         }));
     }
     aims.extend(rules.spread.iter().map(|spread| {
@@ -198,7 +198,10 @@ impl TopologyCounts {
                 DomainCounts {
                     rule,
                     matches_self: selector.matches(namespaces, &rules.namespace, &rules.labels),
-                    is_key_known: cache.agents.iter().any(|one| domain(one, &key).is_some()),
+                    is_key_known: cache
+                        .agents
+                        .iter()
+                        .any(|agent| domain(agent, &key).is_some()),
                     key,
                     selector,
                     counts,

@@ -71,11 +71,14 @@ impl Dependant {
         }
         let last_run = status.process.as_ref();
         let is_retry = last_run.is_some() && !lifecycle::is_outdated(spec, status);
-        let awaited = listed(last_run.and_then(|it| it.after.as_deref()), WorkKind::Task);
-        for one in &mut dependencies {
+        let awaited = listed(
+            last_run.and_then(|run| run.after.as_deref()),
+            WorkKind::Task,
+        );
+        for dependency in &mut dependencies {
             // A parent that was deleted after the last run has no newer result to wait for.
-            let was_met = is_retry || awaited.contains(one);
-            one.is_optional = was_met && one.recorded(&status.conditions).is_none();
+            let was_met = is_retry || awaited.contains(dependency);
+            dependency.is_optional = was_met && dependency.recorded(&status.conditions).is_none();
         }
         let cause = if is_retry {
             NextRunCause::Retry
@@ -102,14 +105,18 @@ impl Dependant {
 }
 
 fn listed(after: Option<&After>, own: WorkKind) -> Vec<Dependency> {
-    after.map(|it| it.dependencies(own)).unwrap_or_default()
+    after
+        .map(|after| after.dependencies(own))
+        .unwrap_or_default()
 }
 
 impl CachedGroup {
     /// Whether a dependency of the group is not met.
     #[must_use]
     pub fn awaits_parents(&self) -> bool {
-        self.dependant.as_ref().is_some_and(|it| it.is_blocked)
+        self.dependant
+            .as_ref()
+            .is_some_and(|dependant| dependant.is_blocked)
     }
 
     /// Whether its current spec has succeeded, once that has ended.
@@ -149,7 +156,10 @@ impl Cacheable for CachedJob {
 
     fn parse(job: Job, _now_ms: u64) -> Self {
         let conditions = dependency::job_conditions(job.status.as_ref());
-        let is = |kind: &str| (conditions.iter()).any(|it| it.kind == kind && it.status == "True");
+        let is = |kind: &str| {
+            (conditions.iter())
+                .any(|condition| condition.kind == kind && condition.status == "True")
+        };
         let has_succeeded = (is("Complete") || is("Failed")).then(|| is("Complete"));
         let has_started = dependency::has_job_started(job.status.as_ref());
         let is_ahead = !has_started && has_succeeded.is_none();

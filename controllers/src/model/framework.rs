@@ -112,7 +112,10 @@ impl OfferRequirements {
     /// Returns the minimum sizes of an offer for the pool. It must contain one of them.
     #[must_use]
     pub(crate) fn minimums(&self, pool: &str) -> &[Resources] {
-        let own = self.pool_minimums.get(pool).filter(|own| !own.is_empty());
+        let own = self
+            .pool_minimums
+            .get(pool)
+            .filter(|minimums| !minimums.is_empty());
         own.map_or(std::slice::from_ref(&self.minimum), Vec::as_slice)
     }
 }
@@ -212,11 +215,12 @@ impl OfferDemand {
         let is_region_aware = mesos.is_none_or(|info| has_capability(info, REGION_CAPABILITY));
         let local = connection.filter(|_| !is_region_aware);
         let constraints = demand.constraints.into_iter();
-        let constraints = constraints.map(|one| (one.pool.as_str().into(), one.groups));
+        let constraints =
+            constraints.map(|constraint| (constraint.pool.as_str().into(), constraint.groups));
         let suppressed = demand.suppressed_pools.iter();
-        let minimums = demand.pool_minimums.iter().map(|one| {
-            let any_of = one.any_of.iter().map(exact_resources);
-            (one.pool.as_str().into(), any_of.collect())
+        let minimums = demand.pool_minimums.iter().map(|minimum| {
+            let any_of = minimum.any_of.iter().map(exact_resources);
+            (minimum.pool.as_str().into(), any_of.collect())
         });
         Self {
             suppressed: demand.suppressed,

@@ -281,10 +281,10 @@ impl Cacheable for CachedAgent {
                 .spec
                 .reserved
                 .iter()
-                .map(|one| {
+                .map(|reserved| {
                     (
-                        one.pool.as_str().into(),
-                        exact_resources(&one.resources).without_ports(),
+                        reserved.pool.as_str().into(),
+                        exact_resources(&reserved.resources).without_ports(),
                     )
                 })
                 .collect(),

@@ -265,7 +265,9 @@ impl CachedAgent {
     /// Whether its replicas are being replaced on other agents.
     #[must_use]
     pub(crate) fn is_consolidating(&self) -> bool {
-        self.member.as_ref().is_some_and(|it| it.is_consolidating)
+        self.member
+            .as_ref()
+            .is_some_and(|host| host.is_consolidating)
     }
 
     /// Whether the agent runs in another cluster.
@@ -304,7 +306,9 @@ impl CachedAgent {
     /// Returns the agent's plugin of a CSI driver.
     #[must_use]
     pub(crate) fn csi_plugin(&self, driver: &str) -> Option<&manifests::kinds::CsiPlugin> {
-        self.csi_plugins.iter().find(|one| one.driver == driver)
+        self.csi_plugins
+            .iter()
+            .find(|plugin| plugin.driver == driver)
     }
 
     /// Whether an operator has declared that the host is switched off.
@@ -314,7 +318,7 @@ impl CachedAgent {
             && self
                 .taints
                 .iter()
-                .any(|it| it.key == manifests::kinds::OUT_OF_SERVICE_TAINT)
+                .any(|taint| taint.key == manifests::kinds::OUT_OF_SERVICE_TAINT)
     }
 
     /// Whether the agent sends heartbeats and has not announced a shutdown.

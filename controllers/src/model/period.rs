@@ -42,9 +42,16 @@ impl Period {
         self,
         amounts: impl IntoIterator<Item = (Self, &'a Resources)>,
     ) -> Resources {
-        let within = amounts.into_iter().filter(|(it, _)| it.overlaps(self));
+        let within = amounts
+            .into_iter()
+            .filter(|(period, _)| period.overlaps(self));
         let mut changes: Vec<(u64, bool, &Resources)> = within
-            .flat_map(|(it, amount)| [(it.start_ms, true, amount), (it.end_ms, false, amount)])
+            .flat_map(|(period, amount)| {
+                [
+                    (period.start_ms, true, amount),
+                    (period.end_ms, false, amount),
+                ]
+            })
             .collect();
         // What ends at a time is gone before anything starts then.
         changes.sort_by_key(|(at_ms, is_start, _)| (*at_ms, *is_start));

@@ -84,7 +84,8 @@ impl CachedReservation {
     pub(crate) fn awaits_hosts(&self) -> bool {
         let mut conditions = self.status.conditions.iter();
         self.status.is_ahead()
-            && conditions.any(|it| it.reason.as_deref() == Some(Self::WAITING_FOR_HOSTS))
+            && conditions
+                .any(|condition| condition.reason.as_deref() == Some(Self::WAITING_FOR_HOSTS))
     }
 
     /// Whether a framework may use it for this pool.

@@ -146,7 +146,7 @@ impl PlacementRules {
         ];
         let preferred = preferred.into_iter().flatten().flatten();
         let terms = required.into_iter().flatten().flatten();
-        let terms = terms.chain(preferred.map(|one| &one.pod_affinity_term));
+        let terms = terms.chain(preferred.map(|weighted| &weighted.pod_affinity_term));
         let mut all: BTreeSet<String> = terms.flat_map(term_keys).cloned().collect();
         for spread in &self.spread {
             all.extend(
@@ -176,7 +176,9 @@ fn term_keys(term: &PodAffinityTerm) -> impl Iterator<Item = &String> {
 fn selector_keys(selector: &LabelSelector) -> impl Iterator<Item = &String> {
     let equal = selector.match_labels.iter().flatten();
     let more = selector.match_expressions.iter().flatten();
-    equal.map(|(key, _)| key).chain(more.map(|one| &one.key))
+    equal
+        .map(|(key, _)| key)
+        .chain(more.map(|requirement| &requirement.key))
 }
 
 impl TaskShape {
@@ -306,7 +308,7 @@ impl ShapeInterner {
         let mut selectors = required
             .clone()
             .filter_map(|term| term.label_selector.as_ref());
-        if selectors.any(|it| matches_labels(it, &ShapeLabels::new())) {
+        if selectors.any(|selector| matches_labels(selector, &ShapeLabels::new())) {
             self.avoiding_namespaces.insert(namespace.clone());
         }
         let may_be_avoided = self.avoiding_namespaces.contains(namespace);

@@ -194,7 +194,7 @@ impl CachedTask {
             && self
                 .executor
                 .as_ref()
-                .is_none_or(|own| *own == self.key.name)
+                .is_none_or(|executor| *executor == self.key.name)
     }
 
     /// Whether the task is a Mesos executor. Its tasks count against `maxRunning`, and it does not.

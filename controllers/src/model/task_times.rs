@@ -39,7 +39,9 @@ impl CachedTask {
     /// Whether a dependency of the task is not met.
     #[must_use]
     pub fn awaits_parents(&self) -> bool {
-        self.dependant.as_ref().is_some_and(|it| it.is_blocked)
+        self.dependant
+            .as_ref()
+            .is_some_and(|dependant| dependant.is_blocked)
     }
 
     /// Returns how long the task is expected to hold its resources, if that is known.
@@ -59,7 +61,7 @@ impl CachedTask {
     /// Returns the time limit that the pending task would get in such a pool.
     #[must_use]
     pub(crate) fn limit_ms_in(&self, pool: RunTime) -> Option<u64> {
-        let pool = pool.for_job(self.pod.as_ref().and_then(|it| it.job_deadline));
+        let pool = pool.for_job(self.pod.as_ref().and_then(|pod| pod.job_deadline));
         let imposed = pool.imposed(self.max_run_ms.map(Span::from_ms), self.is_service);
         let imposed = imposed.filter(|_| self.key.placeholder_owner().is_none());
         self.max_run_ms
@@ -126,14 +128,21 @@ impl CachedTask {
     /// Whether the task may be preempted for any task that is not revocable.
     #[must_use]
     pub(crate) fn is_revocable(&self) -> bool {
-        self.shape.rules.as_ref().is_some_and(|it| it.revocable)
+        self.shape
+            .rules
+            .as_ref()
+            .is_some_and(|rules| rules.revocable)
     }
 
     /// Whether the task is a service that starts again elsewhere if it is evicted.
     #[must_use]
     pub(crate) fn is_movable_service(&self) -> bool {
-        let is_replaced = self.pod.as_ref().is_none_or(|it| it.replaced_by.is_some());
-        let has_volumes = (self.shape.rules.as_ref()).is_some_and(|it| !it.volumes.is_empty());
+        let is_replaced = self
+            .pod
+            .as_ref()
+            .is_none_or(|pod| pod.replaced_by.is_some());
+        let has_volumes =
+            (self.shape.rules.as_ref()).is_some_and(|rules| !rules.volumes.is_empty());
         self.is_service && is_replaced && !has_volumes && self.claims.is_empty()
     }
 
@@ -164,7 +173,7 @@ impl CachedTask {
     /// Whether the run entered capacity that was held for other work.
     #[must_use]
     pub(crate) fn is_backfill(&self) -> bool {
-        (self.terms.as_ref()).is_some_and(|it| it.backfill_until_ms.is_some())
+        (self.terms.as_ref()).is_some_and(|terms| terms.backfill_until_ms.is_some())
     }
 
     /// For a run that entered held capacity because it would end in time: when it should have ended.

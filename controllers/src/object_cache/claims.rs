@@ -30,7 +30,10 @@ impl ObjectCache {
     /// Whether an agent calls the driver's controller service. Otherwise the driver's own sidecars do.
     #[must_use]
     pub(crate) fn has_csi_controller(&self, driver: &str) -> bool {
-        let mut plugins = self.agents.iter().filter_map(|it| it.csi_plugin(driver));
+        let mut plugins = self
+            .agents
+            .iter()
+            .filter_map(|agent| agent.csi_plugin(driver));
         plugins.any(|plugin| plugin.controller)
     }
 
@@ -122,12 +125,16 @@ impl ObjectCache {
         let name = storage::provisioned_name(claim);
         let data = self.volumes.get(&ObjectKey::new(VOLUME_NAMESPACE, &name));
         let is_selected = claim.annotations().contains_key(SELECTED_NODE_ANNOTATION);
-        if claim.spec.as_ref().is_some_and(|it| it.selector.is_some()) {
+        if claim
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.selector.is_some())
+        {
             Err("has a selector, so no volume is provisioned for it".to_owned())
         } else if storage::has_data_source(claim) && self.has_csi_controller(driver) {
             Err(storage::DATA_SOURCE_PROBLEM.to_owned())
         } else if let Some(problem) =
-            data.and_then(|it| it.object.status.as_ref()?.message.as_ref())
+            data.and_then(|volume| volume.object.status.as_ref()?.message.as_ref())
         {
             Err(format!("is not provisioned yet: {problem}"))
         } else if is_selected || !storage::waits_for_consumer(class) {
@@ -189,7 +196,11 @@ impl ObjectCache {
                 found.extend(claim.and_then(|claim| ObjectKey::parse(claim)));
             }
             CacheChange::PersistentVolume(delta) => {
-                found.extend(delta.versions().filter_map(|it| claim_key(&it.object)));
+                found.extend(
+                    delta
+                        .versions()
+                        .filter_map(|volume| claim_key(&volume.object)),
+                );
             }
             _ => {}
         }
@@ -244,10 +255,10 @@ impl ObjectCache {
         let claim = self.claims.get(&task.key.sibling(&reference.claim_name));
         let claim = claim.map(|claim| &claim.object).or_else(|| {
             let wanted = (Some(&*task.key.namespace), Some(&*reference.claim_name));
-            newer.iter().find(|it| {
+            newer.iter().find(|claim| {
                 (
-                    it.metadata.namespace.as_deref(),
-                    it.metadata.name.as_deref(),
+                    claim.metadata.namespace.as_deref(),
+                    claim.metadata.name.as_deref(),
                 ) == wanted
             })
         });
@@ -301,7 +312,7 @@ impl CacheChange {
             );
         };
         let mut versions = delta.versions();
-        versions.any(|it| storage::claim_ref(&it.object).is_none_or(|to| to.uid.is_none()))
+        versions.any(|volume| storage::claim_ref(&volume.object).is_none_or(|to| to.uid.is_none()))
     }
 }
 

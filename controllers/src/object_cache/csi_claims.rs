@@ -17,7 +17,7 @@ impl ObjectCache {
     pub(super) fn csi_driver_of(&self, claim: &PersistentVolumeClaim) -> Option<&str> {
         let class = ObjectKey::new("", storage::class_name(claim));
         let class = self.storage_classes.get(&class);
-        let provisioner = class.map(|it| it.object.provisioner.as_str());
+        let provisioner = class.map(|class| class.object.provisioner.as_str());
         let volume = match storage::volume_name(claim) {
             Some(name) => self.persistent_volume(name),
             None if provisioner == Some(storage::NO_PROVISIONER) => {
@@ -44,18 +44,23 @@ impl ObjectCache {
         let driver = &class.provisioner;
         let allowed = csi::with_driver(storage::allowed_terms(class), driver);
         let settings = self.csi_drivers.get(&ObjectKey::new("", driver));
-        if settings.is_none_or(|it| it.object.spec.storage_capacity != Some(true)) {
+        if settings.is_none_or(|driver| driver.object.spec.storage_capacity != Some(true)) {
             return Ok(allowed);
         }
         let name = storage::class_name(claim);
         let size = storage::requested_size(claim);
         let topologies = (self.storage_capacities.iter())
-            .map(|it| &it.object)
-            .filter(|it| it.storage_class_name == name && has_capacity(it, size))
-            .filter_map(|it| it.node_topology.as_ref());
+            .map(|capacity| &capacity.object)
+            .filter(|capacity| capacity.storage_class_name == name && has_capacity(capacity, size))
+            .filter_map(|capacity| capacity.node_topology.as_ref());
         let mut terms = Vec::new();
         for topology in topologies {
-            terms.extend(allowed.iter().flatten().map(|it| narrowed(it, topology)));
+            terms.extend(
+                allowed
+                    .iter()
+                    .flatten()
+                    .map(|term| narrowed(term, topology)),
+            );
         }
         if terms.is_empty() {
             return Err(format!(
@@ -81,11 +86,11 @@ fn narrowed(term: &NodeSelectorTerm, topology: &LabelSelector) -> NodeSelectorTe
     for (key, value) in topology.match_labels.iter().flatten() {
         required.push(csi::requirement(key.clone(), value.clone()));
     }
-    for one in topology.match_expressions.iter().flatten() {
+    for requirement in topology.match_expressions.iter().flatten() {
         required.push(NodeSelectorRequirement {
-            key: one.key.clone(),
-            operator: one.operator.clone(),
-            values: one.values.clone(),
+            key: requirement.key.clone(),
+            operator: requirement.operator.clone(),
+            values: requirement.values.clone(),
         });
     }
     term

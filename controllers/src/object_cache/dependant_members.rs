@@ -11,15 +11,21 @@ impl ObjectCache {
         let mut affected = Vec::new();
         for change in changes.iter_mut() {
             if let CacheChange::Task(delta) = change
-                && let Some(task) = delta.new.as_ref().and_then(|it| self.following_group(it))
+                && let Some(task) = delta
+                    .new
+                    .as_ref()
+                    .and_then(|task| self.following_group(task))
             {
-                delta.new = self.tasks.replace_derived(task).and_then(|it| it.new);
+                delta.new = self
+                    .tasks
+                    .replace_derived(task)
+                    .and_then(|replaced| replaced.new);
             }
             if let CacheChange::Group(delta) = change
                 && delta.versions().any(|group| group.awaits_parents())
             {
                 let members = self.members_of(&delta.latest().key);
-                affected.extend(members.filter_map(|it| self.following_group(it)));
+                affected.extend(members.filter_map(|member| self.following_group(member)));
             }
         }
         for task in affected {
@@ -30,7 +36,8 @@ impl ObjectCache {
     /// Returns the task blocked or released as its group is, or `None` if it is so already.
     fn following_group(&self, task: &CachedTask) -> Option<CachedTask> {
         let group = self.group_of(task)?;
-        let has_own_parents = (task.dependant.as_ref()).is_some_and(|it| it.next_run.is_some());
+        let has_own_parents =
+            (task.dependant.as_ref()).is_some_and(|dependant| dependant.next_run.is_some());
         // See `dependency::applies_to_next_run`.
         let is_restart = task.is_service && task.has_process_status && !task.outdated;
         let is_blocked = group.awaits_parents() && task.state == TaskState::Pending && !is_restart;

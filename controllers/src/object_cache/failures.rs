@@ -31,8 +31,11 @@ pub(super) struct FailureIndex {
 impl AgentFailures {
     /// Returns the number of recent failures on the agent.
     pub(crate) fn on(&self, agent: &str, now_ms: u64) -> u32 {
-        let recent = self.0.get(agent).filter(|it| now_ms < it.until_ms);
-        recent.map_or(0, |it| it.count)
+        let recent = self
+            .0
+            .get(agent)
+            .filter(|failures| now_ms < failures.until_ms);
+        recent.map_or(0, |failures| failures.count)
     }
 }
 
@@ -49,14 +52,15 @@ impl FailureIndex {
         if self.next_expiry_ms <= now_ms {
             self.next_expiry_ms = now_ms + MEMORY_MS;
             self.by_owner.retain(|_, AgentFailures(agents)| {
-                agents.retain(|_, it| now_ms < it.until_ms);
+                agents.retain(|_, failures| now_ms < failures.until_ms);
                 !agents.is_empty()
             });
         }
         let has_failed = |task: &&CachedTask| {
             matches!(task.state, TaskState::Failed | TaskState::Error) && !task.is_stopping()
         };
-        let [old, new] = [&delta.old, &delta.new].map(|it| it.as_deref().filter(has_failed));
+        let [old, new] =
+            [&delta.old, &delta.new].map(|version| version.as_deref().filter(has_failed));
         if let (None, Some(task)) = (old, new)
             && let Some(agent) = &task.agent
             && (task.retry_at_ms.is_some() || task.controller().is_some())

@@ -107,8 +107,8 @@ impl ObjectCache {
             .and_then(|pool| self.pools.get(pool));
         [
             task.shape.tolerations(),
-            framework.map_or(&[], |own| &own.tolerations),
-            pool.map_or(&[], |own| &own.tolerations),
+            framework.map_or(&[], |framework| &framework.tolerations),
+            pool.map_or(&[], |pool| &pool.tolerations),
         ]
         .concat()
     }

@@ -95,7 +95,10 @@ mod tests {
         let by_label: Vec<_> = cache.with_label("n", "app", app).collect();
         let by_owner: Vec<_> = cache.owned_by(&format!("uid-{app}")).collect();
         [by_label, by_owner].map(|objects| {
-            let keys: Vec<String> = objects.iter().map(|one| one.key.to_string()).collect();
+            let keys: Vec<String> = objects
+                .iter()
+                .map(|object| object.key.to_string())
+                .collect();
             keys.join(" ")
         })
     }

@@ -21,7 +21,8 @@ const LEADER_LABELS: [(&str, &str); 4] = [
 /// Sorts the Pods of a PodGroup so that those of its minimum come first.
 pub(crate) fn sort_pod_group(pods: &mut [&Arc<CachedTask>]) {
     pods.sort_by_cached_key(|pod| {
-        let has = |(key, value): &(&str, &str)| pod.labels.get(*key).is_some_and(|it| it == value);
+        let has =
+            |(key, value): &(&str, &str)| pod.labels.get(*key).is_some_and(|label| label == value);
         (
             !LEADER_LABELS.iter().any(has),
             Reverse(pod.priority),
@@ -55,6 +56,6 @@ fn gang_pod(task: &CachedTask) -> GangPod<'_> {
         state: task.state,
         controller: job.or_else(|| pod?.replaced_by.as_deref()),
         queued_us: task.queued_us,
-        finished_us: pod.and_then(|it| it.finished_us),
+        finished_us: pod.and_then(|pod| pod.finished_us),
     }
 }

@@ -77,11 +77,12 @@ impl ObjectCache {
     #[must_use]
     pub(crate) fn pool_denied<'p>(&self, namespace: &str, pool: &'p str) -> Option<PoolDenied<'p>> {
         let allowed = self.confinements.0.get(namespace);
-        if allowed.is_some_and(|allowed| !allowed.iter().any(|one| is_within(pool, one))) {
+        if allowed.is_some_and(|allowed| !allowed.iter().any(|ancestor| is_within(pool, ancestor)))
+        {
             return Some(PoolDenied::Confined(pool));
         }
         let named = self.namespaces_of(pool)?;
-        (!named.iter().any(|one| one == namespace)).then_some(PoolDenied::Restricted(pool))
+        (!named.iter().any(|name| name == namespace)).then_some(PoolDenied::Restricted(pool))
     }
 
     /// Returns the pool if it exists and the framework's namespace may use it.

@@ -12,7 +12,9 @@ impl ObjectCache {
     #[must_use]
     pub(crate) fn run_time_of(&self, pool: &str) -> RunTime {
         let levels = self_and_ancestors(pool).filter_map(|level| self.pools.get(level));
-        levels.fold(RunTime::default(), |own, level| own.within(level.run_time))
+        levels.fold(RunTime::default(), |run_time, level| {
+            run_time.within(level.run_time)
+        })
     }
 
     /// Returns from when a running task may be preempted by priority or for a fair share.
@@ -32,7 +34,7 @@ impl ObjectCache {
         let needed = needed_ms.and_then(|ms| Timestamp::from_millisecond(ms.try_into().ok()?).ok());
         let bid_max = self.bid_max(pool, &task.key.namespace);
         RunTerms {
-            run_time: Some(self.run_time_of(&pool.name)).filter(|it| it.sets_terms()),
+            run_time: Some(self.run_time_of(&pool.name)).filter(|run_time| run_time.sets_terms()),
             backfill_until: needed.map(MicroTime),
             price_millionths: bid_max.map(|max| bid_millionths(pool, task).min(max)),
         }

@@ -58,7 +58,9 @@ impl ObjectCache {
     }
 
     pub(super) fn borrows_agents(&self) -> bool {
-        self.agent_groups.iter().any(|it| it.object.spec.borrowed)
+        self.agent_groups
+            .iter()
+            .any(|group| group.object.spec.borrowed)
     }
 
     /// Returns the tasks that have the first label of the Service's selector.

@@ -9,7 +9,7 @@ impl ObjectCache {
         if !self.is_complete() || !self.shapes.take_new_selectors() {
             return;
         }
-        for task in Vec::from_iter(self.tasks.iter().filter(|it| it.is_pending()).cloned()) {
+        for task in Vec::from_iter(self.tasks.iter().filter(|task| task.is_pending()).cloned()) {
             let mut shape = TaskShape::clone(&task.shape);
             self.shapes
                 .attach_labels(&mut shape, &task.key.namespace, &task.labels);

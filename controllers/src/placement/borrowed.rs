@@ -38,10 +38,10 @@ pub(super) fn check(
     }
     let names_group = || {
         let mut all = request.constraints();
-        all.any(|one| {
-            one.attribute == GROUP_LABEL
-                && one.operator == ConstraintOperator::In
-                && one.values.len() == 1
+        all.any(|constraint| {
+            constraint.attribute == GROUP_LABEL
+                && constraint.operator == ConstraintOperator::In
+                && constraint.values.len() == 1
         })
     };
     if request.is_in_gang && !names_group() {

@@ -132,15 +132,15 @@ pub(crate) fn agent_cost(
         Strategy::Spread => 1.0,
         Strategy::Pack => -1.0,
     };
-    let rank = tier.map_or(0, |it| {
-        4 * u8::from(it.has_gpus) + 2 * u8::from(it.is_removable)
+    let rank = tier.map_or(0, |tier| {
+        4 * u8::from(tier.has_gpus) + 2 * u8::from(tier.is_removable)
     });
     let penalty = penalty_cost(penalty(cache, agent, account, request, now_ms));
     let load = account.load_with(request.resources).to_f64();
     let share = request.resources.dominant_share(account.total());
     (
         penalty + f64::from(rank) + sign * load,
-        sign * share.map_or(0.0, |(_, it)| it.to_f64()),
+        sign * share.map_or(0.0, |(_, share)| share.to_f64()),
     )
 }
 
@@ -150,8 +150,9 @@ fn agents_by_name(request: &PlacementRequest<'_>) -> Option<BTreeSet<ObjectName>
         return Some(BTreeSet::from([pin.clone()]));
     }
     let mut constraints = request.constraints();
-    let by_name =
-        constraints.find(|one| one.attribute == "agent" && one.operator == ConstraintOperator::In);
+    let by_name = constraints.find(|constraint| {
+        constraint.attribute == "agent" && constraint.operator == ConstraintOperator::In
+    });
     if let Some(one) = by_name {
         return Some(one.values.iter().map(|name| name.as_str().into()).collect());
     }
@@ -164,7 +165,7 @@ fn agents_by_name(request: &PlacementRequest<'_>) -> Option<BTreeSet<ObjectName>
     let mut names = BTreeSet::new();
     for term in terms {
         let mut fields = term.match_fields.iter().flatten();
-        let field = fields.find(|one| one.key == "metadata.name" && one.operator == "In")?;
+        let field = fields.find(|field| field.key == "metadata.name" && field.operator == "In")?;
         let values = field.values.iter().flatten();
         names.extend(values.map(|name| ObjectName::from(name.as_str())));
     }

@@ -92,6 +92,10 @@ fn missing_driver<'a>(location: &'a ClaimLocation, agent: &CachedAgent) -> Optio
         .as_ref()?;
     let mut missing = required
         .iter()
-        .filter(|one| !agent.attributes.contains_key(&one.key));
-    missing.find_map(|one| one.key.strip_prefix(&manifests::csi::driver_label("")))
+        .filter(|requirement| !agent.attributes.contains_key(&requirement.key));
+    missing.find_map(|requirement| {
+        requirement
+            .key
+            .strip_prefix(&manifests::csi::driver_label(""))
+    })
 }

@@ -104,9 +104,9 @@ impl<'a> ColocatedRequest<'a> {
         let own = self.with_static_ports();
         let theirs = other.with_static_ports();
         !own.ports().intersection(theirs.ports()).is_empty()
-            || self.tasks.iter().any(|own| {
+            || self.tasks.iter().any(|task| {
                 let mut theirs = other.tasks.iter();
-                theirs.any(|theirs| repels(own, theirs) || repels(theirs, own))
+                theirs.any(|theirs| repels(task, theirs) || repels(theirs, task))
             })
     }
 

@@ -21,7 +21,9 @@ pub(super) fn taken(
         let uid = match owner {
             ChargeOwner::Task(uid) => uid,
             ChargeOwner::Offer(key) => {
-                return request.offered.is_some_and(|it| it.frees_port(key, number));
+                return request
+                    .offered
+                    .is_some_and(|offered| offered.frees_port(key, number));
             }
             ChargeOwner::Volume(_) => return false,
         };
@@ -32,7 +34,7 @@ pub(super) fn taken(
         let theirs = sockets(&task.shape, number);
         let shapes = request.shapes.iter();
         let mut ours = shapes.flat_map(|shape| sockets(shape, number));
-        !theirs.is_empty() && ours.all(|own| !theirs.iter().any(|other| own.overlaps(other)))
+        !theirs.is_empty() && ours.all(|socket| !theirs.iter().any(|other| socket.overlaps(other)))
     };
     let is_taken = |number: &u16| {
         let mut owners = account.owners_of_port(*number);
@@ -49,7 +51,10 @@ fn sockets(shape: &TaskShape, number: u16) -> Vec<HostSocket> {
         return Vec::new();
     }
     let listed = shape.rules.iter().flat_map(|rules| &rules.host_sockets);
-    let mut found: Vec<_> = listed.filter(|it| it.number == number).cloned().collect();
+    let mut found: Vec<_> = listed
+        .filter(|socket| socket.number == number)
+        .cloned()
+        .collect();
     if found.is_empty() {
         found.push(HostSocket::tcp(number));
     }

@@ -76,7 +76,9 @@ pub(super) fn penalty(
     } else {
         0
     };
-    let failures = request.failures.map_or(0, |it| it.on(&agent.name, now_ms));
+    let failures = request
+        .failures
+        .map_or(0, |failures| failures.on(&agent.name, now_ms));
     let is_idle = account.is_removable && cache.work_on(&agent.name).next().is_none();
     let is_bridged = request.shapes.iter().any(|shape| shape.is_bridged);
     FAILURE_WEIGHT * i64::from(failures)
@@ -88,7 +90,9 @@ pub(super) fn penalty(
 
 fn has_network_fault(agent: &CachedAgent) -> bool {
     let mut conditions = agent.conditions.iter();
-    conditions.any(|one| one.status == "True" && NETWORK_CONDITIONS.contains(&one.kind.as_str()))
+    conditions.any(|condition| {
+        condition.status == "True" && NETWORK_CONDITIONS.contains(&condition.kind.as_str())
+    })
 }
 
 /// Whether the request would rather go to this agent than to any idle one that could be stopped.

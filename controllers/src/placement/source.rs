@@ -32,7 +32,8 @@ pub(super) fn find(
             }
         }
     }
-    if let Some(source) = usable(true).find(|it| fits_with_unreserved(account, request, it)) {
+    if let Some(source) = usable(true).find(|source| fits_with_unreserved(account, request, source))
+    {
         return Ok(source);
     }
     if let Some(obstacle) = held {
@@ -84,7 +85,7 @@ pub(super) fn check_next_booking(
 ) -> Result<(), PlacementObstacle> {
     // The next reservation can have its hold before the expired one is deleted.
     let own = source.as_ref().and_then(|key| cache.reservations.get(key));
-    if own.is_some_and(|it| it.has_expired(now_ms)) {
+    if own.is_some_and(|reservation| reservation.has_expired(now_ms)) {
         return Err(PlacementObstacle::Insufficient);
     }
     let Some(stops_ms) = request
@@ -105,26 +106,26 @@ pub(super) fn check_next_booking(
     {
         return Ok(());
     }
-    let held = sum_scalars(account.holds().values().map(|it| &it.resources));
+    let held = sum_scalars(account.holds().values().map(|hold| &hold.resources));
     let wanted = held.saturating_add(&booked);
-    let framework = request.framework.map(|it| &it.key);
-    let loses_to = |own: &CachedReservation, booking: &Booking| {
+    let framework = request.framework.map(|framework| &framework.key);
+    let loses_to = |current: &CachedReservation, booking: &Booking| {
         let all_fit = reservable_at_start(cache, (agent, account), booking).contains(&wanted);
-        let is_displaced = own.starts_ms.is_none() && (!all_fit || own.exclusive);
+        let is_displaced = current.starts_ms.is_none() && (!all_fit || current.exclusive);
         let next = cache.reservations.get(&booking.reservation);
-        let hands_over = next.is_some_and(|it| {
-            it.serves(request.pool, framework) && it.resources.contains(&own.resources)
+        let hands_over = next.is_some_and(|next| {
+            next.serves(request.pool, framework) && next.resources.contains(&current.resources)
         });
-        (own.has_expired(booking.period.start_ms) || is_displaced) && !hands_over
+        (current.has_expired(booking.period.start_ms) || is_displaced) && !hands_over
     };
     // An offer may have resources of any reservation that its framework can use.
     let used = account.holds().iter().filter(|(key, held)| {
         source.as_ref() == Some(*key) || request.offered.is_some() && request.may_use_hold(held)
     });
-    for own in used.filter_map(|(key, _)| cache.reservations.get(key)) {
+    for current in used.filter_map(|(key, _)| cache.reservations.get(key)) {
         if let Some(next) = account
             .bookings_before(until_ms)
-            .find(|it| loses_to(own, it))
+            .find(|booking| loses_to(current, booking))
         {
             return Err(PlacementObstacle::Booked(
                 next.reservation.clone(),
@@ -149,7 +150,7 @@ pub(super) fn check_holds(
         left = Cow::Owned(left.saturating_sub(&account.booked(leaves_ms)));
         let is_short = !request.fits(&left);
         let mut bookings = account.bookings_before(leaves_ms);
-        if let Some(first) = bookings.find(|it| is_short || it.exclusive) {
+        if let Some(first) = bookings.find(|booking| is_short || booking.exclusive) {
             let reservation = first.reservation.clone();
             return Err(PlacementObstacle::Booked(
                 reservation,

@@ -387,6 +387,10 @@ fn pressure_repels_tasks_as_in_kubernetes() {
         let query = request(&pending.shape, "p", Strategy::Spread);
         let checked = check_agent_properties(cache.agents.iter().next().unwrap(), &query);
         assert_eq!(checked.is_ok(), fits, "{kind} {status} {spec}");
-        assert!(checked.err().is_none_or(|it| it.is_agent_condition()));
+        assert!(
+            checked
+                .err()
+                .is_none_or(|obstacle| obstacle.is_agent_condition())
+        );
     }
 }

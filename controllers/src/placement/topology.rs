@@ -44,7 +44,7 @@ impl TopologyDomain {
         let mut terms = own_terms(task);
         terms.retain(|(weight, ..)| weight.is_none());
         let (.., selector) = terms.first()?;
-        let running = members.find(|it| it.is_active() && selects(selector, it))?;
+        let running = members.find(|member| member.is_active() && selects(selector, member))?;
         let keys: Vec<_> = terms.iter().map(|(_, key, _)| *key).collect();
         Self::of(cache.agents.get(running.agent.as_ref()?)?, &keys)
     }
@@ -172,7 +172,7 @@ fn own_terms(task: &CachedTask) -> Vec<(Option<i32>, &str, TaskSelector)> {
     };
     let required = required.iter().flatten().map(|term| (None, term));
     let preferred = preferred.iter().flatten();
-    let preferred = preferred.map(|one| (Some(one.weight), &one.pod_affinity_term));
+    let preferred = preferred.map(|weighted| (Some(weighted.weight), &weighted.pod_affinity_term));
     let terms = required.chain(preferred).filter_map(|(weight, term)| {
         let selector = TaskSelector::from_term(term, &task.key.namespace, &task.labels);
         selects(&selector, task).then_some((weight, &*term.topology_key, selector))

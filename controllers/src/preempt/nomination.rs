@@ -198,7 +198,7 @@ impl Nomination {
 
     /// Records that the eviction of this task was rejected.
     pub(super) fn record_rejection(&mut self, victim: &ObjectKey) {
-        if self.victims().any(|own| own == victim) {
+        if self.victims().any(|known| known == victim) {
             (self.eviction_rejected, self.until_ms) = (true, 0);
         }
     }

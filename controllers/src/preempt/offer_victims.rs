@@ -235,7 +235,7 @@ impl<'a> UnitSearch<'_, 'a> {
         let count = OFFERS_MAX.min(OFFERS_PER_TASK * self.unit.tasks.len());
         // A task may need all the small offers of an agent.
         let with_neighbours = |first: Vec<OfferVictim<'a>>| {
-            let agents = BTreeSet::from_iter(first.iter().map(|(_, it)| &it.target.agent));
+            let agents = BTreeSet::from_iter(first.iter().map(|(_, offer)| &offer.target.agent));
             let all = agents.into_iter().flat_map(|agent| offers.on_agent(agent));
             self.costed(all, is_open).filter(is_free).collect()
         };

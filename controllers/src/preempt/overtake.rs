@@ -34,7 +34,7 @@ impl Preemptor {
         };
         for hold in released {
             let nomination = &self.nominations[&hold];
-            let mut agents = plan.iter().flat_map(|it| it.needed.keys());
+            let mut agents = plan.iter().flat_map(|plan| plan.needed.keys());
             if agents.any(|agent| nomination.is_on(agent)) {
                 self.nominations.remove(&hold);
             } else {

@@ -45,11 +45,12 @@ impl Preemptor {
                 .iter()
                 .all(|task| queue.position(&task.key).is_none())
         });
-        for (hold, old) in
-            Vec::from_iter(launched.map(|(hold, it)| (hold.clone(), it.target.clone())))
-        {
+        for (hold, old) in Vec::from_iter(
+            launched.map(|(hold, nomination)| (hold.clone(), nomination.target.clone())),
+        ) {
             let mut units = queue.peek_units(context.cache, &old.framework, &old.unit.class);
-            let next = units.find(|unit| !unit.tasks.iter().any(|it| self.is_nominated(&it.key)));
+            let next =
+                units.find(|unit| !unit.tasks.iter().any(|task| self.is_nominated(&task.key)));
             if let Some((unit, nomination)) = next.zip(self.nominations.get_mut(&hold)) {
                 let keys = unit.tasks.iter().map(|task| task.key.clone());
                 nomination.target.agents = keys.zip(old.agents.into_values()).collect();

@@ -25,19 +25,22 @@ impl Preemptor {
             return Vec::new();
         }
         let last = self.rescind_cursor.take();
-        let blocked = queue.blocked_builtin_classes().filter(|one| {
+        let blocked = queue.blocked_builtin_classes().filter(|blocked| {
             last.as_ref()
-                .is_none_or(|(framework, class)| *one > (framework, class))
+                .is_none_or(|(framework, class)| *blocked > (framework, class))
         });
         let batch = blocked.map(|(framework, class)| (framework.clone(), class.clone()));
         let batch: Vec<(ObjectKey, TaskClass)> = batch.take(CLASSES_MAX).collect();
         self.rescind_cursor = batch.get(CLASSES_MAX - 1).cloned();
         for id in batch {
             let (key, class) = &id;
-            let framework = cache
-                .queued_framework(key)
-                .filter(|own| own.scheduler == Scheduler::Builtin && !own.meta.deleting);
-            let is_rescinding = self.nominations.values().any(|own| own.rescinds_for(key));
+            let framework = cache.queued_framework(key).filter(|framework| {
+                framework.scheduler == Scheduler::Builtin && !framework.meta.deleting
+            });
+            let is_rescinding = self
+                .nominations
+                .values()
+                .any(|nomination| nomination.rescinds_for(key));
             let unit = queue.peek_unit(cache, key, class).filter(|unit| {
                 (unit.tasks.len() == 1 || unit.colocated) && !self.is_nominated(&unit.tasks[0].key)
             });

@@ -79,8 +79,11 @@ impl Preemptor {
         let queue = context.queue;
         let mut ready: Vec<ReadyNomination> = Vec::new();
         let ended = self.successors.extract_if(.., |_, hold| {
-            let is_taken =
-                |task: &Arc<CachedTask>| ready.iter().any(|one| one.unit.tasks[0].key == task.key);
+            let is_taken = |task: &Arc<CachedTask>| {
+                ready
+                    .iter()
+                    .any(|nominated| nominated.unit.tasks[0].key == task.key)
+            };
             let mut pending = cache
                 .pending_in(&hold.workload)
                 .filter(|task| !is_taken(task));
@@ -95,8 +98,9 @@ impl Preemptor {
                         .filter(|(name, _)| !hold.resources.get(name).is_zero()),
                 ));
             let framework = cache.frameworks.get(&unit.tasks[0].framework);
-            let framework = framework
-                .filter(|own| is_similar && own.all_pools().any(|pool| *pool == hold.pool));
+            let framework = framework.filter(|framework| {
+                is_similar && framework.all_pools().any(|pool| *pool == hold.pool)
+            });
             ready.extend(framework.map(|framework| ReadyNomination {
                 framework: framework.key.clone(),
                 pool: hold.pool.clone(),

@@ -199,13 +199,15 @@ impl<'a> VictimPolicy<'a> {
 
     /// Whether the group is evicted because it has overrun held capacity.
     pub(super) fn has_overrun(&self, group: &VictimGroup<'_>) -> bool {
-        self.is_holder && group.tasks.iter().any(|it| it.has_overrun(self.now_ms))
+        self.is_holder && group.tasks.iter().any(|task| task.has_overrun(self.now_ms))
     }
 
     /// Whether the group has had the minimum run time of its pool.
     fn has_run_enough(&self, group: &VictimGroup<'_>) -> bool {
         let ends = group.tasks.iter();
-        let end_ms = ends.filter_map(|it| self.cache.preemptible_ms(it)).max();
+        let end_ms = ends
+            .filter_map(|task| self.cache.preemptible_ms(task))
+            .max();
         let end_ms = end_ms.filter(|end_ms| self.now_ms < *end_ms);
         let earliest = self.min_run_end_ms.get().into_iter().chain(end_ms).min();
         self.min_run_end_ms.set(earliest);
@@ -221,9 +223,12 @@ impl<'a> VictimPolicy<'a> {
     /// those of the unit's own namespace hold, since its users can change them.
     pub(super) fn overrides_budgets(&self, unit: &SchedulingUnit, group: &VictimGroup<'_>) -> bool {
         let own = unit.tasks.first().map(|task| &task.key.namespace);
-        let is_foreign = group.tasks.iter().all(|it| Some(&it.key.namespace) != own);
+        let is_foreign = group
+            .tasks
+            .iter()
+            .all(|task| Some(&task.key.namespace) != own);
         let mut owed = self.covering.iter();
-        self.is_critical || is_foreign && owed.any(|it| !is_within(group.pool, &it.name))
+        self.is_critical || is_foreign && owed.any(|level| !is_within(group.pool, &level.name))
     }
 
     /// Whether tasks of this rank can be victims at all.
@@ -326,7 +331,8 @@ impl<'a> VictimPolicy<'a> {
 
     /// Whether the priority of these tasks of `pool` counts against the unit's.
     fn is_comparable(&self, pool: &str, tasks: &[&Arc<CachedTask>]) -> bool {
-        let in_namespace = |own: &ObjectName| tasks.iter().all(|task| task.key.namespace == *own);
+        let in_namespace =
+            |namespace: &ObjectName| tasks.iter().all(|task| task.key.namespace == *namespace);
         is_within(pool, &self.pool.name) && self.confined_to.as_ref().is_none_or(in_namespace)
     }
 

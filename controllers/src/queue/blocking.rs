@@ -90,7 +90,8 @@ impl SchedulingQueue {
 
     /// Unblocks the class of a queued task.
     pub(crate) fn unblock_class_of(&mut self, task: &ObjectKey) {
-        if let Some(QueueEntryState::Queued(key, _)) = self.entries.get(task).map(|it| &it.state)
+        if let Some(QueueEntryState::Queued(key, _)) =
+            self.entries.get(task).map(|entry| &entry.state)
             && let Some(queue) = self.frameworks.get_mut(&key.framework)
         {
             let framework = key.framework.clone();

@@ -10,14 +10,16 @@ impl SchedulingQueue {
         let known = self
             .frameworks
             .get(framework)
-            .and_then(|it| it.demand(class));
+            .and_then(|queue| queue.demand(class));
         known.unwrap_or(ClassDemand::Units(0))
     }
 
     /// Returns the classes of an external framework's pending tasks, in order.
     pub(crate) fn pending_classes(&self, framework: &ObjectKey) -> Vec<&TaskClass> {
         let queue = self.frameworks.get(framework);
-        let mut all = queue.map(|it| it.ordered_classes()).unwrap_or_default();
+        let mut all = queue
+            .map(|queue| queue.ordered_classes())
+            .unwrap_or_default();
         all.retain(|class| self.demand(framework, class) != ClassDemand::Placeholders);
         all
     }
@@ -30,7 +32,7 @@ impl SchedulingQueue {
         demand: ClassDemand,
     ) -> bool {
         let queue = self.frameworks.get_mut(framework);
-        let Some(queue) = queue.filter(|it| it.demand(class) != Some(demand)) else {
+        let Some(queue) = queue.filter(|queue| queue.demand(class) != Some(demand)) else {
             return false;
         };
         queue.set_demand(class, demand);
@@ -50,8 +52,8 @@ impl SchedulingQueue {
     /// Sets whether the framework's tasks may not preempt. Returns whether that is a change.
     pub(crate) fn set_backoff(&mut self, framework: &ObjectKey, is_in_backoff: bool) -> bool {
         let queue = self.frameworks.get_mut(framework);
-        queue.is_some_and(|it| {
-            std::mem::replace(&mut it.is_in_backoff, is_in_backoff) != is_in_backoff
+        queue.is_some_and(|queue| {
+            std::mem::replace(&mut queue.is_in_backoff, is_in_backoff) != is_in_backoff
         })
     }
 }

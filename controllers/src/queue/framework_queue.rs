@@ -256,7 +256,7 @@ impl FrameworkQueue {
         if self
             .class_queues
             .values()
-            .all(|it| it.demand.stays_blocked())
+            .all(|queue| queue.demand.stays_blocked())
         {
             return;
         }
@@ -315,7 +315,8 @@ impl FrameworkQueue {
     pub(super) fn first_classes(&self, count: usize) -> Vec<(&TaskClass, u64)> {
         let sides = [&self.active, &self.blocked].into_iter();
         let waits = |(_, key): &(_, &Arc<FrameworkClass>)| {
-            self.demand(&key.class).is_some_and(|it| it.count() > 0)
+            self.demand(&key.class)
+                .is_some_and(|demand| demand.count() > 0)
         };
         let mut first: Vec<_> = sides
             .flat_map(|side| side.iter().filter(waits).take(count))
@@ -335,7 +336,7 @@ impl FrameworkQueue {
         let rank = |class| self.class_queues.get(class)?.rank_key;
         rank(class)
             .zip(rank(other))
-            .is_some_and(|(own, theirs)| own < theirs)
+            .is_some_and(|(rank, theirs)| rank < theirs)
     }
 
     /// Returns the number of tasks ahead of the class's first task, capped at `max`.
@@ -410,7 +411,9 @@ impl FrameworkQueue {
 
     /// Whether any unit waits for capacity.
     pub(super) fn has_demand(&self) -> bool {
-        self.class_queues.values().any(|it| it.demand.count() > 0)
+        self.class_queues
+            .values()
+            .any(|queue| queue.demand.count() > 0)
     }
 
     /// Changes the demand of a class. One that had none is tried on all agents.

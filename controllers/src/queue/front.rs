@@ -27,7 +27,11 @@ impl QueueFront {
         shares: &Shares,
         now_ms: u64,
     ) -> Self {
-        let mut waiting = Vec::from_iter(all.frameworks.iter().filter(|(_, it)| it.has_demand()));
+        let mut waiting = Vec::from_iter(
+            all.frameworks
+                .iter()
+                .filter(|(_, queue)| queue.has_demand()),
+        );
         waiting.sort_by_cached_key(|(key, _)| shares.share_of(&shares.framework_allocation(key)));
         waiting.truncate(UNITS_MAX);
         // What a short queue leaves of its part goes to the longer ones.
@@ -47,7 +51,7 @@ impl QueueFront {
                 left -= 1;
                 for task in tasks {
                     front.queue.entry(task).arrival =
-                        all.entries.get(task).map_or(0, |it| it.arrival);
+                        all.entries.get(task).map_or(0, |entry| entry.arrival);
                     front.queue.enqueue_if_pending(cache, task, now_ms);
                 }
             }
@@ -74,6 +78,6 @@ impl QueueFront {
             || self
                 .truncated
                 .iter()
-                .any(|it| self.queue.task_count(it) == 0)
+                .any(|framework| self.queue.task_count(framework) == 0)
     }
 }

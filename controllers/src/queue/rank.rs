@@ -86,7 +86,8 @@ impl QueueOrder {
         let preempts = |pool: &Arc<CachedPool>| pool.preemption == Preemption::LowerPriority;
         Self {
             bid_max: pool.and_then(|pool| cache.bid_max(pool, namespace)),
-            is_external: framework.is_some_and(|own| own.scheduler == Scheduler::External),
+            is_external: framework
+                .is_some_and(|framework| framework.scheduler == Scheduler::External),
             preempts: pools.any(|pool| cache.pools.get(pool).is_some_and(preempts)),
             policy: own.or(pool.map(|pool| pool.policy)).unwrap_or_default(),
             ageing_ms: pool

@@ -71,11 +71,11 @@ impl SchedulingQueue {
         }
         let mut pending = cache
             .members_of(gang)
-            .filter(|it| it.is_pending())
+            .filter(|member| member.is_pending())
             .peekable();
         let is_gang = pending
             .peek()
-            .is_some_and(|it| cache.missing_in_gang(it) != Some(0));
+            .is_some_and(|member| cache.missing_in_gang(member) != Some(0));
         let class = TaskClass::Gang(gang.clone());
         for pod in pending {
             let state = self.entries.get(&pod.key).map(|entry| &entry.state);

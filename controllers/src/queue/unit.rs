@@ -132,7 +132,10 @@ impl SchedulingUnit {
     /// Returns the number of its tasks that count against `maxRunning`. A reservation runs none.
     #[must_use]
     pub(crate) fn running_count(&self) -> usize {
-        let owner = self.tasks.first().and_then(|it| it.key.placeholder_owner());
+        let owner = self
+            .tasks
+            .first()
+            .and_then(|task| task.key.placeholder_owner());
         match owner {
             Some(("reservation", _)) => 0,
             Some(_) | None => self.tasks.len(),

@@ -42,7 +42,7 @@ impl Reconciler for ClaimReconciler {
         } else if let CacheChange::Task(delta) = change {
             let depends_on_users = |key: &_| {
                 let claim = cache.claims.get(key);
-                claim.is_some_and(|it| it.meta.deleting || conditions::is_filling_up(it))
+                claim.is_some_and(|claim| claim.meta.deleting || conditions::is_filling_up(claim))
             };
             let used = delta.versions().flat_map(|task| task.claim_keys());
             claims.extend(used.filter(depends_on_users));
@@ -116,7 +116,9 @@ impl ClaimReconciler {
             return Vec::new();
         }
         let finalizers = claim.meta.finalizers.iter();
-        let others: Vec<_> = finalizers.filter(|one| *one != CLAIM_FINALIZER).collect();
+        let others: Vec<_> = finalizers
+            .filter(|finalizer| *finalizer != CLAIM_FINALIZER)
+            .collect();
         if others.len() == claim.meta.finalizers.len() || users().any(|task| task.is_active()) {
             return Vec::new();
         }
@@ -143,7 +145,11 @@ impl ClaimReconciler {
             .filter(|volume| !storage::are_bound(&claim.object, volume))
             .filter(|volume| takes_any || storage::claim_ref(volume).is_some())
             .filter_map(|volume| Some(ObjectKey::new("", volume.metadata.name.as_ref()?)))
-            .find(|key| self.assumed.get(key).is_none_or(|own| *own == claim.key))?;
+            .find(|key| {
+                self.assumed
+                    .get(key)
+                    .is_none_or(|claimant| *claimant == claim.key)
+            })?;
         let volume = cache.persistent_volumes.get(&volume)?;
         self.assumed.insert(volume.key.clone(), claim.key.clone());
         let mut bound_claim = claim.object.clone();

@@ -109,7 +109,7 @@ impl Reconciler for CountsReconciler {
         for pool in cache
             .queued_framework(owner)
             .into_iter()
-            .flat_map(|own| own.all_pools())
+            .flat_map(|framework| framework.all_pools())
         {
             self.mark_with_ancestors(Some(pool));
         }
@@ -151,7 +151,7 @@ impl Reconciler for CountsReconciler {
                     // Nothing else may change before the deferred offers are due.
                     if demand
                         .iter()
-                        .any(|it| it.last_offers != cluster.demands.last_offers(key))
+                        .any(|demand| demand.last_offers != cluster.demands.last_offers(key))
                     {
                         self.mark(mark.clone());
                     }
@@ -340,7 +340,7 @@ fn ready_condition(cache: &ObjectCache, framework: &CachedFramework, now_ms: u64
     let mut pools = framework.all_pools();
     let denied = pools.find_map(|pool| cache.pool_denied(&framework.key.namespace, pool));
     let connection = framework.status.connection.as_ref();
-    let is_disconnected = connection.is_some_and(|it| !it.connected);
+    let is_disconnected = connection.is_some_and(|connection| !connection.connected);
     let (status, reason, message) = match (denied, missing) {
         _ if framework.has_ended() => ("False", "Ended", None),
         (Some(denied), _) => ("False", "PoolForbidden", Some(denied.to_string())),

@@ -95,7 +95,7 @@ impl CsiReconciler {
     fn mark_volumes<'a>(&mut self, volumes: impl IntoIterator<Item = &'a CachedVolume>) {
         let own = volumes
             .into_iter()
-            .filter(|it| it.object.spec.csi.is_some());
+            .filter(|volume| volume.object.spec.csi.is_some());
         own.for_each(|volume| self.queue.mark(object_ref(volume)));
     }
 
@@ -153,15 +153,17 @@ fn controller_agent<'a>(
     let controller = |agent: &'a CachedAgent| {
         agent
             .csi_plugin(driver)
-            .filter(|it| it.controller && !agent.is_borrowed())
+            .filter(|plugin| plugin.controller && !agent.is_borrowed())
     };
     let current = cache.agents.get(current).map(AsRef::as_ref);
     current
         .filter(|agent| controller(agent).is_some() && !agent.is_out_of_service())
         .or_else(|| {
             cache.agents.iter().map(AsRef::as_ref).find(|agent| {
-                let reaches = |it: &CsiPlugin| {
-                    it.node_id.is_none() || it.separate_controller || is_selected(terms, agent)
+                let reaches = |plugin: &CsiPlugin| {
+                    plugin.node_id.is_none()
+                        || plugin.separate_controller
+                        || is_selected(terms, agent)
                 };
                 agent.phase == AgentPhase::Ready && controller(agent).is_some_and(reaches)
             })

@@ -117,7 +117,7 @@ impl Reconciler for DefragReconciler {
         let replacing = self
             .active_plan
             .as_ref()
-            .filter(|it| it.stage != DefragStage::Evicting);
+            .filter(|plan| plan.stage != DefragStage::Evicting);
         let wanted = replacing.map(|plan| &plan.agent);
         replacement::write_marks(&mut self.marks, wanted, cluster.cache, &mut result, now_ms);
         result
@@ -235,23 +235,33 @@ impl DefragReconciler {
         };
         ledger.set_hold(agent, &hold, Some(held));
         // Replicas go first. If they cannot be replaced, nothing else has been restarted in vain.
-        let replaces = waiting.is_none() && moves.iter().any(|one| one.task.is_replica());
+        let replaces =
+            waiting.is_none() && moves.iter().any(|task_move| task_move.task.is_replica());
         let moved = moves
             .iter()
-            .filter(|one| !replaces || one.task.is_replica());
-        for one in moved.clone() {
-            let message = match waiting.map(|it| it.key.describe("task", &one.task.key.namespace)) {
+            .filter(|task_move| !replaces || task_move.task.is_replica());
+        for task_move in moved.clone() {
+            let message = match waiting
+                .map(|task| task.key.describe("task", &task_move.task.key.namespace))
+            {
                 Some(task) => format!("it moves so that {task} fits on agent {agent}"),
                 None => format!("it moves so that the under-used agent {agent} can be stopped"),
             };
             let cause = EvictionCause::Moved;
             if replaces {
-                result
-                    .records
-                    .push(EventRecord::for_task(&one.task, cause.as_str(), message));
+                result.records.push(EventRecord::for_task(
+                    &task_move.task,
+                    cause.as_str(),
+                    message,
+                ));
             } else {
-                self.evictions
-                    .request_eviction(&[&one.task], cause, &message, now_ms, result);
+                self.evictions.request_eviction(
+                    &[&task_move.task],
+                    cause,
+                    &message,
+                    now_ms,
+                    result,
+                );
             }
         }
         let (stage, timeout_ms) = if replaces {
@@ -267,14 +277,14 @@ impl DefragReconciler {
             hold,
             agent: agent.clone(),
             moved: moved
-                .map(|one| (one.task.key.clone(), one.task.attempt))
+                .map(|task_move| (task_move.task.key.clone(), task_move.task.attempt))
                 .collect(),
             stage,
             until_ms: now_ms + timeout_ms,
         };
         result.wake_ms = Some(active.until_ms);
         self.active_plan = Some(active);
-        let key = waiting.map_or_else(|| ObjectKey::new("", agent), |it| it.key.clone());
+        let key = waiting.map_or_else(|| ObjectKey::new("", agent), |task| task.key.clone());
         self.cooldowns.insert(key, now_ms + COOLDOWN_MS);
     }
 }
@@ -282,7 +292,8 @@ impl DefragReconciler {
 /// Whether some group that consolidates has a host that it could stop.
 fn may_consolidate(cache: &ObjectCache, ledger: &Ledger) -> bool {
     let mut groups = cache.agent_groups.iter();
-    !ledger.removable().is_empty() && groups.any(|it| it.object.spec.consolidate_after.is_some())
+    !ledger.removable().is_empty()
+        && groups.any(|group| group.object.spec.consolidate_after.is_some())
 }
 
 /// Returns the resources to hold on the agent for the pending task. Static ports are included;

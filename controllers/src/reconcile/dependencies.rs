@@ -63,7 +63,7 @@ impl Reconciler for DependencyReconciler {
         if is_parent && WorkProgress::of(old) != WorkProgress::of(new) {
             self.mark_dependants(&key);
         }
-        let is_involved = |it: Work<'_>| it.dependant().is_some() || has_finalizer(it);
+        let is_involved = |work: Work<'_>| work.dependant().is_some() || has_finalizer(work);
         if is_parent || new.is_some_and(is_involved) {
             self.work_queue.mark(key);
         }
@@ -106,7 +106,7 @@ impl Reconciler for DependencyReconciler {
 impl DependencyReconciler {
     fn mark_dependants(&mut self, parent: &WorkKey) {
         let edges = self.dependants.get(parent);
-        for key in edges.into_iter().flat_map(|it| &it.all) {
+        for key in edges.into_iter().flat_map(|edges| &edges.all) {
             self.work_queue.mark(key.clone());
         }
     }
@@ -127,7 +127,7 @@ impl DependencyReconciler {
         }
         let key = work.key();
         let parents: Vec<WorkProgress> = (dependant.dependencies.iter())
-            .map(|it| self.ancestors.progress(cache, &work.parent_key(it)))
+            .map(|dependency| self.ancestors.progress(cache, &work.parent_key(dependency)))
             .collect();
         if conditions::needs_debounce(dependant, &parents) {
             self.debounce.ensure_started(&key, now_ms);
@@ -171,7 +171,7 @@ impl DependencyReconciler {
             return None;
         }
         let others = meta.finalizers.iter().map(String::as_str);
-        let others = others.filter(|it| *it != PARENT_FINALIZER);
+        let others = others.filter(|finalizer| *finalizer != PARENT_FINALIZER);
         let finalizers: Vec<&str> = others
             .chain(is_wanted.then_some(PARENT_FINALIZER))
             .collect();
@@ -185,5 +185,5 @@ impl DependencyReconciler {
 
 fn has_finalizer(work: Work<'_>) -> bool {
     let mut finalizers = work.meta().finalizers.iter();
-    finalizers.any(|it| it == PARENT_FINALIZER)
+    finalizers.any(|finalizer| finalizer == PARENT_FINALIZER)
 }

@@ -61,7 +61,7 @@ impl Reconciler for DrainReconciler {
                 if cache
                     .agents
                     .get(agent)
-                    .is_some_and(|it| needs_reconcile(it))
+                    .is_some_and(|agent| needs_reconcile(agent))
                 {
                     self.work_queue.mark(agent.clone());
                 }

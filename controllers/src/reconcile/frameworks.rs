@@ -80,7 +80,9 @@ impl Reconciler for FrameworkReconciler {
 
     fn observe_recovery(&mut self, cache: &ObjectCache) {
         let all = cache.frameworks.iter();
-        for framework in all.filter(|one| one.is_mesos || one.has_dead_scheduler()) {
+        for framework in
+            all.filter(|framework| framework.is_mesos || framework.has_dead_scheduler())
+        {
             self.frameworks.mark(framework.key.clone());
         }
     }
@@ -170,7 +172,8 @@ impl FrameworkReconciler {
             self.observations
                 .insert(key.clone(), ConnectionObservation { at_ms, changed });
         }
-        let switches = |it: &CachedFramework| (it.demand.suppressed, it.demand.revived);
+        let switches =
+            |framework: &CachedFramework| (framework.demand.suppressed, framework.demand.revived);
         if old.is_some_and(|old| old.has_dead_scheduler() && switches(old) != switches(new)) {
             self.schedulers.observe_activity(new, now_ms);
         }
@@ -336,13 +339,13 @@ pub(super) fn framework_has_ended(cache: &ObjectCache, task: &CachedTask) -> boo
 /// Whether the framework has recorded that it has acknowledged all of the task's status updates.
 pub(super) fn is_acknowledged(cache: &ObjectCache, task: &CachedTask) -> bool {
     let framework = cache.frameworks.get(&task.framework);
-    let revision = framework.and_then(|it| it.status.acknowledged_revision);
-    revision.is_some_and(|it| task.meta.version <= it)
+    let revision = framework.and_then(|framework| framework.status.acknowledged_revision);
+    revision.is_some_and(|revision| task.meta.version <= revision)
 }
 
 /// Whether the task has acknowledged updates that no stream of its framework is left to remove.
 fn needs_trim(cache: &ObjectCache, task: &CachedTask) -> bool {
-    task.mesos.is_some_and(|it| !it.all_acked)
+    task.mesos.is_some_and(|acks| !acks.all_acked)
         && task.state.is_terminal()
         && framework_has_ended(cache, task)
         && is_acknowledged(cache, task)

@@ -119,7 +119,7 @@ impl Reconciler for GarbageCollector {
         // An object that is already deleted needs no retry.
         let gone = |rejection: &WriteRejection| rejection.code == 404;
         let succeeded = outcome.as_ref().err().is_none_or(gone);
-        let is_forbidden = outcome.as_ref().is_err_and(|it| it.code == 403);
+        let is_forbidden = outcome.as_ref().is_err_and(|error| error.code == 403);
         let delay_ms = u64::from(is_forbidden) * FORBIDDEN_DELAY_MS;
         self.work_queue
             .write_completed(about, succeeded, now_ms + delay_ms);

@@ -114,7 +114,7 @@ mod tests {
             fixture.now_ms += CHECK_INTERVAL_MS;
             let writes = fixture.reconcile().writes;
             assert_eq!(writes.len(), count, "{reason}");
-            assert!(writes.iter().all(|it| &*it.object.key.name == "e"));
+            assert!(writes.iter().all(|write| &*write.object.key.name == "e"));
         }
     }
 }

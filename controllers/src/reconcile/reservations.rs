@@ -167,7 +167,7 @@ impl Reconciler for ReservationReconciler {
                 .writes
                 .iter()
                 .for_each(|_| self.work_queue.write_started(()));
-            if let Some((reservation, status)) = changed.filter(|(_, it)| it.is_ahead()) {
+            if let Some((reservation, status)) = changed.filter(|(_, status)| status.is_ahead()) {
                 self.assume(cluster.ledger, reservation, &status);
             }
             self.evict_foreign_tasks(cache, &mut result, now_ms);
@@ -215,7 +215,11 @@ impl ReservationReconciler {
         reservation: &Arc<CachedReservation>,
         status: &ReservationStatus,
     ) {
-        let agents: Vec<ObjectName> = status.planned.iter().map(|it| (&*it.name).into()).collect();
+        let agents: Vec<ObjectName> = status
+            .planned
+            .iter()
+            .map(|agent| (&*agent.name).into())
+            .collect();
         for agent in &agents {
             ledger.set_booking(agent, &reservation.key, Some(Booking::of(reservation)));
         }
@@ -232,9 +236,13 @@ impl ReservationReconciler {
             let key = &assumed.reservation.key;
             let now = cache.reservations.get(key);
             let is_pending = !assumed.has_failed
-                && now.is_some_and(|it| it.meta.version == assumed.reservation.meta.version);
+                && now.is_some_and(|reservation| {
+                    reservation.meta.version == assumed.reservation.meta.version
+                });
             for agent in assumed.agents.iter().filter(|_| !is_pending) {
-                if !now.is_some_and(|it| it.booked_agents().any(|name| *name == **agent)) {
+                if !now.is_some_and(|reservation| {
+                    reservation.booked_agents().any(|name| *name == **agent)
+                }) {
                     ledger.set_booking(agent, key, None);
                 }
             }
@@ -251,17 +259,23 @@ impl ReservationReconciler {
     ) {
         self.has_advance = false;
         let all = cluster.cache.reservations.iter();
-        for own in all.filter(|it| it.starts_ms.is_some() && !it.meta.deleting) {
-            self.has_advance |= own.starts_ms > Some(now_ms) || !own.status.planned.is_empty();
-            let lead_ms = own.starts_ms.map(|ms| ms.saturating_sub(BOOKING_LEAD_MS));
+        for reservation in
+            all.filter(|reservation| reservation.starts_ms.is_some() && !reservation.meta.deleting)
+        {
+            self.has_advance |=
+                reservation.starts_ms > Some(now_ms) || !reservation.status.planned.is_empty();
+            let lead_ms = reservation
+                .starts_ms
+                .map(|ms| ms.saturating_sub(BOOKING_LEAD_MS));
             let times = [
-                own.starts_ms,
+                reservation.starts_ms,
                 lead_ms,
-                advance::growth_ms(cluster.cache, own),
+                advance::growth_ms(cluster.cache, reservation),
             ];
             self.wake_by(times.into_iter().flatten().filter(|ms| *ms > now_ms).min());
             let outputs = (&mut self.evictions, &mut *result);
-            let due_ms = advance::eviction::clear_planned_agents(cluster, own, outputs, now_ms);
+            let due_ms =
+                advance::eviction::clear_planned_agents(cluster, reservation, outputs, now_ms);
             self.wake_by(due_ms);
         }
     }
@@ -342,7 +356,7 @@ fn reconcile_all<'a>(
     now_ms: u64,
 ) -> Option<(&'a Arc<CachedReservation>, ReservationStatus)> {
     let reservations = cluster.cache.reservations.iter();
-    let mut all = Vec::from_iter(reservations.filter(|it| scope.includes(it)));
+    let mut all = Vec::from_iter(reservations.filter(|reservation| scope.includes(reservation)));
     // If several reservations together exceed a limit, shrink only the one that changed last.
     // Terminating reservations are candidates too, because a finalizer may delay their removal.
     let excessive = all
@@ -359,9 +373,9 @@ fn reconcile_all<'a>(
             return Some((reservation, status));
         }
     }
-    all.retain(|it| !it.meta.deleting);
+    all.retain(|reservation| !reservation.meta.deleting);
     // Of those with a start, the older gets its agents first.
-    all.sort_by_key(|it| it.starts_ms.map(|_| it.meta.created_ms));
+    all.sort_by_key(|reservation| reservation.starts_ms.map(|_| reservation.meta.created_ms));
     for reservation in all {
         if let Some((write, record)) = expiry::delete_if_expired(reservation, now_ms) {
             result.writes.push(write);

@@ -49,7 +49,7 @@ impl RestoreGate {
         let Some(mut restore) = recovery
             .restore
             .clone()
-            .filter(|it| it.resumed_at.is_none())
+            .filter(|restore| restore.resumed_at.is_none())
         else {
             return;
         };
@@ -57,7 +57,7 @@ impl RestoreGate {
         let unreported = cache
             .agents
             .iter()
-            .filter(|it| it.cluster != recovery.cluster);
+            .filter(|agent| agent.cluster != recovery.cluster);
         let awaited = unreported.filter(|agent| may_report(agent, &restore));
         self.awaited = awaited.map(|agent| agent.name.clone()).collect();
         // The servers may run for long before the agents can reach them.

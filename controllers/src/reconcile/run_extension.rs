@@ -99,7 +99,7 @@ impl Reconciler for RunExtensionReconciler {
         }
         for key in mem::take(&mut self.marked) {
             let task = cluster.cache.tasks.get(&key);
-            let Some(extension) = task.and_then(|it| RunExtension::of(it)) else {
+            let Some(extension) = task.and_then(|task| RunExtension::of(task)) else {
                 cluster.ledger.forget_extension(&key);
                 self.refused.remove(&key);
                 continue;
@@ -179,7 +179,7 @@ impl<'a> RunExtension<'a> {
             return Err(ExtensionConflict::TooLate);
         }
         let agent = cache.agents.get(self.agent);
-        let agent = agent.filter(|it| it.abilities.contains(Ability::RunTimeExtension));
+        let agent = agent.filter(|agent| agent.abilities.contains(Ability::RunTimeExtension));
         let agent = agent.ok_or(ExtensionConflict::OldAgent)?;
         let deadline_ms = self.deadline_ms(limit);
         // Holds concern unreserved capacity, and do not wait for a task that is evicted at any time.
@@ -199,7 +199,7 @@ impl<'a> RunExtension<'a> {
     /// Whether a waiting task may need the agent before the new deadline.
     fn delays_hold(&self, cluster: &ReconcileContext<'_>, deadline_ms: u64) -> bool {
         let holds = cluster.ledger.account(self.agent).soft_holds().iter();
-        let mut starved = holds.filter(|it| matches!(it.owner, SoftHoldOwner::Starved(_)));
-        starved.any(|it| it.backfill_until_ms.is_none_or(|ms| ms < deadline_ms))
+        let mut starved = holds.filter(|hold| matches!(hold.owner, SoftHoldOwner::Starved(_)));
+        starved.any(|hold| hold.backfill_until_ms.is_none_or(|ms| ms < deadline_ms))
     }
 }

@@ -20,10 +20,10 @@ pub(super) struct StrandedVolumeReconciler {
 impl Reconciler for StrandedVolumeReconciler {
     fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64) {
         if let CacheChange::Agent(delta) = change {
-            let [old, new] = [&delta.old, &delta.new].map(|it| Some(it.as_ref()?.phase));
+            let [old, new] = [&delta.old, &delta.new].map(|agent| Some(agent.as_ref()?.phase));
             if old != new && matches!(new, None | Some(AgentPhase::Unreachable)) {
                 let all = cache.volumes.iter();
-                let own = all.filter(|it| *it.object.spec.agent == *delta.latest().name);
+                let own = all.filter(|volume| *volume.object.spec.agent == *delta.latest().name);
                 own.for_each(|volume| self.queue.mark(volume.key.clone()));
             }
         } else if let CacheChange::Volume(delta) = change
@@ -64,7 +64,11 @@ fn changed_status(cache: &ObjectCache, volume: &CachedVolume, now_ms: u64) -> Op
     if spec.csi.is_some() || is_pending && before.allocated.is_none() {
         return None;
     }
-    let (phase, reason, state) = match cache.agents.get(spec.agent.as_str()).map(|it| it.phase) {
+    let (phase, reason, state) = match cache
+        .agents
+        .get(spec.agent.as_str())
+        .map(|agent| agent.phase)
+    {
         Some(AgentPhase::Ready | AgentPhase::Registering) => return None,
         // Silence does not show that the data is lost.
         Some(AgentPhase::Unreachable) => (before.phase, "AgentUnreachable", "is unreachable"),

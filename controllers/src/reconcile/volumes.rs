@@ -71,7 +71,7 @@ impl Reconciler for VolumeReconciler {
         let volumes = &cluster.cache.volumes;
         let mut result = ReconcileResult::default();
         let is_over = |write: &mut PendingVolumeWrite| {
-            let cached = volumes.get(&write.key).map(|own| own.meta.version);
+            let cached = volumes.get(&write.key).map(|volume| volume.meta.version);
             write.version.is_none() || cached != write.version
         };
         if let Some(write) = self.in_flight.take_if(is_over) {
@@ -86,7 +86,7 @@ impl Reconciler for VolumeReconciler {
         while self.in_flight.is_none()
             && let Some(key) = self.due.pop_first()
         {
-            let Some(volume) = volumes.get(&key).filter(|own| is_waiting(own)) else {
+            let Some(volume) = volumes.get(&key).filter(|volume| is_waiting(volume)) else {
                 continue;
             };
             let agent = ObjectName::from(volume.object.spec.agent.as_str());
@@ -106,7 +106,10 @@ impl Reconciler for VolumeReconciler {
     }
 
     fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, _now_ms: u64) {
-        let own = self.in_flight.as_mut().filter(|it| it.key == about.key);
+        let own = self
+            .in_flight
+            .as_mut()
+            .filter(|write| write.key == about.key);
         if let Some(write) = own.filter(|_| !outcome.is_ok()) {
             write.version = None;
         }
@@ -178,8 +181,8 @@ fn check_space(
     let need = growth.bytes_text();
     let assumed = cluster.pending_bindings.on_agent(agent);
     let assumed = assumed.filter(|binding| binding.target.source == source);
-    let free = assumed.fold(settled.free(&source).into_owned(), |free, it| {
-        free.saturating_sub(&it.amount)
+    let free = assumed.fold(settled.free(&source).into_owned(), |free, charge| {
+        free.saturating_sub(&charge.amount)
     });
     if free.get(DISK) < growth || account.excluding_reservation(pool).is_some() {
         return Err(format!(

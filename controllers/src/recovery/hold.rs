@@ -111,9 +111,9 @@ pub(super) fn advance(
 /// would pause every deadline until then.
 pub(super) fn end_future_times(status: &mut RecoveryStatus, now_ms: u64) {
     let periods = status.outages.iter_mut();
-    let periods = periods.flat_map(|one| one.from.iter_mut().chain([&mut one.until]));
+    let periods = periods.flat_map(|outage| outage.from.iter_mut().chain([&mut outage.until]));
     let hold = status.hold.iter_mut();
-    let hold = hold.flat_map(|one| [&mut one.since, &mut one.changed_at]);
+    let hold = hold.flat_map(|hold| [&mut hold.since, &mut hold.changed_at]);
     let agents = status
         .silent_since
         .values_mut()
@@ -123,7 +123,7 @@ pub(super) fn end_future_times(status: &mut RecoveryStatus, now_ms: u64) {
             *time = micro_time(now_ms);
         }
     }
-    status.outages.sort_by_key(|one| one.range_ms().start);
+    status.outages.sort_by_key(|outage| outage.range_ms().start);
 }
 
 /// The first census sets the number of missing agents.
@@ -151,7 +151,7 @@ fn add_period(
     }
     let until = micro_time(until_ms);
     outages.push(OutagePeriod { cause, from, until });
-    outages.sort_by_key(|one| one.range_ms().start);
+    outages.sort_by_key(|outage| outage.range_ms().start);
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ impl DaemonHolds {
         let [old, new] = [&delta.old, &delta.new].map(|agent| {
             let agent = agent
                 .as_ref()
-                .filter(|it| it.member.is_some() && it.is_ready());
+                .filter(|agent| agent.member.is_some() && agent.is_ready());
             agent.map(|agent| &agent.taints)
         });
         if new.is_some() && old != new {
@@ -74,7 +74,7 @@ impl DaemonHolds {
                 sum_scalars(requests.values())
             });
             let hold = missing
-                .filter(|it| !it.is_zero())
+                .filter(|missing| !missing.is_zero())
                 .map(|resources| SoftHold::new(SoftHoldOwner::Daemons, "".into(), resources));
             let is_held = hold.is_some();
             ledger.set_soft_hold(name, &SoftHoldOwner::Daemons, hold);

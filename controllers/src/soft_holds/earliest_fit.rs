@@ -179,8 +179,8 @@ impl<'a> EarliestFitInput<'a> {
             let request = member.placement(self.cache, self.pool, self.bypass);
             // No task that ends brings the agent nearer to those that the member must join.
             let is_apart = |shape: &&TaskShape| {
-                let found =
-                    account.with_topology_counts(self.cache, shape, |it| it.is_apart(agent));
+                let found = account
+                    .with_topology_counts(self.cache, shape, |counts| counts.is_apart(agent));
                 found == Some(true)
             };
             check_suitability(agent, account, &request).is_ok()
@@ -205,20 +205,23 @@ impl<'a> EarliestFitInput<'a> {
         });
         let bookings = account.bookings_before(self.bypass.leaves_ms);
         let booked = bookings.filter(|_| self.awaits_bookings);
-        let booked = booked.map(move |it| {
-            let reservation = self.cache.reservations.get(&it.reservation);
-            let usable_ms = reservation.and_then(|one| {
-                if is_others(&one.pool) {
-                    one.expires_ms
+        let booked = booked.map(move |booking| {
+            let reservation = self.cache.reservations.get(&booking.reservation);
+            let usable_ms = reservation.and_then(|reservation| {
+                if is_others(&reservation.pool) {
+                    reservation.expires_ms
                 } else {
-                    one.starts_ms
+                    reservation.starts_ms
                 }
             });
-            (account.taken_by(it), usable_ms)
+            (account.taken_by(booking), usable_ms)
         });
         let held = others.map(|(key, held)| {
             let reservation = self.cache.reservations.get(key);
-            (&held.resources, reservation.and_then(|one| one.expires_ms))
+            (
+                &held.resources,
+                reservation.and_then(|reservation| reservation.expires_ms),
+            )
         });
         held.chain(booked)
     }

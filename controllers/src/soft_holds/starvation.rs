@@ -137,7 +137,9 @@ impl StarvationHolds {
     /// Returns the unit of this class that has holds, if any.
     pub(crate) fn unit_in(&self, framework: &ObjectKey, class: &TaskClass) -> Option<&StarvedUnit> {
         let mut units = self.units.iter();
-        units.find(|it| it.contender.framework == *framework && it.unit.class == *class)
+        units.find(|starved| {
+            starved.contender.framework == *framework && starved.unit.class == *class
+        })
     }
 
     /// Returns when a round is needed to plan the holds, even if nothing changes.

@@ -254,7 +254,7 @@ impl TrackedOffer {
         let is_converted = self
             .conversions
             .iter()
-            .all(|one| self.is_observed(cache, one));
+            .all(|conversion| self.is_observed(cache, conversion));
         let mut all_seen = is_converted;
         let mut all_known = is_converted;
         for task in launched {
@@ -281,8 +281,11 @@ impl TrackedOffer {
             "Volume" => cache
                 .volumes
                 .get(&key)
-                .and_then(|own| own.object.metadata.generation),
-            _ => cache.reservations.get(&key).map(|own| own.generation),
+                .and_then(|volume| volume.object.metadata.generation),
+            _ => cache
+                .reservations
+                .get(&key)
+                .map(|reservation| reservation.generation),
         };
         generation.is_some_and(|generation| generation >= conversion.generation)
     }

@@ -25,7 +25,8 @@ impl<'a> CapacityPlanner<'a> {
             return Some("is not started for revocable work");
         }
         let pools = &self.views[group].group?.object.spec.pools;
-        let is_listed = pools.is_empty() || pools.iter().any(|it| is_within(request.pool, it));
+        let is_listed =
+            pools.is_empty() || pools.iter().any(|listed| is_within(request.pool, listed));
         (!is_listed).then_some("is started only for the pools that the group lists")
     }
 

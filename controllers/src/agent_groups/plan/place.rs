@@ -44,8 +44,11 @@ impl<'a> CapacityPlanner<'a> {
         progress: &mut ClassProgress,
     ) -> Option<Vec<usize>> {
         let excluded = progress.excluded.clone();
-        let is_allowed =
-            |it: &TopologyDomain| excluded.as_ref().is_none_or(|own| !it.is_within(own));
+        let is_allowed = |domain: &TopologyDomain| {
+            excluded
+                .as_ref()
+                .is_none_or(|excluded| !domain.is_within(excluded))
+        };
         let confined = GangTopology::of(members).and_then(|topology| {
             let best = topology.levels().filter_map(|keys| {
                 let costs = self
@@ -77,12 +80,12 @@ impl<'a> CapacityPlanner<'a> {
     fn domains(&self, keys: &[&str], members: &[ColocatedRequest<'_>]) -> BTreeSet<TopologyDomain> {
         let new = (0..self.templates.len()).map(|at| self.next_slot(at));
         let mut all: BTreeSet<_> = new
-            .filter_map(|it| TopologyDomain::of(&it.agent, keys))
+            .filter_map(|slot| TopologyDomain::of(&slot.agent, keys))
             .collect();
         let count_max = all.len() + DOMAINS_MAX;
         let smallest = members.last().map(|member| &member.resources);
         for slot in self.slots.iter().rev() {
-            if all.len() < count_max && smallest.is_some_and(|it| slot.may_fit(it)) {
+            if all.len() < count_max && smallest.is_some_and(|request| slot.may_fit(request)) {
                 all.extend(TopologyDomain::of(&slot.agent, keys));
             }
         }
@@ -248,13 +251,13 @@ impl<'a> CapacityPlanner<'a> {
         let known = progress
             .cursors
             .iter()
-            .position(|(own, size, _)| *own == id && size == resources);
+            .position(|(cursor_id, size, _)| *cursor_id == id && size == resources);
         let first = known.map_or(0, |at| progress.cursors.swap_remove(at).2);
         let may_return = wanted
             .1
             .shapes
             .iter()
-            .any(|it| self.counts.may_admit_later(it));
+            .any(|shape| self.counts.may_admit_later(shape));
         let first = if may_return { 0 } else { first };
         let is_allowed = |slot: &PlanSlot<'_>| match slot.origin {
             SlotOrigin::Ready => true,

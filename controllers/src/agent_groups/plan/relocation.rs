@@ -64,14 +64,17 @@ impl CapacityPlanner<'_> {
         };
         let backoff = view.state.backoff.as_ref();
         view.failed_ms(self.cache, self.now_ms).is_some()
-            && backoff.is_some_and(|it| it.reason != HostProvisioning::HOST_ENDED)
+            && backoff.is_some_and(|backoff| backoff.reason != HostProvisioning::HOST_ENDED)
     }
 
     /// Returns the slot of the task's agent. A closed agent has none until its task has to leave.
     fn ensure_slot(&mut self, task: &CachedTask) -> Option<usize> {
         let cache = self.cache;
         let agent = cache.agents.get(task.agent.as_ref()?)?;
-        let known = self.slots.iter().position(|it| it.agent.name == agent.name);
+        let known = self
+            .slots
+            .iter()
+            .position(|slot| slot.agent.name == agent.name);
         known.or_else(|| {
             self.slots.push(PlanSlot::ready(self.allocator, agent, &[]));
             Some(self.slots.len() - 1)

@@ -31,7 +31,13 @@ fn initial_objects(path: &str) -> Option<Value> {
                 "creationTimestamp": "2020-01-01T00:00:00Z",
             },
         }])),
-        (_, plural) if RESOURCE_TYPES.iter().any(|one| one.plural == plural) => Some(json!([])),
+        (_, plural)
+            if RESOURCE_TYPES
+                .iter()
+                .any(|resource_type| resource_type.plural == plural) =>
+        {
+            Some(json!([]))
+        }
         _other => None,
     }
 }

@@ -45,7 +45,7 @@ impl AgentAccount {
             *sum = sum.saturating_add(&new.amount);
             volumes.by_volume.insert(key.clone(), new);
         }
-        self.volumes = Some(shared).filter(|it| !it.by_volume.is_empty());
+        self.volumes = Some(shared).filter(|volumes| !volumes.by_volume.is_empty());
     }
 
     /// Releases the charges of all tasks and offers.
@@ -63,13 +63,17 @@ impl AgentAccount {
 
     /// Returns the Volumes that tasks can mount.
     pub(crate) fn volumes(&self) -> impl Iterator<Item = &ObjectKey> {
-        let all = self.volumes.iter().flat_map(|it| &it.by_volume);
-        all.filter(|(_, it)| it.is_usable).map(|(key, _)| key)
+        let all = self.volumes.iter().flat_map(|volumes| &volumes.by_volume);
+        all.filter(|(_, volume)| volume.is_usable)
+            .map(|(key, _)| key)
     }
 
     /// Whether tasks can mount this Volume here.
     pub(crate) fn has_volume(&self, key: &ObjectKey) -> bool {
-        let volume = self.volumes.as_ref().and_then(|it| it.by_volume.get(key));
-        volume.is_some_and(|it| it.is_usable)
+        let volume = self
+            .volumes
+            .as_ref()
+            .and_then(|volumes| volumes.by_volume.get(key));
+        volume.is_some_and(|volume| volume.is_usable)
     }
 }

@@ -26,7 +26,7 @@ impl TopologyCounts {
         &'a self,
         agent: &'a CachedAgent,
     ) -> impl Iterator<Item = (&'a TaskSelector, String, PeerEffect)> {
-        let own = self.rules.iter().filter(|it| it.matches_self);
+        let own = self.rules.iter().filter(|counts| counts.matches_self);
         own.filter_map(|counts| {
             let effect = match counts.rule {
                 TopologyRule::Affinity => PeerEffect::Confines,

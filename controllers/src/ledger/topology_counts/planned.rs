@@ -98,9 +98,9 @@ impl PlannedCounts {
     pub(crate) fn may_admit_later(&self, shape: &TaskShape) -> bool {
         let counts = self.by_shape.get(&shape.id).into_iter();
         let mut rules = counts.flat_map(|(counts, _)| &counts.rules);
-        rules.any(|it| {
+        rules.any(|counts| {
             matches!(
-                it.rule,
+                counts.rule,
                 TopologyRule::Affinity | TopologyRule::HardSpread { .. }
             )
         })
@@ -115,7 +115,8 @@ impl TopologyCounts {
                 TopologyRule::Preferred(_) | TopologyRule::SoftSpread(_)
             )
         };
-        !self.anti_affinity_counts.is_empty() || self.rules.iter().any(|it| !is_soft(it.rule))
+        !self.anti_affinity_counts.is_empty()
+            || self.rules.iter().any(|counts| !is_soft(counts.rule))
     }
 
     /// Makes the spread constraints count the agent's domains, except those of the `skipped` keys.
@@ -123,12 +124,12 @@ impl TopologyCounts {
         for counts in self
             .rules
             .iter_mut()
-            .filter(|it| !skipped.contains(&&*it.key))
+            .filter(|counts| !skipped.contains(&&*counts.key))
         {
             if counts
                 .rule
                 .policies()
-                .is_some_and(|it| it.includes(shape, agent))
+                .is_some_and(|policies| policies.includes(shape, agent))
                 && let Some(name) = domain(agent, &counts.key)
                 && !counts.counts.contains_key(name)
             {

@@ -30,11 +30,11 @@ fn placement_rules(key: &ObjectKey, spec: &mut kinds::TaskSpec) -> Option<Box<Pl
     let mounted = spec
         .volumes
         .iter()
-        .filter_map(|one| one.persistent.as_ref());
-    let volumes: Vec<ObjectKey> = mounted.map(|one| key.sibling(&one.name)).collect();
+        .filter_map(|volume| volume.persistent.as_ref());
+    let volumes: Vec<ObjectKey> = mounted.map(|volume| key.sibling(&volume.name)).collect();
     let critical = spec.pod.as_ref().is_some_and(|pod| pod.critical);
     let mut host_sockets = HostSocket::all_of(spec);
-    if (host_sockets.iter()).all(|it| *it == HostSocket::tcp(it.number)) {
+    if (host_sockets.iter()).all(|socket| *socket == HostSocket::tcp(socket.number)) {
         host_sockets.clear();
     }
     (any || critical || !volumes.is_empty() || !host_sockets.is_empty()).then(|| {
@@ -68,7 +68,7 @@ fn shape(key: &ObjectKey, spec: &mut kinds::TaskSpec, resources: Resources) -> T
 fn claim_references(volumes: &[kinds::Volume]) -> Vec<kinds::ClaimReference> {
     let volumes = volumes.iter();
     volumes
-        .filter_map(|one| one.persistent_volume_claim.clone())
+        .filter_map(|volume| volume.persistent_volume_claim.clone())
         .collect()
 }
 
@@ -149,7 +149,7 @@ fn run_terms(spec: &kinds::TaskSpec, status: &kinds::TaskStatus) -> Option<Box<C
         backfill_until_ms: until.map(|t| unsigned_ms(t.0.as_millisecond())),
         price_millionths: run.price_millionths.unwrap_or(0).max(0),
         grace_max_ms: grace_max.map(Span::ms),
-        wanted_limit: wanted.filter(|it| run.max_run_time.is_some_and(|limit| limit < *it)),
+        wanted_limit: wanted.filter(|wanted| run.max_run_time.is_some_and(|limit| limit < *wanted)),
     };
     (terms != CachedRunTerms::default()).then(|| Box::new(terms))
 }
@@ -157,8 +157,11 @@ fn run_terms(spec: &kinds::TaskSpec, status: &kinds::TaskStatus) -> Option<Box<C
 /// Returns the end of the task's backoff, or else when its last dependency was met.
 fn not_before_ms(status: &kinds::TaskStatus, now_ms: u64) -> u64 {
     let conditions = status.conditions.iter();
-    let met = conditions.filter(|it| DependencyState::of(it) == Some(DependencyState::Met));
-    let met = met.filter_map(|it| it.last_transition_time.as_ref()).max();
+    let met =
+        conditions.filter(|condition| DependencyState::of(condition) == Some(DependencyState::Met));
+    let met = met
+        .filter_map(|condition| condition.last_transition_time.as_ref())
+        .max();
     let met_ms = met.map_or(0, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms));
     let backoff = status.not_before.as_ref();
     backoff.map_or(met_ms, |t| unsigned_ms(t.0.as_millisecond()))
@@ -278,7 +281,7 @@ impl CachedTask {
             outdated: idle && lifecycle::is_outdated(spec, status),
             retry_at_ms,
             unreachable_timeout: lifecycle::UnreachableTimeout::from_spec(spec),
-            waits_for_agent: spec.unreachable.as_ref().is_some_and(|it| it.wait),
+            waits_for_agent: spec.unreachable.as_ref().is_some_and(|policy| policy.wait),
             grace_ms: grace_ms(spec),
             retry_base_attempt: lifecycle::retry_count_start(status),
             capped_backoff_end_ms: lifecycle::overlong_backoff(spec, status, now_ms),

@@ -61,7 +61,7 @@ impl FrameworkQueue {
         for class in self.class_queues.keys().cloned().collect::<Vec<_>>() {
             let known = original.class_queues.get(&class);
             self.update_class(&class, |queue| {
-                queue.since_ms = known.map_or(queue.since_ms, |it| it.since_ms);
+                queue.since_ms = known.map_or(queue.since_ms, |known| known.since_ms);
                 queue.demand = ClassDemand::All;
                 queue.unblock();
             });

@@ -28,8 +28,8 @@ impl FrameworkQueue {
         let first = unit
             .tasks
             .first()
-            .filter(|it| self.order.is_external() && !it.is_placeholder());
-        let Some(framework) = first.and_then(|it| cache.frameworks.get(&it.framework)) else {
+            .filter(|task| self.order.is_external() && !task.is_placeholder());
+        let Some(framework) = first.and_then(|task| cache.frameworks.get(&task.framework)) else {
             return unit;
         };
         for (at, task) in unit.tasks.iter_mut().enumerate() {

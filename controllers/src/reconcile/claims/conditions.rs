@@ -24,8 +24,13 @@ pub(super) fn update(
     now_ms: u64,
 ) -> Option<TransactionOperation> {
     let copied = COPIED.map(|kind| {
-        let found = volume.and_then(|status| status.conditions.iter().find(|one| one.kind == kind));
-        (kind, found.and_then(|one| one.message.clone()))
+        let found = volume.and_then(|status| {
+            status
+                .conditions
+                .iter()
+                .find(|condition| condition.kind == kind)
+        });
+        (kind, found.and_then(|condition| condition.message.clone()))
     });
     let before = claim
         .object
@@ -40,7 +45,7 @@ pub(super) fn update(
     }
     // Only a task's agent measures the claim, so nobody else would end the condition.
     if is_filling_up(claim) && !cache.users_of(&claim.key).any(|task| task.is_active()) {
-        after.retain(|one| one.type_ != FILLING_UP);
+        after.retain(|condition| condition.type_ != FILLING_UP);
     }
     if after == before {
         return None;
@@ -52,6 +57,6 @@ pub(super) fn update(
 
 pub(super) fn is_filling_up(claim: &CachedClaim) -> bool {
     let status = claim.object.status.iter();
-    let mut conditions = status.flat_map(|it| it.conditions.iter().flatten());
-    conditions.any(|one| one.type_ == FILLING_UP)
+    let mut conditions = status.flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == FILLING_UP)
 }

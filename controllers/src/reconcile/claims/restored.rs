@@ -51,8 +51,9 @@ pub(super) fn empty_volume_event(cache: &ObjectCache, claim: &CachedClaim) -> Op
         let recovery = &cache.recovery;
         recovery.restore.as_ref()?;
         let mut agents = cache.agents.iter();
-        let agent = agents
-            .find(|it| recovery.lacks_inventory(it.cluster.as_deref(), it.meta.created_ms))?;
+        let agent = agents.find(|agent| {
+            recovery.lacks_inventory(agent.cluster.as_deref(), agent.meta.created_ms)
+        })?;
         format!(
             "the cluster was restored, and agent {} has not reported its volumes; unless it does so \
              first, the claim gets an empty volume, even if it had data there",

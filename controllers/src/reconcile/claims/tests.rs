@@ -25,7 +25,7 @@ fn each_claim_gets_its_own_smallest_volume() {
     let result = fixture.reconcile();
     assert_eq!(result.records, [], "the third has had its Event");
     let operations = result.writes.iter().flat_map(|write| &write.operations);
-    let names = operations.filter_map(|one| one.body["spec"]["volumeName"].as_str());
+    let names = operations.filter_map(|operation| operation.body["spec"]["volumeName"].as_str());
     assert_eq!(names.collect::<Vec<_>>(), ["medium", "large"]);
 }
 
@@ -60,6 +60,9 @@ fn a_claim_beside_a_retained_volume_of_its_name_gets_a_warning() {
     for (name, is_warned) in [("a", true), ("b", false)] {
         fixture.observe(CLAIMS, name, claim("1Gi"));
         let mut events = fixture.reconcile().records.into_iter();
-        assert_eq!(events.any(|it| it.message.contains("pv/kept")), is_warned);
+        assert_eq!(
+            events.any(|event| event.message.contains("pv/kept")),
+            is_warned
+        );
     }
 }

@@ -40,7 +40,8 @@ impl CountsReconciler {
         let counts = self.task_counts.pool(&pool.name);
         let mut conditions = stored.conditions.clone();
         let guaranteed = unmet.condition(cluster, pool, counts.waiting, now_ms);
-        let changed = guaranteed.is_some_and(|it| condition::set(&mut conditions, it));
+        let changed =
+            guaranteed.is_some_and(|guaranteed| condition::set(&mut conditions, guaranteed));
         let status = ResourcePoolStatus {
             allocated: shares.subtree_allocation(&pool.name).to_list(),
             dominant_share: Some(shares.share(&pool.name).to_string()),
@@ -53,7 +54,8 @@ impl CountsReconciler {
             let milli = u32::try_from(shares.weight_milli(&pool.name));
             f64::from(milli.unwrap_or(u32::MAX)) / 1_000.0
         });
-        let spending = (pool.budget).map(|it| cluster.spending.status(&pool.name, it, now_ms));
+        let spending =
+            (pool.budget).map(|budget| cluster.spending.status(&pool.name, budget, now_ms));
         let has_accrued = (weight, &spending) != (stored.weight, &stored.spending);
         if has_accrued || accrues(pool) && counts.running > 0 {
             self.accrual_ms.get_or_insert(now_ms + ACCRUAL_INTERVAL_MS);

@@ -56,7 +56,9 @@ pub(super) fn operations(
     } else if !csi::is_held_by_node(attachment) {
         let current = csi::acting_agent(attachment);
         let required = volume.node_affinity.and_then(|affinity| affinity.required);
-        let terms = required.as_ref().map(|it| &*it.node_selector_terms);
+        let terms = required
+            .as_ref()
+            .map(|selector| &*selector.node_selector_terms);
         let agent = controller_agent(cache, &attachment.spec.attacher, terms, current);
         let agent = agent.filter(|agent| *agent.name != *current)?;
         metadata["annotations"] = json!({ACTING_AGENT_ANNOTATION: &*agent.name});
@@ -64,7 +66,7 @@ pub(super) fn operations(
         let others = attachment
             .finalizers()
             .iter()
-            .filter(|one| *one != UNSTAGE_FINALIZER);
+            .filter(|finalizer| *finalizer != UNSTAGE_FINALIZER);
         metadata["finalizers"] = json!(others.collect::<Vec<_>>());
     } else {
         let name = attachment.spec.source.persistent_volume_name.as_ref()?;

@@ -56,7 +56,7 @@ pub(super) fn for_claim(cache: &ObjectCache, key: &ObjectKey) -> Option<Vec<Tran
         None => {
             // The uid spreads the volumes over the topologies.
             let all: Vec<_> = candidates(cache, class)
-                .filter(|it| it.is_schedulable())
+                .filter(|agent| agent.is_schedulable())
                 .collect();
             let spread: usize = cached.meta.uid.bytes().map(usize::from).sum();
             all[spread.checked_rem(all.len())?]
@@ -67,7 +67,7 @@ pub(super) fn for_claim(cache: &ObjectCache, key: &ObjectKey) -> Option<Vec<Tran
     let agent = controller_agent(cache, &class.provisioner, terms.as_deref(), &node.name)?;
     let allowed = candidates(cache, class).filter(|_| class.allowed_topologies.is_some());
     let allowed = BTreeSet::from_iter(
-        allowed.filter_map(|it| Some(&it.csi_plugin(&class.provisioner)?.topology)),
+        allowed.filter_map(|agent| Some(&agent.csi_plugin(&class.provisioner)?.topology)),
     );
     let others = allowed.into_iter().filter(|other| **other != topology);
     let spec = VolumeSpec {
@@ -114,7 +114,10 @@ pub(super) fn for_volume(
     let volume = &cached.object;
     let meta = &cached.meta;
     let spec = volume.spec.csi.as_ref()?;
-    let created = volume.status.as_ref().and_then(|own| own.csi.as_ref());
+    let created = volume
+        .status
+        .as_ref()
+        .and_then(|status| status.csi.as_ref());
     let claim = volume.annotations().get(PROVISIONING_ANNOTATION);
     if let Some(claim) = claim.filter(|_| !meta.deleting) {
         let claim = ObjectKey::parse(claim).and_then(|key| cache.claims.get(&key));
@@ -209,7 +212,7 @@ fn bind(
             node_affinity: affinity,
             volume_mode: spec.block.then(|| storage::BLOCK.to_owned()),
             // Without a class, the server's default retains the data.
-            persistent_volume_reclaim_policy: class.and_then(|it| it.reclaim_policy.clone()),
+            persistent_volume_reclaim_policy: class.and_then(|class| class.reclaim_policy.clone()),
             storage_class_name: Some(storage::class_name(&claim.object).to_owned()),
             ..PersistentVolumeSpec::default()
         }),

@@ -92,7 +92,7 @@ fn a_separate_controller_provisions_for_all_allowed_topologies() {
     );
     let spec = &fixture.writes()[0]["spec"];
     let mut zones = [&spec["csi"]["topology"], &spec["csi"]["otherTopologies"][0]]
-        .map(|it| it["zone"].as_str());
+        .map(|topology| topology["zone"].as_str());
     zones.sort();
     assert_eq!(
         (&spec["agent"], zones),
@@ -128,7 +128,7 @@ fn an_agent_that_is_out_of_service_loses_its_attachment_unless_it_is_ready() {
         let deletions = fixture
             .writes()
             .into_iter()
-            .filter(|it| it["kind"] == "DeleteOptions");
+            .filter(|write| write["kind"] == "DeleteOptions");
         assert_eq!(deletions.count(), expected, "{phase}");
     }
 }

@@ -44,7 +44,7 @@ pub(super) fn write_marks(
         let Some(agent) = cache
             .agents
             .get(&name)
-            .filter(|it| it.is_consolidating() != is_wanted)
+            .filter(|agent| agent.is_consolidating() != is_wanted)
         else {
             continue;
         };

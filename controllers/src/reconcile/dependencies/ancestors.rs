@@ -64,7 +64,7 @@ impl AncestorIndex {
         for progress in [WorkProgress::Blocked, WorkProgress::Open] {
             let roots = self.roots.iter();
             let mut stack =
-                Vec::from_iter(roots.filter(|it| passed_on(cache, it) == Some(progress)));
+                Vec::from_iter(roots.filter(|root| passed_on(cache, root) == Some(progress)));
             while let Some(parent) = stack.pop() {
                 for dependant in self.succeeded.get(parent).into_iter().flatten() {
                     if !self.inherited.contains_key(dependant) {

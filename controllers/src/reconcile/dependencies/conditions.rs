@@ -14,13 +14,14 @@ use crate::txn;
 /// `parents` has the progress for each of its dependencies.
 pub(super) fn needs_debounce(dependant: &Dependant, parents: &[WorkProgress]) -> bool {
     let all = dependant.dependencies.iter().zip(parents);
-    let mut unrecorded = all.filter(|(it, _)| it.recorded(&dependant.conditions).is_none());
+    let mut unrecorded =
+        all.filter(|(dependency, _)| dependency.recorded(&dependant.conditions).is_none());
     match dependant.next_run {
         None | Some(NextRunCause::Retry) => false,
         Some(NextRunCause::Change(_)) => unrecorded.next().is_some(),
         // The steps of a new pipeline are not delayed, because no parent has ended yet.
-        Some(NextRunCause::Creation) => unrecorded.any(|(it, progress)| {
-            next_state(it, None, *progress).is_some_and(|(state, _)| is_decided(state))
+        Some(NextRunCause::Creation) => unrecorded.any(|(dependency, progress)| {
+            next_state(dependency, None, *progress).is_some_and(|(state, _)| is_decided(state))
         }),
     }
 }
@@ -38,13 +39,17 @@ pub(super) fn compute(
 ) -> Vec<Condition> {
     let mut conditions = dependant.conditions.clone();
     if dependant.next_run.is_none() {
-        conditions.retain(|it| DependencyState::of(it).is_none_or(|it| it == DependencyState::Met));
+        conditions.retain(|condition| {
+            DependencyState::of(condition).is_none_or(|state| state == DependencyState::Met)
+        });
         return conditions;
     }
     let types: Vec<String> = (dependant.dependencies.iter())
         .map(Dependency::condition_type)
         .collect();
-    conditions.retain(|it| DependencyState::of(it).is_none() || types.contains(&it.kind));
+    conditions.retain(|condition| {
+        DependencyState::of(condition).is_none() || types.contains(&condition.kind)
+    });
     for ((dependency, progress), kind) in dependant.dependencies.iter().zip(parents).zip(types) {
         let recorded = dependency.recorded(&dependant.conditions);
         let Some((state, message)) = next_state(dependency, recorded, *progress) else {
@@ -52,7 +57,7 @@ pub(super) fn compute(
         };
         if is_delayed && is_decided(state) && recorded != Some(state) {
             // Without a condition, the next leader delays it too.
-            conditions.retain(|it| it.kind != kind);
+            conditions.retain(|condition| condition.kind != kind);
             continue;
         }
         let is_met = state == DependencyState::Met;
@@ -146,8 +151,8 @@ const fn verb(required: RequiredEnd) -> &'static str {
 
 /// Returns the patch of a Task's `status.waiting`. It names the parent that is the greatest obstacle.
 fn explanation_patch(conditions: &[Condition]) -> serde_json::Value {
-    let unmet = conditions.iter().filter_map(|one| {
-        let (rank, remedy) = match DependencyState::of(one)? {
+    let unmet = conditions.iter().filter_map(|condition| {
+        let (rank, remedy) = match DependencyState::of(condition)? {
             DependencyState::Met => return None,
             DependencyState::NeverMet => (0, "that to be run again, or removed from `spec.after`"),
             DependencyState::ParentMissing | DependencyState::ParentIncomplete => (
@@ -156,7 +161,7 @@ fn explanation_patch(conditions: &[Condition]) -> serde_json::Value {
             ),
             DependencyState::Waiting => (2, "its parents to end"),
         };
-        Some((rank, one.message.as_deref()?, remedy))
+        Some((rank, condition.message.as_deref()?, remedy))
     });
     let worst = unmet.min_by_key(|(rank, ..)| *rank);
     let explanation = worst.map(|(_, message, remedy)| Explanation {
@@ -164,5 +169,7 @@ fn explanation_patch(conditions: &[Condition]) -> serde_json::Value {
         waits_for: Some(remedy.to_owned()),
         ..Explanation::default()
     });
-    explanation.map_or(serde_json::Value::Null, |it| txn::explanation_patch(&it))
+    explanation.map_or(serde_json::Value::Null, |explanation| {
+        txn::explanation_patch(&explanation)
+    })
 }

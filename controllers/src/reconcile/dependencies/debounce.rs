@@ -84,7 +84,7 @@ mod tests {
         for second in 0..=10 {
             debounce.ensure_started(&key("busy", second), second * 1_000);
             let due = debounce.take_due(second * 1_000);
-            ends.extend(due.into_iter().map(|it| (second, it)));
+            ends.extend(due.into_iter().map(|key| (second, key)));
         }
         assert_eq!(ends, [(2, key("quiet", 0)), (10, key("busy", 0))]);
     }

@@ -52,9 +52,9 @@ impl<'a> Work<'a> {
             [delta.old.as_deref(), delta.new.as_deref()]
         }
         match change {
-            CacheChange::Task(delta) => Some(both(delta).map(|it| it.map(Self::Task))),
-            CacheChange::Group(delta) => Some(both(delta).map(|it| it.map(Self::Group))),
-            CacheChange::Job(delta) => Some(both(delta).map(|it| it.map(Self::Job))),
+            CacheChange::Task(delta) => Some(both(delta).map(|task| task.map(Self::Task))),
+            CacheChange::Group(delta) => Some(both(delta).map(|group| group.map(Self::Group))),
+            CacheChange::Job(delta) => Some(both(delta).map(|job| job.map(Self::Job))),
             _ => None,
         }
     }
@@ -108,10 +108,17 @@ impl<'a> Work<'a> {
     pub(super) fn awaited_parents(
         self,
     ) -> impl Iterator<Item = (WorkKey, Option<DependencyState>)> {
-        let dependant = self.dependant().filter(|it| it.next_run.is_some());
-        dependant.into_iter().flat_map(move |own| {
-            let all = own.dependencies.iter();
-            all.map(move |it| (self.parent_key(it), it.recorded(&own.conditions)))
+        let dependant = self
+            .dependant()
+            .filter(|dependant| dependant.next_run.is_some());
+        dependant.into_iter().flat_map(move |dependant| {
+            let all = dependant.dependencies.iter();
+            all.map(move |dependency| {
+                (
+                    self.parent_key(dependency),
+                    dependency.recorded(&dependant.conditions),
+                )
+            })
         })
     }
 
@@ -120,9 +127,11 @@ impl<'a> Work<'a> {
         let dependant = self
             .dependant()
             .filter(|_| self.has_succeeded() == Some(true));
-        let all = dependant.into_iter().flat_map(|own| &own.dependencies);
-        all.filter(|it| it.required == RequiredEnd::Success)
-            .map(move |it| self.parent_key(it))
+        let all = dependant
+            .into_iter()
+            .flat_map(|dependant| &dependant.dependencies);
+        all.filter(|dependency| dependency.required == RequiredEnd::Success)
+            .map(move |dependency| self.parent_key(dependency))
     }
 
     /// Whether its current spec has succeeded, once it has ended permanently.
@@ -160,7 +169,10 @@ impl WorkProgress {
         if matches!(work, Work::Group(group) if group.status.running > 0) {
             return Self::Open;
         }
-        let conditions = work.dependant().into_iter().flat_map(|it| &it.conditions);
+        let conditions = work
+            .dependant()
+            .into_iter()
+            .flat_map(|dependant| &dependant.conditions);
         let mut progress = Self::Open;
         for state in conditions.filter_map(DependencyState::of) {
             match state {

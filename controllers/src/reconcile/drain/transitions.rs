@@ -36,7 +36,10 @@ pub(super) fn next_transition(agent: &CachedAgent, now_ms: u64) -> Option<DrainT
     if agent.taints.iter().any(undated) {
         return Some(DrainTransition::TimestampTaints);
     }
-    let window = agent.maintenance.iter().find(|one| is_current(one, now_ms));
+    let window = agent
+        .maintenance
+        .iter()
+        .find(|window| is_current(window, now_ms));
     match (&agent.drain, window) {
         // In service → draining, for the duration of the window.
         (None, Some(window)) => Some(DrainTransition::Start(Drain {

@@ -164,7 +164,7 @@ fn latest_reconnect_ms(recovery: &RecoveryStatus, disconnected_ms: u64) -> Optio
     };
     let mut joined: Vec<Range<u64>> = Vec::new();
     let outages = recovery.outages.iter();
-    for outage in outages.filter(|one| one.cause.affects(HoldScope::Cluster)) {
+    for outage in outages.filter(|outage| outage.cause.affects(HoldScope::Cluster)) {
         let range = outage.range_ms();
         match joined.last_mut() {
             Some(last) if range.start <= reconnect_ms(last) => last.end = last.end.max(range.end),

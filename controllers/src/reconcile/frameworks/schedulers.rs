@@ -51,16 +51,26 @@ impl SchedulerLeases {
     ) -> Option<ObjectKey> {
         let key = &delta.latest().key;
         let framework = key.sibling(key.name.strip_prefix(SCHEDULER_LEASE_PREFIX)?);
-        let old = delta.old.as_ref().and_then(|it| it.object.spec.as_ref());
-        let new = delta.new.as_ref().and_then(|it| it.object.spec.as_ref());
+        let old = delta
+            .old
+            .as_ref()
+            .and_then(|lease| lease.object.spec.as_ref());
+        let new = delta
+            .new
+            .as_ref()
+            .and_then(|lease| lease.object.spec.as_ref());
         // A relist or a new label is not a renewal.
         if old == new {
             return None;
         }
-        let held = new.filter(|it| it.holder_identity.as_ref().is_some_and(|id| !id.is_empty()));
-        if let Some(seconds) = held.and_then(|it| it.lease_duration_seconds) {
-            let stated =
-                held.and_then(|it| u64::try_from(it.renew_time.as_ref()?.0.as_millisecond()).ok());
+        let held = new.filter(|spec| {
+            spec.holder_identity
+                .as_ref()
+                .is_some_and(|id| !id.is_empty())
+        });
+        if let Some(seconds) = held.and_then(|spec| spec.lease_duration_seconds) {
+            let stated = held
+                .and_then(|spec| u64::try_from(spec.renew_time.as_ref()?.0.as_millisecond()).ok());
             let written_ms = stated.filter(|_| old.is_none()).unwrap_or(now_ms);
             let lease = HeldSchedulerLease {
                 seen_ms: now_ms,
@@ -91,7 +101,7 @@ impl SchedulerLeases {
     pub(super) fn of(&self, framework: &CachedFramework) -> Option<HeldSchedulerLease> {
         let lease = self.held.get(&framework.key).copied();
         // An earlier Framework of this name may have left its Lease.
-        let lease = lease.filter(|it| it.written_ms >= framework.meta.created_ms);
+        let lease = lease.filter(|lease| lease.written_ms >= framework.meta.created_ms);
         lease.filter(|_| framework.scheduler == Scheduler::External)
     }
 }

@@ -71,8 +71,9 @@ fn acknowledged_updates_of_an_ended_framework_are_trimmed() {
         framework["status"] = json!({ "endedAt": ended_at, "acknowledgedRevision": revision });
         fixture.observe("frameworks", "f", framework);
         let writes = fixture.reconcile().writes;
-        let mut operations = writes.iter().flat_map(|it| &it.operations);
-        let is_trimmed = operations.any(|it| it.body["status"] == json!({ "updates": null }));
+        let mut operations = writes.iter().flat_map(|write| &write.operations);
+        let is_trimmed =
+            operations.any(|operation| operation.body["status"] == json!({ "updates": null }));
         assert_eq!(is_trimmed, expected, "{ended_at:?}, {revision}");
     }
 }

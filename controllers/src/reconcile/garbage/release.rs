@@ -141,11 +141,19 @@ impl GarbageCollector {
         owner: &CachedMeta,
     ) -> Vec<ReconcileWrite> {
         let dependents = self.dependents.get(&owner.uid).cloned().unwrap_or_default();
-        let deletions = dependents.iter().filter_map(|one| {
-            let meta = self.meta(cache, one).filter(|meta| !meta.deleting)?.clone();
+        let deletions = dependents.iter().filter_map(|dependent| {
+            let meta = self
+                .meta(cache, dependent)
+                .filter(|meta| !meta.deleting)?
+                .clone();
             let mut references = meta.owners.iter();
-            references.find(|it| it.uid == owner.uid && it.block_owner_deletion != Some(true))?;
-            Some(reconcile_write(one, self.check_owners(cache, one, &meta)?))
+            references.find(|reference| {
+                reference.uid == owner.uid && reference.block_owner_deletion != Some(true)
+            })?;
+            Some(reconcile_write(
+                dependent,
+                self.check_owners(cache, dependent, &meta)?,
+            ))
         });
         deletions.collect()
     }
@@ -157,8 +165,8 @@ impl GarbageCollector {
         meta: &CachedMeta,
     ) -> Vec<ReconcileWrite> {
         // An object in another namespace that cites this uid is not a dependent.
-        let same_namespace = |one: &&ObjectRef| {
-            !object.resource_type.namespaced || one.key.namespace == object.key.namespace
+        let same_namespace = |dependent: &&ObjectRef| {
+            !object.resource_type.namespaced || dependent.key.namespace == object.key.namespace
         };
         let dependents = self.dependents.get(&meta.uid).into_iter().flatten();
         let mut dependents = dependents.filter(same_namespace).peekable();
@@ -166,9 +174,13 @@ impl GarbageCollector {
             let free = writes::remove_finalizer(object, meta, ORPHAN_FINALIZER);
             return vec![reconcile_write(object, free)];
         }
-        let each = dependents.filter_map(|one| {
-            let dependent = self.meta(cache, one)?;
-            Some(writes::remove_owners(one, dependent, &[&meta.uid]))
+        let each = dependents.filter_map(|dependent_ref| {
+            let dependent = self.meta(cache, dependent_ref)?;
+            Some(writes::remove_owners(
+                dependent_ref,
+                dependent,
+                &[&meta.uid],
+            ))
         });
         each.map(|operation| reconcile_write(object, operation))
             .collect()
@@ -183,19 +195,20 @@ impl GarbageCollector {
         meta: &CachedMeta,
     ) -> Vec<(ObjectRef, CachedMeta)> {
         let dependents = self.dependents.get(&meta.uid).into_iter().flatten();
-        let known = dependents.filter_map(|one| Some((one, self.meta(cache, one)?)));
-        let blocks = |(one, dependent): &(&ObjectRef, &CachedMeta)| {
+        let known = dependents
+            .filter_map(|dependent_ref| Some((dependent_ref, self.meta(cache, dependent_ref)?)));
+        let blocks = |(dependent_ref, dependent): &(&ObjectRef, &CachedMeta)| {
             let mut owners = dependent.owners.iter();
             let blocks_owner = owners.any(|owner| {
                 owner.uid == meta.uid
                     && owner.block_owner_deletion == Some(true)
-                    && self.resolve(owner, one).as_ref() == Some(object)
+                    && self.resolve(owner, dependent_ref).as_ref() == Some(object)
             });
-            blocks_owner && !self.waits_for(cache, one, &meta.uid)
+            blocks_owner && !self.waits_for(cache, dependent_ref, &meta.uid)
         };
         let blocking = known.filter(blocks);
         blocking
-            .map(|(one, dependent)| (one.clone(), dependent.clone()))
+            .map(|(dependent_ref, dependent)| (dependent_ref.clone(), dependent.clone()))
             .collect()
     }
 

@@ -29,7 +29,8 @@ pub(super) fn delete(
     };
     let mut operation = txn::delete_target(txn::object_target(object), &meta.uid, None);
     // It may have been adopted or orphaned a moment ago. Its version changes too often to be the precondition.
-    operation.body["preconditions"]["owners"] = meta.owners.iter().map(|it| &*it.uid).collect();
+    operation.body["preconditions"]["owners"] =
+        meta.owners.iter().map(|owner| &*owner.uid).collect();
     operation.body["propagationPolicy"] = policy.into();
     operation.body[DELETING_CONTROLLER] = "generic-garbage-collector".into();
     operation

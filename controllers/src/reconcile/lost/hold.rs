@@ -83,7 +83,7 @@ pub(in crate::reconcile) fn is_withheld(agent: &CachedAgent) -> bool {
     agent
         .conditions
         .iter()
-        .any(|one| one.kind == FRAMEWORKS_NOTIFIED)
+        .any(|condition| condition.kind == FRAMEWORKS_NOTIFIED)
 }
 
 /// Returns the write that updates the agent's conditions, if they changed.

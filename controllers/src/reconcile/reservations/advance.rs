@@ -35,7 +35,9 @@ use crate::txn;
 /// group. A host may take its group's `startTimeout`.
 pub(super) fn growth_ms(cache: &ObjectCache, reservation: &CachedReservation) -> Option<u64> {
     let groups = cache.agent_groups.iter();
-    let lead_ms = groups.map(|it| it.object.spec.start_timeout().ms()).max()?;
+    let lead_ms = groups
+        .map(|group| group.object.spec.start_timeout().ms())
+        .max()?;
     Some(reservation.starts_ms?.saturating_sub(lead_ms))
 }
 
@@ -67,7 +69,7 @@ pub(super) fn compute_status(
     // A part would keep others from capacity for nothing, unless the rest is likely to come.
     let keeps_agents = is_whole || fit.may_grow || !known.is_empty();
     let planned = choice.agents.iter().filter(|_| keeps_agents).map(|name| {
-        let before = known.iter().find(|it| it.name == *name).cloned();
+        let before = known.iter().find(|agent| agent.name == *name).cloned();
         before.unwrap_or_else(|| PlannedAgent {
             name: name.clone(),
             since: txn::condition_time(now_ms),
@@ -111,7 +113,7 @@ fn choose(fit: &BookingFit<'_>, choice: &mut ReservationChoice) {
     let mut quota = BookingQuota::new(fit);
     let mut spare: Vec<(ObjectName, ReservationObstacle)> = Vec::new();
     let known = planned.iter();
-    for (known, agent) in known.filter_map(|it| Some((it, cache.agents.get(&*it.name)?))) {
+    for (known, agent) in known.filter_map(|known| Some((known, cache.agents.get(&*known.name)?))) {
         let name = agent.name.clone();
         match fit.check_planned(agent, known) {
             Ok(()) if choice.agents.len() >= count => {}
@@ -129,16 +131,18 @@ fn choose(fit: &BookingFit<'_>, choice: &mut ReservationChoice) {
         }
     }
     let is_starting = |(_, obstacle): &(_, _)| *obstacle == ReservationObstacle::Starting;
-    let mut starting: Vec<_> = spare.extract_if(.., |it| is_starting(it)).collect();
+    let mut starting: Vec<_> = spare
+        .extract_if(.., |rejected| is_starting(rejected))
+        .collect();
     // Only on the same agents can adjacent reservations hand their tasks over.
     let adjacent = fit.adjacent_agents();
-    let others = candidates(cache, reservation).filter(|it| !adjacent.contains(&*it.name));
+    let others = candidates(cache, reservation).filter(|agent| !adjacent.contains(&*agent.name));
     let preferred = adjacent.iter().filter_map(|name| cache.agents.get(*name));
     for agent in preferred.chain(others) {
         if choice.agents.len() >= count {
             return;
         }
-        if planned.iter().any(|it| *it.name == *agent.name) {
+        if planned.iter().any(|known| *known.name == *agent.name) {
             continue;
         }
         let name = agent.name.clone();
@@ -156,7 +160,7 @@ fn choose(fit: &BookingFit<'_>, choice: &mut ReservationChoice) {
         if choice.agents.len() >= count {
             return;
         }
-        let is_known = planned.iter().any(|it| *it.name == *name);
+        let is_known = planned.iter().any(|known| *known.name == *name);
         match if is_known {
             quota.keep(&name)
         } else {

@@ -153,7 +153,7 @@ pub(super) fn candidates<'a>(
 fn is_pool_missing(cache: &ObjectCache, reservation: &CachedReservation) -> bool {
     let pool = &reservation.pool;
     cache.pools.get(pool).is_none()
-        && !cache.pools.iter().any(|one| is_within(&one.name, pool))
+        && !cache.pools.iter().any(|other| is_within(&other.name, pool))
         && cache
             .pool_denied(&reservation.key.namespace, pool)
             .is_none()
@@ -204,7 +204,11 @@ impl ReservationChoice {
                 self.rejected.push((agent.name.clone(), obstacle));
                 continue;
             }
-            let is_planned = reservation.status.planned.iter().any(|it| it.name == name);
+            let is_planned = reservation
+                .status
+                .planned
+                .iter()
+                .any(|planned| planned.name == name);
             match agent_fit::check_chosen(cache, ledger, reservation, origin, agent) {
                 Ok(()) if is_planned && agent.phase == AgentPhase::Registering => {
                     spare.push((agent.name.clone(), ReservationObstacle::Starting))

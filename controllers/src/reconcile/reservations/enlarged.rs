@@ -54,7 +54,7 @@ impl EnlargedReservations {
 }
 
 fn within_guarantees(cluster: &ReconcileContext<'_>, own: &CachedReservation) -> ReservationChoice {
-    let is_other = |it: &CachedReservation| it.key != own.key;
+    let is_other = |other: &CachedReservation| other.key != own.key;
     let mut guarantees =
         GuaranteeHeadroom::counting(cluster.cache, cluster.ledger, own, own.period(), is_other);
     let mut choice = ReservationChoice::default();

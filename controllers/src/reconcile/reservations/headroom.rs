@@ -31,10 +31,10 @@ impl<'a> ReservationHeadroom<'a> {
         let levels = pools.filter(|pool| !pool.limits.is_empty()).map(|pool| {
             // It was promised its resources whatever others would run in the pool at its start.
             if let Some(start_ms) = reservation.starts_ms {
-                let counts = |it: &CachedReservation| {
-                    it.key != reservation.key
-                        && it.starts_ms.is_some()
-                        && is_within(&it.pool, &pool.name)
+                let counts = |other: &CachedReservation| {
+                    other.key != reservation.key
+                        && other.starts_ms.is_some()
+                        && is_within(&other.pool, &pool.name)
                 };
                 let period = Period::instant(start_ms);
                 let others = reserved_during(cluster.cache, cluster.ledger, period, counts);

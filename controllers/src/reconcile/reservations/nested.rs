@@ -102,7 +102,9 @@ impl<'a> ReservationOrigin<'a> {
             return Err(ReservationObstacle::ParentAbsent(parent.key.clone()));
         }
         let is_there = reservation.is_on(agent);
-        let age = |one: &CachedReservation| (one.meta.created_ms, one.key.clone());
+        let age = |reservation: &CachedReservation| {
+            (reservation.meta.created_ms, reservation.key.clone())
+        };
         // If this reservation is already on the agent, only older children of the same parent take
         // precedence over it.
         let before = cache.nested_in(parent, agent).filter(|part| {

@@ -20,7 +20,9 @@ impl PassScope {
     pub(super) fn observe(&mut self, change: &CacheChange) {
         if let (Self::Added(keys), CacheChange::Reservation(delta)) = (&mut *self, change)
             && delta.old.iter().all(|old| old.status.agents.is_empty())
-            && delta.versions().all(|it| is_independent(it))
+            && delta
+                .versions()
+                .all(|reservation| is_independent(reservation))
         {
             keys.insert(delta.latest().key.clone());
         } else {

@@ -48,7 +48,7 @@ pub(super) fn build_status(
     });
     // Tasks are evicted from the planned agents until the reservation has had its resources.
     let mut planned = reservation.status.planned.clone();
-    planned.retain(|it| phase != "Bound" && choice.agents.contains(&it.name));
+    planned.retain(|agent| phase != "Bound" && choice.agents.contains(&agent.name));
     let status = ReservationStatus {
         phase: Some(phase.to_owned()),
         bound,
@@ -250,7 +250,7 @@ fn phase_event(reservation: &CachedReservation, status: &ReservationStatus) -> O
     let message = status.message.clone().filter(|_| phase != "Bound");
     let message = message.unwrap_or_else(|| {
         if status.is_ahead() {
-            let agents = status.planned.iter().map(|it| &*it.name);
+            let agents = status.planned.iter().map(|agent| &*agent.name);
             format!("is planned on {}", Vec::from_iter(agents).join(", "))
         } else {
             format!("holds on {}", status.agents.join(", "))

@@ -33,7 +33,9 @@ impl HoldPlanner<'_> {
         {
             if let Some(fit) = self.choose_agents(&starved, Vec::new()) {
                 let framework = &starved.contender.framework;
-                behind.extend(candidates.extract_if(.., |it| it.contender.framework == *framework));
+                behind.extend(
+                    candidates.extract_if(.., |other| other.contender.framework == *framework),
+                );
                 units.push(self.hold(starved, fit));
             }
         }
@@ -56,7 +58,7 @@ impl HoldPlanner<'_> {
         let framework = &starved.contender.framework;
         let own = units
             .iter()
-            .filter(|it| it.contender.framework == *framework);
+            .filter(|other| other.contender.framework == *framework);
         let ahead = own.clone().next_back()?;
         if ahead.total.contains(&starved.total) {
             return None;
@@ -96,7 +98,10 @@ impl HoldPlanner<'_> {
             trusts_guesses: true,
             now_ms,
         };
-        let known = self.before.iter().find(|it| it.task() == starved.task());
+        let known = self
+            .before
+            .iter()
+            .find(|previous| previous.task() == starved.task());
         let kept = known.and_then(|known| input.earliest_on(known.agents.iter(), self.work));
         let mut best = match (kept, input.earliest(self.work)) {
             (Some(kept), Some(new)) if self.should_move(starved, &kept, &new) => new,
@@ -110,7 +115,7 @@ impl HoldPlanner<'_> {
             };
             let latest = StartEstimate::At(now_ms + starved.backfill_run_ms);
             let certain = wary.earliest_on(best.agents.keys(), self.work);
-            best = certain.filter(|it| it.start <= latest).unwrap_or(best);
+            best = certain.filter(|fit| fit.start <= latest).unwrap_or(best);
         }
         best.is_limited |= self
             .shares
@@ -148,9 +153,12 @@ impl HoldPlanner<'_> {
         // always now would admit no backfill, and keep the agents idle.
         if fit.is_immediate && starved.rank == 0 {
             let now_ms = self.runs.now_ms;
-            let known = self.before.iter().find(|it| it.task() == starved.task());
+            let known = self
+                .before
+                .iter()
+                .find(|previous| previous.task() == starved.task());
             let stuck_ms = known
-                .and_then(|it| it.stuck_ms)
+                .and_then(|previous| previous.stuck_ms)
                 .unwrap_or(now_ms + START_DELAY_MAX_MS);
             starved.stuck_ms = Some(stuck_ms);
             starved.start_ms.take_if(|_| stuck_ms <= now_ms);

@@ -12,66 +12,66 @@ use crate::model::from::topology::has_topology;
 use crate::model::{Cacheable, CachedTask};
 
 const VARYING_FIELDS: &[VaryingField<TaskInParts>] = &[
-    ("metadata.resourceVersion", |it, text| {
-        decode_into(&mut it.task.metadata.resource_version, text)
+    ("metadata.resourceVersion", |parts, text| {
+        decode_into(&mut parts.task.metadata.resource_version, text)
     }),
-    ("metadata.creationTimestamp", |it, text| {
-        decode_into(&mut it.task.metadata.creation_timestamp, text)
+    ("metadata.creationTimestamp", |parts, text| {
+        decode_into(&mut parts.task.metadata.creation_timestamp, text)
     }),
-    ("metadata.generation", |it, text| {
-        decode_into(&mut it.task.metadata.generation, text)
+    ("metadata.generation", |parts, text| {
+        decode_into(&mut parts.task.metadata.generation, text)
     }),
-    ("metadata.name", |it, text| {
-        decode_into(&mut it.task.metadata.name, text)
+    ("metadata.name", |parts, text| {
+        decode_into(&mut parts.task.metadata.name, text)
     }),
-    ("metadata.uid", |it, text| {
-        decode_into(&mut it.task.metadata.uid, text)
+    ("metadata.uid", |parts, text| {
+        decode_into(&mut parts.task.metadata.uid, text)
     }),
-    ("metadata.annotations", |it, text| {
-        decode_into(&mut it.task.metadata.annotations, text)
+    ("metadata.annotations", |parts, text| {
+        decode_into(&mut parts.task.metadata.annotations, text)
     }),
-    ("spec.agent", |it, text| {
-        decode_into(&mut it.task.spec.agent, text)
+    ("spec.agent", |parts, text| {
+        decode_into(&mut parts.task.spec.agent, text)
     }),
-    ("spec.command", |it, text| {
-        decode_into(&mut it.task.spec.command, text)
+    ("spec.command", |parts, text| {
+        decode_into(&mut parts.task.spec.command, text)
     }),
-    ("spec.args", |it, text| {
-        decode_into(&mut it.task.spec.args, text)
+    ("spec.args", |parts, text| {
+        decode_into(&mut parts.task.spec.args, text)
     }),
-    ("spec.env", |it, text| {
-        decode_into(&mut it.task.spec.env, text)
+    ("spec.env", |parts, text| {
+        decode_into(&mut parts.task.spec.env, text)
     }),
-    ("status.agent", |it, text| {
-        decode_into(&mut it.status().agent, text)
+    ("status.agent", |parts, text| {
+        decode_into(&mut parts.status().agent, text)
     }),
-    ("status.address", |it, text| {
-        decode_into(&mut it.status().address, text)
+    ("status.address", |parts, text| {
+        decode_into(&mut parts.status().address, text)
     }),
-    ("status.queuedAt", |it, text| {
-        decode_into(&mut it.status().queued_at, text)
+    ("status.queuedAt", |parts, text| {
+        decode_into(&mut parts.status().queued_at, text)
     }),
-    ("status.boundAt", |it, text| {
-        decode_into(&mut it.status().bound_at, text)
+    ("status.boundAt", |parts, text| {
+        decode_into(&mut parts.status().bound_at, text)
     }),
-    ("status.startedAt", |it, text| {
-        decode_into(&mut it.status().started_at, text)
+    ("status.startedAt", |parts, text| {
+        decode_into(&mut parts.status().started_at, text)
     }),
-    ("status.finishedAt", |it, text| {
-        decode_into(&mut it.status().finished_at, text)
+    ("status.finishedAt", |parts, text| {
+        decode_into(&mut parts.status().finished_at, text)
     }),
-    ("status.updatedAt", |it, text| {
-        decode_into(&mut it.status().updated_at, text)
+    ("status.updatedAt", |parts, text| {
+        decode_into(&mut parts.status().updated_at, text)
     }),
-    ("status.conditions", |it, text| {
-        decode_into(&mut it.status().conditions, text)
+    ("status.conditions", |parts, text| {
+        decode_into(&mut parts.status().conditions, text)
     }),
-    ("status.containers", |it, text| {
-        decode_into(&mut it.status().containers, text)
+    ("status.containers", |parts, text| {
+        decode_into(&mut parts.status().containers, text)
     }),
-    ("metadata.labels", |it, text| {
+    ("metadata.labels", |parts, text| {
         let labels: Option<_> = codec::from_str(text)?;
-        it.common.labels = Arc::new(labels.unwrap_or_default());
+        parts.common.labels = Arc::new(labels.unwrap_or_default());
         Ok(())
     }),
     ("metadata.ownerReferences", |parts, text| {
@@ -83,17 +83,17 @@ const VARYING_FIELDS: &[VaryingField<TaskInParts>] = &[
         }
         Ok(())
     }),
-    ("spec.network.hostname", |it, text| {
-        let network = it.task.spec.network.as_mut();
-        network.map_or(Ok(()), |own| decode_into(&mut own.hostname, text))
+    ("spec.network.hostname", |parts, text| {
+        let network = parts.task.spec.network.as_mut();
+        network.map_or(Ok(()), |network| decode_into(&mut network.hostname, text))
     }),
-    ("spec.pod.uid", |it, text| {
-        let pod = it.task.spec.pod.as_mut();
-        pod.map_or(Ok(()), |own| decode_into(&mut own.uid, text))
+    ("spec.pod.uid", |parts, text| {
+        let pod = parts.task.spec.pod.as_mut();
+        pod.map_or(Ok(()), |pod| decode_into(&mut pod.uid, text))
     }),
-    ("status.process.digest", |it, text| {
-        let run = it.status().process.as_mut();
-        run.map_or(Ok(()), |own| decode_into(&mut own.digest, text))
+    ("status.process.digest", |parts, text| {
+        let run = parts.status().process.as_mut();
+        run.map_or(Ok(()), |run| decode_into(&mut run.digest, text))
     }),
 ];
 
@@ -185,9 +185,9 @@ mod tests {
     #[test]
     fn the_tasks_of_a_workload_share_one_parsed_shape() {
         let mut parser = TaskListParser::new();
-        let [first, second] = [1, 2].map(|it| {
+        let [first, second] = [1, 2].map(|number| {
             parser
-                .parse(task(it).to_string().as_bytes(), NOW_MS)
+                .parse(task(number).to_string().as_bytes(), NOW_MS)
                 .unwrap()
         });
         assert!(Arc::ptr_eq(&first.shape, &second.shape));

@@ -22,8 +22,8 @@ pub(super) fn start_ms(fit: &BookingFit<'_>) -> Option<u64> {
     let cache = fit.cluster.cache;
     let count = fit.reservation.count;
     let agents = candidates(cache, fit.reservation).map(|agent| &**agent);
-    let agents =
-        agents.filter(|it| it.phase == AgentPhase::Ready && fit.check_suitable(it).is_ok());
+    let agents = agents
+        .filter(|agent| agent.phase == AgentPhase::Ready && fit.check_suitable(agent).is_ok());
     let agents: Vec<&CachedAgent> = agents.take(count + AGENTS_MAX).collect();
     let at = |start_ms| BookingFit {
         period: fit.period.starting_at(start_ms),
@@ -35,7 +35,7 @@ pub(super) fn start_ms(fit: &BookingFit<'_>) -> Option<u64> {
     let periods = cache
         .reservations
         .iter()
-        .map(|it| it.period())
+        .map(|reservation| reservation.period())
         .chain(windows);
     let other_ends = later_seconds(fit, periods.map(|period| period.end_ms));
     // As far as tasks go, a later start is never worse.
@@ -44,7 +44,7 @@ pub(super) fn start_ms(fit: &BookingFit<'_>) -> Option<u64> {
         let none = Resources::default();
         let free = agents
             .iter()
-            .filter(|it| later.check_tasks(it, &none).is_ok());
+            .filter(|agent| later.check_tasks(agent, &none).is_ok());
         free.take(count).count() < count
     };
     let tries = [&task_ends, &other_ends].into_iter().flat_map(|ends| {
@@ -55,8 +55,8 @@ pub(super) fn start_ms(fit: &BookingFit<'_>) -> Option<u64> {
     tries.into_iter().find(|start_ms| {
         let later = at(*start_ms);
         let mut quota = BookingQuota::new(&later);
-        let free = agents.iter().filter(|it| later.check_new(it).is_ok());
-        let admitted = free.filter(|it| quota.add(&it.name).is_ok());
+        let free = agents.iter().filter(|agent| later.check_new(agent).is_ok());
+        let admitted = free.filter(|agent| quota.add(&agent.name).is_ok());
         admitted.take(count).count() == count
     })
 }

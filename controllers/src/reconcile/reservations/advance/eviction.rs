@@ -40,7 +40,7 @@ pub(in crate::reconcile::reservations) fn clear_planned_agents(
     let mut due = vec![last_offer_ms];
     for planned in &reservation.status.planned {
         let agent = cache.agents.get(&*planned.name);
-        let Some(agent) = agent.filter(|it| it.phase == AgentPhase::Ready) else {
+        let Some(agent) = agent.filter(|agent| agent.phase == AgentPhase::Ready) else {
             continue;
         };
         if last_offer_ms < now_ms {
@@ -48,8 +48,11 @@ pub(in crate::reconcile::reservations) fn clear_planned_agents(
             let booked = account.booked(Some(start_ms.saturating_add(1)));
             let lacking = booked.saturating_sub(&account.free(&None));
             let offers = cluster.offers.on_agent(&agent.name);
-            let in_the_way = offers.filter(|it| !Resources::min(&it.charged, &lacking).is_zero());
-            result.rescinded.extend(in_the_way.map(|it| it.key.clone()));
+            let in_the_way =
+                offers.filter(|offer| !Resources::min(&offer.charged, &lacking).is_zero());
+            result
+                .rescinded
+                .extend(in_the_way.map(|offer| offer.key.clone()));
         }
         for task in in_the_way(&fit, agent, planned) {
             let evict_ms = start_ms.saturating_sub(task.stop_ms());
@@ -84,12 +87,13 @@ fn in_the_way<'a>(
     let mut tasks = fit.staying(agent);
     tasks.retain(|StayingTask { task, .. }| task.is_active() && !fit.ends_in_time(task));
     let reserved = fit.reserved_at_start(agent);
-    let reserved = reserved.iter().map(|it| &it.resources);
-    let needed = sum_scalars(reserved.chain(tasks.iter().map(|it| &it.unreserved)));
+    let reserved = reserved.iter().map(|booking| &booking.resources);
+    let needed = sum_scalars(reserved.chain(tasks.iter().map(|staying| &staying.unreserved)));
     let mut shortage = needed.saturating_sub(&fit.capacity(agent));
     tasks.sort_by_key(|StayingTask { task, .. }| {
         let framework = cache.frameworks.get(&task.framework);
-        let is_external = framework.is_some_and(|it| it.scheduler == Scheduler::External);
+        let is_external =
+            framework.is_some_and(|framework| framework.scheduler == Scheduler::External);
         let was_warned = task.is_backfill() || is_external;
         (
             is_too_late(fit, task),
@@ -118,13 +122,14 @@ fn in_the_way<'a>(
             is_victim
         },
     );
-    tasks.into_iter().map(|it| it.task).collect()
+    tasks.into_iter().map(|staying| staying.task).collect()
 }
 
 /// Whether the task's grace period may last beyond the start, so that a quicker task should go instead.
 fn is_too_late(fit: &BookingFit<'_>, task: &CachedTask) -> bool {
     let eviction = task.eviction.as_ref().filter(|_| task.is_preempted());
-    let evicted_ms = eviction.and_then(|it| u64::try_from(it.at.as_ref()?.0.as_millisecond()).ok());
+    let evicted_ms =
+        eviction.and_then(|eviction| u64::try_from(eviction.at.as_ref()?.0.as_millisecond()).ok());
     let gone_ms = evicted_ms
         .unwrap_or(fit.now_ms)
         .saturating_add(task.stop_ms());

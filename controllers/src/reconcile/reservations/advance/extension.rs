@@ -38,7 +38,7 @@ pub(in crate::reconcile::reservations) fn set_end(
         // A refused extension may have been withdrawn.
         status
             .conditions
-            .retain(|it| it.kind != EXTENDED || it.status == "True");
+            .retain(|condition| condition.kind != EXTENDED || condition.status == "True");
         return;
     }
     let fit = BookingFit {
@@ -72,7 +72,7 @@ fn first_conflict(added: &BookingFit<'_>, status: &ReservationStatus) -> Option<
     };
     let whole = BookingFit { period, ..*added };
     let mut quota = BookingQuota::new(&whole);
-    let planned = status.planned.iter().map(|it| &it.name);
+    let planned = status.planned.iter().map(|agent| &agent.name);
     let names: BTreeSet<&String> = status.agents.iter().chain(planned).collect();
     names.into_iter().find_map(|name| {
         let agent = added.cluster.cache.agents.get(name.as_str())?;
@@ -86,7 +86,11 @@ fn check_agent(added: &BookingFit<'_>, agent: &CachedAgent) -> Result<(), Reserv
     let taken = added.check_schedule(agent)?;
     // The tasks fit beside this reservation, but a later one may have counted on its end.
     let mut bookings = added.cluster.ledger.account(&agent.name).bookings().iter();
-    if bookings.any(|it| added.period.overlaps(Period::instant(it.period.start_ms))) {
+    if bookings.any(|booking| {
+        added
+            .period
+            .overlaps(Period::instant(booking.period.start_ms))
+    }) {
         added.check_tasks(agent, &taken)
     } else {
         Ok(())

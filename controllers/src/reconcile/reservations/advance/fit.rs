@@ -56,16 +56,17 @@ impl<'a> BookingFit<'a> {
         self.check_maintenance(agent)?;
         let account = self.cluster.ledger.account(&agent.name);
         let mut others = holds_and_bookings(self.cluster.cache, account);
-        others
-            .retain(|it| it.reservation != self.reservation.key && it.period.overlaps(self.period));
+        others.retain(|other| {
+            other.reservation != self.reservation.key && other.period.overlaps(self.period)
+        });
         let taken = self
             .period
-            .peak(others.iter().map(|it| (it.period, &it.resources)));
+            .peak(others.iter().map(|other| (other.period, &other.resources)));
         let is_short = !self
             .capacity(agent)
             .saturating_sub(&taken)
             .contains(&self.reservation.resources);
-        let excludes = |it: &&Booking| is_short || it.exclusive || self.reservation.exclusive;
+        let excludes = |other: &&Booking| is_short || other.exclusive || self.reservation.exclusive;
         if let Some(other) = others.iter().find(excludes) {
             return Err(ReservationObstacle::Booked(
                 other.reservation.clone(),
@@ -93,7 +94,7 @@ impl<'a> BookingFit<'a> {
         let staying = self
             .staying(agent)
             .into_iter()
-            .filter(|it| !self.may_evict(it.task, planned));
+            .filter(|staying| !self.may_evict(staying.task, planned));
         self.check_beside(agent, &Resources::default(), staying)
             .map_err(Permanent)
     }
@@ -114,7 +115,8 @@ impl<'a> BookingFit<'a> {
             return Err(ReservationObstacle::NotReady);
         }
         let group = (self.cluster.cache.agent_groups).get(&ObjectKey::new("", &host.group));
-        let is_kept = group.is_some_and(|it| it.object.spec.min as usize >= self.reservation.count);
+        let is_kept =
+            group.is_some_and(|group| group.object.spec.min as usize >= self.reservation.count);
         if self.may_grow || is_kept {
             Ok(())
         } else {
@@ -152,7 +154,7 @@ impl<'a> BookingFit<'a> {
         let staying = self
             .staying(agent)
             .into_iter()
-            .filter(|it| !is_gone(it.task));
+            .filter(|staying| !is_gone(staying.task));
         self.check_beside(agent, taken, staying)
     }
 
@@ -237,11 +239,12 @@ pub(in crate::reconcile) fn displaced_start_ms(
     now_ms: u64,
 ) -> Option<u64> {
     let bookings = cluster.ledger.account(&agent.name).bookings().iter();
-    let mut booked = bookings.filter_map(|it| cluster.cache.reservations.get(&it.reservation));
+    let mut booked =
+        bookings.filter_map(|booking| cluster.cache.reservations.get(&booking.reservation));
     let displaced = booked.find(|reservation| {
         let fit = BookingFit::at_start(cluster, reservation, now_ms);
-        let competes = |it: &StayingTask<'_>| {
-            it.task.key == task.key && (reservation.exclusive || !it.unreserved.is_zero())
+        let competes = |staying: &StayingTask<'_>| {
+            staying.task.key == task.key && (reservation.exclusive || !staying.unreserved.is_zero())
         };
         let check = || fit.check_tasks(agent, &fit.check_schedule(agent)?);
         !fit.ends_in_time(task) && fit.staying(agent).iter().any(competes) && check().is_err()
@@ -268,7 +271,7 @@ pub(super) fn holds_and_bookings(cache: &ObjectCache, account: &AgentAccount) ->
         let reservation = cache.reservations.get(key);
         Booking {
             reservation: key.clone(),
-            period: reservation.map_or(Period::ALWAYS, |it| it.period()),
+            period: reservation.map_or(Period::ALWAYS, |reservation| reservation.period()),
             resources: held.resources.clone(),
             exclusive: held.exclusive,
         }
@@ -288,11 +291,13 @@ pub(in crate::reconcile::reservations) fn displacing_booking<'a>(
     let mut started = account
         .bookings()
         .iter()
-        .filter(|it| it.period.overlaps(now));
+        .filter(|booking| booking.period.overlaps(now));
     let booking = started.find(|_| reservation.starts_ms.is_none())?;
     let all = holds_and_bookings(cache, account);
-    let all = all.iter().filter(|it| !it.reservation.namespace.is_empty());
-    let taken = now.peak(all.map(|it| (it.period, &it.resources)));
+    let all = all
+        .iter()
+        .filter(|booking| !booking.reservation.namespace.is_empty());
+    let taken = now.peak(all.map(|booking| (booking.period, &booking.resources)));
     let capacity = reservable_at_start(cache, (agent, account), booking);
     let is_excess = booking.exclusive || reservation.exclusive || !capacity.contains(&taken);
     (is_excess && reservation.period().overlaps(now)).then_some(booking)

@@ -68,24 +68,37 @@ impl<'a> BookingFit<'a> {
         let cache = self.cluster.cache;
         let account = self.cluster.ledger.account(&agent.name);
         let mut all = holds_and_bookings(cache, account);
-        all.retain(|it| it.period.overlaps(Period::instant(self.period.start_ms)));
+        all.retain(|booking| {
+            booking
+                .period
+                .overlaps(Period::instant(self.period.start_ms))
+        });
         // Those without a start lose the agent if they are in the way, the last changed first.
-        let booking = account.bookings().iter().find(|it| all.contains(it));
+        let booking = account
+            .bookings()
+            .iter()
+            .find(|booking| all.contains(booking));
         let holders = account
             .holds()
             .keys()
             .filter_map(|key| cache.reservations.get(key));
-        let mut yielding = Vec::from_iter(holders.filter(|it| it.starts_ms.is_none()));
-        yielding.sort_by_key(|it| it.meta.version);
+        let mut yielding = Vec::from_iter(holders.filter(|holder| holder.starts_ms.is_none()));
+        yielding.sort_by_key(|holder| holder.meta.version);
         for reservation in yielding.into_iter().rev() {
-            let named = all.iter().filter(|it| !it.reservation.namespace.is_empty());
-            let taken = sum_scalars(named.map(|it| account.taken_by(it)));
-            let capacity = booking.map(|it| reservable_at_start(cache, (&agent.name, account), it));
-            if capacity.is_some_and(|it| !it.contains(&taken)) {
-                all.retain(|it| it.reservation != reservation.key);
+            let named = all
+                .iter()
+                .filter(|booking| !booking.reservation.namespace.is_empty());
+            let taken = sum_scalars(named.map(|booking| account.taken_by(booking)));
+            let capacity =
+                booking.map(|booking| reservable_at_start(cache, (&agent.name, account), booking));
+            if capacity.is_some_and(|capacity| !capacity.contains(&taken)) {
+                all.retain(|booking| booking.reservation != reservation.key);
             }
         }
-        if all.iter().all(|it| it.reservation != self.reservation.key) {
+        if all
+            .iter()
+            .all(|booking| booking.reservation != self.reservation.key)
+        {
             all.push(Booking::of(self.reservation));
         }
         all
@@ -115,7 +128,7 @@ impl<'a> BookingFit<'a> {
             all.push(staying);
         }
         // The oldest have the most to lose.
-        all.sort_by_key(|it| it.task.started_ms);
+        all.sort_by_key(|staying| staying.task.started_ms);
         for left in &mut reservations {
             let Some(successor) = cache.reservations.get(&left.reservation) else {
                 continue;
@@ -156,21 +169,22 @@ impl<'a> BookingFit<'a> {
         let names = self.reservation.all_agents();
         let agents = names.filter_map(|name| self.cluster.cache.agents.get(name));
         let tasks = agents.flat_map(|agent| self.staying(agent));
-        let own = tasks.filter(|it| {
-            it.successor
+        let own = tasks.filter(|staying| {
+            staying
+                .successor
                 .is_some_and(|to| to.key == self.reservation.key)
         });
-        own.map(|it| it.write()).collect()
+        own.map(|staying| staying.write()).collect()
     }
 
     /// Returns the agents of the pool's reservations that end when this one starts, or start when it ends.
     pub(super) fn adjacent_agents(&self) -> BTreeSet<&'a str> {
         let all = self.cluster.cache.reservations.iter();
-        let adjacent = all.filter(|it| {
-            it.pool == self.reservation.pool
-                && (it.expires_ms == Some(self.period.start_ms)
-                    || it.starts_ms == Some(self.period.end_ms))
+        let adjacent = all.filter(|other| {
+            other.pool == self.reservation.pool
+                && (other.expires_ms == Some(self.period.start_ms)
+                    || other.starts_ms == Some(self.period.end_ms))
         });
-        adjacent.flat_map(|it| it.all_agents()).collect()
+        adjacent.flat_map(|other| other.all_agents()).collect()
     }
 }

@@ -34,8 +34,8 @@ struct LimitedLevel<'a> {
 impl<'a> BookingQuota<'a> {
     pub(super) fn new(fit: &'a BookingFit<'a>) -> Self {
         let levels = limited_pools(fit).into_iter().map(|pool| {
-            let counts = |it: &CachedReservation| {
-                it.key != fit.reservation.key && is_within(&it.pool, &pool.name)
+            let counts = |other: &CachedReservation| {
+                other.key != fit.reservation.key && is_within(&other.pool, &pool.name)
             };
             let others = ReservedPeaks::new(fit.cluster.cache, fit.cluster.ledger, counts);
             LimitedLevel {
@@ -107,8 +107,8 @@ fn limited_pools<'a>(fit: &BookingFit<'a>) -> Vec<&'a CachedPool> {
     let cache = fit.cluster.cache;
     let pools = self_and_ancestors(&fit.reservation.pool).filter_map(|name| cache.pools.get(name));
     pools
-        .map(|it| &**it)
-        .filter(|it| !it.limits.is_empty())
+        .map(|pool| &**pool)
+        .filter(|pool| !pool.limits.is_empty())
         .collect()
 }
 
@@ -128,10 +128,10 @@ pub(super) fn beyond_limits(
     let amounts: Vec<Resources> = agents.iter().map(amount).collect();
     let mut beyond: Vec<(ObjectName, ReservationObstacle)> = Vec::new();
     for pool in limited_pools(fit) {
-        let counts = |it: &CachedReservation| {
-            it.key != reservation.key
-                && is_within(&it.pool, &pool.name)
-                && (it.starts_ms.is_some() || it.key.namespace == reservation.key.namespace)
+        let counts = |other: &CachedReservation| {
+            other.key != reservation.key
+                && is_within(&other.pool, &pool.name)
+                && (other.starts_ms.is_some() || other.key.namespace == reservation.key.namespace)
         };
         let start = Period::instant(fit.period.start_ms);
         let reserved = reserved_during(cluster.cache, cluster.ledger, start, counts);
@@ -168,7 +168,7 @@ fn unreserved_use(fit: &BookingFit<'_>, pool: &str, chosen: &[String]) -> Resour
             && (task.is_service || !fit.reaches_limit(task))
             && cache
                 .charged_pool(task)
-                .is_some_and(|own| is_within(own, pool))
+                .is_some_and(|charged| is_within(charged, pool))
     };
     let first = fit.reservation.key.sibling("");
     let tasks = cache.tasks.iter_from(&first);
@@ -180,8 +180,8 @@ fn unreserved_use(fit: &BookingFit<'_>, pool: &str, chosen: &[String]) -> Resour
     let mut sum = Resources::default();
     for agent in names.into_iter().filter_map(|name| cache.agents.get(name)) {
         let staying = fit.staying(agent);
-        let own = staying.iter().filter(|it| counts(it.task));
-        let mut used = sum_scalars(own.map(|it| &it.unreserved));
+        let own = staying.iter().filter(|staying| counts(staying.task));
+        let mut used = sum_scalars(own.map(|staying| &staying.unreserved));
         // What does not fit beside the reservation is evicted.
         if chosen.iter().any(|name| **name == *agent.name) {
             let taken = reserved_on(fit.cluster.ledger, fit.reservation, &agent.name);
