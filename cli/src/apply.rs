@@ -126,13 +126,18 @@ impl Applied {
         object: Value,
         mode: WriteMode,
     ) -> Self {
-        let before = before.filter(|_| action == ApplyAction::Configured);
+        let effect = if action == ApplyAction::Configured
+            && let Some(before) = before
+        {
+            effect::describe(&prepared.kind.kind, before, &object, mode)
+        } else {
+            None
+        };
         Self {
             kind: prepared.kind.clone(),
             action,
             location: prepared.location.clone(),
-            effect: before
-                .and_then(|before| effect::describe(&prepared.kind.kind, before, &object, mode)),
+            effect,
             object,
         }
     }

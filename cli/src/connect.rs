@@ -100,9 +100,15 @@ impl ConnectionFlags {
             source,
             files,
         } = self.kubeconfig()?;
-        let source = Some(source).filter(|_| self.context.is_none() && self.servers.is_empty());
+        let is_overridden = self.context.is_some() || !self.servers.is_empty();
+        let source = if is_overridden { None } else { Some(source) };
         let is_implicit = source == Some(KubeconfigSource::Fallback);
-        let implicit_context = kubeconfig.current_context.clone().filter(|_| is_implicit);
+        let implicit_context = if is_implicit {
+            kubeconfig.current_context.clone()
+        } else {
+            None
+        };
+
         let options = KubeConfigOptions {
             context: self.context.clone(),
             ..Default::default()
@@ -204,10 +210,9 @@ impl ConnectionFlags {
 
 /// A stopped cluster and its running copy have the same port and credentials.
 async fn refuse_other_cluster(file: &Path, server: &Uri) -> CliResult {
-    let port = server
-        .port_u16()
-        .filter(|_| server.host() == Some("127.0.0.1"));
-    if let Some(port) = port.filter(|_| local_dirs::is_stopped(file))
+    if server.host() == Some("127.0.0.1")
+        && let Some(port) = server.port_u16()
+        && local_dirs::is_stopped(file)
         && TcpStream::connect((Ipv4Addr::LOCALHOST, port))
             .await
             .is_ok()

@@ -61,12 +61,11 @@ fn match_words(command: &mut Command, words: &mut [OsString]) -> CliResult<ArgMa
             Ok(matches) => return Ok(matches),
             Err(error) => error,
         };
-        let switch = error.get(ContextKind::InvalidArg).map(ToString::to_string);
-        let switch = switch.filter(|_| error.kind() == ErrorKind::TooManyValues);
-        if let Some(switch) = switch
+        if error.kind() == ErrorKind::TooManyValues
+            && let Some(switch) = error.get(ContextKind::InvalidArg).map(ToString::to_string)
             && let Some(word) = words
                 .iter_mut()
-                .find(|it| **it == *format!("{switch}=true"))
+                .find(|word| **word == *format!("{switch}=true"))
         {
             *word = switch.into();
             continue;

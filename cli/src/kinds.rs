@@ -62,9 +62,12 @@ impl DiscoveredKind {
             "/apis"
         };
         let base = format!("{root}/{}", self.api_version());
-        match namespace.filter(|_| self.namespaced).map(path_segment) {
-            Some(namespace) => format!("{base}/namespaces/{namespace}/{}", self.plural),
-            None => format!("{base}/{}", self.plural),
+        if self.namespaced
+            && let Some(namespace) = namespace.map(path_segment)
+        {
+            format!("{base}/namespaces/{namespace}/{}", self.plural)
+        } else {
+            format!("{base}/{}", self.plural)
         }
     }
 

@@ -119,13 +119,16 @@ fn hint(words: &[OsString], flags: &[&str]) -> String {
 fn program(flags: &[&str]) -> String {
     let is_named = flags
         .iter()
-        .any(|it| it.split('=').next() == Some("--kubeconfig"));
-    let loaded = ConnectionFlags::default()
-        .kubeconfig()
-        .ok()
-        .filter(|_| !is_named);
-    let files = loaded.map(|it| it.files).unwrap_or_default().into_iter();
-    let files: Vec<_> = files
+        .any(|flag| flag.split('=').next() == Some("--kubeconfig"));
+    if is_named {
+        return "kubectl".to_owned();
+    }
+
+    let loaded = ConnectionFlags::default().kubeconfig();
+    let files: Vec<_> = loaded
+        .map(|kubeconfig| kubeconfig.files)
+        .unwrap_or_default()
+        .into_iter()
         .map(|file| std::path::absolute(&file).unwrap_or(file))
         .collect();
     match (&files[..], std::env::join_paths(&files)) {

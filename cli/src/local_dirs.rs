@@ -17,10 +17,11 @@ pub(crate) const UP_DATA_DIR_ENV: &str = "STOA_UP_DATA_DIR";
 
 /// Returns the UID and GID of the user who has started this process with sudo.
 pub(crate) fn sudo_user() -> Option<(u32, u32)> {
+    if !geteuid().is_root() {
+        return None;
+    }
     let id = |name| env::var(name).ok()?.parse().ok();
-    id("SUDO_UID")
-        .zip(id("SUDO_GID"))
-        .filter(|_| geteuid().is_root())
+    id("SUDO_UID").zip(id("SUDO_GID"))
 }
 
 /// Returns the nearest `stoa-data`, in the working directory or above it, that `is_wanted` accepts.

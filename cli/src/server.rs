@@ -378,7 +378,9 @@ fn unshared(args: &Args) -> BTreeSet<String> {
 }
 
 fn bootstrap(args: &Args) -> CliResult<ServerBootstrap> {
-    if let (Some(url), Some(token)) = (&args.join, &args.token) {
+    if let Some(url) = &args.join
+        && let Some(token) = &args.token
+    {
         return Ok(ServerBootstrap::Join {
             url: url.clone(),
             token: token.clone(),

@@ -194,7 +194,10 @@ pub fn maintenance_conflict(
             });
         }
         let stays = expected_ms.is_some_and(|stay| now_ms.saturating_add(stay) > from);
-        let from = window.from.as_ref().filter(|_| stays)?.0;
+        if !stays {
+            return None;
+        }
+        let from = window.from.as_ref()?.0;
         Some(format!(
             "goes down for maintenance at {from}, before the task is expected to finish"
         ))

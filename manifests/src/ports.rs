@@ -194,7 +194,9 @@ fn assign_host_ports(spec: &TaskSpec, given: &Ranges) -> Vec<ContainerPort> {
         };
         port.host_port = number.map(i32::from);
         // On the host network nothing is forwarded: the command listens on the host port itself.
-        if let Some(number) = port.host_port.filter(|_| uses_host_network(spec)) {
+        if uses_host_network(spec)
+            && let Some(number) = port.host_port
+        {
             port.container_port = number;
         }
         port

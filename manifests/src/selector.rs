@@ -68,7 +68,9 @@ impl LabelOperator {
 
 /// Integers are compared exactly: an `f64` cannot distinguish two timestamps in nanoseconds.
 fn compare_numbers(left: &str, right: &str) -> Option<Ordering> {
-    if let (Ok(left), Ok(right)) = (left.parse::<i64>(), right.parse::<i64>()) {
+    if let Ok(left) = left.parse::<i64>()
+        && let Ok(right) = right.parse::<i64>()
+    {
         return Some(left.cmp(&right));
     }
     let number = |text: &str| text.trim().parse::<f64>().ok();

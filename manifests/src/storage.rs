@@ -243,9 +243,9 @@ pub fn check_match(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
 ) -> Result<(), &'static str> {
-    let (Some(wanted), Some(offered)) = (&claim.spec, &volume.spec) else {
-        return Err("has no spec");
-    };
+    let wanted = claim.spec.as_ref().ok_or("has no spec")?;
+    let offered = volume.spec.as_ref().ok_or("has no spec")?;
+
     let modes = offered.access_modes.as_deref().unwrap_or_default();
     let is_named = volume_name(claim).is_some() || offered.claim_ref.is_some();
     let is_selected = wanted.selector.as_ref().is_none_or(|selector| {

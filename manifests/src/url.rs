@@ -108,9 +108,10 @@ fn parse_url(text: &str, is_request: bool) -> Result<GoUrl, String> {
     }
     // Three slashes start a path. In a request URI without a scheme, so do two.
     let has_host = !scheme.is_empty() || !is_request && !rest.starts_with("///");
-    let (netloc, path) = match rest.strip_prefix("//").filter(|_| has_host) {
-        Some(after) => after.split_at(after.find('/').unwrap_or(after.len())),
-        None => ("", rest),
+    let (netloc, path) = if has_host && let Some(after) = rest.strip_prefix("//") {
+        after.split_at(after.find('/').unwrap_or(after.len()))
+    } else {
+        ("", rest)
     };
     Ok(GoUrl {
         host: host_without_userinfo(&url.scheme, netloc)?,

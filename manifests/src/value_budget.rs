@@ -153,10 +153,10 @@ fn large_structs(key: &str, value: &Value) -> usize {
         "metrics",
         "tasks",
     ];
-    value
-        .as_array()
-        .filter(|_| LISTS.contains(&key))
-        .map_or(0, Vec::len)
+    if !LISTS.contains(&key) {
+        return 0;
+    }
+    value.as_array().map_or(0, Vec::len)
 }
 
 #[cfg(test)]

@@ -76,12 +76,13 @@ impl RegistryFlags {
     }
 
     fn credential_providers(&self) -> CliResult<Vec<CredentialProvider>> {
-        let (Some(path), Some(dir)) = (
-            &self.image_credential_provider_config,
-            &self.image_credential_provider_bin_dir,
-        ) else {
+        let Some(path) = &self.image_credential_provider_config else {
             return Ok(Vec::new());
         };
+        let Some(dir) = &self.image_credential_provider_bin_dir else {
+            return Ok(Vec::new());
+        };
+
         let unusable = |file: &Path| {
             CliError::usage(format!(
                 "cannot use --image-credential-provider-config {}",

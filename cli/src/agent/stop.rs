@@ -47,12 +47,18 @@ pub(crate) struct AgentLocationFlags {
 
 impl AgentLocationFlags {
     fn data_dir(&self, volumes: ResetVolumes) -> CliResult<PathBuf> {
+        if let Some(dir) = &self.data_dir {
+            return Ok(dir.clone());
+        }
+
         let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
         // An inherited variable must not redirect the command to another agent than the named one.
-        let inherited = variable("STOA_DATA_DIR").filter(|_| self.config.is_none());
-        if let Some(dir) = self.data_dir.clone().or(inherited) {
+        if self.config.is_none()
+            && let Some(dir) = variable("STOA_DATA_DIR")
+        {
             return Ok(dir);
         }
+
         let default = Path::new(DATA_DIR_DEFAULT);
         let packaged = Path::new(config::AGENT_FILE);
         let packaged = (packaged.exists() && !default.exists()).then_some(packaged);

@@ -74,11 +74,12 @@ pub(super) async fn failures(
     let is_certain: Vec<_> = (checked.iter())
         .map(|one| one.is_certain_failure(&checked))
         .collect();
-    let rejected = checked.into_iter().zip(is_certain);
-    failures.extend(rejected.filter_map(|(one, is_certain)| {
-        let error = one.result.err().filter(|_| is_certain)?;
-        Some(single::with_location(cluster, &one.ready, error, options))
-    }));
+    for (dry_run, is_certain) in checked.into_iter().zip(is_certain) {
+        if is_certain && let Err(error) = dry_run.result {
+            let failure = single::with_location(cluster, &dry_run.ready, error, options);
+            failures.push(failure);
+        }
+    }
     failures
 }
 

@@ -141,7 +141,9 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         applied.sort_by_key(|one| positions.get(&one.location));
         print(&applied, form)?;
     }
-    if let (Some(condition), DryRun::None) = (&args.wait, args.dry_run) {
+    if matches!(args.dry_run, DryRun::None)
+        && let Some(condition) = &args.wait
+    {
         wait_for_applied(&cluster, &applied, condition, args.timeout.deadline()).await?;
     }
     bad.map_or(Ok(()), Err)

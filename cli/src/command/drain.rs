@@ -169,14 +169,12 @@ impl DrainTracker {
     fn on_update(&mut self, agent: &Agent) -> Option<DrainUpdate> {
         let name = agent.metadata.name.as_deref()?;
         let last_message = self.0.get_mut(name)?;
-        let Some(drain) = agent
-            .spec
-            .drain
-            .as_ref()
-            .filter(|_| agent.spec.unschedulable)
-        else {
-            let text = format!("agent {name} was uncordoned, which cancelled the drain");
-            return Some(DrainUpdate::Aborted(text));
+        let drain = match &agent.spec.drain {
+            Some(drain) if agent.spec.unschedulable => drain,
+            _ => {
+                let text = format!("agent {name} was uncordoned, which cancelled the drain");
+                return Some(DrainUpdate::Aborted(text));
+            }
         };
         // Until the controller starts this drain, the condition is left over from an earlier one.
         drain.since.as_ref()?;

@@ -133,8 +133,11 @@ fn selector_of(
         "Service" | "ReplicationController" => decode(selector),
         "Deployment" | "ReplicaSet" => {
             let selector: LabelSelector = decode(selector)?;
-            let is_plain = selector.match_expressions.is_none_or(|it| it.is_empty());
-            Ok(selector.match_labels.filter(|_| is_plain))
+            let expressions = selector.match_expressions.unwrap_or_default();
+            if !expressions.is_empty() {
+                return Ok(None);
+            }
+            Ok(selector.match_labels)
         }
         _ => Err(
             CliError::new(format!("{} cannot be exposed", target.label()))

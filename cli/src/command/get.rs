@@ -270,12 +270,19 @@ async fn print_tables(
 async fn warn_of_problems(cluster: &ClusterConnection, args: &Args, targets: &[ResourceArg]) {
     const KINDS: [&str; 3] = ["horizontalpodautoscalers", "ingresses", "services"];
     const TIMEOUT: Duration = Duration::from_secs(3);
-    let is_filtered = args.selector.is_some() || args.field_selector.is_some();
-    for target in targets
-        .iter()
-        .filter(|one| !is_filtered && KINDS.contains(&one.kind.plural.as_str()))
-    {
-        let namespace = Some(&*target.namespace).filter(|_| !args.all_namespaces);
+    if args.selector.is_some() || args.field_selector.is_some() {
+        return;
+    }
+
+    for target in targets {
+        if !KINDS.contains(&target.kind.plural.as_str()) {
+            continue;
+        }
+        let namespace = if args.all_namespaces {
+            None
+        } else {
+            Some(&*target.namespace)
+        };
         let found = timeout(
             TIMEOUT,
             fetch_problems(cluster, namespace, Some(&target.kind.plural)),

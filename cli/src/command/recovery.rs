@@ -106,10 +106,12 @@ async fn list(
     let Some(restore) = &status.restore else {
         return output::line("This cluster was not restored.");
     };
-    let progress = match status.awaits_inventories() {
-        true => " Agents are still reporting, so more may follow.",
-        false if found.is_empty() => " Nothing is held.",
-        false => "",
+    let progress = if status.awaits_inventories() {
+        " Agents are still reporting, so more may follow."
+    } else if found.is_empty() {
+        " Nothing is held."
+    } else {
+        ""
     };
     output::line(&format!("Restored at {:.0}.{progress}", restore.at.0))?;
     if !found.is_empty() {

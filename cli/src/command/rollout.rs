@@ -133,11 +133,15 @@ async fn run_one(
     command: &RolloutCommand,
 ) -> CliResult {
     let object = cluster.fetch(CliRequest::get(one.path())).await?;
-    let view = WorkloadView::read(&object).filter(|_| KINDS.contains(&&*one.kind.kind));
-    let view = view.ok_or_else(|| {
+    let no_rollouts = || {
         CliError::new(format!("{} has no rollouts", one.label()))
             .hint("only Deployments, StatefulSets and DaemonSets have them")
-    })?;
+    };
+    if !KINDS.contains(&&*one.kind.kind) {
+        return Err(no_rollouts());
+    }
+    let view = WorkloadView::read(&object).ok_or_else(no_rollouts)?;
+
     let subject = RolloutSubject { cluster, one, view };
     match *command {
         RolloutCommand::Status {

@@ -185,8 +185,11 @@ async fn create(cluster: &ClusterConnection, kind: WorkKind, object: &Value) -> 
 async fn run_task(args: &Args, mut task: Value, connect: &ConnectionFlags) -> CliResult {
     let streams = args.typing.streams();
     let is_interactive = streams.stdin || streams.tty;
-    let spec = task["spec"].as_object_mut().filter(|_| is_interactive);
-    let inner = spec.map(terminal::install_placeholder).transpose()?;
+    let inner = if is_interactive && let Some(spec) = task["spec"].as_object_mut() {
+        Some(terminal::install_placeholder(spec)?)
+    } else {
+        None
+    };
     references::escape_if_expanded(&mut task);
     if args.dry_run.is_some() {
         return args.print_manifest(&task, "task.stoa.dev");

@@ -110,9 +110,7 @@ impl TaintChanges {
         if let Some(Taint { key, .. }) = self.removed.iter().find(|change| !exists(change)) {
             return Err(format!("has no such taint with the key {key:?}"));
         }
-        if let Some(Taint { key, effect, .. }) =
-            self.added.iter().find(exists).filter(|_| !overwrite)
-        {
+        if !overwrite && let Some(Taint { key, effect, .. }) = self.added.iter().find(exists) {
             return Err(format!(
                 "already has the taint {key}:{effect}: pass --overwrite to replace it"
             ));

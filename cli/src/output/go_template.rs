@@ -44,9 +44,8 @@ impl FromStr for GoTemplate {
                 |text| parse_path(text, 0).ok_or(format!("{{{{{action}}}}} is not supported"));
             if let Ok(text) = serde_json::from_str(action) {
                 parts.push(GoTemplatePart::Text(text));
-            } else if let Some(list) = action
-                .strip_prefix("range ")
-                .filter(|_| open.len() < DEPTH_MAX)
+            } else if open.len() < DEPTH_MAX
+                && let Some(list) = action.strip_prefix("range ")
             {
                 open.push((path(list)?, std::mem::take(&mut parts)));
             } else if action == "end" {
@@ -72,7 +71,11 @@ impl FromStr for GoTemplate {
 
 /// Parses `.a.b`, `index PATH 0 "key"` or `(PATH).a.b`.
 fn parse_path(text: &str, depth: usize) -> Option<Vec<Value>> {
-    let text = Some(text.trim()).filter(|_| depth < DEPTH_MAX)?;
+    if depth >= DEPTH_MAX {
+        return None;
+    }
+
+    let text = text.trim();
     if let Some(arguments) = text.strip_prefix("index ").map(str::trim) {
         let after_parentheses = arguments.rfind(')').unwrap_or(0);
         let end = after_parentheses + arguments[after_parentheses..].find(' ')?;

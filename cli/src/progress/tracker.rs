@@ -267,8 +267,10 @@ impl ProgressTracker {
             }
         });
         entry.observed = Some(seen);
-        let blocked = entry.blocking_dependency().filter(|_| !was_blocked);
-        blocked.map(|unmet| blocked::line(&key, unmet)).or(line)
+        if !was_blocked && let Some(unmet) = entry.blocking_dependency() {
+            return Some(blocked::line(&key, unmet));
+        }
+        line
     }
 
     fn on_task_delete(&mut self, key: &TrackedKey) -> Option<ProgressLine> {

@@ -77,8 +77,12 @@ pub(super) async fn check() -> HostFinding {
     let response = timeout(TIMEOUT, call_systemd("get-property", "Version")).await;
     let uid = geteuid().as_raw();
     let manager = format!("{CGROUP_ROOT}/user.slice/user-{uid}.slice/user@{uid}.service");
-    let controllers = fs::read_to_string(format!("{manager}/cgroup.controllers")).ok();
-    let Some(controllers) = controllers.filter(|_| matches!(response, Ok(Ok(())))) else {
+    let controllers = if matches!(response, Ok(Ok(()))) {
+        fs::read_to_string(format!("{manager}/cgroup.controllers")).ok()
+    } else {
+        None
+    };
+    let Some(controllers) = controllers else {
         let message = "this user gets no cgroup, so limits on CPU and memory are not enforced";
         return Warning.finding("cgroups", message, REMEDY);
     };

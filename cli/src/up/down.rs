@@ -84,16 +84,15 @@ fn stop_deleted(layout: &UpDataDir, deletes: bool) -> CliResult<String> {
     let was_running = deleted::stop(layout)?;
     let leftovers = deleted::agent_dirs(layout);
     // The mounts of a rootless agent have ended with its namespace.
-    for dir in leftovers
-        .iter()
-        .filter(|_| (was_running || deletes) && geteuid().is_root())
-    {
-        layout.open_lock(&dir.join("lock"))?;
-        ownership::take_agents(std::slice::from_ref(dir));
-        let reset = HolderRequest::Reset(dir.into()).perform();
-        reset.map_err(|cause| {
-            CliError::new(format!("cannot reset {}", dir.display())).with_cause(cause)
-        })?;
+    if (was_running || deletes) && geteuid().is_root() {
+        for dir in &leftovers {
+            layout.open_lock(&dir.join("lock"))?;
+            ownership::take_agents(std::slice::from_ref(dir));
+            let reset = HolderRequest::Reset(dir.into()).perform();
+            reset.map_err(|cause| {
+                CliError::new(format!("cannot reset {}", dir.display())).with_cause(cause)
+            })?;
+        }
     }
     if deletes && !leftovers.is_empty() {
         remove_agent_dirs(&leftovers)?;

@@ -110,7 +110,8 @@ impl UpSession<'_> {
                     open = !done;
                     if done {
                         self.interrupted.run_until_cancelled(Box::pin(progress.finish())).await;
-                        let (noun, summary) = (progress.noun(), progress.summary());
+                        let noun = progress.noun();
+                        let summary = progress.summary();
                         progress.print_message(&format!("all {noun} done: {summary}"));
                     }
                 }

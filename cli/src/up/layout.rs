@@ -267,8 +267,12 @@ impl UpDataDir {
         let old = fs::symlink_metadata(path);
         let old = old.ok().filter(fs::Metadata::is_file);
         let mode = old.as_ref().map_or(new_mode, MetadataExt::mode);
-        let owner = old.filter(|_| geteuid().is_root());
-        let owner = sudo_user().or(owner.map(|old| (old.uid(), old.gid())));
+        let owner = if geteuid().is_root() {
+            sudo_user().or(old.map(|old| (old.uid(), old.gid())))
+        } else {
+            None
+        };
+
         let write = || {
             let _is_absent = fs::remove_file(&fresh);
             let mut options = OpenOptions::new();

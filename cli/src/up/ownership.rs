@@ -56,7 +56,10 @@ fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 /// Records that root now runs the agents, if this process is root's.
 pub(super) fn take_agents(agent_dirs: &[PathBuf]) {
-    for dir in agent_dirs.iter().filter(|_| geteuid().is_root()) {
+    if !geteuid().is_root() {
+        return;
+    }
+    for dir in agent_dirs {
         // The owner of this file is the user who may reset the agent.
         let _has_never_run = lchown(dir.join("lock"), Some(0), Some(0));
     }

@@ -268,12 +268,15 @@ impl LocalClusterPlan {
 
     /// Returns the lines with the addresses of the Mesos API and the Ingress.
     pub(crate) fn endpoints(&self) -> String {
-        let ingress = self.ingress.filter(|_| !self.agents.is_empty());
-        let ingress = ingress.map(|[http, https]| {
+        let ingress = if !self.agents.is_empty()
+            && let Some([http, https]) = self.ingress
+        {
             format!("\n  ingress     http://127.0.0.1:{http} https://127.0.0.1:{https}")
-        });
+        } else {
+            String::new()
+        };
         let mesos = self.mesos_addresses();
-        format!("  mesos       {mesos}{}", ingress.unwrap_or_default())
+        format!("  mesos       {mesos}{ingress}")
     }
 
     /// Returns the Mesos API addresses, e.g. `127.0.0.1:5050,127.0.0.1:5049`.

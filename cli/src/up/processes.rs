@@ -99,11 +99,14 @@ impl LocalProcesses {
     /// Creates the namespaces in which the agents run containers without root. Returns lines about
     /// what the host lacks.
     pub(crate) fn start_namespaces(&mut self, is_wanted: bool) -> Vec<String> {
+        if self.plan.agents.is_empty() {
+            return Vec::new();
+        }
         let range = self
             .plan
             .service_cidr
             .filter(|range| range.parts().0.is_loopback());
-        let Some(range) = range.filter(|_| !self.plan.agents.is_empty()) else {
+        let Some(range) = range else {
             return Vec::new();
         };
         if !is_wanted {
@@ -309,9 +312,8 @@ fn agent_command(
     flag("--data-dir", layout.data(&planned.name).into());
     flag("--server", urls.join(",").into());
     flag("--listen", format!("127.0.0.1:{}", planned.port).into());
-    if let Some([http, https]) = plan
-        .ingress
-        .filter(|_| plan.agents.first() == Some(planned))
+    if plan.agents.first() == Some(planned)
+        && let Some([http, https]) = plan.ingress
     {
         flag("--ingress-http", format!("127.0.0.1:{http}").into());
         flag("--ingress-https", format!("127.0.0.1:{https}").into());

@@ -166,9 +166,11 @@ pub(super) fn child_of_up(pid: Pid) -> Option<(OsString, PathBuf)> {
         .split(|byte| *byte == 0)
         .map(OsStr::from_bytes)
         .collect();
-    let role = words
-        .get(1)
-        .filter(|_| words.get(2).is_some_and(|it| *it == "--exit-with-parent"))?;
+    if *words.get(2)? != "--exit-with-parent" {
+        return None;
+    }
+
+    let role = words.get(1)?;
     let dir = words.windows(2).find(|pair| pair[0] == "--data-dir")?;
     Some((role.into(), Path::new(dir[1]).parent()?.to_owned()))
 }

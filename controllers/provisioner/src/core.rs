@@ -159,7 +159,7 @@ impl Provisioner {
             self.listing = Some(expected.map(|(name, _)| name.clone()).collect());
             actions.push(ProvisionAction::ListHosts);
         }
-        if let Some(interval_ms) = self.settings.status_interval_ms.filter(|_| is_holder) {
+        if is_holder && let Some(interval_ms) = self.settings.status_interval_ms {
             actions.extend(self.due_checks(interval_ms, now_ms));
         }
         actions
@@ -210,10 +210,11 @@ impl Provisioner {
     #[must_use]
     pub fn next_ms(&self, now_ms: u64) -> Option<u64> {
         let retries = self.hosts.values().filter_map(|host| host.next_ms(now_ms));
-        let lease_ms = self
-            .lease
-            .next_ms(now_ms)
-            .filter(|_| !self.is_shutting_down);
+        let lease_ms = if self.is_shutting_down {
+            None
+        } else {
+            self.lease.next_ms(now_ms)
+        };
         let checks = self.checks.values().flatten().copied();
         let checks = checks.filter(|due_ms| now_ms < *due_ms);
         retries

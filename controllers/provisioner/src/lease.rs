@@ -132,7 +132,11 @@ impl GroupLease {
 
     /// Returns the patch that is due.
     pub(crate) fn poll(&mut self, now_ms: u64) -> Option<Value> {
-        let version = self.version.filter(|_| self.sent_ms.is_none())?;
+        if self.sent_ms.is_some() {
+            return None;
+        }
+
+        let version = self.version?;
         let at = i64::try_from(now_ms)
             .ok()
             .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());

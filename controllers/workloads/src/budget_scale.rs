@@ -47,24 +47,28 @@ impl WorkloadController for BudgetScaleController {
         queue: &mut Vec<NamespacedName>,
     ) {
         if let ObjectChange::Deployment(owner) = change {
-            self.observe_workload(owner, queue, |it| {
-                let spec = it.spec.as_ref()?;
+            self.observe_workload(owner, queue, |deployment| {
+                let spec = deployment.spec.as_ref()?;
                 WantedPods::new(spec.replicas?, &spec.template)
             });
         } else if let ObjectChange::ReplicaSet(owner) = change {
-            self.observe_workload(owner, queue, |it| {
-                let is_counted = it.controller().is_none_or(|own| own.kind != "Deployment");
-                let spec = it.spec.as_ref().filter(|_| is_counted)?;
+            self.observe_workload(owner, queue, |set| {
+                if let Some(controller) = set.controller()
+                    && controller.kind == "Deployment"
+                {
+                    return None;
+                }
+                let spec = set.spec.as_ref()?;
                 WantedPods::new(spec.replicas?, spec.template.as_ref()?)
             });
         } else if let ObjectChange::StatefulSet(owner) = change {
-            self.observe_workload(owner, queue, |it| {
-                let spec = it.spec.as_ref()?;
+            self.observe_workload(owner, queue, |set| {
+                let spec = set.spec.as_ref()?;
                 WantedPods::new(spec.replicas?, &spec.template)
             });
         } else if let ObjectChange::ReplicationController(owner) = change {
-            self.observe_workload(owner, queue, |it| {
-                let spec = it.spec.as_ref()?;
+            self.observe_workload(owner, queue, |controller| {
+                let spec = controller.spec.as_ref()?;
                 WantedPods::new(spec.replicas?, spec.template.as_ref()?)
             });
         } else if let ObjectChange::PodDisruptionBudget(budget) = change {

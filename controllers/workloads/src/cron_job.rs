@@ -138,10 +138,13 @@ impl<'a> CronJobSync<'a> {
 
     /// Deletes the oldest Jobs that have ended with this condition.
     fn delete_history(&mut self, type_: &str, limit: Option<i32>) {
-        let limit = limit.and_then(|limit| usize::try_from(limit).ok());
-        let Some(limit) = limit.filter(|_| self.context.failure.is_none()) else {
+        if self.context.failure.is_some() {
+            return;
+        }
+        let Some(limit) = limit.and_then(|limit| usize::try_from(limit).ok()) else {
             return;
         };
+
         let mut ended = self.jobs.clone();
         ended.retain(|job| {
             !job.is_terminating() && final_condition(job).is_some_and(|end| end.type_ == type_)

@@ -79,12 +79,17 @@ impl WorkloadController for EphemeralClaimController {
 
 /// Returns the name and the template of each ephemeral volume, if the Pod has yet to start.
 fn templates(pod: &CachedPod) -> impl Iterator<Item = (&str, &PersistentVolumeClaimTemplate)> {
-    let spec = pod.spec.iter().filter(|_| pods::is_pending(pod));
-    spec.flat_map(|spec| spec.volumes.iter().flatten())
-        .filter_map(|volume| {
-            let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
-            Some((volume.name.as_str(), template))
-        })
+    let volumes = if pods::is_pending(pod)
+        && let Some(spec) = &pod.spec
+    {
+        spec.volumes.as_deref().unwrap_or_default()
+    } else {
+        &[]
+    };
+    volumes.iter().filter_map(|volume| {
+        let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
+        Some((volume.name.as_str(), template))
+    })
 }
 
 #[cfg(test)]

@@ -147,9 +147,8 @@ impl WorkloadController for PeerSetController {
         };
         let stored = cache.peer_sets.get(key);
         let reported = stored.map_or(0, |set| set.spec.unprotected);
-        if let Some(first) = unprotected
-            .first()
-            .filter(|_| wanted.unprotected > reported)
+        if wanted.unprotected > reported
+            && let Some(first) = unprotected.first()
         {
             let text = format!(
                 "the policy has no effect on {} of the Pods and Tasks that it selects, such as {first}: \

@@ -138,7 +138,10 @@ impl<'a> RecoveryView<'a> {
     /// Returns the state if a decision rests on it. The plan must fail if it has changed, because the
     /// cache may not show a new hold yet.
     pub(crate) fn relied_on(&self) -> Option<&'a RecoveryState> {
-        self.state().filter(|_| self.was_read.get())
+        if !self.was_read.get() {
+            return None;
+        }
+        self.state()
     }
 
     fn status(&self) -> Option<&'a RecoveryStatus> {

@@ -277,19 +277,22 @@ impl ReplicatedPods<'_> {
         let mut all = self.status.conditions.clone().unwrap_or_default();
         // The first message stays, because each retry names another Pod.
         let reason = rejection.map(|(reason, _)| reason);
-        all.retain(|one| {
-            one.type_ != REPLICA_FAILURE || reason.is_some() && one.reason.as_deref() == reason
+        all.retain(|condition| {
+            condition.type_ != REPLICA_FAILURE
+                || reason.is_some() && condition.reason.as_deref() == reason
         });
-        let is_reported = all.iter().any(|one| one.type_ == REPLICA_FAILURE);
-        all.extend(rejection.filter(|_| !is_reported).map(|(reason, message)| {
-            ReplicaSetCondition {
+        let is_reported = all
+            .iter()
+            .any(|condition| condition.type_ == REPLICA_FAILURE);
+        if !is_reported && let Some((reason, message)) = rejection {
+            all.push(ReplicaSetCondition {
                 type_: REPLICA_FAILURE.to_owned(),
                 status: "True".to_owned(),
                 reason: Some(reason.to_owned()),
                 message: Some(message.to_owned()),
                 last_transition_time: Some(Time(context.now)),
-            }
-        }));
+            });
+        }
         (!all.is_empty()).then_some(all)
     }
 }

@@ -298,13 +298,13 @@ impl<'a> StatefulSetSync<'a> {
     /// Deletes the highest outdated Pod, once all above it are available. With a larger
     /// `maxUnavailable`, deletes as many as that leaves of it.
     fn update_next(&self, batch: &mut PodBatch<'_, StatefulSet>) {
+        if !self.is_rolling() {
+            return;
+        }
+
         let start = self.partition().min(self.ordinals.end);
         let end = self.ordinals.end;
-        let updated = self
-            .pods
-            .range(start..end)
-            .rev()
-            .filter(|_| self.is_rolling());
+        let updated = self.pods.range(start..end).rev();
         let mut outdated = updated.filter(|(_, pod)| {
             pods::is_active(pod) && pod.label(REVISION_LABEL) != Some(&self.history.name)
         });
@@ -411,11 +411,11 @@ impl<'a> StatefulSetSync<'a> {
         let updated = count_of(update);
         let is_done = self.is_rolling()
             && [all, ready, updated] == [nonzero(self.ordinals.end - self.ordinals.start); 3];
-        let current = self
-            .previous
-            .as_ref()
-            .filter(|_| !is_done)
-            .map_or(update, |(name, _)| name);
+        let current: &str = if !is_done && let Some((name, _)) = &self.previous {
+            name
+        } else {
+            update
+        };
         StatefulSetStatus {
             observed_generation: self.set.metadata.generation,
             replicas: all.unwrap_or(0),

@@ -165,10 +165,11 @@ impl SyncQueue {
 
     /// Returns how many objects the key's next plan may create, and the failure that it should report.
     pub(crate) fn limits(&self, key: &SyncKey, now: Timestamp) -> (usize, Option<&WriteFailure>) {
-        self.retries.get(key).map_or((BATCH_MAX, None), |retry| {
-            let failure = retry.failure.as_ref().filter(|_| now < retry.until);
-            (retry.creates_max, failure)
-        })
+        match self.retries.get(key) {
+            Some(retry) if now < retry.until => (retry.creates_max, retry.failure.as_ref()),
+            Some(retry) => (retry.creates_max, None),
+            None => (BATCH_MAX, None),
+        }
     }
 
     /// Records that the key was reconciled, and whether its plan is being sent.

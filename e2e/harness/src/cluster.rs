@@ -126,7 +126,7 @@ impl TestCluster {
         let text = files
             .into_iter()
             .find_map(|file| std::fs::read_to_string(file).ok());
-        text.map(|t| t.trim().to_owned())
+        text.map(|token| token.trim().to_owned())
             .ok_or_else(|| TestError::new(format!("no server wrote tokens/{role}")))
     }
 

@@ -63,10 +63,12 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
     if args.promises {
         return Ok(check_promises(args, from, to));
     }
-    let (flag, run_seed): (_, SeedRun) = match args.agent_groups {
-        true => (" --agent-groups", run_history),
-        false if args.pipelines => (" --pipelines", run_pipeline),
-        false => ("", audit_seed),
+    let (flag, run_seed): (_, SeedRun) = if args.agent_groups {
+        (" --agent-groups", run_history)
+    } else if args.pipelines {
+        (" --pipelines", run_pipeline)
+    } else {
+        ("", audit_seed)
     };
     match first_failure(from, to, args.threads.max(1), run_seed) {
         None => {
@@ -153,11 +155,14 @@ pub(super) fn first_failure(
 
 /// Runs all seeds and prints the tables, or prints the steps of a single seed.
 fn check_promises(args: &Args, from: u64, to: u64) -> ExitCode {
-    let (flag, case_of): (_, fn(u64) -> PromiseCase) = match args.time {
-        true => (" --time", PromiseCase::in_time),
-        false if args.offers => (" --offers", PromiseCase::of_offers),
-        false if args.tenants => (" --tenants", PromiseCase::of_tenants),
-        false => ("", PromiseCase::new),
+    let (flag, case_of): (_, fn(u64) -> PromiseCase) = if args.time {
+        (" --time", PromiseCase::in_time)
+    } else if args.offers {
+        (" --offers", PromiseCase::of_offers)
+    } else if args.tenants {
+        (" --tenants", PromiseCase::of_tenants)
+    } else {
+        ("", PromiseCase::new)
     };
     if to - from == 1 {
         let case = case_of(from);

@@ -147,15 +147,14 @@ pub(crate) fn trials() -> Vec<Trial> {
     let trial = |tutorial: Tutorial| {
         let name = images.test_name(tutorial.name, "images");
         let name = Prerequisite::program("kubectl").test_name(&name, "kubectl");
-        let client = match tutorial.needs_python() {
-            true => Prerequisite::pypi(),
-            false
-                if matches!(tutorial.pages, [DEVELOP_PAGE | SLURM_PAGE])
-                    && matches!(images, Prerequisite::Missing(_)) =>
-            {
-                images.clone()
-            }
-            false => Prerequisite::program("curl"),
+        let client = if tutorial.needs_python() {
+            Prerequisite::pypi()
+        } else if matches!(tutorial.pages, [DEVELOP_PAGE | SLURM_PAGE])
+            && matches!(images, Prerequisite::Missing(_))
+        {
+            images.clone()
+        } else {
+            Prerequisite::program("curl")
         };
         client.trial(&name, move |_| {
             if has_namespaces {

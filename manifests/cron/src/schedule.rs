@@ -110,7 +110,10 @@ impl Schedule {
             ScheduleRule::Every { period_s } => {
                 let elapsed_s = self.start_s.map_or(0, |start_s| after_s - start_s);
                 let next_s = after_s - elapsed_s.rem_euclid(period_s) + period_s;
-                timestamp(next_s).filter(|_| self.end_s.is_none_or(|end_s| next_s <= end_s))
+                if self.end_s.is_some_and(|end_s| next_s > end_s) {
+                    return None;
+                }
+                timestamp(next_s)
             }
         }
     }

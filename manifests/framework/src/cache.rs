@@ -124,10 +124,10 @@ impl FrameworkCache {
     }
 
     fn group(&self, gang: &GangId) -> Option<&TaskGroup> {
-        self.groups
-            .records()
-            .get(&gang.name)
-            .filter(|_| gang.pod_count.is_none())
+        if gang.pod_count.is_some() {
+            return None;
+        }
+        self.groups.records().get(&gang.name)
     }
 }
 

@@ -201,16 +201,17 @@ impl<'a> OfferSearch<'a> {
         task: &Task,
         offer: &AgentOffer,
     ) -> Option<(Resources, Option<usize>)> {
-        offer
-            .spec()
-            .reservation
-            .as_ref()
-            .filter(|_| self.unit.tasks.len() == 1)?;
+        if self.unit.tasks.len() != 1 || offer.spec().reservation.is_none() {
+            return None;
+        }
         if Resources::min(&offer.free, &self.unit.resources()).is_zero() {
             return None;
         }
-        let is_partner = |it: &AgentOffer| {
-            it.spec().reservation.is_none() && it.launches.is_empty() && offer.may_absorb(it)
+
+        let is_partner = |other: &AgentOffer| {
+            other.spec().reservation.is_none()
+                && other.launches.is_empty()
+                && offer.may_absorb(other)
         };
         let partner = self.offers.iter().position(is_partner)?;
         let both = offer.free.saturating_add(&self.offers[partner].free);

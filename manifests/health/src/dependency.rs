@@ -38,27 +38,39 @@ impl UnmetDependency {
     /// Like [`Self::among`], for a task. There are none unless it is pending.
     #[must_use]
     pub fn of_task(task: &Task) -> Vec<Self> {
-        let status = task.status.as_ref();
-        let waits = || status.is_none_or(|it| applies_to_next_run(&task.spec, it));
-        let Some(after) = task.spec.after.as_ref().filter(|_| waits()) else {
+        let Some(after) = &task.spec.after else {
             return Vec::new();
         };
-        let conditions = status.map(|it| &it.conditions[..]).unwrap_or_default();
+        let status = task.status.as_ref();
+        if status.is_some_and(|status| !applies_to_next_run(&task.spec, status)) {
+            return Vec::new();
+        }
+
+        let conditions = status
+            .map(|status| &status.conditions[..])
+            .unwrap_or_default();
         Self::among(after.dependencies(WorkKind::Task), conditions)
     }
 
     /// Like [`Self::among`], for a group. There are none while all its tasks run or have ended.
     #[must_use]
     pub fn of_group(group: &TaskGroup) -> Vec<Self> {
-        let status = group.status.as_ref();
-        let waits = status.is_none_or(|it| {
-            let started = usize::try_from(it.running + it.finished + it.failed).unwrap_or_default();
-            it.members.is_empty() || started < it.members.len()
-        });
-        let Some(after) = group.spec.after.as_ref().filter(|_| waits) else {
+        let Some(after) = &group.spec.after else {
             return Vec::new();
         };
-        let conditions = status.map(|it| &it.conditions[..]).unwrap_or_default();
+        let status = group.status.as_ref();
+        let waits = status.is_none_or(|status| {
+            let started = usize::try_from(status.running + status.finished + status.failed)
+                .unwrap_or_default();
+            status.members.is_empty() || started < status.members.len()
+        });
+        if !waits {
+            return Vec::new();
+        }
+
+        let conditions = status
+            .map(|status| &status.conditions[..])
+            .unwrap_or_default();
         Self::among(after.dependencies(WorkKind::TaskGroup), conditions)
     }
 

@@ -220,12 +220,13 @@ impl WorkloadView {
 
     /// Returns the condition that reports the workload's failure, if it has failed.
     pub fn failure(&self) -> Option<&Condition> {
-        let mut conditions = self.status.conditions.iter();
-        let failure = conditions.find(|one| {
-            (one.kind == "Failed" && one.status == "True")
-                || one.reason.as_deref() == Some("ProgressDeadlineExceeded")
-        });
-        failure.filter(|_| self.is_observed())
+        if !self.is_observed() {
+            return None;
+        }
+        self.status.conditions.iter().find(|condition| {
+            (condition.kind == "Failed" && condition.status == "True")
+                || condition.reason.as_deref() == Some("ProgressDeadlineExceeded")
+        })
     }
 
     /// Returns the dependencies that keep a Job from starting, the decisive one first.

@@ -165,7 +165,9 @@ fn endpoint(item: SourceField<'_>, network: MarathonNetwork) -> RequestedPort<'_
     let host_port = item.get("hostPort").port();
     let mut port = RequestedPort::read(item, "containerPort");
     port.host_port = host_port.or((network != MarathonNetwork::Container).then_some(0));
-    if let Some(fixed @ 1..) = host_port.filter(|_| network == MarathonNetwork::Host) {
+    if network == MarathonNetwork::Host
+        && let Some(fixed @ 1..) = host_port
+    {
         port.number = fixed;
     }
     port

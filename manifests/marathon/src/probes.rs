@@ -109,7 +109,10 @@ fn checked_port(check: &SourceField<'_>, ports: &PodPorts<'_>) -> Option<IntOrSt
     }
     let name = check.get("portName");
     let index = check.get("portIndex");
-    if let Some(text) = name.text().filter(|_| !index.is_present()) {
+    // Read the name first, so that a malformed one is reported even if the index overrides it.
+    if let Some(text) = name.text()
+        && !index.is_present()
+    {
         return ports.named(&name, &text).map(by_name);
     }
     let number = index.count().unwrap_or(0);

@@ -80,14 +80,12 @@ impl TemplateBuilder {
         if self.has_image && !self.uris.is_empty() {
             text = text.replace(MESOS_SANDBOX, STOA_SANDBOX);
         }
-        let names = ["leader.mesos", "master.mesos", ".thisdcos.directory"];
+        let mut names = vec!["leader.mesos", "master.mesos", ".thisdcos.directory"];
         // A process of the host uses the host's name servers.
-        let of_apps = Some(".marathon.mesos").filter(|_| !self.has_image);
-        if let Some(name) = names
-            .into_iter()
-            .chain(of_apps)
-            .find(|name| text.contains(name))
-        {
+        if !self.has_image {
+            names.push(".marathon.mesos");
+        }
+        if let Some(name) = names.into_iter().find(|name| text.contains(name)) {
             field.warn(format!(
                 "no name that ends in {name} resolves in Stoa; use the app's Service"
             ));

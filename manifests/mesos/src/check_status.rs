@@ -37,7 +37,11 @@ pub(crate) fn add(status: &mut MesosTaskStatus, from: &TaskStatus, info: &Value)
     if info.get("command").is_none() || from.agent.is_none() {
         return;
     }
-    status.healthy = from.healthy.filter(|_| !from.state.is_terminal());
+    status.healthy = if from.state.is_terminal() {
+        None
+    } else {
+        from.healthy
+    };
     let reason = from.reason.as_deref();
     if from.state == TaskState::Failed && reason == Some("Unhealthy") {
         (status.state, status.healthy) = ("TASK_KILLED".into(), Some(false));

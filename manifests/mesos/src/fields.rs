@@ -77,7 +77,10 @@ impl FieldRow {
         let is_empty =
             found.is_null() || found == "" || found.as_array().is_some_and(Vec::is_empty);
         let is_set = self.value.map_or(!is_empty, |value| found == value);
-        let reason = self.rejection.filter(|_| is_set)?;
+        if !is_set {
+            return None;
+        }
+        let reason = self.rejection?;
         Some(format!("{}: {reason}", self.path))
     }
 }

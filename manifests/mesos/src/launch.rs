@@ -193,7 +193,8 @@ impl SpecDraft {
             finite.map(|(name, limit)| json!({"name": name, "scalar": {"value": limit.value}}));
         let mut limits = amounts::from_mesos(&finite.collect())?;
         let exact = |list: &ResourceList| list.exact().unwrap_or_default();
-        let (exact_limits, requests): (Resources, Resources) = (exact(&limits), exact(requested));
+        let exact_limits: Resources = exact(&limits);
+        let requests = exact(requested);
         for (name, limit) in exact_limits.scalars() {
             if limit < requests.get(name) {
                 return Err(format!("Task's limit of '{name}' is below its request"));

@@ -19,11 +19,14 @@ pub fn add(status: &mut MesosTaskStatus, from: &TaskStatus, mesos: &MesosTask) {
         return;
     }
     // As in Mesos, a joined network is reported with its name, labels and port mappings.
-    let joined = mesos.task.as_ref().filter(|_| from.address.is_some());
-    let joined = joined.and_then(|info| {
+    let joined = if from.address.is_some()
+        && let Some(info) = &mesos.task
+    {
         let own = info.pointer("/container/network_infos/0");
         own.or_else(|| info.pointer("/executor/container/network_infos/0"))
-    });
+    } else {
+        None
+    };
     let mut network = NetworkRequest::from(joined.cloned().unwrap_or_default());
     let protocol = if ip.contains(':') { "IPv6" } else { "IPv4" };
     network.ip_addresses = vec![json!({"protocol": protocol, "ip_address": ip})];

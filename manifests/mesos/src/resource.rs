@@ -170,9 +170,13 @@ impl ReservationStack {
     /// Writes the stack into a `Resource`. Clients without `RESERVATION_REFINEMENT` read `role` and
     /// `reservation`, which cannot express a refinement.
     fn write(&self, resource: &mut Value, format: ResourceFormat) {
-        let (Some(top), Some(fields)) = (self.0.last(), resource.as_object_mut()) else {
+        let Some(top) = self.0.last() else {
             return;
         };
+        let Some(fields) = resource.as_object_mut() else {
+            return;
+        };
+
         if format != ResourceFormat::Role {
             fields.insert("reservations".to_owned(), json!(self.0));
         }

@@ -164,7 +164,11 @@ pub fn from_status(
     });
     let reason = eviction_reason(from).or_else(|| from.reason.as_deref().and_then(mesos_reason));
     let reported = reported_state(from);
-    let lost_at = last_change_time(from).filter(|_| reported == TaskState::Unreachable);
+    let lost_at = if reported == TaskState::Unreachable {
+        last_change_time(from)
+    } else {
+        None
+    };
     let mut status = MesosTaskStatus {
         task_id: Some(id.into()),
         agent_id: from.agent.as_deref().or_else(requested).map(MesosId::from),

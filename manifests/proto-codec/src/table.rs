@@ -236,9 +236,10 @@ fn parse_field(
     types: &BTreeMap<&str, ProtoFieldType>,
 ) -> Result<ProtoField, &'static str> {
     let mut parts = word.splitn(4, ' ');
-    let (Some(name), Some(number), Some(type_)) = (parts.next(), parts.next(), parts.next()) else {
-        return Err(word);
-    };
+    let name = parts.next().ok_or(word)?;
+    let number = parts.next().ok_or(word)?;
+    let type_ = parts.next().ok_or(word)?;
+
     let marked = [
         ("[]", ProtoCardinality::Repeated),
         ("{}", ProtoCardinality::Map),

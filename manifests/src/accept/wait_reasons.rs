@@ -18,13 +18,15 @@ impl WaitReasons {
     /// Returns the reasons of a framework. Those of a lost scheduler no longer hold.
     #[must_use]
     pub fn of(framework: &Framework) -> Self {
-        let is_alive = framework
-            .status
-            .iter()
-            .all(|it| it.scheduler_lost_at.is_none());
-        let annotations = framework.metadata.annotations.as_ref().filter(|_| is_alive);
+        if let Some(status) = &framework.status
+            && status.scheduler_lost_at.is_some()
+        {
+            return Self::default();
+        }
+
+        let annotations = framework.metadata.annotations.as_ref();
         let text = annotations.and_then(|all| all.get(Self::ANNOTATION));
-        text.and_then(|it| codec::from_str(it).ok())
+        text.and_then(|text| codec::from_str(text).ok())
             .unwrap_or_default()
     }
 

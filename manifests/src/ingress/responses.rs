@@ -155,7 +155,11 @@ impl CorsPolicy {
                 })
             }
         };
-        origin.filter(|_| self.origins.iter().any(matches))
+        if self.origins.iter().any(matches) {
+            origin
+        } else {
+            None
+        }
     }
 }
 

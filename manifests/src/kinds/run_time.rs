@@ -84,7 +84,11 @@ impl RunTime {
     /// as it is. `is_service` says that the task restarts whenever it ends.
     #[must_use]
     pub fn imposed(self, own: Option<Span>, is_service: bool) -> Option<Span> {
-        let default = self.default.filter(|_| own.is_none() && !is_service);
+        let default = if own.is_none() && !is_service {
+            self.default
+        } else {
+            None
+        };
         let shortest = default.into_iter().chain(self.max).min();
         shortest.filter(|limit| own.is_none_or(|own| *limit < own))
     }
@@ -176,8 +180,12 @@ impl Task {
     #[must_use]
     pub fn grace_period(&self) -> Span {
         let own = self.spec.grace_period();
-        let bound = self.max_grace_period().filter(|_| self.is_preempted());
-        bound.map_or(own, |bound| own.min(bound))
+        if self.is_preempted()
+            && let Some(bound) = self.max_grace_period()
+        {
+            return own.min(bound);
+        }
+        own
     }
 }
 

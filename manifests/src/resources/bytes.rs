@@ -30,7 +30,11 @@ pub(super) fn round_up_bytes(text: &str, amount: Milli) -> Result<Milli, Quantit
 #[must_use]
 pub(crate) fn suspicious_amount_warning(name: &str, amount: &Amount) -> Option<String> {
     let name = canonical(name);
-    let text = amount.text().ok().filter(|_| is_byte_resource(name))?;
+    if !is_byte_resource(name) {
+        return None;
+    }
+
+    let text = amount.text().ok()?;
     let bytes = text.parse::<Milli>().ok()?.get() / 1_000;
     if bytes == 0 || bytes >= PLAUSIBLE_BYTES_MIN {
         return None;

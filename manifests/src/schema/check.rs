@@ -150,17 +150,17 @@ fn validate_number(
         ));
     };
     if let Some(min) = schema.minimum {
-        match schema.exclusive_minimum {
-            true if number <= min => refuse("greater than", min),
-            false if number < min => refuse("greater than or equal to", min),
-            true | false => {}
+        if schema.exclusive_minimum && number <= min {
+            refuse("greater than", min);
+        } else if number < min {
+            refuse("greater than or equal to", min);
         }
     }
     if let Some(max) = schema.maximum {
-        match schema.exclusive_maximum {
-            true if number >= max => refuse("less than", max),
-            false if number > max => refuse("less than or equal to", max),
-            true | false => {}
+        if schema.exclusive_maximum && number >= max {
+            refuse("less than", max);
+        } else if number > max {
+            refuse("less than or equal to", max);
         }
     }
     if let Some(step) = schema.multiple_of.filter(|step| *step > 0.0)

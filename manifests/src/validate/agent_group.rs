@@ -45,8 +45,11 @@ impl SemanticValidator {
 
     fn agent_template(&mut self, template: &ValueAtPath<'_>) {
         let list = template.field("resources");
-        let amounts = self.resources(&list).filter(|_| list.value.is_object());
-        if amounts.is_some_and(|all| all.get(CPUS).is_zero() || all.get(MEM).is_zero()) {
+        let amounts = self.resources(&list);
+        if list.value.is_object()
+            && let Some(amounts) = amounts
+            && (amounts.get(CPUS).is_zero() || amounts.get(MEM).is_zero())
+        {
             let reason = "the CPUs and the memory of one agent, e.g. {cpus: \"8\", mem: 30Gi}";
             self.errors.push(FieldError::required(list.path, reason));
         }

@@ -38,7 +38,9 @@ impl SemanticValidator {
         for list in [&guarantees, &limits] {
             self.forbid_ports(list, "a quota cannot include ports");
         }
-        if let (Some(guaranteed), Some(limit_amounts)) = (guaranteed, limit_amounts) {
+        if let Some(guaranteed) = guaranteed
+            && let Some(limit_amounts) = limit_amounts
+        {
             self.at_min(&limits, &limit_amounts, &guaranteed, "the guarantee");
         }
     }

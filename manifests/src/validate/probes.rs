@@ -24,10 +24,7 @@ pub(super) fn validate(causes: &mut FieldCauses, path: &str, container: &Contain
                 "must be 1",
             );
         }
-        if let Some(seconds) = probe
-            .termination_grace_period_seconds
-            .filter(|_| is_readiness)
-        {
+        if is_readiness && let Some(seconds) = probe.termination_grace_period_seconds {
             causes.harmless(|causes| {
                 causes.invalid(
                     format!("{path}.terminationGracePeriodSeconds"),

@@ -38,7 +38,10 @@ impl SemanticValidator {
         self.duration(&spec.field("ttlAfterFinished"));
         let first = spec.field("retry").field("backoff");
         let longest = spec.field("retry").field("maxBackoff");
-        if let (Some(backoff), Some(max)) = (self.duration(&first), self.duration(&longest))
+        let backoff = self.duration(&first);
+        let max = self.duration(&longest);
+        if let Some(backoff) = backoff
+            && let Some(max) = max
             && backoff > max
         {
             self.invalid(&longest, &format!("is less than backoff, {backoff}"));
@@ -96,7 +99,9 @@ impl SemanticValidator {
             // The limit has no effect. Release 0.1.0 rejected it only under Stoa's own name.
             self.report(FieldError::forbidden(gpus.path, reason), name != GPUS);
         }
-        if let (Some(requested), Some(limit_amounts)) = (requested, limit_amounts) {
+        if let Some(requested) = requested
+            && let Some(limit_amounts) = limit_amounts
+        {
             self.at_min(&limits, &limit_amounts, &requested, "the request");
         }
     }
@@ -108,7 +113,9 @@ impl SemanticValidator {
             let limits = size.field("limits");
             let requested = self.resources(&size.field("requests"));
             let limit_amounts = self.resources(&limits);
-            if let (Some(requested), Some(limit_amounts)) = (requested, limit_amounts) {
+            if let Some(requested) = requested
+                && let Some(limit_amounts) = limit_amounts
+            {
                 self.at_min(&limits, &limit_amounts, &requested, "the request");
             }
         }

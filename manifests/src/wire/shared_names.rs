@@ -116,10 +116,13 @@ pub fn ingress_certificates(spec: &IngressSpec) -> Vec<(&str, &str)> {
 /// Returns the hosts that an Ingress claims. One of another class claims none.
 #[must_use]
 pub fn ingress_hosts(ingress: &Ingress) -> BTreeSet<&str> {
-    let spec = ingress.spec.as_ref();
-    let Some(spec) = spec.filter(|_| is_builtin_ingress(ingress)) else {
+    if !is_builtin_ingress(ingress) {
+        return BTreeSet::new();
+    }
+    let Some(spec) = &ingress.spec else {
         return BTreeSet::new();
     };
+
     let mut hosts = rule_hosts(spec);
     hosts.extend(ingress_certificates(spec).iter().map(|(host, _)| *host));
     hosts.extend(spec.default_backend.as_ref().map(|_| DEFAULT_HOST));

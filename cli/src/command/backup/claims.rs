@@ -115,7 +115,9 @@ async fn fill_active(
                 next_log = Instant::now() + LOG_INTERVAL;
             }
         }
-        if let Some(first) = waiting.first().filter(|_| Instant::now() >= next_log) {
+        if Instant::now() >= next_log
+            && let Some(first) = waiting.first()
+        {
             output::note(&format!(
                 "waiting for a Pod to place claim {}; claims left: {}",
                 first.name,

@@ -254,7 +254,9 @@ fn manifest(saved: &ExportedObject, data: Option<&SavedClaim>) -> Value {
     if let Some(data) = data {
         manifest["metadata"]["annotations"][AWAITS_IMPORT_ANNOTATION] = "true".into();
         // Its data is in that volume alone, and another one of its class may have other data.
-        if let Some(volume) = saved.chosen_volume().filter(|_| data.archive.is_none()) {
+        if data.archive.is_none()
+            && let Some(volume) = saved.chosen_volume()
+        {
             manifest["spec"]["volumeName"] = volume.into();
         }
     }

@@ -212,7 +212,7 @@ fn verify_archives(
     }
     for (name, saved) in &index.claims {
         let is_needed = all || plan.claims.iter().any(|claim| *claim.name == **name);
-        if let Some(checksum) = saved.archive.filter(|_| is_needed) {
+        if is_needed && let Some(checksum) = saved.archive {
             checksum.verify(&dir.claim_file(name)?)?;
         }
     }
@@ -220,10 +220,10 @@ fn verify_archives(
 }
 
 fn data_of<'a>(object: &RestoredObject<'_>, index: &'a BackupIndex) -> Option<&'a SavedClaim> {
-    index
-        .claims
-        .get(&*object.name)
-        .filter(|_| object.saved.resource() == CLAIMS)
+    if object.saved.resource() != CLAIMS {
+        return None;
+    }
+    index.claims.get(&*object.name)
 }
 
 fn print_plan(plan: &NamespaceRestorePlan<'_>, index: &BackupIndex) -> CliResult {

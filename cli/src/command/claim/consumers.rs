@@ -138,7 +138,10 @@ impl ClaimConsumers {
         let active = first..first + i64::from(spec.replicas.unwrap_or(1));
         let claimed = self.is_bound.keys().filter_map(|claim| {
             let (prefix, ordinal) = claim.rsplit_once('-')?;
-            ordinal.parse().ok().filter(|_| prefix.ends_with(&name))
+            if !prefix.ends_with(&name) {
+                return None;
+            }
+            ordinal.parse().ok()
         });
         for ordinal in Vec::from_iter(claimed.chain([first])) {
             let mut pod = pod_of(spec.template.clone());

@@ -129,9 +129,14 @@ async fn place_claim(
     consumers: &ClaimConsumers,
     pods: &mut Vec<String>,
 ) -> CliResult<String> {
-    let model = consumers.of(&transfer.name).and_then(|it| it.pod.as_ref());
     // The user's choice of an agent overrides the workload's rules.
-    let model = model.filter(|_| flags.agent.is_none());
+    let model = if flags.agent.is_none()
+        && let Some(consumer) = consumers.of(&transfer.name)
+    {
+        consumer.pod.as_ref()
+    } else {
+        None
+    };
     if model.is_some() {
         // Anti-affinity and spreading count Pods, so the replicas that do not run need one each.
         for replica in consumers.idle_replicas(&transfer.name) {
@@ -246,7 +251,8 @@ fn agent_of(pods: &[Pod]) -> Result<String, String> {
             .filter_map(|pod| pod.status.as_ref()?.conditions.as_ref());
         let reason = conditions
             .flatten()
-            .find_map(|it| it.message.as_deref().filter(|_| it.type_ == "PodScheduled"));
+            .filter(|condition| condition.type_ == "PodScheduled")
+            .find_map(|condition| condition.message.as_deref());
         format!(
             "it got no agent: {}",
             reason.unwrap_or("the timeout has expired")

@@ -159,7 +159,10 @@ fn env_file_entries(file: &Path) -> CliResult<Vec<DataEntry>> {
     let lines = lines.map(str::trim_start).zip(1..);
     let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
     let entries = lines.map(|(line, number)| {
-        let (key, value) = (line.split_once('=')).map_or((line, None), |(k, v)| (k, Some(v)));
+        let (key, value) = match line.split_once('=') {
+            Some((key, value)) => (key, Some(value)),
+            None => (line, None),
+        };
         if names::data_key(key).is_some() {
             let file = file.display();
             return Err(CliError::new(format!(

@@ -55,8 +55,9 @@ impl DeploymentFlags {
         let mut containers: Vec<_> = images
             .map(|image| container(container_name(image), image, &self.command))
             .collect();
-        if let (Some(first), Some(port)) =
-            (containers.first_mut(), self.port.filter(|port| *port > 0))
+        if let Some(port) = self.port
+            && port > 0
+            && let Some(first) = containers.first_mut()
         {
             first.ports = Some(vec![ContainerPort {
                 container_port: port.into(),

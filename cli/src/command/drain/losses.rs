@@ -24,12 +24,16 @@ pub(super) async fn confirm(
             .collect();
         (!names.is_empty()).then(|| names.join(", "))
     };
-    if let Some(names) = names(is_daemon).filter(|_| !args.ignore_daemonsets) {
+    if !args.ignore_daemonsets
+        && let Some(names) = names(is_daemon)
+    {
         output::warn(&[format!(
             "the Pods of DaemonSets stay (kubectl needs --ignore-daemonsets): {names}"
         )]);
     }
-    if let Some(names) = names(loses_data).filter(|_| !args.delete_emptydir_data) {
+    if !args.delete_emptydir_data
+        && let Some(names) = names(loses_data)
+    {
         output::warn(&[format!(
             "these Pods lose their emptyDir volumes (kubectl needs --delete-emptydir-data): {names}"
         )]);

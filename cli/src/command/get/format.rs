@@ -48,7 +48,7 @@ impl GetFormat {
     /// Returns a grid with the headings of the custom columns, if there are any.
     pub(super) fn grid(&self, no_headers: bool) -> Grid {
         let mut grid = Grid::default();
-        if let (Self::Columns(columns), false) = (self, no_headers) {
+        if !no_headers && let Self::Columns(columns) = self {
             grid.add_row(columns.iter().map(|(heading, _)| heading.clone()).collect());
         }
         grid

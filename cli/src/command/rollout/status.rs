@@ -37,8 +37,10 @@ pub(super) fn report(view: &WorkloadView, revision: i64) -> RolloutReport {
     if view.kind == PodOwnerKind::StatefulSet {
         return stateful_set(view);
     }
-    let running = revision_of(&view.metadata).filter(|running| *running != revision);
-    if let Some(running) = running.filter(|_| revision != 0) {
+    if revision != 0
+        && let Some(running) = revision_of(&view.metadata)
+        && running != revision
+    {
         return RolloutReport::Failed(format!(
             "desired revision ({revision}) is different from the running revision ({running})"
         ));

@@ -53,8 +53,9 @@ pub(super) fn all(mut tasks: Vec<Task>, jobs: &[Job], now: Timestamp) -> Vec<Run
                 .and_modify(|it| *it += 1)
                 .or_insert(0);
             // An index has waited for its parents and the throttle before it had a Pod.
-            if let (0, Some(Some(since)), Some(queued)) =
-                (current.attempt, submitted.get(job), &mut current.queued_at)
+            if current.attempt == 0
+                && let Some(Some(since)) = submitted.get(job)
+                && let Some(queued) = &mut current.queued_at
             {
                 queued.0 = since.0;
             }

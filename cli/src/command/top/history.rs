@@ -69,11 +69,8 @@ pub(super) async fn print(args: &super::Args, cluster: &ClusterConnection) -> Cl
         };
         output::warn(&[format!("server {server} has recorded {part} of this time")]);
     }
-    if let Some(name) = args
-        .history
-        .name
-        .as_ref()
-        .filter(|_| history.series.is_empty())
+    if history.series.is_empty()
+        && let Some(name) = &args.history.name
     {
         let error = CliError::new(format!("no usage of {name:?} was recorded in this time"));
         return Err(error.hint("without the name, this command lists all that was recorded"));

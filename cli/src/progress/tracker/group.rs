@@ -33,16 +33,25 @@ impl TrackedGroup {
             .as_ref()
             .map_or(now_ms, |claim| claim.1);
         let unmet = UnmetDependency::of_group(group).into_iter().next();
-        let changed = unmet.as_ref().filter(|_| unmet != self.unmet);
-        let dependency = changed.map(|unmet| line(key, &unmet.to_string()));
+        let dependency = if unmet == self.unmet {
+            None
+        } else {
+            unmet.as_ref().map(|unmet| line(key, &unmet.to_string()))
+        };
         self.unmet = unmet;
-        let end = final_state::group_result(group).filter(|_| self.unmet.is_none());
-        self.reported_result = end.map(|end| (end, since_ms));
+        self.reported_result = if self.unmet.is_some() {
+            None
+        } else {
+            final_state::group_result(group).map(|end| (end, since_ms))
+        };
+
         let obstacle = final_state::creation_error(group);
         let is_new = obstacle != self.creation_error;
         self.creation_error = obstacle;
-        let new_error = self.creation_error.as_deref().filter(|_| is_new);
-        new_error.map(|reason| line(key, reason)).or(dependency)
+        if is_new && let Some(reason) = self.creation_error.as_deref() {
+            return Some(line(key, reason));
+        }
+        dependency
     }
 
     pub(super) fn blocking_dependency(&self) -> Option<&UnmetDependency> {

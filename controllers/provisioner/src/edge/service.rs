@@ -257,7 +257,9 @@ impl ProvisionService {
         };
         self.core
             .handle(ProvisionEvent::Group(Some(Box::new(group))), self.now_ms());
-        if let Some(patch) = self.core.release().filter(|_| self.core.running().0 == 0) {
+        if self.core.running().0 == 0
+            && let Some(patch) = self.core.release()
+        {
             write_lease(&self.hosts, patch).await;
         }
     }
@@ -294,7 +296,9 @@ async fn perform(
         ProvisionAction::Start(agent, resources) => {
             tracing::info!(agent, "starting the host");
             let outcome = hosts.start(&agent, resources, &control).await;
-            if let (Err(error), false) = (&outcome, control.abort.is_cancelled()) {
+            if !control.abort.is_cancelled()
+                && let Err(error) = &outcome
+            {
                 tracing::warn!(agent, error, "the start has failed");
             }
             return Some(ProvisionEvent::StartEnded(agent, outcome));

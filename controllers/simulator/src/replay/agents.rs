@@ -119,8 +119,7 @@ impl ReplayAgents {
 
     fn stop(&mut self, task: &CachedTask, now_ms: u64) -> Value {
         let by_user = task.killed || task.meta.deleting;
-        let eviction = task.eviction.as_ref().filter(|_| !by_user);
-        if let Some(eviction) = eviction {
+        if !by_user && let Some(eviction) = &task.eviction {
             let since_ms = self
                 .tracked
                 .get(&task.key)

@@ -184,12 +184,16 @@ impl<'a> ReplayDriver<'a> {
 
     /// Returns when the next reservation starts or expires, if tasks wait that this may let run.
     fn next_reservation_ms(&self) -> Option<u64> {
-        let all = self.core.cache.reservations.iter();
-        let times = all
-            .flat_map(|one| [one.starts_ms, one.expires_ms])
-            .flatten();
-        let next_ms = times.filter(|at_ms| *at_ms > self.now_ms).min();
-        next_ms.filter(|_| self.agents.meter.tasks.waiting > 0)
+        if self.agents.meter.tasks.waiting == 0 {
+            return None;
+        }
+
+        let reservations = self.core.cache.reservations.iter();
+        reservations
+            .flat_map(|reservation| [reservation.starts_ms, reservation.expires_ms])
+            .flatten()
+            .filter(|at_ms| *at_ms > self.now_ms)
+            .min()
     }
 
     /// Returns a note for each reservation with a start that cannot be confirmed.

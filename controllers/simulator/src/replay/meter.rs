@@ -176,22 +176,26 @@ impl ReplayMeter {
                 peak: samples.copied().fold(0.0, f64::max),
             }
         });
-        let pools = mean.shares.iter().map(|(name, share)| PoolReport {
-            name: name.clone(),
-            weight: weight(cache, name),
-            share: *share,
-            due: mean.dues.get(name).copied().unwrap_or(0.0),
-            waits: self.waits.for_pool(name),
-        });
-        let classes = self
+        let mut pools: Vec<_> = mean
+            .shares
+            .iter()
+            .map(|(name, share)| PoolReport {
+                name: name.clone(),
+                weight: weight(cache, name),
+                share: *share,
+                due: mean.dues.get(name).copied().unwrap_or(0.0),
+                waits: self.waits.for_pool(name),
+            })
+            .collect();
+        let mut classes: Vec<_> = self
             .waits
             .by_class()
             .into_iter()
             .map(|(name, waits)| TaskClassReport {
                 name: name.to_string(),
                 waits,
-            });
-        let (mut pools, mut classes): (Vec<_>, Vec<_>) = (pools.collect(), classes.collect());
+            })
+            .collect();
         pools.sort_by_key(|pool| Reverse(pool.waits.longest));
         classes.sort_by_key(|class| Reverse(class.waits.longest));
         let fairness = course.iter().map(|sample| sample.fairness);

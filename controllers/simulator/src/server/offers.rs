@@ -171,20 +171,22 @@ impl ModelLaunch {
             let part = Resources::min(&needed, left);
             needed = needed.saturating_sub(&part);
             *left = left.saturating_sub(&part);
-            let reservation = source.clone().filter(|_| is_mixed && !part.is_zero());
-            process
-                .reserved
-                .extend(reservation.map(|it| (it, part.to_list())));
+            if is_mixed
+                && !part.is_zero()
+                && let Some(reservation) = source
+            {
+                process.reserved.insert(reservation.clone(), part.to_list());
+            }
         }
         for field in ["agent", "pool", "reservation"] {
             object["spec"][field] = offer["spec"][field].clone();
         }
         if is_mixed {
-            let only = process
-                .reserved
-                .keys()
-                .next()
-                .filter(|_| process.reserved.len() == 1);
+            let only = if process.reserved.len() == 1 {
+                process.reserved.keys().next()
+            } else {
+                None
+            };
             object["spec"]["reservation"] = json!(only);
         }
         object["status"] = json!({ "state": TaskState::Staging, "attempt": before.attempt });

@@ -223,10 +223,12 @@ impl MetricInputs<'_> {
         for pod in self.pods.iter().filter(|pod| pods::is_active(pod)) {
             // It has had no traffic because the servers lost its agent, not because the load fell.
             let reason = pods::condition(pod, "Ready").and_then(|it| it.reason.as_deref());
-            let used = by_name
-                .get(&Some(pod.name()))
-                .filter(|_| reason != Some("NodeNotReady"));
-            let (group, used) = match used.and_then(|one| metric.usage(one)) {
+            let used = if reason == Some("NodeNotReady") {
+                None
+            } else {
+                by_name.get(&Some(pod.name()))
+            };
+            let (group, used) = match used.and_then(|pod_metrics| metric.usage(pod_metrics)) {
                 _ if pods::phase(pod) == "Pending" => (1, 0),
                 None => (2, 0),
                 Some(_) if metric.resource == "cpu" && self.is_starting(pod) => (1, 0),
@@ -284,8 +286,10 @@ impl ResourceMetric<'_> {
         let amount = |resources: &Option<ResourceRequirements>| {
             thousandths(resources.as_ref()?.requests.as_ref()?.get(self.resource)?)
         };
-        let whole = pod.spec.as_ref().and_then(|spec| amount(&spec.resources));
-        if let Some(whole) = whole.filter(|_| self.container.is_none()) {
+        if self.container.is_none()
+            && let Some(spec) = &pod.spec
+            && let Some(whole) = amount(&spec.resources)
+        {
             return Ok(whole);
         }
         let containers = pod.spec.iter().flat_map(|spec| {

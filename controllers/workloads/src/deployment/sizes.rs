@@ -205,11 +205,11 @@ impl RolloutSizes {
         let in_use = self.in_use();
         let replicas = self.limits.replicas;
         let latest = self.current.or(self.sets.len().checked_sub(1));
-        let only = in_use
-            .first()
-            .copied()
-            .or(latest)
-            .filter(|_| in_use.len() <= 1);
+        let only = match in_use[..] {
+            [] => latest,
+            [index] => Some(index),
+            _ => None,
+        };
         // Pods that are about to be deleted still count towards the surge.
         let mut others = self
             .sets

@@ -53,7 +53,9 @@ impl<'a> StatusWriter<'a> {
         writer.set_available();
         writer.set_paused();
         writer.copy_pod_health();
-        if let Some(set) = current.filter(|_| writer.reason().is_none()) {
+        if writer.reason().is_none()
+            && let Some(set) = current
+        {
             writer.set_progressing(
                 "True",
                 "FoundNewReplicaSet",

@@ -237,7 +237,9 @@ impl AutoscalerClient {
     ) -> kube::Result<TargetedAutoscalers> {
         let api: Api<HorizontalPodAutoscaler> = Api::namespaced(self.client.clone(), namespace);
         // A new leader does not know yet what the others select.
-        if let Some(names) = changed.filter(|_| !known.histories.is_empty()) {
+        if !known.histories.is_empty()
+            && let Some(names) = changed
+        {
             let mut autoscalers = Vec::new();
             for name in names {
                 autoscalers.extend(api.get_opt(&name).await?);

@@ -216,19 +216,23 @@ impl WorkloadController for LoadBalancerController {
 impl LoadBalancerController {
     /// Returns the addresses of the agents that lead a client from another host to an endpoint.
     fn serving_addresses(&self, service: &Service, cache: &WorkloadCache) -> Vec<String> {
-        let slices =
-            cache
-                .endpoint_slices
-                .with_label(service.namespace(), SERVICE_LABEL, service.name());
-        let endpoints = slices
-            .filter(|_| is_local(service))
-            .flat_map(|slice| slice.endpoints.iter().flatten());
-        let ready = endpoints.filter(|one| {
-            one.conditions
-                .as_ref()
-                .is_none_or(|all| all.ready != Some(false))
-        });
-        let nodes: BTreeSet<&str> = ready.filter_map(|one| one.node_name.as_deref()).collect();
+        let mut nodes: BTreeSet<&str> = BTreeSet::new();
+        if is_local(service) {
+            let slices = cache.endpoint_slices.with_label(
+                service.namespace(),
+                SERVICE_LABEL,
+                service.name(),
+            );
+            let endpoints = slices.flat_map(|slice| slice.endpoints.iter().flatten());
+            let ready = endpoints.filter(|endpoint| {
+                endpoint
+                    .conditions
+                    .as_ref()
+                    .is_none_or(|conditions| conditions.ready != Some(false))
+            });
+            nodes.extend(ready.filter_map(|endpoint| endpoint.node_name.as_deref()));
+        }
+
         self.agents.listed_of(|name| {
             // Without any endpoint, an address still shows clients and DNS records where to wait.
             (nodes.is_empty() || nodes.contains(name)) && !holds_all_ports(cache, name, service)
@@ -241,7 +245,7 @@ impl LoadBalancerController {
         let requested = requested_address(service);
         let address = requested.and_then(|text| text.parse().ok());
         let owners = address.map_or_else(Vec::new, |ip| self.agents.agents_at(ip));
-        let missing = requested.filter(|_| owners.is_empty());
+        let missing = if owners.is_empty() { requested } else { None };
         let is_held = |agent: &&str| holds_all_ports(cache, agent, service);
         let wanted = match requested {
             _ if is_waiting || missing.is_some() => Vec::new(),
@@ -278,7 +282,11 @@ pub(crate) struct IngressStatusController {
 /// Returns the address at which clients reach an agent's Ingress.
 fn ingress_address(agent: &Agent) -> Option<IpAddr> {
     let mut abilities = agent.status.as_ref()?.abilities.iter().flatten();
-    let own = ready_address(agent).filter(|_| abilities.any(|name| name == "Ingress"))?;
+    if !abilities.any(|name| name == "Ingress") {
+        return None;
+    }
+
+    let own = ready_address(agent)?;
     let listeners = ingress_listeners(agent);
     let address = |listener: &SocketAddr| match listener.ip() {
         // A listener on `[::]` also takes IPv4, but not the other way round.
@@ -348,8 +356,8 @@ impl WorkloadController for IngressStatusController {
             return WritePlan::default();
         };
         let mut plan = WritePlan::default();
-        if let Some(patch) =
-            class_patch(ingress, context.cache).filter(|_| context.failure.is_none())
+        if context.failure.is_none()
+            && let Some(patch) = class_patch(ingress, context.cache)
         {
             plan.patch(ingress, patch);
             return plan;

@@ -155,9 +155,11 @@ impl WorkloadController for MesosNameController {
 }
 
 fn name_of(task: &EndpointTask, cache: &WorkloadCache) -> Option<NamespacedName> {
-    let name = task
-        .discovery_name()
-        .filter(|_| task.status.state == TaskState::Running)?;
+    if task.status.state != TaskState::Running {
+        return None;
+    }
+
+    let name = task.discovery_name()?;
     let framework = cache
         .frameworks
         .get(&task.key().sibling(&task.spec.framework))?;

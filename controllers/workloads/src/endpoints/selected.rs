@@ -57,9 +57,13 @@ pub(super) fn is_headless(service: &Service) -> bool {
 /// Returns the endpoints of a Service.
 pub(super) fn endpoints(service: &Service, cache: &WorkloadCache) -> EndpointGroups {
     let mut groups = EndpointGroups::new();
-    let (Some(labels), Some(spec)) = (selector(service), &service.spec) else {
+    let Some(labels) = selector(service) else {
         return groups;
     };
+    let Some(spec) = &service.spec else {
+        return groups;
+    };
+
     let publishes_all = spec.publish_not_ready_addresses == Some(true);
     let mut add = |target, number: &dyn Fn(&ServicePort) -> Option<i32>| {
         let resolved = spec.ports.iter().flatten().filter_map(|port| {
@@ -116,7 +120,10 @@ pub(super) fn pod_target<'a>(
     service: &str,
     cache: &WorkloadCache,
 ) -> Option<SelectedTarget<'a>> {
-    let spec = pod.spec.as_ref().filter(|_| !pods::is_finished(pod))?;
+    if pods::is_finished(pod) {
+        return None;
+    }
+    let spec = pod.spec.as_ref()?;
     if pod
         .node_name
         .as_ref()
@@ -141,7 +148,11 @@ pub(super) fn pod_target<'a>(
         },
         address,
         node: pod.node_name.as_deref(),
-        hostname: pod.hostname.clone().filter(|_| is_in_domain),
+        hostname: if is_in_domain {
+            pod.hostname.clone()
+        } else {
+            None
+        },
         is_serving,
         is_terminating,
     })
@@ -211,8 +222,10 @@ fn advertised_ip(agent: &Agent) -> Option<IpAddr> {
 
 /// Returns the address of an agent that is ready.
 pub(super) fn ready_address(agent: &Agent) -> Option<IpAddr> {
-    let is_ready = agent.status.as_ref()?.phase == AgentPhase::Ready;
-    advertised_ip(agent).filter(|_| is_ready)
+    if agent.status.as_ref()?.phase != AgentPhase::Ready {
+        return None;
+    }
+    advertised_ip(agent)
 }
 
 fn protocol(name: Option<&str>) -> &str {

@@ -38,8 +38,10 @@ impl JobProgress<'_> {
     /// Returns an uncounted Pod whose failure ends the gang. The plan that counts it must remove the
     /// finalizer from all other Pods, so that none of them counts later.
     pub(super) fn gang_failure(&self) -> Option<&CachedPod> {
-        let first = self.failures.first().filter(|_| self.fails_as_gang());
-        first.map(|(pod, _)| *pod)
+        if !self.fails_as_gang() {
+            return None;
+        }
+        self.failures.first().map(|(pod, _)| *pod)
     }
 
     /// Whether the gang's Pods would wait forever, because some are missing or the gang's size has
@@ -53,7 +55,10 @@ impl JobProgress<'_> {
 
     /// Returns until when a gang's new Pods wait for the old ones to stop.
     pub(super) fn gang_stop_deadline(&self) -> Option<Timestamp> {
-        let stopping = self.terminating.iter().filter(|_| self.is_gang);
+        if !self.is_gang {
+            return None;
+        }
+        let stopping = self.terminating.iter();
         let ends = stopping.filter_map(|pod| pod.metadata.deletion_timestamp.as_ref());
         Some(after_seconds(ends.max()?.0, STOP_TIMEOUT_S))
     }

@@ -49,9 +49,8 @@ pub(super) fn new_pod(
         PodGang::REQUIRED_TOPOLOGY_ANNOTATION,
         PodGang::PREFERRED_TOPOLOGY_ANNOTATION,
     ] {
-        if let Some(value) = job
-            .annotation(key)
-            .filter(|_| pod.annotation(key).is_none())
+        if pod.annotation(key).is_none()
+            && let Some(value) = job.annotation(key)
         {
             annotate(&mut pod, key, value.to_owned());
         }

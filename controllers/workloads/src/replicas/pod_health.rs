@@ -49,9 +49,11 @@ pub(crate) fn set_condition<C: Serialize + DeserializeOwned>(
         None => own.extract_if(.., |one| one.kind == kind).count() > 0,
     };
     if is_changed {
-        *conditions = codec::from_value(&json!(own))
-            .ok()
-            .filter(|_| !own.is_empty());
+        *conditions = if own.is_empty() {
+            None
+        } else {
+            codec::from_value(&json!(own)).ok()
+        };
     }
 }
 

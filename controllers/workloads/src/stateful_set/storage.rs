@@ -118,7 +118,9 @@ impl<'a> StatefulSetSync<'a> {
                 );
                 plan.warn(self.set, "ConflictingController", message);
             }
-            owners.extend(owner.filter(|_| !has_controller));
+            if !has_controller {
+                owners.extend(owner);
+            }
             let old = claims::owners(claim);
             if owners.len() == old.len() && owners.iter().all(|one| old.contains(one)) {
                 continue;
@@ -156,7 +158,11 @@ impl<'a> StatefulSetSync<'a> {
             wanted.extend(pod.map(|pod| (claim.name(), (claim, pod, self.claim_owner(None)))));
         }
         for (ordinal, &pod) in &self.pods {
-            let condemned = Some(pod).filter(|_| !self.ordinals.contains(ordinal));
+            let condemned = if self.ordinals.contains(ordinal) {
+                None
+            } else {
+                Some(pod)
+            };
             let existing = self.existing_claims(pod.name());
             for claim in existing.filter(|it| !self.is_leaving(it, pod.name(), Some(pod.uid()))) {
                 wanted.insert(
@@ -175,10 +181,12 @@ impl<'a> StatefulSetSync<'a> {
             .persistent_volume_claim_retention_policy
             .as_ref()?;
         let deletes = |when: &Option<String>| when.as_deref() == Some("Delete");
-        match condemned.filter(|_| deletes(&policy.when_scaled)) {
-            Some(pod) => Some(pod.as_controller()),
-            None => deletes(&policy.when_deleted).then(|| self.set.as_controller()),
+        if deletes(&policy.when_scaled)
+            && let Some(pod) = condemned
+        {
+            return Some(pod.as_controller());
         }
+        deletes(&policy.when_deleted).then(|| self.set.as_controller())
     }
 
     /// Whether the reference names this StatefulSet or that Pod, or an earlier one of the same name.

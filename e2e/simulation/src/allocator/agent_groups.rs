@@ -71,19 +71,19 @@ impl ProvisionCommand {
         )?;
         let members: Vec<_> = members(server, &self.group).cloned().collect();
         for (at, agent) in members.into_iter().enumerate() {
-            let patch = match agent["status"].is_null() {
-                _ if !agent["metadata"]["deletionTimestamp"].is_null() => {
-                    json!({"metadata": {"finalizers": []}})
-                }
-                true if self.fails => {
-                    json!({"status": {"provisioning": {"state": "Failed", "message": "sold out"}}})
-                }
-                true if self.registers => registration(&agent),
-                false if self.untaints => json!({"spec": {"taints": []}}),
-                false if self.ends_at.is_some() && at == 0 => {
-                    json!({"status": {"provisioning": {"state": "Started", "endsAt": self.ends_at}}})
-                }
-                _ => continue,
+            let has_status = !agent["status"].is_null();
+            let patch = if !agent["metadata"]["deletionTimestamp"].is_null() {
+                json!({"metadata": {"finalizers": []}})
+            } else if !has_status && self.fails {
+                json!({"status": {"provisioning": {"state": "Failed", "message": "sold out"}}})
+            } else if !has_status && self.registers {
+                registration(&agent)
+            } else if has_status && self.untaints {
+                json!({"spec": {"taints": []}})
+            } else if has_status && self.ends_at.is_some() && at == 0 {
+                json!({"status": {"provisioning": {"state": "Started", "endsAt": self.ends_at}}})
+            } else {
+                continue;
             };
             server.patch("agents", &key_of(&agent), &patch)?;
         }

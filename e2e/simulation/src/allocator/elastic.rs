@@ -254,20 +254,21 @@ impl ElasticHistory {
         let mut reports = Vec::new();
         for task in server.all("tasks").filter(|task| state(task).is_active()) {
             let agent = task["spec"]["agent"].as_str().unwrap_or_default();
-            let status = match state(task) == TaskState::Running {
-                _ if !self.site.is_working(agent) => {
-                    continue;
-                }
-                _ if task["spec"]["killed"] == true => {
-                    json!({"state": "Killed", "reason": "KillRequested"})
-                }
-                _ if task["status"]["process"]["digest"] == manifests::lifecycle::EVICTED => {
-                    json!({"state": "Killed", "reason": "SpecChanged"})
-                }
-                true if self.site.is_broken(agent) => json!({"state": "Failed"}),
-                true if self.rng.one_in(ends) => json!({"state": "Finished"}),
-                true => continue,
-                false => json!({"state": "Running"}),
+            if !self.site.is_working(agent) {
+                continue;
+            }
+            let status = if task["spec"]["killed"] == true {
+                json!({"state": "Killed", "reason": "KillRequested"})
+            } else if task["status"]["process"]["digest"] == manifests::lifecycle::EVICTED {
+                json!({"state": "Killed", "reason": "SpecChanged"})
+            } else if state(task) != TaskState::Running {
+                json!({"state": "Running"})
+            } else if self.site.is_broken(agent) {
+                json!({"state": "Failed"})
+            } else if self.rng.one_in(ends) {
+                json!({"state": "Finished"})
+            } else {
+                continue;
             };
             reports.push((key_of(task), json!({ "status": status })));
         }

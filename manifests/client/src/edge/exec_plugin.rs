@@ -44,11 +44,10 @@ impl ExecPlugin {
             || user.token_file.is_some()
             || user.password.is_some()
             || user.auth_provider.is_some();
-        user.exec
-            .clone()
-            .filter(|_| !has_other)
-            .map(Self::run)
-            .transpose()
+        if has_other {
+            return Ok(None);
+        }
+        user.exec.clone().map(Self::run).transpose()
     }
 
     fn run(config: ExecConfig) -> Result<Self, BoxError> {
@@ -98,10 +97,9 @@ impl ExecPlugin {
     /// Removes the plugin from a user, and adds its certificate.
     pub(super) fn replace_in(&self, user: &mut AuthInfo) {
         user.exec = None;
-        if let (Some(certificate), Some(key)) = (
-            &self.status.client_certificate_data,
-            &self.status.client_key_data,
-        ) {
+        if let Some(certificate) = &self.status.client_certificate_data
+            && let Some(key) = &self.status.client_key_data
+        {
             user.client_certificate_data = Some(STANDARD.encode(certificate));
             user.client_key_data = Some(STANDARD.encode(key).into());
         }

@@ -153,11 +153,15 @@ impl OutgoingClient {
             let mut request = Request::default();
             url.clone_into(request.uri_mut());
             let response = self.send(request).await?;
+            if !response.status().is_redirection() {
+                return read_body(response, bytes_max).await;
+            }
+
             let location = response
                 .headers()
                 .get(LOCATION)
-                .and_then(|it| it.to_str().ok());
-            let Some(location) = location.filter(|_| response.status().is_redirection()) else {
+                .and_then(|header| header.to_str().ok());
+            let Some(location) = location else {
                 return read_body(response, bytes_max).await;
             };
             url = redirect_target(&url, location)

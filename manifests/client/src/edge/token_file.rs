@@ -24,7 +24,11 @@ impl BearerTokenFile {
     pub(super) fn open(user: &AuthInfo) -> Option<Result<Self, BoxError>> {
         let has_other =
             user.token.is_some() || user.password.is_some() || user.auth_provider.is_some();
-        let path = user.token_file.clone().filter(|_| !has_other)?;
+        if has_other {
+            return None;
+        }
+
+        let path = user.token_file.clone()?;
         Some(match read(&path) {
             Ok(header) => Ok(Self {
                 path,
@@ -61,13 +65,18 @@ impl BearerTokenFile {
 }
 
 fn read(path: &str) -> Result<HeaderValue, BoxError> {
+    const MALFORMED: &str = "it must contain one token on one line";
+
     let bytes = std::fs::read(path)?;
     let text = manifests::decode::to_utf8(&bytes);
     let token = text.trim_ascii();
-    let header = HeaderValue::from_bytes(&[b"Bearer ".as_slice(), token].concat()).ok();
-    let mut header = header
-        .filter(|_| !token.is_empty())
-        .ok_or("it must contain one token on one line")?;
+    if token.is_empty() {
+        return Err(MALFORMED.into());
+    }
+
+    let Ok(mut header) = HeaderValue::from_bytes(&[b"Bearer ".as_slice(), token].concat()) else {
+        return Err(MALFORMED.into());
+    };
     header.set_sensitive(true);
     Ok(header)
 }

@@ -129,10 +129,8 @@ impl DriverSession {
         now: Timestamp,
     ) {
         let refusal = &located.refusal;
-        if let Some(name) = offer
-            .names
-            .get(located.offer)
-            .filter(|_| refusal.cause == RefusalCause::OfferEnded)
+        if refusal.cause == RefusalCause::OfferEnded
+            && let Some(name) = offer.names.get(located.offer)
         {
             self.ended_offers.insert(name.clone());
             if self.round_time >= SLOW_ROUND {

@@ -27,11 +27,13 @@ impl IsoPeriod {
         let invalid = || {
             format!("{text:?} is not an ISO 8601 period of at least a second, such as PT30M or P1D")
         };
-        let span = text
-            .parse::<Span>()
-            .ok()
-            .filter(|_| text.starts_with(['P', 'p']));
-        let span = span.ok_or_else(invalid)?;
+        if !text.starts_with(['P', 'p']) {
+            return Err(invalid());
+        }
+        let Ok(span) = text.parse::<Span>() else {
+            return Err(invalid());
+        };
+
         let months = i32::from(span.get_years()) * 12 + span.get_months();
         let rest = span
             .years(0)
@@ -188,9 +190,11 @@ impl RepeatingInterval {
     /// Returns the five fields and their time zone, if cron can express the interval.
     fn cron_line(&self) -> Option<(String, Option<String>)> {
         let start = self.start.as_ref().filter(|start| start.second() == 0)?;
-        let zone = self
-            .zone_name()
-            .filter(|_| !matches!(self.period, IsoPeriod::Seconds(_)));
+        let zone = if matches!(self.period, IsoPeriod::Seconds(_)) {
+            None
+        } else {
+            self.zone_name()
+        };
         let at = match zone {
             Some(_) => start.datetime(),
             None => start.with_time_zone(TimeZone::UTC).datetime(),

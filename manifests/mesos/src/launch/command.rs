@@ -43,9 +43,13 @@ impl SpecDraft {
             self.spec.args = words.chain(command.arguments.iter().cloned()).collect();
         } else {
             self.spec.command = command.words()?;
-            let name = command.arguments.first().filter(|_| is_direct);
+            let name = command.arguments.first();
             let program = self.spec.command.first();
-            self.mesos.argv0 = name.filter(|name| Some(*name) != program).cloned();
+            self.mesos.argv0 = if is_direct && name != program {
+                name.cloned()
+            } else {
+                None
+            };
         }
         self.spec.uris = command.uris.iter().map(uri).collect::<Result<_, _>>()?;
         let mut variables = command.environment.variables.iter();

@@ -184,24 +184,28 @@ impl TaskStatus {
     /// Describes the current run, which may still wait.
     #[must_use]
     pub fn run_summary(&self) -> RunSummary {
-        // A pending task still has the results of its previous run.
-        let has_ended = self.state.is_terminal();
         let queued_at = match self.earlier_runs.last() {
             Some(previous) => previous.requeued_at.clone(),
-            None => self.queued_at.clone().filter(|_| self.attempt == 0),
+            None if self.attempt == 0 => self.queued_at.clone(),
+            None => None,
         };
-        let (reason, _) = self.cause();
-        RunSummary {
+        let mut summary = RunSummary {
             attempt: self.attempt,
             state: self.state,
-            reason: reason.map(str::to_owned).filter(|_| has_ended),
-            exit_code: self.exit_code.filter(|_| has_ended),
             queued_at,
             started_at: self.started_at.clone(),
             finished_at: self.finished_at.clone(),
-            requeued_at: None,
-            peak_memory_bytes: self.peak_memory_bytes.filter(|_| has_ended),
+            ..RunSummary::default()
+        };
+
+        // A pending task still has the results of its previous run.
+        if self.state.is_terminal() {
+            let (reason, _) = self.cause();
+            summary.reason = reason.map(str::to_owned);
+            summary.exit_code = self.exit_code;
+            summary.peak_memory_bytes = self.peak_memory_bytes;
         }
+        summary
     }
 }
 

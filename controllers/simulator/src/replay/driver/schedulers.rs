@@ -45,12 +45,14 @@ impl ReplaySchedulers {
             return;
         };
         let namespace = key_of(object).namespace;
-        let framework = object["spec"]["framework"]
-            .as_str()
-            .filter(|_| resource != "reservations");
-        for (key, one) in &mut self.0 {
-            if key.namespace == namespace && framework.is_none_or(|it| *it == *key.name) {
-                one.observe(resource, update);
+        let framework = if resource == "reservations" {
+            None
+        } else {
+            object["spec"]["framework"].as_str()
+        };
+        for (key, scheduler) in &mut self.0 {
+            if key.namespace == namespace && framework.is_none_or(|name| *name == *key.name) {
+                scheduler.observe(resource, update);
             }
         }
     }

@@ -32,7 +32,8 @@ impl<'a> TraceRow<'a> {
 impl TraceCell<'_> {
     /// Returns an error message that says what the cell should have been.
     pub(super) fn error(self, expected: &str) -> String {
-        let (name, text): (_, String) = (self.name, self.text.chars().take(40).collect());
+        let name = self.name;
+        let text: String = self.text.chars().take(40).collect();
         let column = match self.index {
             Some(index) => format!("column {} ({name})", index + 1),
             None => format!("field {name}"),

@@ -215,9 +215,11 @@ fn parse_host(
     } else if exists && size.is_none() {
         records.note("host events left out because they have no capacity", 1);
     } else {
-        let agent = size
-            .filter(|_| exists)
-            .map(|size| agent(&name, &json!({}), &size));
+        let agent = if exists {
+            size.map(|size| agent(&name, &json!({}), &size))
+        } else {
+            None
+        };
         records
             .host_events
             .push((at_us / 1_000, ObjectKey::new("", &name), agent));

@@ -146,7 +146,10 @@ fn parse_job(records: &mut TraceRecords, row: &TraceRow<'_>) -> Result<(), Strin
     // A job that was swapped out has a row for each part, besides the row for the whole job.
     if matches!(count(status)?, Some(2..=4)) {
         records.note("rows left out because they are parts of another job", 1);
-    } else if let (Some(at_ms), Some(run_ms), Some(cpus)) = (at_ms, run_ms, cpus) {
+    } else if let Some(at_ms) = at_ms
+        && let Some(run_ms) = run_ms
+        && let Some(cpus) = cpus
+    {
         if records.admit(1) > 0 {
             records.swf.jobs.push(SwfJob {
                 number,
