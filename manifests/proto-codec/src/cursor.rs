@@ -2,6 +2,20 @@
 
 use super::error::ProtoDecodeError;
 
+/// How many low bits of a tag hold the wire type. The others hold the field number.
+pub const WIRE_TYPE_BITS: u32 = 3;
+const WIRE_TYPE_MASK: u64 = (1 << WIRE_TYPE_BITS) - 1;
+
+/// The wire type of variable-length integers, booleans and enums.
+pub const WIRE_TYPE_VARINT: u64 = 0;
+/// The wire type of eight-byte values, such as doubles.
+pub const WIRE_TYPE_I64: u64 = 1;
+/// The wire type of strings, bytes, messages and packed numbers.
+pub const WIRE_TYPE_LEN: u64 = 2;
+const WIRE_TYPE_SGROUP: u64 = 3;
+const WIRE_TYPE_EGROUP: u64 = 4;
+const WIRE_TYPE_I32: u64 = 5;
+
 /// The value of one field.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ProtoWireValue<'a> {
@@ -40,26 +54,28 @@ impl<'a> ProtoFieldReader<'a> {
         let mut groups = 0_usize;
         while groups > 0 || !self.is_empty() {
             let tag = self.varint()?;
-            let number = u32::try_from(tag >> 3).ok().filter(|number| *number > 0);
+            let number = u32::try_from(tag >> WIRE_TYPE_BITS)
+                .ok()
+                .filter(|number| *number > 0);
             let number = number.ok_or_else(|| ProtoDecodeError::new("invalid field number"))?;
-            let wire = match tag & 7 {
-                0 => ProtoWireValue::Number(self.varint()?),
-                1 => ProtoWireValue::Double(self.double()?),
-                2 => {
+            let wire = match tag & WIRE_TYPE_MASK {
+                WIRE_TYPE_VARINT => ProtoWireValue::Number(self.varint()?),
+                WIRE_TYPE_I64 => ProtoWireValue::Double(self.double()?),
+                WIRE_TYPE_LEN => {
                     // If the length does not fit in `usize`, it also exceeds the body, so `take`
                     // fails.
                     let length = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
                     ProtoWireValue::Bytes(self.take(length)?)
                 }
-                3 => {
+                WIRE_TYPE_SGROUP => {
                     groups += 1;
                     continue;
                 }
-                4 if groups > 0 => {
+                WIRE_TYPE_EGROUP if groups > 0 => {
                     groups -= 1;
                     continue;
                 }
-                5 => self.take(4).map(|_four| ProtoWireValue::Fixed32)?,
+                WIRE_TYPE_I32 => self.take(4).map(|_four| ProtoWireValue::Fixed32)?,
                 other => {
                     return Err(ProtoDecodeError::new(format!(
                         "field {number} has wire type {other}"

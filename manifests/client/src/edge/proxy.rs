@@ -113,8 +113,11 @@ fn tls_connector(
 
 /// Returns the value of `Proxy-Authorization`, if an HTTP proxy has credentials.
 pub(super) fn authorization(proxy: &Proxy) -> Option<HeaderValue> {
-    let is_http = proxy.protocol != ProxyProtocol::Socks;
-    let encoded = STANDARD.encode(proxy.credentials.as_ref().filter(|_| is_http)?);
+    if proxy.protocol == ProxyProtocol::Socks {
+        return None;
+    }
+
+    let encoded = STANDARD.encode(proxy.credentials.as_ref()?);
     let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
     value.set_sensitive(true);
     Some(value)
@@ -126,9 +129,13 @@ type FirstReply = Arc<OnceLock<Vec<u8>>>;
 /// How much of the first reply is kept: enough for an HTTP status line.
 const REPLY_BYTES_MAX: usize = 200;
 
+// The fields of a SOCKS server's method selection message (RFC 1928).
+const SOCKS_VERSION: u8 = 5;
+const SOCKS_NO_ACCEPTABLE_METHODS: u8 = 0xff;
+
 /// Returns the HTTP status of a refusal, or explains SOCKS's "no acceptable authentication method".
 fn refusal_reason(reply: &[u8]) -> Option<String> {
-    if reply == [5, 0xff] {
+    if reply == [SOCKS_VERSION, SOCKS_NO_ACCEPTABLE_METHODS] {
         return Some("it requires other credentials".to_owned());
     }
     let text = String::from_utf8_lossy(reply);

@@ -1,6 +1,7 @@
 //! Encodes a protobuf message. Fields are written in order of their numbers, as other protobuf
 //! encoders do.
 
+use proto_codec::cursor::{WIRE_TYPE_BITS, WIRE_TYPE_I64, WIRE_TYPE_LEN, WIRE_TYPE_VARINT};
 use proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
 use serde_json::{Map, Value};
 
@@ -97,7 +98,7 @@ impl<'v> ProtoEncoder<'v> {
             }
             ProtoFieldType::Double => {
                 if let Some(value) = value.as_f64().or(field.required.then_some(0.0)) {
-                    self.tag(number, 1);
+                    self.tag(number, WIRE_TYPE_I64);
                     self.out.extend(value.to_le_bytes());
                 }
                 return;
@@ -116,20 +117,20 @@ impl<'v> ProtoEncoder<'v> {
             | ProtoFieldType::Uint64 => integer(value),
         };
         if let Some(value) = varint.or(field.required.then_some(0)) {
-            self.tag(number, 0);
+            self.tag(number, WIRE_TYPE_VARINT);
             self.varint(value as u64);
         }
     }
 
     fn bytes(&mut self, number: u32, bytes: &[u8]) {
-        self.tag(number, 2);
+        self.tag(number, WIRE_TYPE_LEN);
         self.varint(bytes.len() as u64);
         self.out.extend_from_slice(bytes);
     }
 
     /// Writes a nested message, then moves its length in front of it.
     fn nested(&mut self, number: u32, write: impl FnOnce(&mut Self)) {
-        self.tag(number, 2);
+        self.tag(number, WIRE_TYPE_LEN);
         let start = self.out.len();
         write(self);
         let end = self.out.len();
@@ -138,8 +139,8 @@ impl<'v> ProtoEncoder<'v> {
         self.out[start..].rotate_right(length_bytes);
     }
 
-    fn tag(&mut self, number: u32, wire_type: u32) {
-        self.varint(u64::from(number << 3 | wire_type));
+    fn tag(&mut self, number: u32, wire_type: u64) {
+        self.varint(u64::from(number << WIRE_TYPE_BITS) | wire_type);
     }
 
     fn varint(&mut self, mut value: u64) {
