@@ -201,7 +201,8 @@ impl AgentGroupController {
             } else {
                 state.members.remove(&agent.name);
             }
-            if let (Some(old), Some(new)) = (&delta.old, &delta.new)
+            if let Some(old) = &delta.old
+                && let Some(new) = &delta.new
                 && let Some(group) = cache.agent_groups.get(&ObjectKey::new("", &host.group))
                 && new.phase == AgentPhase::Ready
                 && failure::is_starting(cache, old, &group.object.spec)

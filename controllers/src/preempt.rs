@@ -186,8 +186,11 @@ impl Preemptor {
         if cache.recovery.held_by(HoldScope::Cluster).is_some() {
             return pass;
         }
-        let overrun_ms = cache.next_overrun_ms(context.now_ms);
-        self.due_ms = overrun_ms.filter(|_| !context.starvation.units().is_empty());
+        self.due_ms = if context.starvation.units().is_empty() {
+            None
+        } else {
+            cache.next_overrun_ms(context.now_ms)
+        };
         let is_open_to_all =
             cache.has_revocable() || !context.offers.is_empty() || context.has_overruns();
         if !is_open_to_all
@@ -302,10 +305,12 @@ impl Preemptor {
                         if !context.offers.is_empty() {
                             let is_known =
                                 queue.demand(&framework.key, class) != ClassDemand::Placeholders;
-                            self.retry_by(
-                                &id,
-                                next_unused_ms(context.offers, now_ms).filter(|_| is_known),
-                            );
+                            let unused_ms = if is_known {
+                                next_unused_ms(context.offers, now_ms)
+                            } else {
+                                None
+                            };
+                            self.retry_by(&id, unused_ms);
                         }
                         break;
                     }

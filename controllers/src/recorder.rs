@@ -98,13 +98,13 @@ impl EventBatcher {
     /// response wakes the controller core.
     #[must_use]
     pub(crate) fn next_ms(&self) -> Option<u64> {
+        if self.in_flight > 0 {
+            return None;
+        }
+
         let batch = (!self.waiting.is_empty()).then_some(self.next_ms);
         let sums = (!self.suppressed.is_empty()).then_some(self.next_ms.max(self.next_summary_ms));
-        [batch, sums]
-            .into_iter()
-            .flatten()
-            .min()
-            .filter(|_| self.in_flight == 0)
+        [batch, sums].into_iter().flatten().min()
     }
 
     /// Returns the Event writes that are due.

@@ -137,7 +137,9 @@ impl RecoveryTracker {
             self.agent_timeout_ms,
             now_ms,
         );
-        if let (Some(_), AgentContact::Until(heard_ms)) = (report, &mut cache.agent_contact) {
+        if report.is_some()
+            && let AgentContact::Until(heard_ms) = &mut cache.agent_contact
+        {
             // If all agents are silent, the hold decides.
             *heard_ms = census.contact_ms.unwrap_or(now_ms);
         }

@@ -167,7 +167,9 @@ pub fn timestamp(ms: u64) -> jiff::Timestamp {
 /// ones would be kept.
 pub(crate) fn merge_patch(before: &impl Serialize, after: &impl Serialize) -> Value {
     fn add_nulls(before: &Value, after: &mut Value) {
-        if let (Some(before), Some(after)) = (before.as_object(), after.as_object_mut()) {
+        if let Some(before) = before.as_object()
+            && let Some(after) = after.as_object_mut()
+        {
             for (name, old) in before {
                 add_nulls(old, after.entry(name).or_insert(Value::Null));
             }

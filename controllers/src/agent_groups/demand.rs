@@ -149,10 +149,8 @@ fn alternatives(
     let Some(task) = unit.tasks.first().filter(|task| task.is_placeholder()) else {
         return Vec::from_iter(Some(unit).filter(is_wanted));
     };
-    let whole = sizes
-        .iter()
-        .filter(|_| task.is_guess)
-        .map(|size| task.with_request(size.clone()));
+    let sizes = if task.is_guess { sizes } else { &[] };
+    let whole = sizes.iter().map(|size| task.with_request(size.clone()));
     let all = std::iter::once(Arc::clone(task)).chain(whole);
     all.map(|task| SchedulingUnit::single(&unit.class, &task))
         .filter(is_wanted)

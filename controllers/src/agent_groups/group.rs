@@ -67,7 +67,10 @@ impl GroupState {
         if !is_same {
             self.backoff = new.and_then(|status| status.backoff.clone());
         }
-        let [old, new] = [old.filter(|_| is_same), new].map(|status| {
+
+        // A group that was created again under the same name does not inherit the old leases.
+        let old = if is_same { old } else { None };
+        let [old, new] = [old, new].map(|status| {
             status.map_or([None, None], |status| {
                 [status.provisioner.as_ref(), status.standby.as_ref()]
             })

@@ -104,16 +104,19 @@ impl LostHosts<'_> {
     /// tasks that have a timeout, at its own rate.
     fn overdue_ms(&self, view: &GroupView<'_>, agent: &CachedAgent, is_held: bool) -> Option<u64> {
         let cache = self.cache;
-        let default = UnreachableTimeout::Standard
-            .duration(false)
-            .filter(|_| !view.checks_hosts());
+        let default = if view.checks_hosts() {
+            None
+        } else {
+            UnreachableTimeout::Standard.duration(false)
+        };
         let default_ms = default.map(|span| span.ms());
         let tasks = cache
             .work_on(&agent.name)
             .filter(|task| !task.is_stopping());
         let tasks = tasks.map(|task| match timeout_ms(cache, task) {
             Some(own_ms) => is_held.then_some(own_ms),
-            None => default_ms.filter(|_| !task.waits_for_agent),
+            None if task.waits_for_agent => None,
+            None => default_ms,
         });
         let reservations = cache
             .reservations

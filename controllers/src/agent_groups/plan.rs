@@ -342,7 +342,10 @@ impl<'a> CapacityPlanner<'a> {
                     || shares
                         .within_limits_with_reserved(ledger, &name, None, &total)
                         .is_ok());
-            let Some(pool) = cache.pools.get(&name).filter(|_| is_allowed) else {
+            if !is_allowed {
+                continue;
+            }
+            let Some(pool) = cache.pools.get(&name) else {
                 continue;
             };
             if let Some(used) = self.place_unit(unit, &members, pool, progress) {

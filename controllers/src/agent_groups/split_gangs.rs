@@ -98,13 +98,13 @@ impl SplitGangs {
     ) {
         // Another gang of this pass may have used the budget.
         let mut budgets = DisruptionBudgets::from_cache(cache);
-        let Some(first) = gang
-            .running
-            .first()
-            .filter(|_| gang.is_allowed_by(&budgets))
-        else {
+        let Some(first) = gang.running.first() else {
             return;
         };
+        if !gang.is_allowed_by(&budgets) {
+            return;
+        }
+
         let cause = EvictionCause::Moved;
         let message = format!(
             "its group moves, because {} cannot take all its tasks",

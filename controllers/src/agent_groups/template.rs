@@ -75,7 +75,9 @@ pub(super) fn once_ready(
     if left.ports().is_empty() {
         left.set_ports(Ranges::new([DEFAULT_PORTS]));
     }
-    if let Some(disk) = DEFAULT_DISK.filter(|_| left.get(DISK).is_zero()) {
+    if left.get(DISK).is_zero()
+        && let Some(disk) = DEFAULT_DISK
+    {
         left.set(DISK, disk);
     }
     agent.allocatable = left.saturating_sub(&sum_scalars(daemon_requests(cache, &agent).values()));

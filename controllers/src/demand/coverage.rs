@@ -43,12 +43,14 @@ impl OfferedSlot {
         if !member.is_within(&self.capacity.left) {
             return false;
         }
+
+        // The agent may have been closed or removed since the offer. Then only the size counts.
+        // Otherwise a group that has removed a declined agent would start another like it.
         let account = ledger.account(&self.agent);
-        let agent = cache
-            .agents
-            .get(&self.agent)
-            .filter(|_| account.is_open() || account.is_only_cordoned);
-        // A group that has removed a declined agent must not start another like it.
+        if !account.is_open() && !account.is_only_cordoned {
+            return true;
+        }
+        let agent = cache.agents.get(&self.agent);
         let Some((agent, pool)) = agent.zip(cache.pools.get(&self.pool)) else {
             return true;
         };
@@ -87,10 +89,10 @@ pub(super) struct OfferCoverage<'a> {
 impl OfferCoverage<'_> {
     /// Subtracts the unit from the first offers that fit it. Returns false if they do not.
     pub(super) fn take(&mut self, unit: &SchedulingUnit) -> bool {
-        let Some(members) = unit
-            .members(self.ledger.total())
-            .filter(|_| !self.slots.is_empty())
-        else {
+        if self.slots.is_empty() {
+            return false;
+        }
+        let Some(members) = unit.members(self.ledger.total()) else {
             return false;
         };
         if self.assign(unit, &members, &[]) {
@@ -137,11 +139,8 @@ impl OfferCoverage<'_> {
                     .left
                     .saturating_sub(&member.with_static_ports());
                 taken.push((index, std::mem::replace(&mut slot.capacity.left, rest)));
-                if let Some(agent) = state
-                    .0
-                    .agents
-                    .get(&slot.agent)
-                    .filter(|_| members.len() > 1)
+                if members.len() > 1
+                    && let Some(agent) = state.0.agents.get(&slot.agent)
                 {
                     member
                         .tasks

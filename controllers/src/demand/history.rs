@@ -341,12 +341,11 @@ impl OfferHistory {
     ) -> u64 {
         let pause_ms = self.pause_ms(if is_stated { STATED_MS } else { PAUSE_MS });
         let ends = self.fitting(state, unit).map(|decline| {
-            let at_ms = decline
-                .paused_at_ms
-                .filter(|_| !(is_stated && decline.is_remainder));
-            decline
-                .filter_until_ms
-                .max(at_ms.map_or(0, |at_ms| at_ms + pause_ms))
+            if is_stated && decline.is_remainder {
+                return decline.filter_until_ms;
+            }
+            let pause_end_ms = decline.paused_at_ms.map_or(0, |at_ms| at_ms + pause_ms);
+            decline.filter_until_ms.max(pause_end_ms)
         });
         ends.max().unwrap_or(0)
     }

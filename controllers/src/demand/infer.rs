@@ -58,11 +58,16 @@ pub(super) fn wanted(
     demand: &mut OwnerDemand,
     nominated: &[Arc<CachedTask>],
 ) -> Wanted {
-    let pools = framework
-        .unsuppressed_pools()
-        .filter_map(|pool| view.cache.usable_pool(framework, pool));
     let is_served = !framework.meta.deleting && !framework.has_dead_scheduler();
-    let pools: Vec<&CachedPool> = pools.filter(|_| is_served).map(Arc::as_ref).collect();
+    let pools: Vec<&CachedPool> = if is_served {
+        framework
+            .unsuppressed_pools()
+            .filter_map(|pool| view.cache.usable_pool(framework, pool))
+            .map(Arc::as_ref)
+            .collect()
+    } else {
+        Vec::new()
+    };
     let history = &mut demand.history;
     if let Some((requested, pool)) = framework.demand.requested.as_ref().zip(pools.first())
         && history.has_declined(
@@ -94,9 +99,11 @@ pub(super) fn wanted(
     let frozen = demand.source.zip(nominated.first());
     // A new leader continues with the guess of the previous one.
     let stored = || framework.status.demand.as_ref()?.source;
-    let last = demand
-        .source
-        .or_else(|| stored().filter(|_| demand.sequence == 0));
+    let last = if demand.sequence == 0 {
+        demand.source.or_else(stored)
+    } else {
+        demand.source
+    };
     let found = stated.or_else(|| inference.inferred(frozen, nominated.len(), last));
     let may_preempt = !inference.is_before(inference.history.backoff_until_ms());
     let Inference {
@@ -153,12 +160,9 @@ impl Inference<'_> {
     fn stated(&mut self) -> Option<Found> {
         let framework = self.framework;
         let history = self.history;
-        let requested = framework
-            .demand
-            .requested
-            .as_ref()
-            .filter(|_| history.requested_left > 0);
-        let (source, mut tasks) = if let Some(DeclaredTasks { size, count }) = requested {
+        let (source, mut tasks) = if history.requested_left > 0
+            && let Some(DeclaredTasks { size, count }) = framework.demand.requested.as_ref()
+        {
             (
                 DemandSource::Requested,
                 self.repeat(size, count.map(|_| history.requested_left)),

@@ -53,13 +53,17 @@ impl Inference<'_> {
     }
 
     fn class_demand(&mut self, class: &TaskClass) -> ClassDemand {
+        if self.pools.is_empty() {
+            return ClassDemand::Units(0);
+        }
+
         let view = self.view;
         let framework = self.framework;
         let mut units = view
             .queue
             .all_units(view.cache, &framework.key, class)
             .peekable();
-        let Some(first) = units.peek().filter(|_| !self.pools.is_empty()).cloned() else {
+        let Some(first) = units.peek().cloned() else {
             return ClassDemand::Units(0);
         };
         let pools = SchedulingQueue::candidate_pools(
@@ -140,7 +144,9 @@ impl OwnerDemand {
             preemptor.forget_failures(owner);
         }
         self.first_pending = None;
-        if let Some(unit) = queue.first_unit(cache, owner).filter(|_| self.has_pending) {
+        if self.has_pending
+            && let Some(unit) = queue.first_unit(cache, owner)
+        {
             let classes = queue.pending_classes(owner).into_iter();
             let count = classes
                 .map(|class| queue.demand(owner, class).count())

@@ -281,7 +281,11 @@ impl OwnerDemand {
         for delta in &deltas[known..] {
             queue.observe(cache, delta, *now_ms);
         }
-        self.source = wanted.source.filter(|_| !self.placeholders.is_empty());
+        self.source = if self.placeholders.is_empty() {
+            None
+        } else {
+            wanted.source
+        };
 
         if deltas.len() > known {
             self.request = queue

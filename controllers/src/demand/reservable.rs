@@ -16,10 +16,12 @@ pub(crate) fn reserved_on(
     reservation: &CachedReservation,
     agent: &str,
 ) -> Resources {
-    let whole = ledger.get(agent).filter(|_| reservation.exclusive);
-    whole
-        .map_or(&reservation.resources, |account| account.total())
-        .without_ports()
+    if reservation.exclusive
+        && let Some(account) = ledger.get(agent)
+    {
+        return account.total().without_ports();
+    }
+    reservation.resources.without_ports()
 }
 
 /// Returns the most that the selected reservations hold together at any time of the period.

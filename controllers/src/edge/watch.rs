@@ -62,7 +62,9 @@ pub(super) async fn watch_tasks(client: Client, inbox: Inbox, clock: MonotonicCl
     let mut forwarded = 0;
     loop {
         let next = watcher.next_decoded_by(|update| {
-            if let (ListWatchUpdate::Item(json), Some(parser)) = (&update, &mut list) {
+            if let ListWatchUpdate::Item(json) = &update
+                && let Some(parser) = &mut list
+            {
                 let task = parser.parse(json, clock.now_ms())?;
                 return Ok(Event::ListedTask(Box::new(task)));
             }

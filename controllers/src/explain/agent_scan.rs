@@ -265,12 +265,14 @@ impl AgentScan {
             };
             // Opening an agent does not help if it is unsuitable. One that has not reported its
             // resources yet may still turn out to be suitable.
-            let unsuitable = check_suitability(agent, account, &request).err();
-            let unsuitable =
-                unsuitable.or_else(|| missing_topology_key(cache, agent, account, &request));
-            let obstacle = unsuitable
-                .filter(|_| !account.total().is_zero())
-                .unwrap_or(obstacle);
+            let unsuitable = check_suitability(agent, account, &request)
+                .err()
+                .or_else(|| missing_topology_key(cache, agent, account, &request));
+            let obstacle = if account.total().is_zero() {
+                obstacle
+            } else {
+                unsuitable.unwrap_or(obstacle)
+            };
             let at = ClosestAgent::new(agent, account, &request, &obstacle, now_ms);
             if obstacle == PlacementObstacle::TooLarge {
                 self.counts

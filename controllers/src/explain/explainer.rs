@@ -309,9 +309,13 @@ impl Explainer {
             .take_if(|known| matches_class(known, framework, class));
         let class_key = same.unwrap_or_else(|| Arc::new((framework.clone(), class.clone())));
         self.leave_class(key);
-        // The explanation of its class is not enough for a task with a start.
-        let has = task.explanation_hash.filter(|_| !view.starts.contains(key));
-        self.classes.add_task(&class_key, key, has, now_ms);
+        // A task with an expected start needs more than its class's explanation, so its stored
+        // explanation does not count as current.
+        let stored_hash = match task.explanation_hash {
+            Some(_) if view.starts.contains(key) => None,
+            hash => hash,
+        };
+        self.classes.add_task(&class_key, key, stored_hash, now_ms);
         let wait = self.tasks.get_mut(key)?;
         wait.class_key = Some(Arc::clone(&class_key));
         if wait.event_recorded {
@@ -409,7 +413,8 @@ impl Explainer {
         let (framework, class) = &**class_key;
         if (self.for_placeholders || view.allocator.externals.contains(framework))
             && let Some(unit) = view.queue.first_unit(view.cache, framework)
-            && let Some(task) = unit.tasks.first().filter(|_| unit.class == *class)
+            && unit.class == *class
+            && let Some(task) = unit.tasks.first()
             && let Some(shared) = self.classes.explanation(class_key)
         {
             let own = self.with_start(view, class_key, &task.key, &shared.text);

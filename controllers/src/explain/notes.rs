@@ -340,10 +340,13 @@ fn add_unknown_start(
         )),
         None if input.sees_all_agents() => {
             let remedy = "more agents, or for cordons, reservations or guarantees to be lifted: it would not fit if all tasks ended";
-            // A limit stays in the way on further agents.
+            // More agents do not lift a quota limit, so the limit stays the first thing to wait for.
             let is_limited = explanation.refusals.first().is_some_and(|first| first.cause == Cause::QuotaLimit);
-            let waits_for = explanation.waits_for.as_deref().filter(|_| is_limited);
-            let limit = waits_for.and_then(|all| all.split("; then ").next());
+            let limit = if is_limited && let Some(waits_for) = &explanation.waits_for {
+                waits_for.split("; then ").next()
+            } else {
+                None
+            };
             explanation.waits_for = Some(limit.map_or(remedy.to_owned(), |limit| format!("{limit}; then {remedy}")));
         }
         Some(StartEstimate::At(_)) | None => {}

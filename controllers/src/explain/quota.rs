@@ -171,7 +171,10 @@ pub(super) fn guarantees_may_block(
     if Resources::min(&sum_scalars(&kept), total).is_zero() {
         return false;
     }
-    let Some(members) = request.unit.members(ledger.total()).filter(|_| all_end) else {
+    if !all_end {
+        return true;
+    }
+    let Some(members) = request.unit.members(ledger.total()) else {
         return true;
     };
     // Assume the worst: the guarantees are kept on the agents that suit the unit, together or apart.
@@ -222,18 +225,14 @@ pub(super) fn explain_limit(
     } = view.allocator;
     let pool = &request.pool.name;
     let count = request.unit.running_count();
-    if let Some((level, cap)) = shares.exceeded_cap(pool, count).filter(|_| count > 0) {
+    if count > 0
+        && let Some((level, cap)) = shares.exceeded_cap(pool, count)
+    {
         return Some(explain_cap(level, cap));
     }
-    let reserved = || {
-        shares
-            .within_limits_with_reserved(ledger, pool, None, total)
-            .err()
-            .filter(|_| fits)
-    };
     let (hit, uses, beyond, ending) = if let Err(hit) = shares.within_limits(pool, total) {
         (hit, "uses", "", "tasks")
-    } else if let Some(hit) = reserved() {
+    } else if fits && let Err(hit) = shares.within_limits_with_reserved(ledger, pool, None, total) {
         (
             hit,
             "uses or reserves",

@@ -195,13 +195,15 @@ fn prepare_scan(
             .iter()
             .any(|agent| check_suitability(agent, ledger.account(&agent.name), &request).is_ok())
     };
-    let kinds = members
-        .chunk_by(ColocatedRequest::is_like)
-        .filter_map(|like| like.first());
-    let hardest = kinds
-        .filter(|_| members.len() > 1)
-        .find(suits_none)
-        .or(members.first());
+    let hardest = if members.len() > 1 {
+        members
+            .chunk_by(ColocatedRequest::is_like)
+            .filter_map(|like| like.first())
+            .find(suits_none)
+            .or(members.first())
+    } else {
+        members.first()
+    };
     let hardest = hardest.and_then(|member| member.tasks.first());
     let task = unit
         .tasks
@@ -263,12 +265,12 @@ fn explain_result(
     work: &mut usize,
 ) -> Explanation {
     let total = request.unit.total();
-    let remedy = found
-        .closest
-        .as_ref()
-        .filter(|_| found.fits == 0)
-        .map(|closest| closest.remedy);
     let fits = found.fits > 0;
+    let remedy = if fits {
+        None
+    } else {
+        found.closest.as_ref().map(|closest| closest.remedy)
+    };
     let is_gang = request.unit.tasks.len() > 1 && !request.unit.colocated;
     let mut explanation = explain_agents(view, &request, &total, found);
     if !fits && remedy.is_none_or(|remedy| remedy >= AgentRemedy::Size) {
@@ -295,10 +297,9 @@ fn explain_result(
         .or_else(|| exceeds_unguaranteed(view, &request, &total));
     let is_closed = remedy == Some(AgentRemedy::Opening);
     if let Some(mut hopeless) = hopeless {
-        if let Some((waits_for, agents)) = hopeless
-            .waits_for
-            .as_mut()
-            .zip(explanation.waits_for.filter(|_| is_closed))
+        if is_closed
+            && let Some(waits_for) = &mut hopeless.waits_for
+            && let Some(agents) = &explanation.waits_for
         {
             waits_for.push_str(&format!("; then {agents}"));
         }
@@ -311,8 +312,9 @@ fn explain_result(
     let limited = explain_limit(view, &request, &total, fits || is_closed);
     let is_limit_alone = fits && limited.is_some();
     if let Some(mut limited) = limited {
-        if let (false, Some(limit), Some(agents)) =
-            (fits, &mut limited.waits_for, &explanation.waits_for)
+        if !fits
+            && let Some(limit) = &mut limited.waits_for
+            && let Some(agents) = &explanation.waits_for
         {
             limit.push_str(&format!("; then {agents}"));
             limited.refusals.append(&mut explanation.refusals);
@@ -379,11 +381,9 @@ fn explain_agents(
     };
     if fits == 0 {
         let mut explanation = summarise(refusals, closest.as_ref(), &wanted, is_part);
-        if let Some(task) = request
-            .unit
-            .tasks
-            .get(request.task)
-            .filter(|_| is_part && closest.is_some())
+        if is_part
+            && closest.is_some()
+            && let Some(task) = request.unit.tasks.get(request.task)
         {
             explanation.summary.push_str(&format!(
                 "; this is about task {} of its group",

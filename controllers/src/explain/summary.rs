@@ -55,11 +55,15 @@ pub(super) fn summarise(
         (_, false) => format!("none of {agents} agents can take it now"),
         (_, true) => format!("it can never start on any of {agents} agents"),
     };
-    let named = closest
-        .filter(|_| agents > 1)
-        .map(|closest| format!(" (closest: {})", closest.name));
+    let named = if agents > 1
+        && let Some(closest) = closest
+    {
+        format!(" (closest: {})", closest.name)
+    } else {
+        String::new()
+    };
     Explanation {
-        summary: format!("{start}: {}{}", lead.detail, named.unwrap_or_default()),
+        summary: format!("{start}: {}{named}", lead.detail),
         waits_for: Some(waits_for(lead.cause, closest, wanted, is_gang)),
         refusals: found,
         ..Explanation::default()

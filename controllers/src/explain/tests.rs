@@ -160,10 +160,8 @@ fn manifest(kind: &str, spec: &Value) -> Value {
 #[test]
 #[ignore = "system tier: large input"]
 fn many_pending_tasks_cost_nothing_while_idle() {
-    let (mut fixture, explanation) = (
-        ExplainerFixture::new(),
-        summarise(Vec::new(), None, "", false),
-    );
+    let mut fixture = ExplainerFixture::new();
+    let explanation = summarise(Vec::new(), None, "", false);
     fixture.add_pending_tasks(100_000, Some(&explanation));
     assert_eq!(
         fixture.run_until_idle(),

@@ -85,8 +85,10 @@ impl PoolNode {
     /// Sets or clears the pool object. A pool that is seen for the first time brings its past usage.
     pub(super) fn set_pool(&mut self, pool: Option<Arc<CachedPool>>, now_ms: u64) {
         self.accrue(now_ms);
-        let new = pool.as_ref().filter(|_| self.pool.is_none());
-        if let Some(usage) = new.and_then(|pool| DecayedUsage::restore(pool, now_ms)) {
+        if self.pool.is_none()
+            && let Some(pool) = &pool
+            && let Some(usage) = DecayedUsage::restore(pool, now_ms)
+        {
             self.usage = usage;
         }
         let guarantee = pool

@@ -314,7 +314,8 @@ mod tests {
         fn the_first_client_has_the_smallest_share(
             steps in prop::collection::vec((0..2 * NEAR_MAX, any::<[u8; 4]>()), 1..80),
         ) {
-            let (mut order, mut basis) = (DrfOrder::default(), ShareBasis::default());
+            let mut order = DrfOrder::default();
+            let mut basis = ShareBasis::default();
             let mut model = BTreeMap::new();
             let amounts = |cpus, gpus| resources(&format!("cpus={};gpus={}", cpus % 8, gpus % 8));
             for (client, [cpus, gpus, all_cpus, all_gpus]) in steps {

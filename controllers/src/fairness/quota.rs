@@ -247,6 +247,9 @@ fn unused_reserved(
     resource: &str,
 ) -> u128 {
     let is_part = reserved_for.is_some_and(|holder| is_within(holder, pool));
-    let unused = ledger.unused_reserved(pool).filter(|_| !is_part);
+    if is_part {
+        return 0;
+    }
+    let unused = ledger.unused_reserved(pool);
     unused.map_or(0, |unused| unused.get(resource).as_u128())
 }

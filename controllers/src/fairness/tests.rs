@@ -45,7 +45,8 @@ struct TestQuota {
 }
 
 fn share_op() -> impl Strategy<Value = ShareOp> {
-    let (pool, framework) = (0..POOLS.len(), 0..FRAMEWORKS.len());
+    let pool = 0..POOLS.len();
+    let framework = 0..FRAMEWORKS.len();
     let quota = (1..4_u64, 0..2_i32, amounts(6), amounts(12), any::<bool>());
     let quota = quota.prop_map(|(weight, priority, guarantees, limits, lends)| TestQuota {
         weight,
@@ -147,7 +148,8 @@ impl NaiveShares {
     }
 
     fn is_under_guarantee(&self, pool: &str) -> bool {
-        let (promised, has) = (self.guarantee(pool), self.subtree(pool));
+        let promised = self.guarantee(pool);
+        let has = self.subtree(pool);
         let mut named = promised.into_iter().zip(has).filter(|(max, _)| *max > 0);
         let less = self.share(has) < self.share(promised);
         promised != [0, 0] && less && named.all(|(max, has)| has < max)
@@ -259,7 +261,8 @@ fn apply(op: ShareOp, naive: &mut NaiveShares, shares: &mut Shares) {
             }
         }
         ShareOp::SetDefaultPool(at, home) => {
-            let (framework, home) = (FRAMEWORKS[at], home.map(|home| POOLS[home]));
+            let framework = FRAMEWORKS[at];
+            let home = home.map(|home| POOLS[home]);
             let key = ObjectKey::new("default", framework);
             let existed = naive.homes.contains_key(framework);
             shares.set_default_pool(&key, home.map(ObjectName::from).as_ref());
@@ -282,7 +285,8 @@ fn apply(op: ShareOp, naive: &mut NaiveShares, shares: &mut Shares) {
         }
         ShareOp::Release(_) => {}
         ShareOp::Activate(framework, pool) => {
-            let (framework, pool) = (FRAMEWORKS[framework], POOLS[pool]);
+            let framework = FRAMEWORKS[framework];
+            let pool = POOLS[pool];
             shares.activate(
                 &ObjectKey::new("default", framework),
                 &pool.into(),
@@ -291,7 +295,8 @@ fn apply(op: ShareOp, naive: &mut NaiveShares, shares: &mut Shares) {
             naive.active.insert((framework, pool));
         }
         ShareOp::Deactivate(framework, pool) => {
-            let (framework, pool) = (FRAMEWORKS[framework], POOLS[pool]);
+            let framework = FRAMEWORKS[framework];
+            let pool = POOLS[pool];
             shares.deactivate(&ObjectKey::new("default", framework), &pool.into());
             naive.active.remove(&(framework, pool));
         }
@@ -303,7 +308,8 @@ fn apply(op: ShareOp, naive: &mut NaiveShares, shares: &mut Shares) {
 }
 
 fn compare(naive: &NaiveShares, shares: &Shares) {
-    let (free, wanted) = ([9, 9], [6, 7]);
+    let free = [9, 9];
+    let wanted = [6, 7];
     let mut owes = false;
     for pool in POOLS {
         let has = naive.subtree(pool);
@@ -311,7 +317,8 @@ fn compare(naive: &NaiveShares, shares: &Shares) {
         let kept = naive.withheld_in("", pool);
         let is_withheld = naive.is_withheld(pool, free, wanted);
         let spare = zip_with(zip_with(free, kept, u32::saturating_sub), wanted, u32::min);
-        let (free, wanted) = (resources(free), resources(wanted));
+        let free = resources(free);
+        let wanted = resources(wanted);
         assert_eq!(
             shares.clamp_to_guarantees(pool, &free, &wanted),
             resources(spare),
@@ -358,7 +365,8 @@ fn compare(naive: &NaiveShares, shares: &Shares) {
 
 #[test]
 fn a_resource_that_leaves_the_cluster_no_longer_orders_frameworks() {
-    let (mut naive, mut shares) = (NaiveShares::default(), Shares::default());
+    let mut naive = NaiveShares::default();
+    let mut shares = Shares::default();
     for op in [
         ShareOp::Resize([10, 10]),
         ShareOp::Charge(0, Some(0), [0, 2]),
@@ -381,7 +389,8 @@ proptest! {
 
     #[test]
     fn shares_match_the_naive_model(acts in proptest::collection::vec(share_op(), 1..80)) {
-        let (mut plain, mut shares) = (NaiveShares::default(), Shares::default());
+        let mut plain = NaiveShares::default();
+        let mut shares = Shares::default();
         for act in acts {
             apply(act, &mut plain, &mut shares);
             prop_assert_eq!(shares.next(), plain.next("").map(|winner| winner.served));
@@ -413,10 +422,8 @@ fn pool_is_charged_once_pool_and_framework_exist() {
         limits: [9, 9],
         lends: false,
     };
-    let (framework, [a, b]) = (
-        ObjectKey::new("default", "f"),
-        ["eng.a", "b"].map(ObjectName::from),
-    );
+    let framework = ObjectKey::new("default", "f");
+    let [a, b] = ["eng.a", "b"].map(ObjectName::from);
     let mut shares = Shares::default();
     shares.add(&charge_target("f", None), &cpus(1));
     shares.add(&charge_target("f", Some("b")), &cpus(2));

@@ -171,7 +171,7 @@ impl AgentAccount {
         resources: &Resources,
     ) {
         self.charge_scalars(source, resources);
-        if let (ChargeOwner::Offer(_), None) = (owner, source) {
+        if matches!(owner, ChargeOwner::Offer(_)) && source.is_none() {
             self.offered = self.offered.saturating_add(&resources.without_ports());
         }
         if !resources.ports().is_empty() {
@@ -207,7 +207,7 @@ impl AgentAccount {
         source: &ResourceSource,
         resources: &Resources,
     ) {
-        if let (ChargeOwner::Offer(_), None) = (owner, source) {
+        if matches!(owner, ChargeOwner::Offer(_)) && source.is_none() {
             self.offered = self.offered.saturating_sub(resources);
         }
         match source {

@@ -256,8 +256,15 @@ impl LoadIndex {
         min_first: bool,
     ) -> impl Iterator<Item = &LoadRank> {
         let agents = self.reserved_agents.get(pool);
-        let rising = agents.filter(|_| min_first).into_iter().flatten();
-        let falling = agents.filter(|_| !min_first).map(descending);
-        rising.chain(falling.into_iter().flatten())
+        // The two orders have different iterator types, so chain them and leave one empty.
+        let (rising, falling) = if min_first {
+            (agents, None)
+        } else {
+            (None, agents.map(descending))
+        };
+        rising
+            .into_iter()
+            .flatten()
+            .chain(falling.into_iter().flatten())
     }
 }

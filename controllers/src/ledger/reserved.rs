@@ -77,8 +77,10 @@ impl AgentAccount {
                 .map(|held| &held.pool)
                 .max_by_key(|pool| pool.len());
         };
-        let held = self.holds().get(key).filter(|_| !key.namespace.is_empty());
-        held.map(|held| &held.pool)
+        if key.namespace.is_empty() {
+            return None;
+        }
+        self.holds().get(key).map(|held| &held.pool)
     }
 
     /// Returns the scalars of `amount` of which the reservation holds none. A task that uses the

@@ -55,7 +55,8 @@ fn totals_and_load_order_match_the_accounts() {
 fn only_changes_that_may_free_capacity_are_journaled() {
     let mut ledger = Ledger::default();
     let name = ObjectName::from("a");
-    let (owner, one) = (ChargeOwner::Task("t".to_owned()), resources("cpus=1"));
+    let owner = ChargeOwner::Task("t".to_owned());
+    let one = resources("cpus=1");
     ledger.set_capacity(&name, resources("cpus=4"));
     assert_eq!(ledger.stamp(), 0, "nobody can use a closed agent");
     ledger.set_open(&name, true);
@@ -69,7 +70,8 @@ fn only_changes_that_may_free_capacity_are_journaled() {
 
 #[test]
 fn removed_agent_leaves_no_state() {
-    let (mut ledger, name) = (Ledger::default(), ObjectName::from("a"));
+    let mut ledger = Ledger::default();
+    let name = ObjectName::from("a");
     let owner = ChargeOwner::Task("t".to_owned());
     let one = resources("cpus=1;ports=[1-2]");
     ledger.set_capacity(&name, resources("cpus=4;ports=[1-9]"));
@@ -85,7 +87,8 @@ fn removed_agent_leaves_no_state() {
 
 #[test]
 fn an_account_without_its_tasks_keeps_the_charges_of_its_volumes() {
-    let (mut ledger, name) = (Ledger::default(), ObjectName::from("a"));
+    let mut ledger = Ledger::default();
+    let name = ObjectName::from("a");
     let key = |name: &str| ObjectKey::new("team", name);
     let reserved = Some(key("reservation"));
     let steps = [

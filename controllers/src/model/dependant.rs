@@ -121,8 +121,13 @@ impl CachedGroup {
 
     /// Whether its current spec has succeeded, once that has ended.
     pub(crate) fn has_succeeded(&self) -> Option<bool> {
-        // A deletion raises the generation, and no status follows.
-        let generation = self.generation.filter(|_| !self.meta.deleting);
+        // A deletion raises the generation, but no status is written for it. Ignore the generation
+        // then, or the result would look outdated.
+        let generation = if self.meta.deleting {
+            None
+        } else {
+            self.generation
+        };
         group_result(&self.status, generation)
     }
 }

@@ -154,8 +154,8 @@ impl CachedFramework {
     /// Returns the pools for which the framework currently wants offers.
     pub(crate) fn unsuppressed_pools(&self) -> impl Iterator<Item = &ObjectName> {
         let listens = self.can_receive_offers() && !self.demand.suppressed;
-        let pools = self.all_pools().filter(move |_| listens);
-        pools.filter(|pool| !self.demand.suppressed_pools.contains(*pool))
+        self.all_pools()
+            .filter(move |pool| listens && !self.demand.suppressed_pools.contains(*pool))
     }
 
     /// Whether the framework can receive offers: it has not terminated and, if it uses the Mesos
@@ -195,8 +195,12 @@ impl CachedFramework {
             }
         };
         // An agent has a fault domain only if it names both a region and a zone.
-        let own = &agent.offered_attributes;
-        let region = own.get("region").filter(|_| own.contains_key("zone"));
+        let attributes = &agent.offered_attributes;
+        let region = if attributes.contains_key("zone") {
+            attributes.get("region")
+        } else {
+            None
+        };
         let groups = terms.constraints.get(pool);
         if !terms.gpus && !agent.allocatable.get("gpus").is_zero() {
             Err("has GPUs, and the framework lacks the capability GPU_RESOURCES")
@@ -213,7 +217,11 @@ impl CachedFramework {
 impl OfferDemand {
     fn parse(demand: Demand, mesos: Option<&Value>, connection: Option<&Connection>) -> Self {
         let is_region_aware = mesos.is_none_or(|info| has_capability(info, REGION_CAPABILITY));
-        let local = connection.filter(|_| !is_region_aware);
+        let region = if is_region_aware {
+            None
+        } else {
+            connection.and_then(|connection| connection.region.clone())
+        };
         let constraints = demand.constraints.into_iter();
         let constraints =
             constraints.map(|constraint| (constraint.pool.as_str().into(), constraint.groups));
@@ -234,7 +242,7 @@ impl OfferDemand {
                 total: (!demand.total.is_empty()).then(|| exact_resources(&demand.total)),
                 gpus: mesos.is_none_or(|info| has_capability(info, GPU_CAPABILITY)),
                 revocable: mesos.is_some_and(|info| has_capability(info, "REVOCABLE_RESOURCES")),
-                region: local.and_then(|connection| connection.region.clone()),
+                region,
                 // The Mesos API cannot express an offer that another framework may accept.
                 shared: demand.shared && mesos.is_none(),
                 constraints: constraints.collect(),

@@ -140,7 +140,8 @@ mod tests {
     proptest! {
         #[test]
         fn behaves_like_an_ordered_map(steps in prop::collection::vec((0..12_u8, any::<Option<u8>>()), 0..80)) {
-            let (mut map, mut model) = (InternedMap::default(), BTreeMap::new());
+            let mut map = InternedMap::default();
+            let mut model = BTreeMap::new();
             for (key, value) in steps {
                 match value {
                     Some(value) => prop_assert_eq!(map.insert(&key, value), model.insert(key, value)),

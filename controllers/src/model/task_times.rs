@@ -18,8 +18,11 @@ pub(crate) const OFFER_LEAD_MS: u64 = 30_000;
 /// tasks end within a day. One that entered earlier and still runs at the start is evicted.
 pub(crate) const BOOKING_LEAD_MS: u64 = 24 * 3_600_000;
 
-/// Returns how long after an offer its unknown tasks must be able to stay. Most frameworks can choose
-/// tasks that end before a reservation starts. Unlimited tasks, such as those of Mesos, have only their pool's limit.
+/// Returns how long offered resources must stay clear of reservations.
+///
+/// The tasks that will use an offer are not known yet. Most frameworks can choose tasks that end
+/// before a reservation starts, so a short lead is enough. Tasks that cannot set a time limit, such
+/// as those of Mesos, need the whole run time that their pool gives them.
 pub(crate) fn offer_stay_ms(is_unlimited: bool, pool: RunTime) -> u64 {
     if !is_unlimited {
         return OFFER_LEAD_MS;
@@ -29,10 +32,14 @@ pub(crate) fn offer_stay_ms(is_unlimited: bool, pool: RunTime) -> u64 {
     run_ms.saturating_add(2 * OFFER_LEAD_MS)
 }
 
-/// Returns the time limit of every task in an offer, if there is one. A Mesos task sets none of its own.
+/// Returns the time limit that every task launched from an offer will have. It is known only for
+/// Mesos, whose tasks cannot set a limit and so get their pool's.
 pub(crate) fn offer_limit_ms(is_mesos: bool, pool: RunTime) -> Option<u64> {
+    if !is_mesos {
+        return None;
+    }
     let limits = pool.default.into_iter().chain(pool.max);
-    limits.min().map(Span::ms).filter(|_| is_mesos)
+    limits.min().map(Span::ms)
 }
 
 impl CachedTask {
@@ -50,24 +57,33 @@ impl CachedTask {
         self.run_ms_in(RunTime::default())
     }
 
-    /// Like [`Self::run_ms`], for a pending task in a pool with these limits. A placeholder stands for
-    /// tasks that may set a longer limit than the default, and for a reservation, which has none.
+    /// Like [`Self::run_ms`], for a pending task in a pool with these limits.
     #[must_use]
     pub(crate) fn run_ms_in(&self, pool: RunTime) -> Option<u64> {
+        if self.is_service {
+            return None;
+        }
         let ends = self.expected_ms.into_iter().chain(self.limit_ms_in(pool));
-        ends.min().filter(|_| !self.is_service)
+        ends.min()
     }
 
     /// Returns the time limit that the pending task would get in such a pool.
     #[must_use]
     pub(crate) fn limit_ms_in(&self, pool: RunTime) -> Option<u64> {
         let pool = pool.for_job(self.pod.as_ref().and_then(|pod| pod.job_deadline));
-        let imposed = pool.imposed(self.max_run_ms.map(Span::from_ms), self.is_service);
-        let imposed = imposed.filter(|_| self.key.placeholder_owner().is_none());
-        self.max_run_ms
-            .into_iter()
-            .chain(imposed.map(Span::ms))
-            .min()
+        let Some(imposed) = pool.imposed(self.max_run_ms.map(Span::from_ms), self.is_service)
+        else {
+            return self.max_run_ms;
+        };
+
+        // A placeholder represents a reservation, which no time limit applies to, or tasks that a
+        // framework has not created yet, whose limit may exceed the pool's default. So do not assume
+        // the pool's limit. Otherwise backfill could give it capacity that is needed sooner.
+        if self.key.placeholder_owner().is_some() {
+            return self.max_run_ms;
+        }
+
+        Some(imposed.ms().min(self.max_run_ms.unwrap_or(u64::MAX)))
     }
 
     /// Returns the time from a preemption or the time limit until the running task's resources are free.
@@ -157,16 +173,21 @@ impl CachedTask {
         declared_ms.is_none().then_some(BOOKING_LEAD_MS)
     }
 
-    /// Returns how long after its binding the task could be gone for a reservation that starts. With
-    /// `by_eviction`, a task that may be evicted for it need not end by itself.
+    /// Returns the shortest time from the task's binding until a reservation could have its resources.
+    /// With `by_eviction`, a task that the reservation may evict does not have to finish first.
     #[must_use]
     pub(crate) fn stay_ms(&self, pool: RunTime, by_eviction: bool) -> Option<u64> {
         if let Some((kind, _)) = self.key.placeholder_owner() {
             return (kind == "framework").then(|| offer_stay_ms(self.mesos.is_some(), pool));
         }
-        let min_ms = self.evictable_after_ms(pool).filter(|_| by_eviction);
+
+        let min_ms = if by_eviction {
+            self.evictable_after_ms(pool)
+        } else {
+            None
+        };
         let run_ms = self.run_ms_in(pool).into_iter().chain(min_ms).min()?;
-        // A start has a latency too.
+        // Starting the task takes time too. Allow the same latency as for stopping it.
         Some(run_ms.saturating_add(self.stop_ms_in(pool).saturating_add(STOP_LATENCY_MS)))
     }
 
@@ -176,7 +197,8 @@ impl CachedTask {
         (self.terms.as_ref()).is_some_and(|terms| terms.backfill_until_ms.is_some())
     }
 
-    /// For a run that entered held capacity because it would end in time: when it should have ended.
+    /// Returns when a backfilled run should have ended. It got held capacity only because it was
+    /// expected to end by then.
     #[must_use]
     pub(crate) fn overrun_ms(&self) -> Option<u64> {
         let until_ms = self.terms.as_ref()?.backfill_until_ms?;
@@ -185,13 +207,14 @@ impl CachedTask {
             return (until_ms <= self.started_ms + CLOCK_SKEW_MS).then_some(until_ms);
         }
         let own_ms = self.run_ms().map(|ms| self.started_ms.saturating_add(ms));
-        // The end of a task that takes exactly as long as it has declared has yet to be reported.
+        // A task may take exactly as long as it declared, and the report of its end arrives later.
+        // Allow for that latency, or a punctual task would count as overrun.
         Some(own_ms.map_or(until_ms, |ms| {
             ms.saturating_add(STOP_LATENCY_MS).min(until_ms)
         }))
     }
 
-    /// Whether such a run has not ended in time.
+    /// Whether a backfilled run has not ended in time.
     #[must_use]
     pub(crate) fn has_overrun(&self, now_ms: u64) -> bool {
         self.overrun_ms().is_some_and(|at_ms| at_ms <= now_ms)

@@ -296,8 +296,10 @@ impl ObjectCache {
             task.is_active() || self.agents.get(data.object.spec.agent.as_str()).is_some()
         });
         let is_local = self.storage_classes.get(&class)?.object.provisioner == LOCAL_DRIVER;
-        let size = storage::local_size(claim).ok();
-        size.filter(|_| is_new && is_local && !is_charged)
+        if !is_new || !is_local || is_charged {
+            return None;
+        }
+        storage::local_size(claim).ok()
     }
 }
 

@@ -61,7 +61,8 @@ impl FailureIndex {
         };
         let [old, new] =
             [&delta.old, &delta.new].map(|version| version.as_deref().filter(has_failed));
-        if let (None, Some(task)) = (old, new)
+        if old.is_none()
+            && let Some(task) = new
             && let Some(agent) = &task.agent
             && (task.retry_at_ms.is_some() || task.controller().is_some())
         {

@@ -123,7 +123,7 @@ impl ObjectCache {
     #[must_use]
     pub(crate) fn gang_of<'a>(&self, task: &'a CachedTask) -> Option<&'a ObjectKey> {
         let is_member = task.gang_size().is_some() || self.group_of(task).is_some();
-        task.group.as_ref().filter(|_| is_member)
+        if is_member { task.group.as_ref() } else { None }
     }
 
     /// Returns the group that owns the task. A task that merely names a group is not a member.
@@ -222,14 +222,18 @@ impl CacheIndex {
             }
         }
         let Some(new) = &delta.new else { return };
-        if let Some(agent) = new.agent.as_ref().filter(|_| new.is_active()) {
+        if new.is_active()
+            && let Some(agent) = &new.agent
+        {
             let tasks = self.active.entry(agent.clone()).or_default();
             tasks.insert(new.key.clone());
         }
         if new.is_stopping_promptly() && (new.is_active() || new.retries_now) {
             self.stopping.insert(new.key.clone());
         }
-        if let Some(at_ms) = new.overrun_ms().filter(|_| !new.is_stopping_promptly()) {
+        if let Some(at_ms) = new.overrun_ms()
+            && !new.is_stopping_promptly()
+        {
             self.backfilled.insert((at_ms, new.key.clone()));
         }
         for claim in new.claim_keys() {

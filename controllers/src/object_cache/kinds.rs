@@ -143,7 +143,8 @@ macro_rules! make {
             pub(crate) fn metas(&self) -> (Option<&CachedMeta>, Option<&CachedMeta>) {
                 match self {
                     $(Self::$Name(delta) => {
-                        let (old, new) = (delta.old.as_deref(), delta.new.as_deref());
+                        let old = delta.old.as_deref();
+                        let new = delta.new.as_deref();
                         (old.map(HasMeta::meta), new.map(HasMeta::meta))
                     })*
                 }

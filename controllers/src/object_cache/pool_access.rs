@@ -92,8 +92,10 @@ impl ObjectCache {
         framework: &CachedFramework,
         pool: &str,
     ) -> Option<&Arc<CachedPool>> {
-        let denied = self.pool_denied(&framework.key.namespace, pool);
-        self.pools.get(pool).filter(|_| denied.is_none())
+        if self.pool_denied(&framework.key.namespace, pool).is_some() {
+            return None;
+        }
+        self.pools.get(pool)
     }
 
     /// Returns the pool in which a built-in framework is scheduled: the first of its pools that it

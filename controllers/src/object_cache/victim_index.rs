@@ -60,7 +60,10 @@ impl ObjectCache {
 impl VictimIndex {
     pub(super) fn observe(&mut self, delta: &ObjectDelta<CachedTask>) {
         let rank_and_agent = |task: &CachedTask| {
-            let agent = task.agent.clone().filter(|_| task.is_active())?;
+            if !task.is_active() {
+                return None;
+            }
+            let agent = task.agent.clone()?;
             Some((VictimRank::from_task(task), agent))
         };
         let old = delta.old.as_deref().and_then(rank_and_agent);

@@ -98,7 +98,7 @@ pub(crate) fn choose_without_offers(
     let mut shapes = request.shapes.iter();
     let has_topology_rules =
         shapes.any(|shape| ledger.with_topology_counts(cache, shape, |_| ()).is_some());
-    let among = among.filter(|_| !has_topology_rules);
+    let among = if has_topology_rules { None } else { among };
     if let Some(named) = agents_by_name(request) {
         let open = |name: &&ObjectName| among.is_none_or(|among| among.contains(*name));
         named

@@ -60,9 +60,13 @@ pub(super) fn check_volume_limits(
         let is_own = |claim: &&CsiClaim| *claim.driver == *plugin.driver;
         let wanted = shapes.iter().flat_map(|shape| shape.csi_claims());
         let mut wanted = wanted.filter(is_own).peekable();
-        let (Some(limit), Some(_)) = (plugin.max_volumes, wanted.peek()) else {
+        let Some(limit) = plugin.max_volumes else {
             continue;
         };
+        if wanted.peek().is_none() {
+            continue;
+        }
+
         let used = account.csi_users.claims().filter(is_own);
         let mut volumes: BTreeSet<_> = used.map(|claim| &claim.key).collect();
         // An agent that is above its maximum still takes a task that adds no volume.

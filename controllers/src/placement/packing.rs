@@ -231,12 +231,11 @@ impl PackingSearch<'_> {
             return self.may_fit(kinds, index + 1) && self.place(kinds, index + 1);
         }
         // Like members take slots in ascending order, so that no permutation is tried twice.
-        let start = self
-            .chosen
-            .last()
-            .filter(|_| placed > 0)
-            .copied()
-            .unwrap_or(0);
+        let start = if placed > 0 {
+            self.chosen.last().copied().unwrap_or(0)
+        } else {
+            0
+        };
         let mut failed: Vec<usize> = Vec::new();
         for at in start..self.slots.len() {
             self.steps += 1 + failed.len();

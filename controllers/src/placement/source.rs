@@ -88,11 +88,10 @@ pub(super) fn check_next_booking(
     if own.is_some_and(|reservation| reservation.has_expired(now_ms)) {
         return Err(PlacementObstacle::Insufficient);
     }
-    let Some(stops_ms) = request
-        .bypass
-        .stops_ms
-        .filter(|_| !account.bookings().is_empty())
-    else {
+    if account.bookings().is_empty() {
+        return Ok(());
+    }
+    let Some(stops_ms) = request.bypass.stops_ms else {
         return Ok(());
     };
     // A task that starts just in time would be evicted at once.

@@ -125,7 +125,8 @@ proptest! {
 
     #[test]
     fn choice_matches_exhaustive_search(acts in vec((0_u8..12, 0_usize..9, 0_u16..12, 0_u16..12), 1..120)) {
-        let (mut cache, mut ledger) = (ObjectCache::default(), Ledger::default());
+        let mut cache = ObjectCache::default();
+        let mut ledger = Ledger::default();
         for n in 0..9 {
             agent(&mut cache, &mut ledger, &format!("n{n}"), &json!({}));
         }
@@ -171,7 +172,8 @@ fn term(app: &str) -> Value {
 /// Builds three racks: two agents in the first (the second runs two databases), one in the next,
 /// and a tainted one in the last.
 fn racks() -> (ObjectCache, Ledger) {
-    let (mut cache, mut ledger) = (ObjectCache::default(), Ledger::default());
+    let mut cache = ObjectCache::default();
+    let mut ledger = Ledger::default();
     for (name, rack) in [("n1", "r1"), ("n2", "r1"), ("n3", "r2")] {
         let spec = json!({"attributes": {"rack": rack}});
         agent(&mut cache, &mut ledger, name, &spec);
@@ -254,7 +256,8 @@ fn each_placement_rule_takes_effect() {
 
 #[test]
 fn added_and_removed_tasks_are_counted_once() {
-    let (mut cache, mut ledger) = (ObjectCache::default(), Ledger::default());
+    let mut cache = ObjectCache::default();
+    let mut ledger = Ledger::default();
     for name in ["n1", "n2"] {
         agent(&mut cache, &mut ledger, name, &json!({}));
     }
@@ -285,7 +288,8 @@ fn added_and_removed_tasks_are_counted_once() {
 
 #[test]
 fn a_task_is_not_placed_where_maintenance_starts_before_it_ends() {
-    let (mut cache, mut ledger) = (ObjectCache::default(), Ledger::default());
+    let mut cache = ObjectCache::default();
+    let mut ledger = Ledger::default();
     let window = json!([{"from": "1970-01-01T00:01:00Z", "until": "1970-01-01T00:02:00Z"}]);
     agent(
         &mut cache,

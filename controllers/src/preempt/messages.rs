@@ -71,7 +71,11 @@ pub(super) fn preemptor_event(
     unit: &SchedulingUnit,
     plan: &PreemptionPlan,
 ) -> Option<EventRecord> {
-    let task = unit.tasks.first().filter(|_| !plan.victims.is_empty())?;
+    if plan.victims.is_empty() {
+        return None;
+    }
+
+    let task = unit.tasks.first()?;
     let all = || plan.victims.iter().flat_map(|(tasks, _)| tasks);
     let victims = all().take(NAMED_MAX).map(|victim| {
         if victim.key.namespace == task.key.namespace {

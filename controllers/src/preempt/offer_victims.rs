@@ -87,10 +87,10 @@ impl<'a> UnitSearch<'_, 'a> {
     /// Looks for offers alone that make the unit fit.
     pub(super) fn rescind(&mut self) -> Option<PreemptionPlan> {
         let offers = self.free_offers();
-        let plan = self
-            .attempt(&offers, false)
-            .ok()
-            .filter(|_| !offers.is_empty())?;
+        if offers.is_empty() {
+            return None;
+        }
+        let plan = self.attempt(&offers, false).ok()?;
         Some(self.spare_offers(offers, plan, false).0).filter(|plan| !plan.offers.is_empty())
     }
 
@@ -418,11 +418,17 @@ impl<'a> UnitSearch<'_, 'a> {
             next: Shares::offer_request(ledger.free()),
         };
         let is_starved = self.is_starved();
-        let is_free = match shares.precedence(own, &theirs).filter(|_| !is_own) {
+        let precedence = if is_own {
+            None
+        } else {
+            shares.precedence(own, &theirs)
+        };
+        let is_free = match precedence {
             Some(Precedence::Guarantee) => true,
             Some(_) if !self.is_external() => true,
             None if is_own => is_known || is_starved || self.is_unused(offer),
-            // A framework that may want nothing takes no offer from one that may be slow.
+            // The other framework may just be slow, and guessed demand may not exist. So a guess
+            // takes an unused offer only once it is starved.
             Some(_) | None => self.is_unused(offer) && (is_starved || !self.is_guess()),
         };
         Some(if is_free {

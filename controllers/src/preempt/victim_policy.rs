@@ -160,6 +160,18 @@ impl<'a> VictimPolicy<'a> {
             .tasks
             .first()
             .filter(|task| task.key.placeholder_owner().is_some());
+        let confined_to = if cache.namespaces_of(&pool.name).is_none() {
+            namespace.cloned()
+        } else {
+            None
+        };
+        let was_reclaimed = was(RequeueCause::Reclaim);
+        let preempted_attempt = if was_reclaimed || was(RequeueCause::Preemption) {
+            unit.tasks.iter().map(|task| task.attempt).min()
+        } else {
+            None
+        };
+
         Self {
             is_holder,
             preempts: lowest.non_revocable && unit.tasks.iter().all(|task| !task.never_preempts),
@@ -170,19 +182,12 @@ impl<'a> VictimPolicy<'a> {
             shares,
             pool,
             rank: lowest,
-            confined_to: namespace
-                .filter(|_| cache.namespaces_of(&pool.name).is_none())
-                .cloned(),
+            confined_to,
             covering: covering
                 .filter_map(|level| cache.pools.get(level).map(|level| &**level))
                 .collect(),
-            was_reclaimed: was(RequeueCause::Reclaim),
-            preempted_attempt: unit
-                .tasks
-                .iter()
-                .map(|task| task.attempt)
-                .min()
-                .filter(|_| was(RequeueCause::Reclaim) || was(RequeueCause::Preemption)),
+            was_reclaimed,
+            preempted_attempt,
             now_ms,
             for_share: levels.any(|level| level.preempts_for_share),
             total,

@@ -37,8 +37,10 @@ impl FormingGroups {
 
     /// Whether a group that was submitted before the unit is still forming.
     pub(super) fn is_any_before(&self, framework: &ObjectKey, unit: &SchedulingUnit) -> bool {
-        let first = unit.tasks.first().filter(|_| !self.0.is_empty());
-        first.is_some_and(|task| {
+        if self.0.is_empty() {
+            return false;
+        }
+        unit.tasks.first().is_some_and(|task| {
             let earlier = (framework.clone(), i64::MIN)..(framework.clone(), task.queued_us);
             self.0.range(earlier).next().is_some()
         })

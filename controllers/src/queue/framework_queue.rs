@@ -139,10 +139,12 @@ impl FrameworkQueue {
     ) -> (Arc<FrameworkClass>, TaskRank) {
         let rank = self.order.rank(task, arrival);
         let share = self.order.share(&task.shape, total);
-        let demand = match self.order.is_external() {
-            false => ClassDemand::All,
-            true if task.is_placeholder() => ClassDemand::Placeholders,
-            true => ClassDemand::Units(0),
+        let demand = if !self.order.is_external() {
+            ClassDemand::All
+        } else if task.is_placeholder() {
+            ClassDemand::Placeholders
+        } else {
+            ClassDemand::Units(0)
         };
         let last = &mut self.last_number;
         let class_queue = self.class_queues.entry(class.clone()).or_insert_with(|| {

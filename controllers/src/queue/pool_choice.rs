@@ -30,10 +30,10 @@ impl SchedulingQueue {
         let affordable = |pool: &&ObjectName| {
             let is_suppressed = framework.scheduler == Scheduler::External
                 && framework.demand.suppressed_pools.contains(*pool);
-            let usable = cache
-                .usable_pool(framework, pool)
-                .filter(|_| !is_suppressed);
-            usable.is_some_and(|pool| {
+            if is_suppressed {
+                return false;
+            }
+            cache.usable_pool(framework, pool).is_some_and(|pool| {
                 unit.tasks
                     .iter()
                     .all(|task| meets_price(framework, pool, task))

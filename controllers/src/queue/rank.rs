@@ -109,7 +109,9 @@ impl QueueOrder {
     /// Returns what the tasks bid together against other frameworks, if their pool has a budget.
     pub(super) fn total_bid(self, tasks: &[Arc<CachedTask>]) -> Option<i64> {
         let is_unknown = self.is_external && tasks.iter().any(|task| task.is_placeholder());
-        self.bid_max.filter(|_| !is_unknown)?;
+        if is_unknown || self.bid_max.is_none() {
+            return None;
+        }
         let bids = tasks.iter().map(|task| self.bid(task));
         Some(bids.fold(0, i64::saturating_add))
     }

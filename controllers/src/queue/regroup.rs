@@ -46,7 +46,8 @@ impl SchedulingQueue {
         delta: &ObjectDelta<CachedTask>,
         now_ms: u64,
     ) {
-        if let (Some(old), Some(new)) = (&delta.old, &delta.new)
+        if let Some(old) = &delta.old
+            && let Some(new) = &delta.new
             && new.is_evicting()
             && !old.is_evicting()
             && let Some(group) = cache.group_of(new)

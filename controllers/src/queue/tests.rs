@@ -192,7 +192,8 @@ fn queries_report_blocked_classes_and_task_positions() {
     for name in ["a", "b", "c"] {
         fixture.task(name, &json!({}));
     }
-    let (f, task) = (framework(), ObjectKey::new("n", "a"));
+    let f = framework();
+    let task = ObjectKey::new("n", "a");
     let class = fixture.next_unit().unwrap().class;
     let in_line = QueuePosition::Queued {
         framework: &f,

@@ -143,7 +143,7 @@ impl GarbageCollector {
         let same = old
             .zip(new)
             .is_some_and(|(old, new)| old.uid == new.uid && old.owners == new.owners);
-        if let Some(old) = old.filter(|_| !same) {
+        if !same && let Some(old) = old {
             for owner in &old.owners {
                 self.unlink_dependent(owner, &this());
             }
@@ -152,9 +152,11 @@ impl GarbageCollector {
             }
         }
         let Some(new) = new else { return };
-        for owner in new.owners.iter().filter(|_| !same) {
-            let dependents = self.dependents.entry(owner.uid.clone()).or_default();
-            dependents.insert(this());
+        if !same {
+            for owner in &new.owners {
+                let dependents = self.dependents.entry(owner.uid.clone()).or_default();
+                dependents.insert(this());
+            }
         }
         let held = new.deleting && !new.finalizers.is_empty();
         if held || (!same && !new.owners.is_empty()) {

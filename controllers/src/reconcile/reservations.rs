@@ -239,14 +239,18 @@ impl ReservationReconciler {
                 && now.is_some_and(|reservation| {
                     reservation.meta.version == assumed.reservation.meta.version
                 });
-            for agent in assumed.agents.iter().filter(|_| !is_pending) {
+            if is_pending {
+                return true;
+            }
+
+            for agent in &assumed.agents {
                 if !now.is_some_and(|reservation| {
                     reservation.booked_agents().any(|name| *name == **agent)
                 }) {
                     ledger.set_booking(agent, key, None);
                 }
             }
-            is_pending
+            false
         });
     }
 

@@ -119,10 +119,8 @@ impl Reconciler for ResizeReconciler {
     }
 
     fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
-        if let Some(assumed) = self
-            .in_flight
-            .get_mut(&about.key)
-            .filter(|_| !outcome.is_ok())
+        if outcome.is_err()
+            && let Some(assumed) = self.in_flight.get_mut(&about.key)
         {
             assumed.retry_ms = Some(now_ms + RETRY_MS);
         }

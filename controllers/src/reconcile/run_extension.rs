@@ -68,7 +68,8 @@ struct RunExtension<'a> {
 impl Reconciler for RunExtensionReconciler {
     fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
         if let CacheChange::Pool(delta) = change
-            && let (Some(old), Some(new)) = (&delta.old, &delta.new)
+            && let Some(old) = &delta.old
+            && let Some(new) = &delta.new
             && old.run_time != new.run_time
         {
             self.marked.extend(self.refused.keys().cloned());
@@ -149,10 +150,14 @@ impl RunExtensionReconciler {
 
 impl<'a> RunExtension<'a> {
     fn of(task: &'a CachedTask) -> Option<Self> {
+        let wanted = task.terms.as_ref()?.wanted_limit?;
+        if task.is_stopping() {
+            return None;
+        }
         Some(Self {
             task,
-            wanted: task.terms.as_ref()?.wanted_limit?,
-            agent: task.agent.as_ref().filter(|_| !task.is_stopping())?,
+            wanted,
+            agent: task.agent.as_ref()?,
             current: Span::from_ms(task.max_run_ms?),
         })
     }

@@ -106,11 +106,10 @@ impl Reconciler for VolumeReconciler {
     }
 
     fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, _now_ms: u64) {
-        let own = self
-            .in_flight
-            .as_mut()
-            .filter(|write| write.key == about.key);
-        if let Some(write) = own.filter(|_| !outcome.is_ok()) {
+        if outcome.is_err()
+            && let Some(write) = &mut self.in_flight
+            && write.key == about.key
+        {
             write.version = None;
         }
     }
@@ -160,12 +159,11 @@ fn check_space(
     if cache.pools.get(pool).is_none() && spec.mesos.is_none() {
         return Err(format!("pool {pool} does not exist"));
     }
-    let account = cluster
-        .ledger
-        .get(agent)
-        .filter(|_| cache.agents.get(agent).is_some());
-    let account =
-        account.ok_or_else(|| format!("agent {agent} does not exist; see `stoa get agents`"))?;
+    let no_agent = || format!("agent {agent} does not exist; see `stoa get agents`");
+    if cache.agents.get(agent).is_none() {
+        return Err(no_agent());
+    }
+    let account = cluster.ledger.get(agent).ok_or_else(no_agent)?;
     let source = spec.reservation.as_deref().and_then(ObjectKey::parse);
     if let Some(key) = &source
         && !account
@@ -194,14 +192,18 @@ fn check_space(
     let limits = cluster
         .shares
         .within_limits_with_reserved(cluster.ledger, pool, None, &more);
-    if let (None, Err(exceeded)) = (&source, limits) {
+    if source.is_none()
+        && let Err(exceeded) = limits
+    {
         let level = exceeded.pool;
         return Err(format!(
             "{need} more would exceed the disk limit of pool {level}"
         ));
     }
     let unused = sum_scalars([cluster.ledger.free(), cluster.ledger.offered()]);
-    if let (None, Some(other)) = (&source, cluster.shares.withholder(pool, &unused, &more)) {
+    if source.is_none()
+        && let Some(other) = cluster.shares.withholder(pool, &unused, &more)
+    {
         return Err(format!(
             "{need} more would take disk that is guaranteed to pool {other}"
         ));

@@ -92,10 +92,14 @@ pub(super) fn advance(
         .reachable_since_ms
         .is_some_and(|ms| now_ms.saturating_sub(changed_ms.max(ms)) >= PARTITION_SETTLED_MS);
     let is_waiting = now_ms < contact.confirmed_ms(ends_ms, now_ms).max(listened_ms);
-    let next = match census.is_mass_partition {
-        true if is_settled => Some(OutageCause::MostAgentsLost),
-        true => Some(OutageCause::MassPartition),
-        false => (census.missing > 0 && is_waiting).then_some(hold.cause),
+    let next = if census.is_mass_partition && is_settled {
+        Some(OutageCause::MostAgentsLost)
+    } else if census.is_mass_partition {
+        Some(OutageCause::MassPartition)
+    } else if census.missing > 0 && is_waiting {
+        Some(hold.cause)
+    } else {
+        None
     };
     if next != Some(hold.cause) {
         add_period(status, hold.cause, Some(since_ms), now_ms);

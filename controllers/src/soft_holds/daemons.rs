@@ -56,8 +56,12 @@ impl DaemonHolds {
         now_ms: u64,
     ) {
         self.0.retain(|name, awaited| {
-            let agent = cache.agents.get(name).filter(|_| now_ms < awaited.until_ms);
-            let missing = agent.map(|agent| {
+            if now_ms >= awaited.until_ms {
+                ledger.set_soft_hold(name, &SoftHoldOwner::Daemons, None);
+                return false;
+            }
+
+            let missing = cache.agents.get(name).map(|agent| {
                 let requests = awaited
                     .requests
                     .get_or_insert_with(|| daemon_requests(cache, agent));

@@ -203,9 +203,12 @@ impl<'a> EarliestFitInput<'a> {
         let others = holds.filter(move |(_, held)| {
             !held.pool.is_empty() && (is_reservation || !self.may_use(held))
         });
-        let bookings = account.bookings_before(self.bypass.leaves_ms);
-        let booked = bookings.filter(|_| self.awaits_bookings);
-        let booked = booked.map(move |booking| {
+        let bookings = if self.awaits_bookings {
+            Some(account.bookings_before(self.bypass.leaves_ms))
+        } else {
+            None
+        };
+        let booked = bookings.into_iter().flatten().map(move |booking| {
             let reservation = self.cache.reservations.get(&booking.reservation);
             let usable_ms = reservation.and_then(|reservation| {
                 if is_others(&reservation.pool) {

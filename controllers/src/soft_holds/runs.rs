@@ -112,7 +112,11 @@ impl<'a> ExpectedRun<'a> {
             end: StartEstimate::new(task, started_ms, after(task.run_ms_in(run_time)), now_ms),
             started_ms,
             awaits_eviction: false,
-            deadline_ms: after(task.limit_ms_in(run_time)).filter(|_| !task.is_service),
+            deadline_ms: if task.is_service {
+                None
+            } else {
+                after(task.limit_ms_in(run_time))
+            },
             resources,
             pool,
             reservation: target.source.as_ref(),
@@ -151,7 +155,11 @@ impl<'a> ExpectedRuns<'a> {
             end: StartEstimate::of(task, self.now_ms),
             started_ms: task.started_ms,
             awaits_eviction: task.has_overrun(self.now_ms) && !task.is_stopping_promptly(),
-            deadline_ms: task.deadline_ms().filter(|_| !task.is_service),
+            deadline_ms: if task.is_service {
+                None
+            } else {
+                task.deadline_ms()
+            },
             resources: task.charged_resources(),
             pool: cache.charged_pool(task),
             reservation: task.reservation.as_ref(),

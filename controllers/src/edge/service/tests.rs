@@ -141,7 +141,8 @@ async fn every_write_is_guarded_by_the_epoch_and_the_lease_of_the_run() {
 #[tokio::test]
 async fn clock_step_restarts_the_run_with_the_new_time() {
     let (client, mut seen) = server();
-    let (options, shutdown) = (Options::new(client, 4), CancellationToken::new());
+    let options = Options::new(client, 4);
+    let shutdown = CancellationToken::new();
     let run = run_once(
         &options,
         MonotonicClock::ahead_of_wall_clock(7_200_000),
@@ -160,7 +161,8 @@ async fn clock_step_restarts_the_run_with_the_new_time() {
 #[tokio::test]
 async fn a_panic_in_a_background_task_ends_the_term() {
     let (client, _seen) = server();
-    let (clock, now) = (MonotonicClock::start(), crate::txn::format_micro_time(0));
+    let clock = MonotonicClock::start();
+    let now = crate::txn::format_micro_time(0);
     let raised = Fence::acquire(&client, 4, request_id(1, 4, BatchId(0)), &now).await;
     let mut runner = ControllerLoop::start(Options::new(client, 4), clock, 1, raised.ok().unwrap());
     runner.tasks.spawn(async { panic!("a bug in a watch") });

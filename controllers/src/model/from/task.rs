@@ -99,8 +99,10 @@ fn runs_revocably(status: &kinds::TaskStatus) -> bool {
 }
 
 fn requeue_cause(status: &kinds::TaskStatus) -> Option<RequeueCause> {
-    let is_pending = status.state == lifecycle::TaskState::Pending;
-    match status.reason.as_deref().filter(|_| is_pending)? {
+    if status.state != lifecycle::TaskState::Pending {
+        return None;
+    }
+    match status.reason.as_deref()? {
         "Preempted" => Some(RequeueCause::Preemption),
         "Reclaimed" => Some(RequeueCause::Reclaim),
         "Drained" | "Moved" => Some(RequeueCause::Move),
@@ -139,7 +141,11 @@ fn max_run_ms(task: &kinds::Task) -> Option<u64> {
 }
 
 fn run_terms(spec: &kinds::TaskSpec, status: &kinds::TaskStatus) -> Option<Box<CachedRunTerms>> {
-    let run = (status.process.as_ref()).filter(|_| status.state.is_active())?;
+    if !status.state.is_active() {
+        return None;
+    }
+
+    let run = status.process.as_ref()?;
     let until = run.backfill_until.as_ref();
     let grace_max = run
         .max_grace_period
@@ -260,7 +266,11 @@ impl CachedTask {
         let idle = !status.state.is_active() && status.process.is_some();
         let retry_at_ms = lifecycle::should_retry(spec, status, now_ms);
         let reserved = reserved_parts(status.process.iter().flat_map(|run| &run.reserved));
-        let reservation = spec.reservation.as_deref().filter(|_| reserved.is_empty());
+        let reservation = if reserved.is_empty() {
+            spec.reservation.as_deref()
+        } else {
+            None
+        };
         Self {
             max_run_ms: max_run_ms(kind),
             terms: run_terms(spec, status),

@@ -135,7 +135,12 @@ impl<'a> VictimSearch<'a> {
         let leaving = leaving
             .filter_map(|task| task.agent.as_ref())
             .chain(self.leaving.holds.keys().copied());
-        let leaving: BTreeSet<&ObjectName> = leaving.filter(|_| self.budgets.is_some()).collect();
+        let may_evict = self.budgets.is_some();
+        let leaving: BTreeSet<&ObjectName> = if may_evict {
+            leaving.collect()
+        } else {
+            BTreeSet::new()
+        };
         let offered = self.offers.iter().map(|offer| &offer.target.agent);
         let least_loaded = self.ledger.by_load().map(|(_, agent)| agent);
         let least_loaded = least_loaded.filter(|name| {

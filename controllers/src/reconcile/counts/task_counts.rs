@@ -60,7 +60,8 @@ impl TaskCountIndex {
         &mut self,
         delta: &ObjectDelta<CachedTask>,
     ) -> Vec<(ObjectKey, Option<ObjectName>)> {
-        if let (Some(old), Some(new)) = (&delta.old, &delta.new)
+        if let Some(old) = &delta.old
+            && let Some(new) = &delta.new
             && has_same_counts(old, new)
         {
             return Vec::new();

@@ -65,10 +65,13 @@ pub(super) fn for_claim(cache: &ObjectCache, key: &ObjectKey) -> Option<Vec<Tran
     let topology = node.csi_plugin(&class.provisioner)?.topology.clone();
     let terms = csi::topology_terms(std::slice::from_ref(&topology));
     let agent = controller_agent(cache, &class.provisioner, terms.as_deref(), &node.name)?;
-    let allowed = candidates(cache, class).filter(|_| class.allowed_topologies.is_some());
-    let allowed = BTreeSet::from_iter(
-        allowed.filter_map(|agent| Some(&agent.csi_plugin(&class.provisioner)?.topology)),
-    );
+    let allowed = if class.allowed_topologies.is_some() {
+        candidates(cache, class)
+            .filter_map(|agent| Some(&agent.csi_plugin(&class.provisioner)?.topology))
+            .collect()
+    } else {
+        BTreeSet::new()
+    };
     let others = allowed.into_iter().filter(|other| **other != topology);
     let spec = VolumeSpec {
         agent: agent.name.to_string(),
@@ -118,8 +121,9 @@ pub(super) fn for_volume(
         .status
         .as_ref()
         .and_then(|status| status.csi.as_ref());
-    let claim = volume.annotations().get(PROVISIONING_ANNOTATION);
-    if let Some(claim) = claim.filter(|_| !meta.deleting) {
+    if !meta.deleting
+        && let Some(claim) = volume.annotations().get(PROVISIONING_ANNOTATION)
+    {
         let claim = ObjectKey::parse(claim).and_then(|key| cache.claims.get(&key));
         let is_own = |claim: &PersistentVolumeClaim| storage::provisioned_name(claim) == *key.name;
         match claim.filter(|claim| is_unbound(claim) && is_own(&claim.object)) {

@@ -85,12 +85,15 @@ impl<'a> Work<'a> {
 
     /// Returns its state as a dependant, unless it is being deleted or killed.
     pub(in crate::reconcile) fn dependant(self) -> Option<&'a Dependant> {
-        let dependant = match self {
-            Self::Task(task) => task.dependant.as_deref().filter(|_| !task.killed),
+        if self.meta().deleting {
+            return None;
+        }
+        match self {
+            Self::Task(task) if task.killed => None,
+            Self::Task(task) => task.dependant.as_deref(),
             Self::Group(group) => group.dependant.as_deref(),
             Self::Job(job) => job.dependant.as_deref(),
-        };
-        dependant.filter(|_| !self.meta().deleting)
+        }
     }
 
     /// Identifies the run that it has ahead as a dependant, by its uid and the cause.
@@ -122,15 +125,18 @@ impl<'a> Work<'a> {
         })
     }
 
-    /// If it has succeeded, returns the parents whose success that has needed.
+    /// Returns the parents that had to succeed before this work, or none unless it has succeeded too.
     pub(in crate::reconcile) fn used_parents(self) -> impl Iterator<Item = WorkKey> {
-        let dependant = self
-            .dependant()
-            .filter(|_| self.has_succeeded() == Some(true));
-        let all = dependant
-            .into_iter()
-            .flat_map(|dependant| &dependant.dependencies);
-        all.filter(|dependency| dependency.required == RequiredEnd::Success)
+        let dependencies = if let Some(dependant) = self.dependant()
+            && self.has_succeeded() == Some(true)
+        {
+            &dependant.dependencies[..]
+        } else {
+            &[]
+        };
+        dependencies
+            .iter()
+            .filter(|dependency| dependency.required == RequiredEnd::Success)
             .map(move |dependency| self.parent_key(dependency))
     }
 

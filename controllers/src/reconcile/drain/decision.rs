@@ -87,7 +87,10 @@ pub(super) fn decide(
     may_stop: impl FnOnce() -> Result<(), ObjectKey>,
     now_ms: u64,
 ) -> DrainDecision {
-    let drain = transitions::active_drain(agent).filter(|_| !stays_during_drain(&task.shape));
+    let drain = match transitions::active_drain(agent) {
+        Some(_) if stays_during_drain(&task.shape) => None,
+        drain => drain,
+    };
     let taint = taints::first_eviction(cache, task, &agent.taints, HoldScope::Cluster, now_ms);
     let tainted = taint.filter(|(at_ms, _)| *at_ms <= now_ms);
     let is_ending = notice_ms(task, agent).is_some_and(|at_ms| at_ms <= now_ms);
@@ -97,7 +100,7 @@ pub(super) fn decide(
     if task.is_stopping() {
         return DrainDecision::Blocked(DrainBlocker::Stopping(evicted_at_ms(task)));
     }
-    if let Some(ends_ms) = agent.ends_ms().filter(|_| is_ending) {
+    if is_ending && let Some(ends_ms) = agent.ends_ms() {
         let at = crate::txn::format_time(ends_ms);
         return DrainDecision::Evict(format!("the host of agent {} ends at {at}", agent.name));
     }

@@ -29,7 +29,8 @@ fn time(seconds: i64) -> String {
 #[test]
 fn drains_start_and_end_according_to_the_spec() {
     let now = json!({ "from": time(-5), "until": time(5) });
-    let (later, over) = (json!({ "from": time(5) }), json!({ "until": time(-5) }));
+    let later = json!({ "from": time(5) });
+    let over = json!({ "until": time(-5) });
     let since = time(-9);
     let own = json!({ "since": since });
     let of_window = json!({ "since": since, "afterwards": "Uncordon" });

@@ -71,7 +71,11 @@ impl SchedulerLeases {
         if let Some(seconds) = held.and_then(|spec| spec.lease_duration_seconds) {
             let stated = held
                 .and_then(|spec| u64::try_from(spec.renew_time.as_ref()?.0.as_millisecond()).ok());
-            let written_ms = stated.filter(|_| old.is_none()).unwrap_or(now_ms);
+            let written_ms = if old.is_none() {
+                stated.unwrap_or(now_ms)
+            } else {
+                now_ms
+            };
             let lease = HeldSchedulerLease {
                 seen_ms: now_ms,
                 written_ms: written_ms.max(delta.latest().meta.created_ms),
@@ -99,10 +103,12 @@ impl SchedulerLeases {
 
     /// Returns the Lease of an external framework's scheduler.
     pub(super) fn of(&self, framework: &CachedFramework) -> Option<HeldSchedulerLease> {
+        if framework.scheduler != Scheduler::External {
+            return None;
+        }
         let lease = self.held.get(&framework.key).copied();
         // An earlier Framework of this name may have left its Lease.
-        let lease = lease.filter(|lease| lease.written_ms >= framework.meta.created_ms);
-        lease.filter(|_| framework.scheduler == Scheduler::External)
+        lease.filter(|lease| lease.written_ms >= framework.meta.created_ms)
     }
 }
 

@@ -31,8 +31,10 @@ impl ServerLeases {
     /// Handles a change of a Lease.
     pub(super) fn observe(&mut self, delta: &ObjectDelta<RawObject<Lease>>, now_ms: u64) {
         let Some(lease) = &delta.new else { return };
-        let name = lease.key.name.strip_prefix(PREFIX);
-        let Some(server) = name.filter(|_| *lease.key.namespace == *NAMESPACE) else {
+        if *lease.key.namespace != *NAMESPACE {
+            return;
+        }
+        let Some(server) = lease.key.name.strip_prefix(PREFIX) else {
             return;
         };
         let version = |lease: &Arc<RawObject<Lease>>| lease.meta.version;

@@ -235,9 +235,8 @@ impl GarbageCollector {
     pub(super) fn report_unlisted(&mut self, now_ms: u64) {
         for object in self.reports.unlisted.take_due(now_ms) {
             self.reports.waiting.remove(&object);
-            if let Some(resource_type) = self
-                .unlisted_type()
-                .filter(|_| self.deferred.contains(&object))
+            if self.deferred.contains(&object)
+                && let Some(resource_type) = self.unlisted_type()
             {
                 let text = format!(
                     "waits until all {} can be listed, because they may be its dependents",

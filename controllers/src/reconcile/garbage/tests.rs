@@ -31,10 +31,8 @@ struct GarbageFixture {
 impl GarbageFixture {
     /// Creates a fixture in which both kinds are listed and empty.
     fn new() -> Self {
-        let (maps, secrets) = (
-            resource_type("ConfigMap", "configmaps"),
-            resource_type("Secret", "secrets"),
-        );
+        let maps = resource_type("ConfigMap", "configmaps");
+        let secrets = resource_type("Secret", "secrets");
         let mut fixture = Self {
             garbage: GarbageCollector::default(),
             maps: Arc::clone(&maps),
@@ -207,7 +205,8 @@ fn terminating_owner_waits_for_or_orphans_its_dependents() {
 fn terminating_owner_stays_until_every_kind_is_listed() {
     let mut fixture = GarbageFixture::new();
     let late = resource_type("Lease", "leases");
-    let (maps, secrets) = (fixture.maps.clone(), fixture.secrets.clone());
+    let maps = fixture.maps.clone();
+    let secrets = fixture.secrets.clone();
     fixture
         .garbage
         .set_resource_types(vec![maps, secrets, late.clone()]);
@@ -223,7 +222,8 @@ fn terminating_owner_stays_until_every_kind_is_listed() {
 fn unlistable_kind_is_reported() {
     let mut fixture = GarbageFixture::new();
     let broken = resource_type("Kite", "kites");
-    let (maps, secrets) = (fixture.maps.clone(), fixture.secrets.clone());
+    let maps = fixture.maps.clone();
+    let secrets = fixture.secrets.clone();
     fixture
         .garbage
         .set_resource_types(vec![maps, secrets, broken]);

@@ -72,11 +72,14 @@ fn diff_member<'a>(
     let name = format!("{}-{}", group.key.name, entry.name);
     let mut records = group.status.members.iter();
     let record = records.find(|record| record.name == entry.name);
-    let as_before = record.filter(|_| is_up_to_date(group));
+    let digest = match record {
+        Some(record) if is_up_to_date(group) => record.digest.clone(),
+        Some(_) | None => entry.digest(),
+    };
     let mut member = MemberDiff {
         entry,
         key: group.key.sibling(&name),
-        digest: as_before.map_or_else(|| entry.digest(), |record| record.digest.clone()),
+        digest,
         record,
         phase: MemberPhase::Absent,
         action: MemberAction::Nothing,
@@ -99,9 +102,7 @@ fn diff_member<'a>(
             // A new task is created once this one is gone.
             (true, true) => MemberAction::AwaitName(own),
         };
-    } else if let Some(end) =
-        deleted_member_state(group, expectations, &member).filter(|_| !changed)
-    {
+    } else if !changed && let Some(end) = deleted_member_state(group, expectations, &member) {
         member.phase = MemberPhase::Ended(end);
     } else {
         member.action = task.map_or(MemberAction::Create, |other| {

@@ -98,7 +98,8 @@ fn a_group_is_complete_when_all_its_members_finished() {
 
 #[test]
 fn deleted_member_keeps_its_final_state() {
-    let (pending, running) = (TaskState::Pending, TaskState::Running);
+    let pending = TaskState::Pending;
+    let running = TaskState::Running;
     for (ended, other, expected) in [
         (json!("Finished"), TaskState::Finished, FINISHED),
         (json!("Failed"), TaskState::Finished, FAILED),

@@ -66,10 +66,8 @@ fn stopped_agent_is_unreachable_until_a_new_process_heartbeats() {
         let body = turns.first().map(|write| &write.operations[0].body);
         body.map(|body| body["status"].clone())
     };
-    let (mut liveness, cache) = (
-        AgentLivenessReconciler::new(5_000),
-        stopped(AgentPhase::Ready, 1_000),
-    );
+    let mut liveness = AgentLivenessReconciler::new(5_000);
+    let cache = stopped(AgentPhase::Ready, 1_000);
     liveness.handle_shutdown(cache.agents.get("n1").unwrap(), 20_000);
     let first = reported(&mut liveness).unwrap();
     assert_eq!(first["phase"], "Unreachable");

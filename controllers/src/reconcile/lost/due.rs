@@ -51,7 +51,7 @@ pub(super) fn replacement_units<'a>(
         let silent = tasks
             .iter()
             .all(|task| task.state == TaskState::Unreachable);
-        if let Some(at_ms) = replacement_ms(cache, agent, &tasks).filter(|_| silent) {
+        if silent && let Some(at_ms) = replacement_ms(cache, agent, &tasks) {
             units.push(ReplacementUnit {
                 first: task,
                 tasks,
@@ -88,10 +88,13 @@ fn replacement_ms(
         if task.pod.is_some() {
             return pod_eviction_ms(cache, agent, task);
         }
+        if task.meta.deleting {
+            return None;
+        }
         let framework = cache.frameworks.get(&task.framework);
-        let external = framework.is_some_and(|of| of.scheduler == Scheduler::External);
-        let span = task.unreachable_timeout.duration(external);
-        let span = span.filter(|_| !task.meta.deleting)?;
+        let external =
+            framework.is_some_and(|framework| framework.scheduler == Scheduler::External);
+        let span = task.unreachable_timeout.duration(external)?;
         cache
             .recovery
             .deadline_ms(HoldScope::LostHosts, agent.since_ms, span.ms())

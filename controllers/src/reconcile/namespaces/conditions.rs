@@ -185,12 +185,15 @@ fn remaining_finalizers(
 
 /// Describes who must remove the finalizer.
 fn describe_finalizer(cache: &ObjectCache, object: &PartialObject, finalizer: &str) -> String {
-    let task = cache.tasks.get(&object.key);
-    let agent = task.and_then(|task| task.agent.as_deref());
-    match agent.filter(|_| finalizer == AGENT_FINALIZER) {
-        Some(agent) => format!("which agent {agent} has to stop"),
-        None if finalizer == CLAIM_FINALIZER => "which stays until no task uses it".to_owned(),
-        None => format!("which stays until the controller that added {finalizer} removes it"),
+    if finalizer == AGENT_FINALIZER
+        && let Some(task) = cache.tasks.get(&object.key)
+        && let Some(agent) = task.agent.as_deref()
+    {
+        format!("which agent {agent} has to stop")
+    } else if finalizer == CLAIM_FINALIZER {
+        "which stays until no task uses it".to_owned()
+    } else {
+        format!("which stays until the controller that added {finalizer} removes it")
     }
 }
 

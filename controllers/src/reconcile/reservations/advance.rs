@@ -66,9 +66,15 @@ pub(super) fn compute_status(
     }
     let is_whole = has_agents && choice.lacking.is_empty();
     let known = &reservation.status.planned;
-    // A part would keep others from capacity for nothing, unless the rest is likely to come.
+    // Booking only some of the agents would block other work without confirming the reservation.
+    // So book a part only if a group may add the rest, or if agents are already booked.
     let keeps_agents = is_whole || fit.may_grow || !known.is_empty();
-    let planned = choice.agents.iter().filter(|_| keeps_agents).map(|name| {
+    let kept = if keeps_agents {
+        &choice.agents[..]
+    } else {
+        &[]
+    };
+    let planned = kept.iter().map(|name| {
         let before = known.iter().find(|agent| agent.name == *name).cloned();
         before.unwrap_or_else(|| PlannedAgent {
             name: name.clone(),
@@ -79,8 +85,12 @@ pub(super) fn compute_status(
     let report = AdvanceReport {
         is_whole,
         planned: planned.collect(),
-        earliest_ms: may_fit_later.then(|| earliest::start_ms(&fit)).flatten(),
-        growth_ms: growth_ms.filter(|_| may_fit_later),
+        earliest_ms: if may_fit_later {
+            earliest::start_ms(&fit)
+        } else {
+            None
+        },
+        growth_ms: if may_fit_later { growth_ms } else { None },
     };
     build_advance_status(reservation, &choice, report, now_ms)
 }

@@ -179,13 +179,11 @@ fn reservable(
         return account.reservable(&reservation.key);
     }
     let mut settled = account.with_only(cache.tasks_on(agent).map(Arc::as_ref));
-    for (key, held) in account
-        .holds()
-        .iter()
-        .filter(|_| reservation.refines_static())
-    {
-        if key.namespace.is_empty() && is_within(&reservation.pool, &held.pool) {
-            settled = settled.with_hold(key, None);
+    if reservation.refines_static() {
+        for (key, held) in account.holds().iter() {
+            if key.namespace.is_empty() && is_within(&reservation.pool, &held.pool) {
+                settled = settled.with_hold(key, None);
+            }
         }
     }
     settled.reservable(&reservation.key)

@@ -310,11 +310,10 @@ impl ReservationChoice {
         movable.sort_unstable();
         let mut indexes = Vec::new();
         for (_, at) in movable {
-            let refused = self
-                .rejected
-                .get_mut(at)
-                .filter(|_| indexes.len() < missing);
-            let Some((agent, obstacle)) = refused else {
+            if indexes.len() >= missing {
+                break;
+            }
+            let Some((agent, obstacle)) = self.rejected.get_mut(at) else {
                 break;
             };
             match headroom.admit(agent) {

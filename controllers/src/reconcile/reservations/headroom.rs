@@ -73,10 +73,13 @@ impl<'a> ReservationHeadroom<'a> {
     /// # Errors
     /// Returns the limit that would be exceeded. Nothing is counted in that case.
     pub(super) fn admit(&mut self, agent: &str) -> Result<(), ReservationObstacle> {
+        if self.levels.is_empty() {
+            return Ok(());
+        }
+
         let cache = self.cluster.cache;
         let reservation = self.reservation;
-        let account = self.cluster.ledger.get(agent);
-        let Some(account) = account.filter(|_| !self.levels.is_empty()) else {
+        let Some(account) = self.cluster.ledger.get(agent) else {
             return Ok(());
         };
         let before = account_without(self.cluster, reservation, account, agent);
@@ -87,10 +90,12 @@ impl<'a> ReservationHeadroom<'a> {
         let after = after.with_hold(&reservation.key, Some(held));
         // An exclusive reservation also takes over the resources of tasks from outside its pool,
         // once those tasks end.
-        let leaving = foreign_tasks(cache, reservation, agent).filter(|_| reservation.exclusive);
-        let leaving = leaving.fold(Resources::default(), |sum, task| {
-            sum.saturating_add(&task.charged_resources().without_ports())
-        });
+        let mut leaving = Resources::default();
+        if reservation.exclusive {
+            for task in foreign_tasks(cache, reservation, agent) {
+                leaving = leaving.saturating_add(&task.charged_resources().without_ports());
+            }
+        }
         let mut sums = Vec::new();
         for (pool, has) in &self.levels {
             let more = after.unused_reserved(&pool.name).saturating_add(&leaving);
@@ -146,15 +151,15 @@ fn account_without(
         .as_ref()
         .and_then(|from| cluster.cache.reservations.get(from));
     let rest = account.with_hold(&reservation.key, None);
-    match parent.filter(|_| reservation.is_on(agent)) {
+    match parent {
         // A nested reservation's resources return to its parent.
-        Some(parent) => resize_parent(&rest, reservation, |held| {
+        Some(parent) if reservation.is_on(agent) => resize_parent(&rest, reservation, |held| {
             Resources::min(
                 &held.saturating_add(&reservation.resources),
                 &parent.resources,
             )
         }),
-        None => rest,
+        Some(_) | None => rest,
     }
 }
 

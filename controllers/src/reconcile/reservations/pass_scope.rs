@@ -18,7 +18,8 @@ pub(super) enum PassScope {
 impl PassScope {
     /// Adds what a change may affect.
     pub(super) fn observe(&mut self, change: &CacheChange) {
-        if let (Self::Added(keys), CacheChange::Reservation(delta)) = (&mut *self, change)
+        if let Self::Added(keys) = self
+            && let CacheChange::Reservation(delta) = change
             && delta.old.iter().all(|old| old.status.agents.is_empty())
             && delta
                 .versions()

@@ -57,7 +57,11 @@ pub(super) fn build_status(
         ends_at: None,
         earliest_start: None,
         message,
-        waiting: choice.waiting.clone().filter(|_| phase != "Bound"),
+        waiting: if phase == "Bound" {
+            None
+        } else {
+            choice.waiting.clone()
+        },
         conditions: reservation.status.conditions.clone(),
     };
     with_conditions(status, reservation, choice, now_ms)
@@ -224,7 +228,10 @@ pub(super) fn events(
     let on_new_condition = |kind: &str, warning: bool, reason: &'static str| {
         let [before, now] = [&reservation.status, status]
             .map(|status| status.conditions.iter().find(|known| known.kind == kind));
-        let message = now.filter(|_| before.is_none())?.message.clone()?;
+        if before.is_some() {
+            return None;
+        }
+        let message = now?.message.clone()?;
         Some(reservation_event(reservation, warning, reason, message))
     };
     let events = [
@@ -247,15 +254,16 @@ fn phase_event(reservation: &CachedReservation, status: &ReservationStatus) -> O
         ReservationStatus::UNCONFIRMED => (true, "ReservationUnconfirmed"),
         _pending => (false, "ReservationPending"),
     };
-    let message = status.message.clone().filter(|_| phase != "Bound");
-    let message = message.unwrap_or_else(|| {
-        if status.is_ahead() {
-            let agents = status.planned.iter().map(|agent| &*agent.name);
-            format!("is planned on {}", Vec::from_iter(agents).join(", "))
-        } else {
-            format!("holds on {}", status.agents.join(", "))
-        }
-    });
+    let message = if phase != "Bound"
+        && let Some(message) = &status.message
+    {
+        message.clone()
+    } else if status.is_ahead() {
+        let agents = status.planned.iter().map(|agent| &*agent.name);
+        format!("is planned on {}", Vec::from_iter(agents).join(", "))
+    } else {
+        format!("holds on {}", status.agents.join(", "))
+    };
     Some(reservation_event(reservation, warning, reason, message))
 }
 

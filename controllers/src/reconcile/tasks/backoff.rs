@@ -10,9 +10,11 @@ use crate::txn;
 
 /// Resets a pending task's `notBefore` to what its spec allows.
 pub(super) fn shorten(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOperation>> {
-    let due_ms = task
-        .capped_backoff_end_ms
-        .filter(|_| task.state == TaskState::Pending && !task.meta.deleting)?;
+    if task.state != TaskState::Pending || task.meta.deleting {
+        return None;
+    }
+
+    let due_ms = task.capped_backoff_end_ms?;
     let until = lifecycle::not_before(due_ms, now_ms).map(txn::format_time);
     let body =
         json!({ "metadata": txn::task_preconditions(task), "status": { "notBefore": until } });

@@ -12,9 +12,11 @@ use crate::txn;
 /// `lifecycle::should_retry` decided whether to retry when the termination was observed. The
 /// operations increment `attempt`, so that the agent treats the next run as new.
 pub(super) fn retry(task: &CachedTask, now_ms: u64) -> Option<Vec<TransactionOperation>> {
-    let at = task
-        .retry_at_ms
-        .filter(|_| task.state.is_terminal() && !task.meta.deleting)?;
+    if !task.state.is_terminal() || task.meta.deleting {
+        return None;
+    }
+
+    let at = task.retry_at_ms?;
     let finalizers: Vec<&String> = task
         .meta
         .finalizers

@@ -60,7 +60,10 @@ impl StarvationHolds {
         }
         let mut bypass = self.own_bypass(unit, run_time, now_ms);
         bypass.leaves_ms = unit.leaves_ms(run_time, true, now_ms);
-        let Some(task) = unit.tasks.first().filter(|_| !self.units.is_empty()) else {
+        if self.units.is_empty() {
+            return bypass;
+        }
+        let Some(task) = unit.tasks.first() else {
             return bypass;
         };
         bypass.delays_ms = delay_ms(cache, unit, run_time);

@@ -127,12 +127,18 @@ fn in_the_way<'a>(
 
 /// Whether the task's grace period may last beyond the start, so that a quicker task should go instead.
 fn is_too_late(fit: &BookingFit<'_>, task: &CachedTask) -> bool {
-    let eviction = task.eviction.as_ref().filter(|_| task.is_preempted());
-    let evicted_ms =
-        eviction.and_then(|eviction| u64::try_from(eviction.at.as_ref()?.0.as_millisecond()).ok());
+    let evicted_ms = if task.is_preempted()
+        && let Some(eviction) = &task.eviction
+        && let Some(at) = &eviction.at
+    {
+        u64::try_from(at.0.as_millisecond()).ok()
+    } else {
+        None
+    };
     let gone_ms = evicted_ms
         .unwrap_or(fit.now_ms)
         .saturating_add(task.stop_ms());
-    // After the start all are late, and those that are stopping are the nearest to their end.
+    // Once the reservation has started, every task would be too late. Count none as late then, so
+    // that tasks that are already stopping, and will end soonest, are not passed over.
     fit.now_ms < fit.period.start_ms && fit.period.start_ms + EVICTION_DELAY_MS < gone_ms
 }

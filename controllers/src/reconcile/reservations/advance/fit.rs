@@ -186,12 +186,17 @@ impl<'a> BookingFit<'a> {
 
     /// Returns what the agent has, or will have once it has started, besides its volumes.
     pub(super) fn capacity(&self, agent: &CachedAgent) -> Resources {
-        let starting = (agent.member.as_ref()).filter(|_| agent.phase == AgentPhase::Registering);
+        if agent.phase == AgentPhase::Registering
+            && let Some(host) = &agent.member
+        {
+            return host.resources.clone();
+        }
+
         let account = self.cluster.ledger.account(&agent.name);
-        match starting {
-            Some(host) => host.resources.clone(),
-            None if account.volumes().next().is_none() => account.total().clone(),
-            None => account.with_only([]).uncharged(),
+        if account.volumes().next().is_none() {
+            account.total().clone()
+        } else {
+            account.with_only([]).uncharged()
         }
     }
 
