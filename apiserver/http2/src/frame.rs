@@ -41,6 +41,17 @@ pub const PADDED: u8 = 8;
 /// The header block begins with a priority.
 pub(crate) const PRIORITY_FLAG: u8 = 0x20;
 
+// Identifiers of settings, RFC 9113 §6.5.2.
+pub(crate) const SETTINGS_ENABLE_PUSH: u16 = 2;
+pub(crate) const SETTINGS_MAX_CONCURRENT_STREAMS: u16 = 3;
+pub(crate) const SETTINGS_INITIAL_WINDOW_SIZE: u16 = 4;
+pub(crate) const SETTINGS_MAX_FRAME_SIZE: u16 = 5;
+pub(crate) const SETTINGS_MAX_HEADER_LIST_SIZE: u16 = 6;
+
+// The lowest and highest valid values of `SETTINGS_MAX_FRAME_SIZE`.
+pub(crate) const FRAME_SIZE_MIN: u32 = 1 << 14;
+pub(crate) const FRAME_SIZE_MAX: u32 = (1 << 24) - 1;
+
 /// The highest stream ID, and the largest window size.
 pub const U31_MAX: u32 = (1 << 31) - 1;
 

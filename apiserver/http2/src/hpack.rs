@@ -8,3 +8,9 @@ pub mod table;
 pub mod decode;
 
 pub mod encode;
+
+// The bit patterns with which the representations start, RFC 7541 §6.
+const INDEXED_FIELD: u8 = 0x80;
+const LITERAL_WITH_INDEXING: u8 = 0x40;
+const TABLE_SIZE_UPDATE: u8 = 0x20;
+const LITERAL_WITHOUT_INDEXING: u8 = 0x00;

@@ -108,9 +108,12 @@ impl Http2Session {
     /// Starts a connection and writes the server preface to `out`.
     pub fn new(out: &mut Vec<u8>) -> Self {
         let settings = [
-            (3, STREAMS_MAX as u32),
-            (4, RECEIVE_WINDOW),
-            (6, HEADER_LIST_BYTES_MAX as u32),
+            (frame::SETTINGS_MAX_CONCURRENT_STREAMS, STREAMS_MAX as u32),
+            (frame::SETTINGS_INITIAL_WINDOW_SIZE, RECEIVE_WINDOW),
+            (
+                frame::SETTINGS_MAX_HEADER_LIST_SIZE,
+                HEADER_LIST_BYTES_MAX as u32,
+            ),
         ];
         frame::write_settings(out, &settings);
         frame::write_window_update(out, 0, RECEIVE_WINDOW - INITIAL_WINDOW);

@@ -24,6 +24,13 @@ const MAGIC: &[u8] = b"k8s\0";
 /// Formats that clients may use for a kind that is not in the tables.
 const ACCEPTED: &[&str] = &["application/json", "application/yaml"];
 
+// Field numbers of the envelope, `runtime.Unknown`, and of its `TypeMeta`.
+const UNKNOWN_TYPE_META: u32 = 1;
+const UNKNOWN_RAW: u32 = 2;
+const UNKNOWN_CONTENT_ENCODING: u32 = 3;
+const TYPE_META_API_VERSION: u32 = 1;
+const TYPE_META_KIND: u32 = 2;
+
 const RULES: ProtoDecodeRules = ProtoDecodeRules {
     // Go also sends the zero values that JSON omits.
     values_max: BATCH_VALUES_MAX,
@@ -53,10 +60,13 @@ pub fn decode(bytes: &[u8]) -> Result<Value, StatusError> {
         return Err(StatusError::bad_request(TEXT));
     };
     let envelope = parse_envelope(rest).map_err(|error| malformed(&error))?;
-    let found = tables::kind(envelope.api_version, envelope.kind);
-    let Some(layout) = found.filter(|_| envelope.encoding.is_empty()) else {
+    if !envelope.encoding.is_empty() {
+        return Err(StatusError::unsupported_media(ACCEPTED));
+    }
+    let Some(layout) = tables::kind(envelope.api_version, envelope.kind) else {
         return Err(StatusError::unsupported_media(ACCEPTED));
     };
+
     let mut object = Map::new();
     object.insert("apiVersion".into(), envelope.api_version.into());
     object.insert("kind".into(), envelope.kind.into());
@@ -91,9 +101,13 @@ fn parse_envelope(bytes: &[u8]) -> Result<Envelope<'_>, ProtoDecodeError> {
     let mut reader = ProtoFieldReader::new(bytes);
     while let Some((number, wire)) = reader.next_field()? {
         match (number, wire) {
-            (1, ProtoWireValue::Bytes(type_)) => parse_type_meta(type_, &mut envelope)?,
-            (2, ProtoWireValue::Bytes(raw)) => envelope.raw = raw,
-            (3, ProtoWireValue::Bytes(bytes)) => envelope.encoding = text(bytes)?,
+            (UNKNOWN_TYPE_META, ProtoWireValue::Bytes(type_)) => {
+                parse_type_meta(type_, &mut envelope)?;
+            }
+            (UNKNOWN_RAW, ProtoWireValue::Bytes(raw)) => envelope.raw = raw,
+            (UNKNOWN_CONTENT_ENCODING, ProtoWireValue::Bytes(bytes)) => {
+                envelope.encoding = text(bytes)?;
+            }
             _ => {}
         }
     }
@@ -107,8 +121,10 @@ fn parse_type_meta<'a>(
     let mut reader = ProtoFieldReader::new(bytes);
     while let Some((number, wire)) = reader.next_field()? {
         match (number, wire) {
-            (1, ProtoWireValue::Bytes(bytes)) => envelope.api_version = text(bytes)?,
-            (2, ProtoWireValue::Bytes(bytes)) => envelope.kind = text(bytes)?,
+            (TYPE_META_API_VERSION, ProtoWireValue::Bytes(bytes)) => {
+                envelope.api_version = text(bytes)?;
+            }
+            (TYPE_META_KIND, ProtoWireValue::Bytes(bytes)) => envelope.kind = text(bytes)?,
             _ => {}
         }
     }

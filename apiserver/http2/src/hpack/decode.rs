@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 
-use super::huffman;
 use super::table::{DYNAMIC_TABLE_SIZE, HpackDynamicTable, HpackField};
+use super::{
+    INDEXED_FIELD, LITERAL_WITH_INDEXING, LITERAL_WITHOUT_INDEXING, TABLE_SIZE_UPDATE, huffman,
+};
 
 /// A header block is malformed. No later block of the connection can be decoded either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,13 +31,13 @@ impl HpackDecoder {
         while let Some(&byte) = block.first() {
             let rest = &mut block;
             match byte {
-                0x80.. => each(self.indexed(decode_integer(rest, 7)?)?),
-                0x40..0x80 => {
+                INDEXED_FIELD.. => each(self.indexed(decode_integer(rest, 7)?)?),
+                LITERAL_WITH_INDEXING..INDEXED_FIELD => {
                     let field = self.literal(rest, 6)?;
                     each(&field);
                     self.table.insert(field);
                 }
-                0x20..0x40 if is_first => {
+                TABLE_SIZE_UPDATE..LITERAL_WITH_INDEXING if is_first => {
                     let size = decode_integer(rest, 5)?;
                     if size > DYNAMIC_TABLE_SIZE {
                         return Err(HpackError);
@@ -43,8 +45,8 @@ impl HpackDecoder {
                     self.table.set_limit(size);
                     continue;
                 }
-                0x20..0x40 => return Err(HpackError),
-                0x00..0x20 => each(&self.literal(rest, 4)?),
+                TABLE_SIZE_UPDATE..LITERAL_WITH_INDEXING => return Err(HpackError),
+                LITERAL_WITHOUT_INDEXING..TABLE_SIZE_UPDATE => each(&self.literal(rest, 4)?),
             }
             is_first = false;
         }

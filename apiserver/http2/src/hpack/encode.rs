@@ -3,10 +3,11 @@
 use http::{HeaderMap, StatusCode, header};
 
 use super::table::STATIC_TABLE;
+use super::{INDEXED_FIELD, LITERAL_WITHOUT_INDEXING, TABLE_SIZE_UPDATE};
 
 /// First byte of a block: sets the size of the dynamic table to 0, so that the peer needs none
 /// either.
-const NO_TABLE: u8 = 0x20;
+const NO_TABLE: u8 = TABLE_SIZE_UPDATE;
 
 /// The index of `:status` 200. Other common codes follow it.
 const STATUS_200_INDEX: usize = 8;
@@ -41,9 +42,9 @@ fn put_status(out: &mut Vec<u8>, status: StatusCode) {
 /// Appends a name. The value follows and is not added to a table.
 fn put_name(out: &mut Vec<u8>, name: &str) {
     match STATIC_TABLE.iter().position(|(known, _)| *known == name) {
-        Some(index) => put_integer(out, 0, 4, index + 1),
+        Some(index) => put_integer(out, LITERAL_WITHOUT_INDEXING, 4, index + 1),
         None => {
-            out.push(0);
+            out.push(LITERAL_WITHOUT_INDEXING);
             put_string(out, name.as_bytes());
         }
     }
@@ -51,12 +52,12 @@ fn put_name(out: &mut Vec<u8>, name: &str) {
 
 /// Appends a field whose name and value are both in the static table.
 pub fn indexed(out: &mut Vec<u8>, number: usize) {
-    put_integer(out, 0x80, 7, number);
+    put_integer(out, INDEXED_FIELD, 7, number);
 }
 
 /// Appends a field whose name is in the static table. The value is not added to a table.
 pub fn literal(out: &mut Vec<u8>, name: usize, value: &[u8]) {
-    put_integer(out, 0, 4, name);
+    put_integer(out, LITERAL_WITHOUT_INDEXING, 4, name);
     put_string(out, value);
 }
 

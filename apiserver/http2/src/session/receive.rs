@@ -95,10 +95,14 @@ impl Http2Session {
         for [a, b, rest @ ..] in settings {
             let value = u32::from_be_bytes(*rest);
             match (u16::from_be_bytes([*a, *b]), value) {
-                (2, 2..) => return Err(Http2ErrorCode::Protocol),
-                (4, _) => event = Some(self.set_initial_window(value)?),
-                (5, 16_384..=16_777_215) => self.payload_max = PAYLOAD_MAX.min(value as usize),
-                (5, _) => return Err(Http2ErrorCode::Protocol),
+                (frame::SETTINGS_ENABLE_PUSH, 2..) => return Err(Http2ErrorCode::Protocol),
+                (frame::SETTINGS_INITIAL_WINDOW_SIZE, _) => {
+                    event = Some(self.set_initial_window(value)?);
+                }
+                (frame::SETTINGS_MAX_FRAME_SIZE, frame::FRAME_SIZE_MIN..=frame::FRAME_SIZE_MAX) => {
+                    self.payload_max = PAYLOAD_MAX.min(value as usize);
+                }
+                (frame::SETTINGS_MAX_FRAME_SIZE, _) => return Err(Http2ErrorCode::Protocol),
                 // Other settings do not matter, since this server uses no dynamic table, opens no
                 // streams, and sends small header blocks.
                 _ => {}

@@ -2,13 +2,36 @@
 
 use serde_json::Value;
 
+/// The wire type of strings and messages.
+const WIRE_TYPE_LEN: usize = 2;
+
+// Field numbers in gnostic's `OpenAPIv2.proto`, named by message and field.
+const DOCUMENT_SWAGGER: usize = 1;
+const DOCUMENT_INFO: usize = 2;
+const DOCUMENT_PATHS: usize = 8;
+const DOCUMENT_DEFINITIONS: usize = 9;
+const SCHEMA_REF: usize = 1;
+const SCHEMA_FORMAT: usize = 2;
+const SCHEMA_DESCRIPTION: usize = 4;
+const SCHEMA_ADDITIONAL_PROPERTIES: usize = 21;
+const SCHEMA_TYPE: usize = 22;
+const SCHEMA_ITEMS: usize = 23;
+const SCHEMA_PROPERTIES: usize = 25;
+const SCHEMA_VENDOR_EXTENSION: usize = 31;
+const ANY_YAML: usize = 2;
+const NAMED_NAME: usize = 1;
+const NAMED_VALUE: usize = 2;
+
+/// The content of a message that only wraps a schema or a list, such as `TypeItem` or `Properties`.
+const WRAPPED: usize = 1;
+
 /// A protobuf message that is being written. All its fields are strings or messages.
 #[derive(Default)]
 struct GnosticMessage(Vec<u8>);
 
 impl GnosticMessage {
     fn with(mut self, field: usize, content: impl AsRef<[u8]>) -> Self {
-        for mut number in [field << 3 | 2, content.as_ref().len()] {
+        for mut number in [field << 3 | WIRE_TYPE_LEN, content.as_ref().len()] {
             while number >= 0x80 {
                 self.0.push(number as u8 | 0x80);
                 number >>= 7;
@@ -25,24 +48,30 @@ fn single(field: usize, content: impl AsRef<[u8]>) -> Vec<u8> {
 }
 
 fn named(name: &str, value: impl AsRef<[u8]>) -> Vec<u8> {
-    GnosticMessage::default().with(1, name).with(2, value).0
+    GnosticMessage::default()
+        .with(NAMED_NAME, name)
+        .with(NAMED_VALUE, value)
+        .0
 }
 
 /// Encodes the result of [`super::v2_document`].
 #[must_use]
 pub fn encode_v2(document: &Value) -> Vec<u8> {
     let message = GnosticMessage::default()
-        .with(1, "2.0")
-        .with(2, named("Stoa", "v1"));
+        .with(DOCUMENT_SWAGGER, "2.0")
+        .with(DOCUMENT_INFO, named("Stoa", "v1"));
     message
-        .with(8, "")
-        .with(9, named_schemas(&document["definitions"]))
+        .with(DOCUMENT_PATHS, "")
+        .with(
+            DOCUMENT_DEFINITIONS,
+            named_schemas(&document["definitions"]),
+        )
         .0
 }
 
 fn named_schemas(all: &Value) -> Vec<u8> {
     let all = all.as_object().into_iter().flatten();
-    all.flat_map(|(name, value)| single(1, named(name, schema(value))))
+    all.flat_map(|(name, value)| single(WRAPPED, named(name, schema(value))))
         .collect()
 }
 
@@ -53,22 +82,23 @@ fn schema(node: &Value) -> Vec<u8> {
     for (keyword, value) in node.as_object().into_iter().flatten() {
         let text = value.as_str().unwrap_or_default();
         message = match &**keyword {
-            "$ref" => message.with(1, text),
-            "format" => message.with(2, text),
-            "description" => message.with(4, text),
+            "$ref" => message.with(SCHEMA_REF, text),
+            "format" => message.with(SCHEMA_FORMAT, text),
+            "description" => message.with(SCHEMA_DESCRIPTION, text),
             "additionalProperties" if value.is_object() => {
-                message.with(21, single(1, schema(value)))
+                message.with(SCHEMA_ADDITIONAL_PROPERTIES, single(WRAPPED, schema(value)))
             }
             // A client rejects the whole document for an array without items.
             "type" if text != "array" || node["items"].is_object() => {
-                message.with(22, single(1, text))
+                message.with(SCHEMA_TYPE, single(WRAPPED, text))
             }
-            "items" => message.with(23, single(1, schema(value))),
-            "properties" => message.with(25, named_schemas(value)),
+            "items" => message.with(SCHEMA_ITEMS, single(WRAPPED, schema(value))),
+            "properties" => message.with(SCHEMA_PROPERTIES, named_schemas(value)),
             // The value is YAML, of which JSON is a subset.
-            _ if keyword.starts_with("x-") => {
-                message.with(31, named(keyword, single(2, value.to_string())))
-            }
+            _ if keyword.starts_with("x-") => message.with(
+                SCHEMA_VENDOR_EXTENSION,
+                named(keyword, single(ANY_YAML, value.to_string())),
+            ),
             _ => message,
         };
     }

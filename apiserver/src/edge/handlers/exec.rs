@@ -28,9 +28,14 @@ use crate::edge::transport::upgrade::{ProtocolUpgrade, header_tokens};
 use crate::edge::transport::websocket::{BEARER_PREFIX, PROTOCOL, check_origin};
 use crate::engine::unstored::UnstoredRequest;
 
+// Parts of a WebSocket frame's first two bytes, RFC 6455 §5.2.
+const FIN: u8 = 0x80;
+const OPCODE_PONG: u8 = 0x0A;
+const MASK: u8 = 0x80;
+
 /// An empty WebSocket pong, masked as a client's frames are. The agent starts its work at the first
 /// frame, and a client that does not read would send none.
-const PONG: [u8; 6] = [0x8A, 0x80, 0, 0, 0, 0];
+const PONG: [u8; 6] = [FIN | OPCODE_PONG, MASK, 0, 0, 0, 0];
 
 /// The size of a TLS record.
 const INPUT_BUFFER_BYTES: usize = 16 << 10;

@@ -13,7 +13,8 @@ const NLM_F_REQUEST: u16 = 1;
 const NLMSG_ERROR: u16 = 2;
 const HEADER_BYTES: u32 = 16;
 const REQUEST_BYTES: u32 = 56;
-const TCP: u8 = 6;
+const IPPROTO_TCP: u8 = 6;
+const INET_DIAG_NOCOOKIE: [u8; 8] = [0xff; 8];
 
 /// Field offsets in a response, from the start of the netlink header.
 const STATE_OFFSET: usize = 17;
@@ -51,7 +52,7 @@ fn request(own: SocketAddr, other: SocketAddr) -> Vec<u8> {
     // Sequence number and sender port id. The kernel fills in the latter.
     bytes.extend([0; 8]);
     // Family, protocol, and no extensions.
-    bytes.extend([family.as_raw().to_le_bytes()[0], TCP, 0, 0]);
+    bytes.extend([family.as_raw().to_le_bytes()[0], IPPROTO_TCP, 0, 0]);
     // Match any TCP state.
     bytes.extend(u32::MAX.to_ne_bytes());
     bytes.extend(own.port().to_be_bytes());
@@ -60,7 +61,7 @@ fn request(own: SocketAddr, other: SocketAddr) -> Vec<u8> {
     bytes.extend(octets(other.ip()));
     // Match any interface and any cookie.
     bytes.extend([0; 4]);
-    bytes.extend([0xff; 8]);
+    bytes.extend(INET_DIAG_NOCOOKIE);
     bytes
 }
 
