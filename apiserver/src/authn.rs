@@ -93,10 +93,11 @@ pub(crate) fn verify_join_token(token: &str, ca: &ClusterCa, now_s: u64) -> Opti
 /// The role that a join token grants.
 #[must_use]
 pub(crate) fn joiner_role(user: &User) -> Option<JoinRole> {
-    let word = user
-        .name
-        .strip_prefix("stoa:joiner:")
-        .filter(|_| user.is_in(JOINERS))?;
+    if !user.is_in(JOINERS) {
+        return None;
+    }
+
+    let word = user.name.strip_prefix("stoa:joiner:")?;
     JoinRole::parse(word)
 }
 

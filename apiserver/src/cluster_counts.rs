@@ -172,16 +172,26 @@ fn counted_task(object: CountedJson<CountedTaskStatus>) -> CountedObject {
             .unwrap_or(TaskState::Unknown),
     };
     let waits = state == TaskState::Pending;
-    let cause = status.waiting.filter(|_| waits);
-    let cause = cause.and_then(|waiting| Some(waiting.refusals.into_iter().next()?.cause));
+    let cause = if waits && let Some(waiting) = status.waiting {
+        waiting
+            .refusals
+            .into_iter()
+            .next()
+            .map(|refusal| refusal.cause)
+    } else {
+        None
+    };
     // A task that waits for a parent or a scheduling gate is not ready to run.
     let is_gated = object.spec.and_then(|it| it.pod).is_some_and(|it| it.gated);
     let mut parents = status.conditions.iter().filter_map(DependencyState::of);
     let unmet = parents.find(|state| *state != DependencyState::Met);
-    let held = unmet.map(DependencyState::reason);
-    let held = held
-        .or(is_gated.then_some("SchedulingGated"))
-        .filter(|_| waits);
+    let held = if waits {
+        unmet
+            .map(DependencyState::reason)
+            .or(is_gated.then_some("SchedulingGated"))
+    } else {
+        None
+    };
     let times = [
         object.metadata.creation_timestamp,
         status.finished_at,

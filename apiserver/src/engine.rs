@@ -187,8 +187,8 @@ impl ApiEngine {
     pub(crate) async fn call(&self, call: ResourceCall) -> Result<EngineReply, StatusError> {
         let mut reply = self.dispatch(&call).await?;
         self.mention_non_pod_tasks(&call, &mut reply);
-        if let (EngineReply::Object { warnings, .. }, Some(text)) =
-            (&mut reply, &call.resource.deprecation)
+        if let EngineReply::Object { warnings, .. } = &mut reply
+            && let Some(text) = &call.resource.deprecation
         {
             warnings.push(text.clone());
         }

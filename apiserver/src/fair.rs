@@ -162,8 +162,9 @@ impl FairQueue {
                 self.running += permits;
                 self.waiting -= 1;
                 let served = self.round_robin.pop_front();
-                self.round_robin
-                    .extend(served.filter(|_| !flow.queue.is_empty()));
+                if !flow.queue.is_empty() {
+                    self.round_robin.extend(served);
+                }
                 return Some(ticket);
             }
             self.round_robin.rotate_left(1);

@@ -176,7 +176,11 @@ impl Heartbeats {
             self.by_revision.pop_first();
         }
         let knows_all = now_ms >= self.since_ms + ROUTING_KNOWN_AFTER_MS;
-        let slowest = self.by_revision.first().filter(|_| knows_all);
+        let slowest = if knows_all {
+            self.by_revision.first()
+        } else {
+            None
+        };
         RoutingProgress {
             revision: slowest.map_or(0, |(revision, _)| *revision),
             // All agents together then send at most a thousand early heartbeats per second.

@@ -305,10 +305,18 @@ fn wake(wakers: PendingWakers) {
 
 /// The resource of a deleted definition, whose name is `plural.group`.
 fn removed_resource(event: &Event) -> Option<(String, String)> {
-    let parts = event.parts().filter(|_| event.is_delete())?;
+    if !event.is_delete() {
+        return None;
+    }
+
+    let parts = event.parts()?;
     let definition =
         parts.group == "apiextensions.k8s.io" && parts.plural == "customresourcedefinitions";
-    let (plural, group) = parts.name.split_once('.').filter(|_| definition)?;
+    if !definition {
+        return None;
+    }
+
+    let (plural, group) = parts.name.split_once('.')?;
     Some((group.to_owned(), plural.to_owned()))
 }
 

@@ -82,7 +82,9 @@ pub(crate) fn row(
     let since = |then: Timestamp| human_duration(now.as_second() - then.as_second());
     let mut cells = cells(resource, &object, &since, Some(now));
     for (column, cell) in resource.columns.iter().zip(&mut cells[1..]) {
-        if let Some(time) = cell.as_str().filter(|_| column.type_ == "date") {
+        if column.type_ == "date"
+            && let Some(time) = cell.as_str()
+        {
             *cell = match column.format.as_str() {
                 "deadline" => time_left(time, now).into(),
                 _ => age(time, now).into(),

@@ -26,7 +26,8 @@ pub(crate) fn check<'s>(
             field,
             optional,
         } => {
-            if let (ExprKind::Ident(name), false) = (&operand.kind, optional)
+            if !optional
+                && let ExprKind::Ident(name) = &operand.kind
                 && let Some(kind) = scope.qualified(name, field)
             {
                 return kind.clone();

@@ -9,7 +9,11 @@ const UNIX_SECONDS_RANGE: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_
 pub(crate) fn parse_timestamp(text: &str) -> Option<Timestamp> {
     // jiff accepts more formats than RFC 3339 allows.
     let shaped = text.len() >= 20 && matches!(text.as_bytes()[10], b'T' | b't');
-    let time: Timestamp = text.parse().ok().filter(|_| shaped)?;
+    if !shaped {
+        return None;
+    }
+
+    let time: Timestamp = text.parse().ok()?;
     UNIX_SECONDS_RANGE
         .contains(&time.as_second())
         .then_some(time)

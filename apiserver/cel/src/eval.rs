@@ -313,7 +313,10 @@ impl<'a> Evaluator<'_, 'a> {
         scope: LocalBindings<'_, 'a>,
     ) -> Result<Value<'a>, Error> {
         // The alternative is evaluated lazily.
-        if let (Some(receiver), "or" | "orValue", [other]) = (receiver, name, args) {
+        if matches!(name, "or" | "orValue")
+            && let Some(receiver) = receiver
+            && let [other] = args
+        {
             return match (self.eval(receiver, scope)?, name) {
                 (Value::Optional(None), _) => self.eval(other, scope),
                 (Value::Optional(Some(inner)), "orValue") => Ok((*inner).clone()),

@@ -295,10 +295,10 @@ impl Lexer {
         };
         let end = (self.offset + digits).min(self.chars.len());
         let code: String = self.chars[self.offset..end].iter().collect();
-        let code = u32::from_str_radix(&code, radix)
-            .ok()
-            .filter(|_| code.len() == digits);
-        let code = code.ok_or_else(bad)?;
+        if code.len() != digits {
+            return Err(bad());
+        }
+        let code = u32::from_str_radix(&code, radix).map_err(|_not_digits| bad())?;
         self.offset = end;
         match u8::try_from(code) {
             Ok(byte) if bytes => text.bytes.push(byte),

@@ -61,7 +61,8 @@ fn lists_equal(a: &CelList<'_>, b: &CelList<'_>, meter: &CostMeter) -> Result<bo
         return Ok(false);
     }
     // Lists of type `set` or `map` are compared regardless of order.
-    if let (CelList::Json(_, a_shape), CelList::Json(_, _)) = (a, b)
+    if let CelList::Json(_, a_shape) = a
+        && let CelList::Json(_, _) = b
         && a_shape.list_type() != "atomic"
     {
         for item in a.iter() {
@@ -225,9 +226,16 @@ fn same_item(
     shape: super::shape::ValueShape<'_>,
     meter: &CostMeter,
 ) -> Result<bool, Error> {
-    let (Value::Map(x), Value::Map(y), "map") = (a, b, shape.list_type()) else {
+    if shape.list_type() != "map" {
+        return equal(a, b, meter);
+    }
+    let Value::Map(x) = a else {
         return equal(a, b, meter);
     };
+    let Value::Map(y) = b else {
+        return equal(a, b, meter);
+    };
+
     for key in shape.map_keys() {
         match (x.field(key), y.field(key)) {
             (Some(x), Some(y)) if equal(&x, &y, meter)? => {}
@@ -313,8 +321,9 @@ fn modulo<'a>(left: &Value<'a>, right: &Value<'a>) -> Result<Value<'a>, Error> {
 
 /// Converts a value to a map key.
 pub(crate) fn to_map_key(value: &Value<'_>) -> Result<CelMapKey, Error> {
-    let fits = !matches!(value, Value::Double(_));
-    CelMapKey::from_value(value)
-        .filter(|_| fits)
-        .ok_or_else(|| Error::other(format!("unsupported key type: {}", value.type_name())))
+    let unsupported = || Error::other(format!("unsupported key type: {}", value.type_name()));
+    if matches!(value, Value::Double(_)) {
+        return Err(unsupported());
+    }
+    CelMapKey::from_value(value).ok_or_else(unsupported)
 }

@@ -156,7 +156,8 @@ impl CelProgram {
             let ExprKind::Call { name, args, .. } = &expr.kind else {
                 return;
             };
-            if let ("matches" | "find" | "findAll", [first, ..]) = (name.as_str(), &args[..])
+            if matches!(name.as_str(), "matches" | "find" | "findAll")
+                && let [first, ..] = &args[..]
                 && let ExprKind::Literal(CelLiteral::String(pattern)) = &first.kind
             {
                 found = found

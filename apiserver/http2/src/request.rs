@@ -80,11 +80,13 @@ impl HeaderCollector {
         if self.bytes > HEADER_LIST_BYTES_MAX {
             return Err(HeaderListError::TooLarge);
         }
-        let (Some(method), Some(scheme), Some(path), false) =
-            (self.method, self.scheme, self.path, self.is_malformed)
-        else {
+        if self.is_malformed {
             return Err(HeaderListError::Malformed);
-        };
+        }
+        let method = self.method.ok_or(HeaderListError::Malformed)?;
+        let scheme = self.scheme.ok_or(HeaderListError::Malformed)?;
+        let path = self.path.ok_or(HeaderListError::Malformed)?;
+
         let content_length = parse_content_length(&self.headers)?;
         let mut parts = http::uri::Parts::default();
         if self.authority.is_some() {
@@ -106,8 +108,10 @@ impl HeaderCollector {
 
 /// Sets a value that must not be set yet.
 fn set_once<T>(slot: &mut Option<T>, value: Option<T>) -> Option<()> {
-    let value = value.filter(|_| slot.is_none())?;
-    *slot = Some(value);
+    if slot.is_some() {
+        return None;
+    }
+    *slot = Some(value?);
     Some(())
 }
 

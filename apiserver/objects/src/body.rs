@@ -114,10 +114,12 @@ pub fn deserialize<T: serde::de::DeserializeOwned>(
 pub fn normalize_numbers(value: &mut Value) {
     match value {
         Value::Number(number) => {
-            let float = number.as_f64().filter(|_| number.is_f64());
-            if let Some(whole) = float.filter(|it| it.fract() == 0.0 && it.abs() < i64::MAX as f64)
+            if number.is_f64()
+                && let Some(float) = number.as_f64()
+                && float.fract() == 0.0
+                && float.abs() < i64::MAX as f64
             {
-                *number = (whole as i64).into();
+                *number = (float as i64).into();
             }
         }
         Value::Array(items) => items.iter_mut().for_each(normalize_numbers),

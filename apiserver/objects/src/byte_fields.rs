@@ -45,7 +45,9 @@ pub fn decode(value: &Value) -> Result<Vec<u8>, String> {
 /// validation to reject.
 pub fn normalize(schema: &Value, value: &mut Value) {
     if is_bytes(schema) {
-        if let (Value::String(_) | Value::Array(_), Ok(bytes)) = (&*value, decode(value)) {
+        if matches!(value, Value::String(_) | Value::Array(_))
+            && let Ok(bytes) = decode(value)
+        {
             *value = STANDARD.encode(bytes).into();
         }
         return;

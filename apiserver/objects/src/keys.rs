@@ -36,7 +36,7 @@ pub fn object(group: &str, plural: &str, namespace: Option<&str>, name: &str) ->
 /// Returns the key of an object of this resource.
 #[must_use]
 pub fn for_object(resource: &ResourceDescriptor, namespace: Option<&str>, name: &str) -> Bytes {
-    let namespace = namespace.filter(|_| resource.namespaced);
+    let namespace = resource.effective_namespace(namespace);
     let stored = resource.stored();
     object(&stored.group, &stored.plural, namespace, name)
 }
@@ -179,7 +179,7 @@ pub fn list_prefix(resource_: &ResourceDescriptor, namespace: Option<&str>) -> B
     let stored = resource_.stored();
     let group = &stored.group;
     let plural = &stored.plural;
-    match namespace.filter(|_| resource_.namespaced) {
+    match resource_.effective_namespace(namespace) {
         Some(namespace) => object(group, plural, Some(namespace), ""),
         None => resource_prefix(group, plural),
     }

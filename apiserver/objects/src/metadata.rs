@@ -237,9 +237,13 @@ fn check_annotations(object: &Value, causes: &mut Vec<StatusCause>) {
         }
     }
     let bytes: usize = sizes.iter().map(|(size, _)| size).sum();
-    let Some((max, key)) = sizes.iter().max().filter(|_| bytes > ANNOTATION_BYTES_MAX) else {
+    if bytes <= ANNOTATION_BYTES_MAX {
+        return;
+    }
+    let Some((max, key)) = sizes.iter().max() else {
         return;
     };
+
     let reason = match key.as_str() {
         LAST_APPLIED => format!(
             "{LAST_APPLIED} takes {max} of them. `apply` keeps a copy of the object there; \

@@ -280,9 +280,10 @@ pub fn uid(item: &KvItem) -> Option<&str> {
     let uid = words.next()?;
     let colon = words.next()?;
     let name = words.next()?;
-    std::str::from_utf8(uid)
-        .ok()
-        .filter(|_| name == b"uid" && colon == b":" && after.is_empty())
+    if name != b"uid" || colon != b":" || !after.is_empty() {
+        return None;
+    }
+    std::str::from_utf8(uid).ok()
 }
 
 /// Parses a stored object and inserts its resourceVersion. Revision 0 stands for an object that is
@@ -290,8 +291,9 @@ pub fn uid(item: &KvItem) -> Option<&str> {
 #[must_use]
 pub fn decode(item: &KvItem) -> Value {
     let mut object = decode_without_version(&item.value);
-    let metadata = object.get_mut("metadata").and_then(Value::as_object_mut);
-    if let Some(metadata) = metadata.filter(|_| item.mod_revision > 0) {
+    if item.mod_revision > 0
+        && let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut)
+    {
         metadata.insert(
             "resourceVersion".into(),
             item.mod_revision.to_string().into(),

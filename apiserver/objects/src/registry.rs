@@ -168,6 +168,12 @@ impl ResourceDescriptor {
         (&stored.group, &stored.plural)
     }
 
+    /// Returns `namespace`, or `None` if this resource is cluster-scoped.
+    #[must_use]
+    pub fn effective_namespace<T>(&self, namespace: Option<T>) -> Option<T> {
+        if self.namespaced { namespace } else { None }
+    }
+
     /// Returns true if this is the resource of `T`, or a view of it.
     #[must_use]
     pub fn is<T: Resource>(&self) -> bool {

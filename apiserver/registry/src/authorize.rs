@@ -297,9 +297,11 @@ fn owns(user: &User, object: &Value) -> bool {
 /// The agent's name, if the user is an agent.
 #[must_use]
 pub fn agent_name(user: &User) -> Option<&str> {
-    user.name
-        .strip_prefix("stoa:agent:")
-        .filter(|_| user.is_in(AGENTS))
+    let name = user.name.strip_prefix("stoa:agent:")?;
+    if !user.is_in(AGENTS) {
+        return None;
+    }
+    Some(name)
 }
 
 /// Returns true if the user is in a group that may do everything.

@@ -67,10 +67,12 @@ impl ServiceRanges {
 impl ServiceRangeFlags {
     /// Returns the ranges that a leader with these flags stores.
     pub fn applied_to(self, stored: Option<ServiceRanges>) -> ServiceRanges {
-        let replacement = self.cidr.filter(|_| self.replaces_cidr);
-        let cidr = replacement
-            .or(stored.map(|stored| stored.cidr))
-            .or(self.cidr);
+        let stored_cidr = stored.map(|stored| stored.cidr);
+        let cidr = if self.replaces_cidr {
+            self.cidr.or(stored_cidr)
+        } else {
+            stored_cidr.or(self.cidr)
+        };
         let node_ports = self.node_ports.or(stored.map(|stored| stored.node_ports));
         ServiceRanges {
             cidr: cidr.unwrap_or_default(),

@@ -156,7 +156,9 @@ impl Vault {
                 .data_keys
                 .read()
                 .unwrap_or_else(PoisonError::into_inner);
-            if let Some(key) = found(&known).filter(|_| known.revision == ring.mod_revision) {
+            if known.revision == ring.mod_revision
+                && let Some(key) = found(&known)
+            {
                 return Ok(key);
             }
         }

@@ -126,7 +126,8 @@ fn authorize_and_plan(
     };
     // The author is still that of the template.
     let template = context.pod_template.take();
-    if let Some(template) = template.filter(|_| pod_copy::is_candidate(write, context))
+    if let Some(template) = template
+        && pod_copy::is_candidate(write, context)
         && let Some(result) = pod_copy::try_create(staged, write, context, template)
     {
         return result;

@@ -251,7 +251,7 @@ impl<'a> WriteContext<'a> {
         namespace: Option<&str>,
         name: &str,
     ) -> Result<(), StatusError> {
-        let namespace = namespace.filter(|_| resource.namespaced);
+        let namespace = resource.effective_namespace(namespace);
         let attrs = RequestAttributes {
             verb: "create".to_owned(),
             group: resource.group.clone(),

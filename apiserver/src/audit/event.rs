@@ -91,7 +91,11 @@ impl Event<'_> {
             .decision
             .is_some_and(|decision| decision.omits_managed_fields);
         let body = |bytes: &Option<Bytes>, level| {
-            body_json(bytes.as_ref().filter(|_| data.level() >= level), omits)
+            if data.level() >= level {
+                body_json(bytes.as_ref(), omits)
+            } else {
+                Value::Null
+            }
         };
         let attributes = data.attributes.as_ref();
         AuditEventJson {
@@ -142,10 +146,8 @@ fn body_json(bytes: Option<&Bytes>, omits_managed_fields: bool) -> Value {
     }
     match codec::from_slice::<Value>(bytes) {
         Ok(mut value) => {
-            if let Some(metadata) = value
-                .get_mut("metadata")
-                .and_then(Value::as_object_mut)
-                .filter(|_| omits_managed_fields)
+            if omits_managed_fields
+                && let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut)
             {
                 metadata.remove("managedFields");
             }

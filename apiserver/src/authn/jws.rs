@@ -216,7 +216,11 @@ fn verify<T: DeserializeOwned>(
     let (header, claims) = signed.split_once('.')?;
     let header: JwsHeader = codec::from_slice(&BASE64.decode(header).ok()?).ok()?;
     let ours = header.alg == algorithm && header.kid == id && header.crit.is_none();
-    let signature = BASE64.decode(signature).ok().filter(|_| ours)?;
+    if !ours {
+        return None;
+    }
+
+    let signature = BASE64.decode(signature).ok()?;
     public.verify(signed.as_bytes(), &signature).ok()?;
     codec::from_slice(&BASE64.decode(claims).ok()?).ok()
 }

@@ -89,8 +89,11 @@ impl ExportedObject {
     /// Returns a claim's `volumeName`, if its user has chosen that.
     #[must_use]
     pub fn chosen_volume(&self) -> Option<&str> {
-        let name = self.object["spec"]["volumeName"].as_str();
-        name.filter(|_| manifest::is_set_by_client(&self.object, "/f:volumeName"))
+        let name = self.object["spec"]["volumeName"].as_str()?;
+        if !manifest::is_set_by_client(&self.object, "/f:volumeName") {
+            return None;
+        }
+        Some(name)
     }
 }
 

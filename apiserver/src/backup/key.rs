@@ -154,7 +154,9 @@ impl ClusterKeys {
         let present = pki::read(&path)?.unwrap_or_default();
         pki::write_secret(&path, &with_lines(&present, &self.root_keys))?;
         let path = dirs.own.join(ROTATION_FILE);
-        if let Some(rotation) = self.rotation.as_ref().filter(|_| !path.exists()) {
+        if let Some(rotation) = &self.rotation
+            && !path.exists()
+        {
             pki::write_secret(&path, rotation)?;
         }
         Ok(())

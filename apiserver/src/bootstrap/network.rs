@@ -79,8 +79,11 @@ pub(crate) async fn other_servers(engine: &ApiEngine) -> Result<Vec<String>, Sta
 pub(crate) fn warn_if_range_differs(engine: &dyn LeaderApi) {
     let stored = ServiceRanges::stored(&engine.local_view()).map(|ranges| ranges.cidr);
     let flags = engine.service_flags();
-    let both = flags.cidr.filter(|_| !flags.replaces_cidr).zip(stored);
-    if let Some((flag, stored)) = both.filter(|(flag, stored)| flag != stored) {
+    if !flags.replaces_cidr
+        && let Some(flag) = flags.cidr
+        && let Some(stored) = stored
+        && flag != stored
+    {
         tracing::warn!(
             "--service-cidr {flag} is ignored: this cluster's Services use {stored}, which cannot be changed"
         );

@@ -193,7 +193,8 @@ impl AuditRecord {
             ResponseObject::Stored(item) => keys::parse(&item.key).map(|parts| parts.name),
             ResponseObject::Value(value) => Some(metadata::text(value, "name")),
         };
-        if let (Some(name), Some(attributes)) = (name, &mut self.lock().attributes)
+        if let Some(name) = name
+            && let Some(attributes) = &mut self.lock().attributes
             && attributes.name.is_empty()
         {
             name.clone_into(&mut attributes.name);

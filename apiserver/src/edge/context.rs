@@ -236,7 +236,11 @@ impl ApiContext {
     ) -> Result<Arc<RequestWork>, StatusError> {
         let throttle = super::throttles::requests_per_second(self, user);
         let throttle = throttle.map(|rate| TokenRate::per_second(rate, rate.saturating_mul(2)));
-        let general = self.limits.rate.filter(|_| !resource.is_empty());
+        let general = if resource.is_empty() {
+            None
+        } else {
+            self.limits.rate
+        };
         let rate = throttle
             .into_iter()
             .chain(general)

@@ -95,7 +95,9 @@ impl ApiEngine {
         let launches = &mut staged.launches;
         launches.review.dry_run = job.request.dry_run;
         let leadership = *self.store.leadership().borrow();
-        if let Some((reviewer, _)) = self.allocator.0.get().filter(|_| leadership.is_local) {
+        if leadership.is_local
+            && let Some((reviewer, _)) = self.allocator.0.get()
+        {
             return Ok(reviewer(std::mem::take(&mut launches.review)).await);
         }
         let mut payload = PREFIX.to_vec();

@@ -28,8 +28,13 @@ impl ApiEngine {
         if !is_concerned || call.user.is_system() || call.user.is_in(AGENTS) {
             return;
         }
-        let name = call.name.as_deref().filter(|_| call.resource.is::<Node>());
-        let name = name.filter(|_| call.subresource.as_deref().is_none_or(str::is_empty));
+        let is_node_itself =
+            call.resource.is::<Node>() && call.subresource.as_deref().is_none_or(str::is_empty);
+        let name = if is_node_itself {
+            call.name.as_deref()
+        } else {
+            None
+        };
         match (reply, call.verb, name) {
             (EngineReply::List(list), RequestVerb::List, None) => {
                 let node = listed_node(call);

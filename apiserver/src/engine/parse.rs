@@ -70,7 +70,7 @@ pub(crate) fn parse(call: &ResourceCall) -> Result<ObjectWrite, StatusError> {
     let mut write = ObjectWrite {
         action: WriteAction::Create,
         resource: Arc::clone(&call.resource),
-        namespace: call.namespace.clone().filter(|_| call.resource.namespaced),
+        namespace: call.resource.effective_namespace(call.namespace.clone()),
         name: call.name.clone().unwrap_or_default(),
         subresource: call.subresource.clone().unwrap_or_default(),
         input: ParsedBody::default(),

@@ -67,12 +67,13 @@ pub(crate) fn resolve_task_port(task: &Task, text: &str) -> Option<i32> {
             || port.name.as_deref() == Some(text)
             || text.parse() == Ok(port.container_port)
     });
-    let other = if text.is_empty() {
+    let other = if manifests::ports::uses_host_network(&task.spec) {
+        None
+    } else if text.is_empty() {
         Some(80)
     } else {
         text.parse::<u16>().ok().map(i32::from)
     };
-    let other = other.filter(|_| !manifests::ports::uses_host_network(&task.spec));
     declared.next().map(|port| port.container_port).or(other)
 }
 
@@ -91,8 +92,9 @@ pub(crate) fn choose(
     let service = stored.and_then(|item| object::decode_as::<Service>(&item.value));
     let spec = service.and_then(|service| service.spec);
     let spec = spec.ok_or_else(|| format!("service {name:?} not found"))?;
-    if let (false, Some(host), Ok(port)) =
-        (spec.has_cluster_ip(), &spec.external_name, port.parse())
+    if !spec.has_cluster_ip()
+        && let Some(host) = &spec.external_name
+        && let Ok(port) = port.parse()
     {
         let host = host.clone();
         return Ok(ServiceBackend {
@@ -143,12 +145,13 @@ fn ready(
             .labels
             .as_ref()
             .and_then(|all| all.get(SERVICE_NAME_LABEL));
+        if owner.is_none_or(|owner| owner != service) {
+            continue;
+        }
+
         let mut ports = slice.ports.iter().flatten();
-        let port = ports.find(|own| own.name.as_deref().unwrap_or_default() == port_name);
-        let Some(port) = port
-            .and_then(|own| own.port)
-            .filter(|_| owner.is_some_and(|own| own == service))
-        else {
+        let port = ports.find(|port| port.name.as_deref().unwrap_or_default() == port_name);
+        let Some(port) = port.and_then(|port| port.port) else {
             continue;
         };
         let is_ready =
@@ -174,14 +177,24 @@ fn task_port(
     (address, port): (&str, i32),
 ) -> Option<TaskPort> {
     let is_task = matches!(target.kind.as_deref(), Some("Pod" | "Task"));
-    let name = target.name.as_deref().filter(|_| is_task)?;
+    if !is_task {
+        return None;
+    }
+
+    let name = target.name.as_deref()?;
     let stored = view.get(&keys::object(GROUP, "tasks", Some(namespace), name))?;
     let task: Task = object::decode_as(&stored.value)?;
     let status = task.status.as_ref()?;
     // A task may be published under its host's address and a host port.
     let is_own_address = status.address.as_deref() == Some(address);
-    let mut published = status.ports.iter().filter(|_| !is_own_address);
-    let published = published.find(|own| own.host_port == Some(port));
-    let port = published.map_or(port, |own| own.container_port);
+    let port = if is_own_address {
+        port
+    } else {
+        status
+            .ports
+            .iter()
+            .find(|published| published.host_port == Some(port))
+            .map_or(port, |published| published.container_port)
+    };
     TaskPort::new(view, &task, resolve_task_port(&task, &port.to_string())?)
 }

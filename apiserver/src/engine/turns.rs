@@ -98,7 +98,8 @@ impl<'a> WriteTurns<'a> {
         match self.request.writes {
             [write] if write.action != WriteAction::Create => Some(key_text(&write.key())),
             // The quota lock is a local queue already.
-            _ => self.contended.clone().filter(|_| self.quota.is_none()),
+            _ if self.quota.is_some() => None,
+            _ => self.contended.clone(),
         }
     }
 

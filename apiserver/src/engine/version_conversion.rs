@@ -68,9 +68,13 @@ impl ApiEngine {
         to: &str,
         objects: Vec<Value>,
     ) -> Result<Vec<Value>, StatusError> {
-        let (Some(webhook), Some(family)) = (resource.webhook(), &resource.crd_versions) else {
+        let Some(webhook) = resource.webhook() else {
             return Ok(objects);
         };
+        let Some(family) = &resource.crd_versions else {
+            return Ok(objects);
+        };
+
         let reviews = stream::iter(batches(objects));
         let reviews = reviews.map(|batch| async move {
             let mut converted = self.webhooks.convert(webhook, &batch, to).await?;

@@ -302,7 +302,7 @@ impl<'a> WriteJob<'a> {
             self.attempt += 1;
             // Each attempt calls the webhooks and the allocator again, with the new state.
             self.replans
-                .retain(|it| !matches!(it, Conflict | WebhookPending | NewTerms));
+                .retain(|earlier| !matches!(earlier, Conflict | WebhookPending | NewTerms));
         }
         self.replans.push(reason);
         if self.count(reason) < reason.attempts_max() {
@@ -312,7 +312,7 @@ impl<'a> WriteJob<'a> {
     }
 
     fn count(&self, reason: ReplanReason) -> u32 {
-        let same = self.replans.iter().filter(|one| **one == reason);
+        let same = self.replans.iter().filter(|earlier| **earlier == reason);
         u32::try_from(same.count()).unwrap_or(u32::MAX)
     }
 }

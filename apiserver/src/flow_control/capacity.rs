@@ -101,6 +101,8 @@ impl ClientFlow {
 /// multiply its share.
 pub(crate) fn flow_name(user: &User) -> &str {
     let is_account = user.name.starts_with("system:serviceaccount:");
-    let namespace = user.name.rfind(':').filter(|_| is_account);
-    namespace.map_or(&user.name, |end| &user.name[..=end])
+    if is_account && let Some(namespace_end) = user.name.rfind(':') {
+        return &user.name[..=namespace_end];
+    }
+    &user.name
 }

@@ -81,8 +81,12 @@ impl CredentialFiles {
         let path = self.data_dir.join("kubeconfig");
         // Keep the other servers that the file lists.
         let servers = servers_of(&read(&path)?.unwrap_or_default());
-        let named = with_servers(&config, &servers).filter(|_| !servers.is_empty());
-        write_secret(&path, &named.unwrap_or(config))?;
+        let config = if servers.is_empty() {
+            config
+        } else {
+            with_servers(&config, &servers).unwrap_or(config)
+        };
+        write_secret(&path, &config)?;
         Ok(server)
     }
 

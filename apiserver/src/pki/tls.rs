@@ -126,9 +126,13 @@ pub(super) fn subject_key_id(ca: &ClusterCa) -> String {
 
 /// True if this CA has signed a client's chain, and the chain is valid at this time.
 pub(super) fn is_issued_by(chain: &[CertificateDer<'_>], ca: &ClusterCa, now_s: u64) -> bool {
-    let (Some((leaf, intermediates)), Ok(roots)) = (chain.split_first(), roots(ca)) else {
+    let Some((leaf, intermediates)) = chain.split_first() else {
         return false;
     };
+    let Ok(roots) = roots(ca) else {
+        return false;
+    };
+
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider()).build();
     verifier.is_ok_and(|verifier| {

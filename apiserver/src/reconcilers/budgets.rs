@@ -45,7 +45,10 @@ impl StoreReconciler for CustomScaleReconciler {
         let may_be_custom =
             parts.group.contains('.') && parts.group != GROUP && parts.plural != "leases";
         let counts = may_be_custom || (parts.group, parts.plural) == BUDGETS;
-        parts.namespace.filter(|_| counts).map(Cow::from)
+        if !counts {
+            return None;
+        }
+        parts.namespace.map(Cow::from)
     }
 
     fn all_keys(&self, view: &StoreView) -> Vec<String> {

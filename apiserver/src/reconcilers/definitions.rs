@@ -75,7 +75,9 @@ impl DefinitionFinalizer {
         // From here on, changes to its objects are queued. They are read only after this, so none
         // is missed.
         let text = |path: &str| definition.pointer(path).and_then(|word| word.as_str());
-        if let (Some(group), Some(plural)) = (text("/spec/group"), text("/spec/names/plural")) {
+        if let Some(group) = text("/spec/group")
+            && let Some(plural) = text("/spec/names/plural")
+        {
             let kind = (group.to_owned(), plural.to_owned());
             self.terminating().insert(name.to_owned(), kind);
         }

@@ -24,7 +24,11 @@ impl StoreReconciler for LogTailCollector {
     fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
         let parts = change.parts;
         let is_removed_task = change.is_removed && parts.group == GROUP && parts.plural == "tasks";
-        let key = log_tails::key(parts.namespace.filter(|_| is_removed_task)?, parts.name);
+        if !is_removed_task {
+            return None;
+        }
+
+        let key = log_tails::key(parts.namespace?, parts.name);
         String::from_utf8(key.into()).ok().map(Cow::Owned)
     }
 

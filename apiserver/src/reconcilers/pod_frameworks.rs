@@ -80,11 +80,15 @@ impl PodFrameworkReconciler {
         let view = engine.local_view();
         let stored = |group| view.get(&keys::object(group, plural, Some(namespace), name));
         let (state, labels, fields) = if plural == pod_group::RESOURCE.1 {
-            let group = stored(pod_group::RESOURCE.0)
-                .and_then(|item| object::decode_as::<PodGroup>(&item.value));
             // No label can name a PodGroup whose name is too long.
-            let group = group.filter(|_| manifests::names::label_value(name).is_none());
-            let size = group.map(|group| group.size().to_string());
+            let is_valid_label = manifests::names::label_value(name).is_none();
+            let size = if is_valid_label {
+                stored(pod_group::RESOURCE.0)
+                    .and_then(|item| object::decode_as::<PodGroup>(&item.value))
+                    .map(|group| group.size().to_string())
+            } else {
+                None
+            };
             (size, format!("{}={name}", pod_group::LABEL), String::new())
         } else {
             let framework =

@@ -44,7 +44,10 @@ impl StoreReconciler for QuotaReconciler {
                 parts.plural,
                 "tasks" | "services" | quota::CLAIMS | quota::VOLUMES | QUOTAS
             );
-        parts.namespace.filter(|_| counts).map(Cow::from)
+        if !counts {
+            return None;
+        }
+        parts.namespace.map(Cow::from)
     }
 
     fn all_keys(&self, view: &StoreView) -> Vec<String> {

@@ -31,7 +31,11 @@ impl StoreReconciler for ServiceAdoptionReconciler {
     fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
         let parts = &change.parts;
         let is_claimant = CLAIMANTS.contains(&(parts.group, parts.plural)) && !change.is_removed;
-        let namespace = parts.namespace.filter(|_| is_claimant)?;
+        if !is_claimant {
+            return None;
+        }
+
+        let namespace = parts.namespace?;
         Some(format!("{namespace}/{}", parts.name).into())
     }
 

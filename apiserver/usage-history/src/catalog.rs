@@ -131,10 +131,13 @@ impl UsageCatalog {
         tiers: &[UsageTier],
         now_s: i64,
     ) -> Option<(UsageSegment, Vec<u32>)> {
-        let target = |one: &UsageSegment| {
-            let window_s = tiers.get(one.tier + 1).filter(|_| !one.is_merged)?.window_s;
-            let start_s = floor(one.start_s, window_s);
-            (start_s != floor(now_s, window_s)).then_some((one.tier + 1, one.kind, start_s))
+        let target = |segment: &UsageSegment| {
+            if segment.is_merged {
+                return None;
+            }
+            let window_s = tiers.get(segment.tier + 1)?.window_s;
+            let start_s = floor(segment.start_s, window_s);
+            (start_s != floor(now_s, window_s)).then_some((segment.tier + 1, segment.kind, start_s))
         };
         let first = self.segments.iter().filter_map(target).min()?;
         let mut sources = Vec::new();

@@ -161,8 +161,7 @@ impl UsageMeter {
             let is_it =
                 |one: &&mut RunAccount| one.run.agent == subject && one.run.attempt == attempt;
             if let Some(account) = account.filter(is_it) {
-                if let Some((since_ms, 0)) = account.counter.last.as_mut().filter(|_| has_responded)
-                {
+                if has_responded && let Some((since_ms, 0)) = account.counter.last.as_mut() {
                     // The previous response did not have the run, because it was still starting.
                     *since_ms = polled_ms.max(*since_ms);
                 }

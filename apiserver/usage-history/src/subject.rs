@@ -71,10 +71,11 @@ impl UsageScope {
 
     /// If this is one pool, returns the pools below it.
     pub(crate) fn descendants(&self) -> Option<Self> {
-        let pool = self
-            .prefix
-            .strip_suffix(END)
-            .filter(|_| self.kind == UsageKind::Pool)?;
+        if self.kind != UsageKind::Pool {
+            return None;
+        }
+
+        let pool = self.prefix.strip_suffix(END)?;
         let kind = self.kind;
         let prefix = format!("{pool}.");
         Some(Self { kind, prefix })

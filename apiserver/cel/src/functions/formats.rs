@@ -46,9 +46,13 @@ pub(super) fn function<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionRes
 
 /// Dispatches the `validate` method.
 pub(super) fn call<'a>(name: &str, args: &[Value<'a>]) -> Option<FunctionResult<'a>> {
-    let ("validate", [Value::Extension(special), Value::String(text)]) = (name, args) else {
+    if name != "validate" {
+        return None;
+    }
+    let [Value::Extension(special), Value::String(text)] = args else {
         return None;
     };
+
     let ExtensionValue::Format(format) = &**special else {
         return None;
     };

@@ -158,9 +158,11 @@ fn index_of<'a>(
 
 fn slice<'a>(list: &CelList<'a>, start: i64, end: i64) -> FunctionResult<'a> {
     let cannot = |reason: &str| Error::other(format!("cannot slice({start}, {end}), {reason}"));
-    let (Ok(first), Ok(last)) = (usize::try_from(start), usize::try_from(end)) else {
-        return Err(cannot("negative indexes not supported"));
+    let index = |number: i64| {
+        usize::try_from(number).map_err(|_negative| cannot("negative indexes not supported"))
     };
+    let first = index(start)?;
+    let last = index(end)?;
     if first > last {
         return Err(cannot(
             "start index must be less than or equal to end index",

@@ -10,7 +10,9 @@ pub(super) fn call<'a>(
     args: &[Value<'a>],
     meter: &CostMeter,
 ) -> Option<FunctionResult<'a>> {
-    if let ("join", [Value::List(list), rest @ ..]) = (name, args) {
+    if name == "join"
+        && let [Value::List(list), rest @ ..] = args
+    {
         return Some(join(list, rest, meter));
     }
     let [Value::String(text), rest @ ..] = args else {

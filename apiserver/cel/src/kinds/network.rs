@@ -28,7 +28,11 @@ pub(crate) fn parse_cidr(text: &str) -> Result<IpNet, String> {
     let plain = !bits.is_empty() && bits.bytes().all(|b| b.is_ascii_digit());
     let plain = plain && (bits == "0" || !bits.starts_with('0'));
     let ip = parse_ip(ip)?;
-    let bits: u8 = bits.parse().ok().filter(|_| plain).ok_or_else(wrong)?;
+    if !plain {
+        return Err(wrong());
+    }
+
+    let bits: u8 = bits.parse().map_err(|_too_large| wrong())?;
     IpNet::new(ip, bits).map_err(|_too_long| wrong())
 }
 

@@ -64,9 +64,10 @@ impl Quantity {
     }
 
     pub(crate) fn as_integer(self) -> Option<i64> {
-        i64::try_from(self.0 / NANOS_PER_UNIT)
-            .ok()
-            .filter(|_| self.is_integer())
+        if !self.is_integer() {
+            return None;
+        }
+        i64::try_from(self.0 / NANOS_PER_UNIT).ok()
     }
 
     pub(crate) fn as_double(self) -> f64 {
@@ -111,11 +112,15 @@ fn div_round_up(amount: i128, divisor: i128) -> i128 {
 
 impl fmt::Display for Quantity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0 == 0 {
+            return f.write_str("0");
+        }
+
         let scale = DECIMAL_SUFFIXES
             .iter()
             .rev()
             .find(|(_, power)| self.0 % 10_i128.pow(*power) == 0);
-        let (suffix, power) = scale.copied().filter(|_| self.0 != 0).unwrap_or(("", 9));
+        let (suffix, power) = scale.copied().unwrap_or(("", 9));
         write!(f, "{}{suffix}", self.0 / 10_i128.pow(power))
     }
 }

@@ -74,9 +74,10 @@ impl Semver {
 
 fn number(text: &str) -> Option<u64> {
     let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    text.parse()
-        .ok()
-        .filter(|_| digits && !has_leading_zero(text))
+    if !digits || has_leading_zero(text) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 fn has_leading_zero(text: &str) -> bool {

@@ -379,7 +379,9 @@ impl MesosListener {
     fn reject_connection(&self, tcp: TcpStream, peer: SocketAddr) {
         tracing::debug!(%peer, "refused: too many connections");
         let rejection = Arc::clone(&self.rejections).try_acquire_owned();
-        if let (None, Ok(rejection)) = (&self.tls, rejection) {
+        if self.tls.is_none()
+            && let Ok(rejection) = rejection
+        {
             self.tasks.spawn(async move {
                 let _in_time = tokio::time::timeout(REJECTION_TIMEOUT, send_rejection(tcp)).await;
                 drop(rejection);

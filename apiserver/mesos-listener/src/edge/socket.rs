@@ -151,7 +151,9 @@ impl StallDetectingSocket {
         cx: &mut Context<'_>,
         result: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
-        if let (Poll::Ready(Ok(bytes)), Some(timer)) = (&result, &mut self.write_timer) {
+        if let Poll::Ready(Ok(bytes)) = &result
+            && let Some(timer) = &mut self.write_timer
+        {
             timer.bytes += *bytes as u64;
         }
         match result {

@@ -23,9 +23,10 @@ impl ConsoleLocation {
             return None;
         }
         let is_local = request.peer.ip().to_canonical().is_loopback();
-        let location = match self.loopback.filter(|_| is_local) {
-            Some(address) => format!("http://{address}/console/"),
-            None => format!("{}/console/", self.api_url),
+        let location = if is_local && let Some(address) = self.loopback {
+            format!("http://{address}/console/")
+        } else {
+            format!("{}/console/", self.api_url)
         };
         let mut response = text(StatusCode::FOUND, "");
         let location = HeaderValue::try_from(location).ok()?;

@@ -112,8 +112,9 @@ pub(super) async fn clear_stale_connections(context: &MasterContext) -> kube::Re
             let connection = known.status.and_then(|status| status.connection);
             let is_ours =
                 connection.is_some_and(|own| own.connected && own.server == context.server);
-            if let (true, Some(name), Some(namespace)) =
-                (is_ours, known.metadata.name, known.metadata.namespace)
+            if is_ours
+                && let Some(name) = known.metadata.name
+                && let Some(namespace) = known.metadata.namespace
             {
                 let own: Api<Framework> = Api::namespaced(context.client.clone(), &namespace);
                 let patch = json!({

@@ -60,9 +60,11 @@ impl SchedulerApiState {
     /// Waits until a call of this length may be decoded. Only large calls wait, and get a permit.
     async fn reserve_values(&self, body_bytes: usize) -> Option<SemaphorePermit<'_>> {
         let values = MesosMessageType::SchedulerCall.values_max(body_bytes);
-        let permits = u32::try_from(values)
-            .ok()
-            .filter(|_| values > BATCH_VALUES_MAX)?;
+        if values <= BATCH_VALUES_MAX {
+            return None;
+        }
+
+        let permits = u32::try_from(values).ok()?;
         self.large_call_values.acquire_many(permits).await.ok()
     }
 
@@ -211,7 +213,11 @@ async fn handle_call(
         framework_stream.filter(|framework_stream| framework_stream.is_open())
     else {
         let stream = request.header(STREAM_ID_HEADER);
-        let teardown_of = stream.filter(|_| call.type_ == "TEARDOWN");
+        let teardown_of = if call.type_ == "TEARDOWN" {
+            stream
+        } else {
+            None
+        };
         return handle_without_stream(state, caller, &name, teardown_of).await;
     };
     if framework_stream.caller.principal != caller.principal {

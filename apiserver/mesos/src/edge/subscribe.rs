@@ -283,7 +283,8 @@ fn open_stream(
     if let Some(earlier) = &earlier {
         earlier.end_with_error("Framework failed over");
     }
-    let (state, agents) = (Arc::clone(state), state.agents().subscribe());
+    let agents = state.agents().subscribe();
+    let state = Arc::clone(state);
     tokio::spawn(async move {
         if let Some(earlier) = earlier {
             earlier.flush_acknowledgements().await;

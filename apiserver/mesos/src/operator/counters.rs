@@ -102,11 +102,12 @@ impl MessageCounters {
             *values.entry(name.clone()).or_default() += count;
         }
         for (change, name) in AGENT_METRICS {
-            let count = counted
-                .agents
-                .get(&change)
-                .filter(|_| !snapshot.agents.is_empty());
-            *values.entry(format!("master/slave_{name}")).or_default() += count.unwrap_or(&0);
+            let total = values.entry(format!("master/slave_{name}")).or_default();
+            if !snapshot.agents.is_empty()
+                && let Some(count) = counted.agents.get(&change)
+            {
+                *total += count;
+            }
         }
         values
     }

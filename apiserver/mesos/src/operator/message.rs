@@ -113,13 +113,17 @@ pub(crate) fn framework(key: &SnapshotKey, framework: &Framework, sum: &UsageTot
     let connected = is_connected(framework);
     let created = framework.metadata.creation_timestamp.as_ref();
     let status = framework.status.as_ref();
-    let since = status.and_then(|status| status.connection.as_ref()?.since.as_ref());
+    let connected_since = if connected {
+        status.and_then(|status| status.connection.as_ref()?.since.as_ref())
+    } else {
+        None
+    };
     let ended = status.and_then(|status| status.ended_at.as_ref());
     let mut output = without_nulls(json!({
         "framework_info": Value::from(framework_info(key, framework)),
         "active": connected, "connected": connected, "recovered": false,
         "registered_time": created.map(|at| time_info(at.0)),
-        "reregistered_time": since.filter(|_| connected).map(|at| time_info(at.0)),
+        "reregistered_time": connected_since.map(|at| time_info(at.0)),
         "unregistered_time": ended.map(|at| time_info(at.0)),
         "allocated_resources": (!sum.used.is_zero()).then(|| resources_without_role(&sum.used)),
     }));

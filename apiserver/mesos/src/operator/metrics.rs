@@ -67,7 +67,8 @@ fn failures(view: &OperatorView<'_>) -> BTreeMap<String, u64> {
             continue;
         }
         let status = MesosTaskStatus::from(message::parse_json(&task.status));
-        if let (source, Some(reason)) = (status.source, status.reason) {
+        if let Some(reason) = status.reason {
+            let source = status.source;
             // The metrics have the names of the v0 API.
             let name = format!("master/{}/{source}/{reason}", state(task.state));
             let name = name.replace("AGENT", "SLAVE").to_ascii_lowercase();

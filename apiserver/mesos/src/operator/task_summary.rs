@@ -81,11 +81,15 @@ fn reserved_parts(task: &Task) -> Vec<(String, Resources)> {
         .status
         .as_ref()
         .and_then(|status| status.process.as_ref());
-    let parts = process.into_iter().flat_map(|run| &run.reserved);
-    let is_whole = parts.clone().next().is_none();
-    let whole = task.spec.reservation.iter().filter(|_| is_whole);
-    let parts = parts.chain(whole.map(|name| (name, &task.spec.resources)));
+    let mut parts: Vec<_> = process.into_iter().flat_map(|run| &run.reserved).collect();
+    if parts.is_empty()
+        && let Some(name) = &task.spec.reservation
+    {
+        parts.push((name, &task.spec.resources));
+    }
+
     parts
+        .into_iter()
         .map(|(name, list)| (name.clone(), list.exact().unwrap_or_default()))
         .collect()
 }
@@ -223,7 +227,8 @@ fn details(task: &Task, info: Option<&Value>) -> Value {
     }
     let status = task.status.as_ref();
     if let Some(last) = status.and_then(|status| status.updates.last())
-        && let (Some(state), Some(uuid)) = (last.get("state"), last.get("uuid"))
+        && let Some(state) = last.get("state")
+        && let Some(uuid) = last.get("uuid")
     {
         details.insert("status_update_state".to_owned(), state.clone());
         details.insert("status_update_uuid".to_owned(), uuid.clone());

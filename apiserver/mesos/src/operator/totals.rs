@@ -121,14 +121,19 @@ impl<'a> SnapshotTotals<'a> {
             let held = reservation.spec.resources.exact().unwrap_or_default();
             let pool = reservation.spec.pool.as_str();
             // A reservation of the Mesos API counts from the moment the call returns.
-            let pinned = reservation
-                .spec
-                .agent_selector
-                .match_attributes
-                .get("agent");
-            let pinned = pinned.filter(|_| !reservation.spec.mesos.is_empty());
-            let bound = reservation.status.iter().flat_map(|status| &status.agents);
-            for agent in bound.filter(|_| pinned.is_none()).chain(pinned) {
+            let attributes = &reservation.spec.agent_selector.match_attributes;
+            let agents = if !reservation.spec.mesos.is_empty()
+                && let Some(pinned) = attributes.get("agent")
+            {
+                vec![pinned]
+            } else {
+                reservation
+                    .status
+                    .iter()
+                    .flat_map(|status| &status.agents)
+                    .collect()
+            };
+            for agent in agents {
                 let on_agent = totals.agents.entry(agent).or_default();
                 on_agent.reservations.push((key, reservation));
                 add(on_agent.reserved.entry(pool).or_default(), &held);

@@ -55,10 +55,12 @@ pub(crate) fn respell(message: &mut Value, replacement: &impl Fn(&str) -> Option
         }
     } else if let Value::Object(fields) = message {
         for (name, value) in fields {
-            let role = value.as_str().filter(|_| name == "role");
-            match role.and_then(replacement) {
-                Some(role) => *value = role.into(),
-                None => respell(value, replacement),
+            if name == "role"
+                && let Some(role) = value.as_str().and_then(replacement)
+            {
+                *value = role.into();
+            } else {
+                respell(value, replacement);
             }
         }
     }

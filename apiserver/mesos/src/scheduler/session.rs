@@ -258,8 +258,13 @@ impl SchedulerSession {
         if connection.stream != self.stream {
             return Some(SessionEffect::End(events::error("Framework failed over")));
         }
-        let version = framework.metadata.resource_version.clone();
-        self.disconnected_version = version.filter(|_| !connection.connected);
+        if connection.connected {
+            self.disconnected_version = None;
+            return None;
+        }
+
+        self.disconnected_version
+            .clone_from(&framework.metadata.resource_version);
         self.disconnected_version
             .clone()
             .map(SessionEffect::MarkConnected)

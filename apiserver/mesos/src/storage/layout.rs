@@ -90,7 +90,7 @@ impl StorageLayout {
         let write = |part: usize| {
             let name = self.object_name(key, part);
             let bytes = data.chunks(PART_BYTES).nth(part).unwrap_or_default();
-            let guard = old.filter(|_| part == 0);
+            let guard = if part == 0 { old } else { None };
             let metadata = ObjectMeta {
                 name: Some(name.clone()),
                 resource_version: guard.and_then(|old| old.resource_version.clone()),

@@ -165,8 +165,10 @@ impl LogBounds {
     ) -> Vec<TransactionOperation> {
         let delete = |object: ObjectMeta| {
             let position: u64 = StoredValueHeader::parse(&object).ok()?.key.parse().ok()?;
-            let name = object.name.filter(|_| position < self.beginning)?;
-            Some(layout.delete_object(name))
+            if position >= self.beginning {
+                return None;
+            }
+            Some(layout.delete_object(object.name?))
         };
         objects.into_iter().filter_map(delete).collect()
     }

@@ -76,9 +76,13 @@ impl Applier<'_> {
 /// True if two objects differ only in managedFields.
 #[must_use]
 pub fn same_except_managed_fields(a: &Value, b: &Value) -> bool {
-    let (Some(a), Some(b)) = (a.as_object(), b.as_object()) else {
+    let Some(a) = a.as_object() else {
         return a == b;
     };
+    let Some(b) = b.as_object() else {
+        return false;
+    };
+
     let same = |(key, value): (&String, &Value)| match (key.as_str(), value, b.get(key)) {
         ("metadata", Value::Object(own), Some(Value::Object(other))) => {
             without_managed_fields(own).eq(without_managed_fields(other))

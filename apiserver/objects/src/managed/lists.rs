@@ -145,7 +145,9 @@ impl MergeRules {
                 schema["x-kubernetes-list-map-keys"] = json!(names);
                 for (name, default) in keys {
                     let key = schema.pointer_mut(&format!("/items/properties/{name}"));
-                    if let (Some(key), Some(default)) = (key, default) {
+                    if let Some(key) = key
+                        && let Some(default) = default
+                    {
                         key["default"] = default;
                     }
                 }

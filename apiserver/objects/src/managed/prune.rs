@@ -132,9 +132,13 @@ pub(crate) fn reconcile(type_: &MergeType, set: &FieldSet) -> FieldSet {
 /// Metadata lists are skipped, since they have always been associative.
 #[must_use]
 pub(crate) fn expand(type_: &MergeType, set: &FieldSet, value: &Value) -> FieldSet {
-    let (Some(map), Some(fields)) = (&type_.map, value.as_object()) else {
+    let Some(map) = &type_.map else {
         return set.clone();
     };
+    let Some(fields) = value.as_object() else {
+        return set.clone();
+    };
+
     let mut new = FieldSet::default();
     for node in set.nodes() {
         let found = match &node.element {

@@ -58,15 +58,18 @@ impl WriteScope {
     /// Returns the field paths that an object sets.
     #[must_use]
     pub fn owned(self, type_: &MergeType, object: &Value) -> FieldSet {
-        let (Some(map), Some(fields)) = (&type_.map, object.as_object()) else {
+        let Some(map) = &type_.map else {
             return FieldSet::default();
         };
+        let Some(fields) = object.as_object() else {
+            return FieldSet::default();
+        };
+
         let mut set = specified_in_map(map, fields, |name| self.is_content(name));
-        if let (Some(map), Some(fields), true) = (
-            metadata_type(map),
-            metadata(object),
-            self.includes_metadata(),
-        ) {
+        if self.includes_metadata()
+            && let Some(map) = metadata_type(map)
+            && let Some(fields) = metadata(object)
+        {
             let below = specified_in_map(map, fields, is_owned);
             set.add(Element::field("metadata"), false, below);
         }
@@ -81,7 +84,9 @@ impl WriteScope {
         };
         let before = old.and_then(Value::as_object);
         let mut changes = compare_maps(map, before, new.as_object(), |name| self.is_content(name));
-        if let (Some(map), true) = (metadata_type(map), self.includes_metadata()) {
+        if self.includes_metadata()
+            && let Some(map) = metadata_type(map)
+        {
             let below = compare_maps(map, old.and_then(metadata), metadata(new), is_owned);
             let change: Option<FieldChangeKind> = None;
             changes.add(&Element::field("metadata"), FieldDiff { change, below });

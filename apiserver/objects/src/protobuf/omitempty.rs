@@ -44,8 +44,9 @@ fn keep_field(layout: &'static ProtoMessageLayout, name: &str, value: &mut Value
             (*value != false && *value != 0) || !is_omitted()
         }
         Value::Array(items) if items.is_empty() => false,
+        Value::Array(_) | Value::Object(_) if name == "metadata" => true,
         Value::Array(_) | Value::Object(_) => {
-            let field = field().filter(|_| name != "metadata");
+            let field = field();
             if field.is_some_and(|own| own.cardinality == ProtoCardinality::Map) {
                 return !value.as_object().is_some_and(Map::is_empty);
             }

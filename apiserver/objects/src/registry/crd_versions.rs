@@ -57,7 +57,11 @@ impl CrdVersions {
                 .iter()
                 .any(|crd_version| prunes_or_defaults(&crd_version.schema)),
             versions: crd_versions,
-            webhook: webhook.filter(|_| versions.len() > 1).map(Arc::new),
+            webhook: if versions.len() > 1 {
+                webhook.map(Arc::new)
+            } else {
+                None
+            },
             since,
         }
     }
@@ -178,13 +182,13 @@ impl ResourceDescriptor {
     /// Prunes unknown fields and applies defaults. Also converts to this version, unless that
     /// requires a webhook.
     pub fn normalize(&self, object: &mut Value) {
-        let Some(crd_versions) = self
-            .crd_versions
-            .as_ref()
-            .filter(|_| object["kind"] == *self.kind)
-        else {
+        let Some(crd_versions) = &self.crd_versions else {
             return;
         };
+        if object["kind"] != *self.kind {
+            return;
+        }
+
         crd_versions.prune_and_default(object);
         let own = self.api_version();
         if crd_versions.webhook.is_none() && object["apiVersion"] != *own {

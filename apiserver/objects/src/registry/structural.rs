@@ -165,9 +165,12 @@ fn check_type(schema: &Value, field: &str, level: SchemaLevel, causes: &mut Vec<
 
 /// Validates the schema of `metadata`, which may restrict only `name` and `generateName`.
 fn check_metadata(schema: &Value, field: &str, level: SchemaLevel, causes: &mut Vec<StatusCause>) {
-    let checked = level == SchemaLevel::Root || flag(schema, "x-kubernetes-embedded-resource");
+    if level != SchemaLevel::Root && !flag(schema, "x-kubernetes-embedded-resource") {
+        return;
+    }
+
     let property = |name: &str| schema.get("properties").and_then(|all| all.get(name));
-    for name in ["kind", "apiVersion"].into_iter().filter(|_| checked) {
+    for name in ["kind", "apiVersion"] {
         if let Some(kind) = property(name)
             .map(|own| string_keyword(own, "type"))
             .filter(|kind| *kind != "string")
@@ -180,7 +183,7 @@ fn check_metadata(schema: &Value, field: &str, level: SchemaLevel, causes: &mut 
             ));
         }
     }
-    let Some(own) = property("metadata").filter(|_| checked) else {
+    let Some(own) = property("metadata") else {
         return;
     };
     let field_path = format!("{field}.properties[metadata]");

@@ -66,7 +66,9 @@ impl ResourceDescriptor {
 
     /// Converts a stored object to this view. Other values stay unchanged.
     pub fn to_view(&self, object: &mut Value) {
-        if let Some(view) = self.view.as_ref().filter(|_| object["kind"] == *self.kind) {
+        if let Some(view) = &self.view
+            && object["kind"] == *self.kind
+        {
             match view.conversion {
                 ViewConversion::Renames(names) => {
                     rename(

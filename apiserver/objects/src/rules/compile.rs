@@ -219,7 +219,7 @@ fn check_old_self(
     uncorrelatable: Option<&str>,
     causes: &mut Vec<StatusCause>,
 ) {
-    if let (true, Some(uncorrelatable)) = (reads_old, uncorrelatable) {
+    if reads_old && let Some(uncorrelatable) = uncorrelatable {
         let text = format!(
             "oldSelf cannot be used on the uncorrelatable portion of the schema within {uncorrelatable}"
         );
@@ -229,7 +229,7 @@ fn check_old_self(
             &text,
         ));
     }
-    if let (false, Some(flag)) = (reads_old, entry.get("optionalOldSelf")) {
+    if !reads_old && let Some(flag) = entry.get("optionalOldSelf") {
         let text = "may not be set if oldSelf is not used in rule";
         causes.push(StatusCause::invalid(
             format!("{field_path}.optionalOldSelf"),

@@ -112,11 +112,10 @@ fn item_subject<'a>(subject: RuleSubject<'a>, item: &'a Json) -> RuleSubject<'a>
     let shape = ValueShape::from_schema(subject.schema);
     let keys: Vec<&str> = shape.map_keys().collect();
     let same = |old: &&Json| keys.iter().all(|key| old.get(key) == item.get(key));
-    let old = subject
-        .old
-        .and_then(Json::as_array)
-        .filter(|_| shape.list_type() == "map");
-    let old = old.and_then(|old| old.iter().find(same));
+    let old = match subject.old {
+        Some(Json::Array(old_items)) if shape.list_type() == "map" => old_items.iter().find(same),
+        _ => None,
+    };
     let schema = subject.schema.get("items").unwrap_or(subject.schema);
     child_subject(subject, schema, item, old)
 }

@@ -55,10 +55,14 @@ impl FieldIndex {
         if old_values == new_values {
             return;
         }
-        if let (Some(old), Some(values)) = (old, old_values) {
+        if let Some(old) = old
+            && let Some(values) = old_values
+        {
             values.iter().for_each(|value| self.remove(old, value));
         }
-        if let (Some(new), Some(values)) = (new, new_values) {
+        if let Some(new) = new
+            && let Some(values) = new_values
+        {
             values.into_iter().for_each(|value| self.insert(new, value));
         }
     }

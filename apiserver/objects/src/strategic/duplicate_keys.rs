@@ -70,7 +70,9 @@ pub(super) fn merge(
             let mut entry = entry.clone();
             entry.remove(PATCH_DIRECTIVE);
             list::merge_entry(context, present, index, &entry)?;
-            if let (None, Some(before)) = (index, plan.before) {
+            if index.is_none()
+                && let Some(before) = plan.before
+            {
                 present[before..].rotate_right(1);
             }
         }

@@ -219,7 +219,9 @@ pub(super) fn order_untouched(
             continue;
         };
         let below = context.child(field);
-        if let (Some(Value::Array(present)), Some(key)) = (map.get_mut(field), below.merge_key()) {
+        if let Some(Value::Array(present)) = map.get_mut(field)
+            && let Some(key) = below.merge_key()
+        {
             sort(&below, present, key, Some(order))?;
         }
     }

@@ -21,7 +21,9 @@ pub fn apply(api_version: &str, kind: &str, object: &mut Value, manifest: &Value
     let last = last_applied(object).unwrap_or_default();
     let mut wanted = with_last_applied(manifest);
     // Another client may have written the same record with other escapes or in another order.
-    if let Some(text) = annotation(object).filter(|_| record(&last) == record(manifest)) {
+    if let Some(text) = annotation(object)
+        && record(&last) == record(manifest)
+    {
         annotations_mut(&mut wanted).insert(LAST_APPLIED.to_owned(), text.into());
     }
     if api_version == "apps/v1" {
@@ -101,12 +103,13 @@ fn remove_unused_rolling_update(object: &mut Value, manifest: &Value) {
 }
 
 fn merge(rules: MergeRules, last: &Value, live: &mut Value, wanted: &Value) {
-    if let Some(fields) = wanted
-        .as_object()
-        .filter(|_| !rules.is_replaced_by_patches())
+    if let Some(fields) = wanted.as_object()
+        && !rules.is_replaced_by_patches()
     {
         merge_fields(rules, last, map_mut(live), fields);
-    } else if let Some(key) = rules.merge_key().filter(|_| wanted.is_array()) {
+    } else if wanted.is_array()
+        && let Some(key) = rules.merge_key()
+    {
         *live = merge_entries(rules, key, [last, live, wanted].map(entries)).into();
     } else {
         live.clone_from(wanted);

@@ -159,9 +159,9 @@ pub(crate) fn violations_of(
     limits: &BTreeMap<String, Milli>,
 ) -> Vec<String> {
     // A task gets exactly the GPUs that it requests.
-    let limit_of = |name: &str| {
-        let implied = requests.get(name).filter(|_| name == GPUS);
-        limits.get(name).or(implied)
+    let limit_of = |name: &str| match limits.get(name) {
+        None if name == GPUS => requests.get(name),
+        limit => limit,
     };
     let mut problems = Vec::new();
     for item in items {

@@ -150,13 +150,18 @@ impl AdmissionMatcher {
             {
                 return Some(Arc::clone(request.resource));
             }
+            if self.exact {
+                return None;
+            }
+
             let same = |other: &&Arc<ResourceDescriptor>| {
                 (&other.group, &other.plural) == (&request.resource.group, &request.resource.plural)
             };
-            let others = registry.iter().filter(same).filter(|_| !self.exact);
-            let mut hits =
-                others.filter(|other| rules.iter().any(|rule| rule.matches(request, other)));
-            hits.next().cloned()
+            registry
+                .iter()
+                .filter(same)
+                .find(|other| rules.iter().any(|rule| rule.matches(request, other)))
+                .cloned()
         };
         if !self.excluded.is_empty() && hit(&self.excluded).is_some() {
             return None;

@@ -220,7 +220,11 @@ fn charges_for(
     if usage.is_some_and(is_outside) {
         return Ok(wanted);
     }
-    let old = change.old.filter(|_| !before.is_some_and(is_outside));
+    let old = if before.is_some_and(is_outside) {
+        None
+    } else {
+        change.old
+    };
     for name in spec.hard.keys() {
         let Some(measure) = QuotaMeasure::in_quota(name, &spec.hard) else {
             continue;
@@ -232,7 +236,8 @@ fn charges_for(
             let own = measure.usage_of(change.group, change.plural, usage);
             if change.is_service() {
                 own.max(measure.usage_of_service(object))
-            } else if let Some(storage) = change.storage_usage().filter(|_| measure.is_of_claims())
+            } else if measure.is_of_claims()
+                && let Some(storage) = change.storage_usage()
             {
                 measure.usage_of_claim(&storage(object))
             } else {

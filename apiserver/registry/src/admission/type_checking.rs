@@ -119,9 +119,13 @@ fn kinds(spec: &Json, registry: &ResourceRegistry) -> Vec<Arc<ResourceDescriptor
             let words: Vec<&str> = words.collect();
             (!words.iter().any(|word| word.contains('*'))).then_some(words)
         };
-        let (Some(groups), Some(versions)) = (named("apiGroups"), named("apiVersions")) else {
+        let Some(groups) = named("apiGroups") else {
             continue;
         };
+        let Some(versions) = named("apiVersions") else {
+            continue;
+        };
+
         let plurals = items(rule, "resources").iter().filter_map(Json::as_str);
         let plurals: Vec<&str> = plurals.filter(|word| !word.contains(['*', '/'])).collect();
         for group in &groups {

@@ -195,7 +195,8 @@ pub(crate) fn mutate(
     request: &AdmissionRequest<'_>,
     apply: PatchApplier<'_>,
 ) -> Result<(Option<Value>, Vec<String>), StatusError> {
-    let (mut changed, mut warnings): (Option<Value>, Vec<String>) = (None, Vec::new());
+    let mut changed: Option<Value> = None;
+    let mut warnings: Vec<String> = Vec::new();
     let mut invoked = BTreeSet::new();
     let mut again = BTreeSet::new();
     let hooks = dispatch.hooks;

@@ -118,7 +118,11 @@ pub(super) fn describe<'a>(
         let class = ApplyClass::of(object, &fields, &file);
         let name = metadata::text(object.manifest, "name");
         let given = Some(metadata::text(object.manifest, "namespace")).filter(|it| !it.is_empty());
-        let namespace = given.or(default_namespace).filter(|_| class.namespaced);
+        let namespace = if class.namespaced {
+            given.or(default_namespace)
+        } else {
+            None
+        };
         let inputs = inputs
             .entry(class.resource)
             .or_insert_with(|| Rc::new(admission_inputs(class.resource)));

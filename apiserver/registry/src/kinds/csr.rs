@@ -87,7 +87,10 @@ fn prepare(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), St
         spec.groups = Some(user.groups).filter(|all| !all.is_empty());
         spec.extra = Some(user.extra).filter(|all| !all.is_empty());
         new.status = Some(CertificateSigningRequestStatus::default());
-        reserved_subject(&parse_request(spec).ok()?.1).filter(|_| spec.signer_name == CLIENT_SIGNER)
+        if spec.signer_name != CLIENT_SIGNER {
+            return None;
+        }
+        reserved_subject(&parse_request(spec).ok()?.1)
     })?;
     let Some(what) = reserved else { return Ok(()) };
     let text = format!("use of {CLIENT_SIGNER} signer with {what} is not allowed");

@@ -185,7 +185,9 @@ fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
         causes.push(StatusCause::invalid("metadata.name", &name.into(), text));
     }
     let mut wrong = definition::check_spec(&object["spec"]);
-    if let Some(old) = old.filter(|_| !wrong.is_empty()) {
+    if !wrong.is_empty()
+        && let Some(old) = old
+    {
         // Ratcheting: an error that a release before ba1b961 accepted, such as a bad pattern, does
         // not block other changes.
         let known = definition::check_spec(&old["spec"]);

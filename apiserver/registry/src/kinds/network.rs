@@ -109,7 +109,8 @@ fn ipv4_address(text: &str) -> Option<String> {
 /// Returns the address and the prefix length of a range in CIDR notation.
 fn parse_cidr(text: &str) -> Option<(IpAddr, u32)> {
     let (address, digits) = text.split_once('/')?;
-    let (address, length): (IpAddr, u32) = (address.parse().ok()?, digits.parse().ok()?);
+    let address: IpAddr = address.parse().ok()?;
+    let length: u32 = digits.parse().ok()?;
     let length_max = if address.is_ipv4() { 32 } else { 128 };
     (length <= length_max && digits == length.to_string()).then_some((address, length))
 }

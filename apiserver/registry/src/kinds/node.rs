@@ -188,11 +188,9 @@ pub(crate) fn apply(agent: &mut Agent, node: &Node, is_new: bool) -> Vec<StatusC
     agent.metadata.labels = None;
     let reported = labels(agent);
     let mut own = node.metadata.labels.clone().unwrap_or_default();
-    if let Some((status, written)) = agent
-        .status
-        .as_mut()
-        .zip(node.status.as_ref())
-        .filter(|_| !is_new)
+    if !is_new
+        && let Some(status) = &mut agent.status
+        && let Some(written) = &node.status
     {
         written_status::apply(status, written);
     }
@@ -246,9 +244,11 @@ fn taints(agent: &Agent) -> Vec<Taint> {
             all.push(Taint {
                 key: key.to_owned(),
                 effect: effect.to_owned(),
-                time_added: silent
-                    .filter(|_| effect == "NoExecute")
-                    .and_then(|it| it.since.clone()),
+                time_added: if effect == "NoExecute" {
+                    silent.and_then(|status| status.since.clone())
+                } else {
+                    None
+                },
                 value: None,
             });
         }

@@ -74,8 +74,10 @@ fn guard_binding(
     old: &Value,
     user: &User,
 ) -> Result<(), StatusError> {
-    let spec = object.get_mut("spec").filter(|spec| spec.is_object());
-    let Some(spec) = spec.filter(|_| !user.is_system()) else {
+    if user.is_system() {
+        return Ok(());
+    }
+    let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else {
         return Ok(());
     };
     let mut causes = Vec::new();

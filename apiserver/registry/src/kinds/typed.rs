@@ -85,7 +85,9 @@ pub(super) fn validate<T: TypedObject>(
         StatusCause::all(causes)
     };
     let mut causes = check(object.typed().ok());
-    if let Some(old) = old.filter(|_| !causes.is_empty()) {
+    if !causes.is_empty()
+        && let Some(old) = old
+    {
         let known = check(codec::from_value(old).ok().as_ref());
         StatusCause::retain_new(&mut causes, &known);
     }

@@ -83,10 +83,11 @@ impl RbacIndex {
                 return;
             }
         };
-        let namespace = binding
-            .namespace
-            .as_deref()
-            .filter(|_| !binding.is_cluster_role);
+        let namespace = if binding.is_cluster_role {
+            None
+        } else {
+            binding.namespace.as_deref()
+        };
         for subject in &binding.subjects {
             // A ClusterRoleBinding that names a Role must not get the ClusterRole of that name.
             let is_valid = binding.is_cluster_role || namespace.is_some();

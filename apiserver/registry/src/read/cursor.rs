@@ -111,7 +111,11 @@ impl Iterator for ListCursor {
     type Item = Vec<KvItem>;
 
     fn next(&mut self) -> Option<Vec<KvItem>> {
-        let first = self.next.clone().filter(|_| self.limit > 0)?;
+        if self.limit == 0 {
+            return None;
+        }
+
+        let first = self.next.clone()?;
         let mut batch = Vec::new();
         let mut bytes = 0;
         let mut next = None;

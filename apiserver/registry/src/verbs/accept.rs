@@ -66,7 +66,7 @@ pub(crate) fn accept(
     for (n, wanted) in acceptance.tasks.iter_mut().enumerate() {
         warnings.extend(body::ignored_fields(wanted).map(|text| format!("tasks[{n}]: {text}")));
         let named = launch.candidate(staged, wanted, context);
-        let (task, own) = named.map_err(|it| it.with_path_prefix(&format!("tasks[{n}]")))?;
+        let (task, own) = named.map_err(|error| error.with_path_prefix(&format!("tasks[{n}]")))?;
         warnings.extend(own.iter().map(|text| format!("tasks[{n}]: {text}")));
         found.push(task);
     }

@@ -61,9 +61,12 @@ pub fn run(
             validation: FieldValidation::Ignore,
         };
         let old = staged.read(&write.key());
-        let is_selected = match old.clone().filter(|_| !versioned.is_everything()) {
-            Some(old) => versions::open(&write, context, old).map(|old| versioned.matches(&old)),
-            None => Ok(true),
+        let is_selected = if !versioned.is_everything()
+            && let Some(old) = old.clone()
+        {
+            versions::open(&write, context, old).map(|old| versioned.matches(&old))
+        } else {
+            Ok(true)
         };
         let deleted = is_selected.and_then(|is_selected| {
             let run = || delete::run(staged, &write, &wanted.options, context);

@@ -98,9 +98,8 @@ pub(super) fn apply_strategy(
 fn set_name_and_namespace(write: &ObjectWrite, object: &mut Value) -> Result<(), StatusError> {
     let own = metadata::text(object, "namespace").to_owned();
     match write
-        .namespace
-        .as_deref()
-        .filter(|_| write.resource.namespaced)
+        .resource
+        .effective_namespace(write.namespace.as_deref())
     {
         Some(namespace) if own.is_empty() || own == namespace => {
             metadata::map_mut(object).insert("namespace".into(), namespace.into());
@@ -188,9 +187,8 @@ pub(crate) fn store(
     context: &mut WriteContext<'_>,
 ) -> Result<Bytes, StatusError> {
     if let Some(namespace) = write
-        .namespace
-        .as_deref()
-        .filter(|_| write.resource.namespaced)
+        .resource
+        .effective_namespace(write.namespace.as_deref())
     {
         match check_namespace(staged, write, namespace) {
             // The administrator creates it again, with the settings that only they know.

@@ -80,7 +80,7 @@ pub(super) fn check_preconditions(
         }
     }
     let references = old["metadata"]["ownerReferences"].as_array();
-    let owners = references.into_iter().flatten().map(|it| &it["uid"]);
+    let owners = references.into_iter().flatten().map(|owner| &owner["uid"]);
     if wanted.owners.as_ref().is_some_and(|uids| owners.ne(uids)) {
         let resource = write.resource.group_resource();
         let text = "its owners have changed";

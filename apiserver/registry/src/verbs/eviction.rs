@@ -56,9 +56,15 @@ pub(super) fn evict(
         return Ok(success(write, warnings));
     }
     let mut pod: Pod = draft::decode(&stored)?;
-    let phase = pod.status.as_ref().and_then(|own| own.phase.as_deref());
-    let task = read_task(staged, &stored).filter(|_| !metadata::is_deleting(&stored));
-    if let Some(task) = task.filter(|_| phase == Some("Running")) {
+    let phase = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
+    let task = read_task(staged, &stored);
+    if phase == Some("Running")
+        && !metadata::is_deleting(&stored)
+        && let Some(task) = task
+    {
         let prefix = keys::object(
             "policy",
             "poddisruptionbudgets",
@@ -153,7 +159,7 @@ fn charge_budget(
     // The index lacks what this transaction has labelled. That can only refuse an eviction.
     let indexed = context
         .label_lookup
-        .and_then(|it| it.selectable_keys(staged.view(), &prefix, &selector));
+        .and_then(|index| index.selectable_keys(staged.view(), &prefix, &selector));
     let tasks = indexed.unwrap_or_else(|| staged.keys(&prefix));
     let tasks = tasks.iter().filter_map(|key| staged.peek::<Task>(key));
     let healthy = tasks

@@ -94,7 +94,11 @@ fn after_tracked_update(
 ) -> ManagedFieldsUpdate {
     let before = old["metadata"].get(FIELD);
     // Only writes of the object itself may set managedFields.
-    let given = given.filter(|_| write.subresource.is_empty());
+    let given = if write.subresource.is_empty() {
+        given
+    } else {
+        None
+    };
     if given.as_ref().is_some_and(is_reset) {
         return ManagedFieldsUpdate::Replace(None);
     }
@@ -174,7 +178,9 @@ pub fn take_over(
             now: &metadata::format_time(now),
         },
     };
-    if let Some(before) = before.ok().filter(|it| !it.is_empty())
+    if let Some(before) = before
+        .ok()
+        .filter(|managed_fields| !managed_fields.is_empty())
         && let Ok((_, after)) = applier.apply(object, config, before, true)
     {
         put(object, after.encode());

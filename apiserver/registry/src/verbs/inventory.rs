@@ -85,11 +85,11 @@ pub fn apply(
     };
     let volumes = reported.volumes.iter().flatten();
     let unknown = volumes.filter(|volume| plan.apply_volume(volume).is_none());
-    let unknown = Vec::from_iter(unknown.map(|it| {
+    let unknown = Vec::from_iter(unknown.map(|volume| {
         format!(
             "{} in persistent/{}",
-            it.object.name_any(),
-            it.object.uid().unwrap_or_default()
+            volume.object.name_any(),
+            volume.object.uid().unwrap_or_default()
         )
     }));
     plan.warn_of_names(VOLUME_UNKNOWN, UNKNOWN_VOLUMES, &unknown);

@@ -184,7 +184,9 @@ fn to_standard(mut operation: Map<String, Value>, object: &Value) -> Value {
     let Some((parent, last)) = path.rsplit_once('/') else {
         return operation;
     };
-    let from_end = last.strip_prefix('-').and_then(|it| it.parse().ok());
+    let from_end = last
+        .strip_prefix('-')
+        .and_then(|digits| digits.parse().ok());
     match (object.pointer(parent), from_end) {
         (Some(Value::Object(_)), _) if operation["op"] == "replace" => {
             operation["op"] = "add".into()

@@ -41,7 +41,7 @@ pub(crate) fn bind(
     let expected = binding
         .metadata
         .resource_version
-        .filter(|it| !it.is_empty());
+        .filter(|version| !version.is_empty());
     let spec = pod.spec.get_or_insert_default();
     let problem = match &spec.node_name {
         _ if binding

@@ -140,7 +140,7 @@ fn depends_on_name(spec: &PodSpec) -> bool {
     let mut volumes = spec.volumes.iter().flatten();
     spec.subdomain.is_some()
         || spec.hostname_override.is_some()
-        || volumes.any(|it| it.ephemeral.is_some())
+        || volumes.any(|volume| volume.ephemeral.is_some())
 }
 
 /// Plans the write as a copy of the previous one. Returns `None` if it needs the general path.
@@ -205,16 +205,20 @@ impl PodCopy {
         context: &mut WriteContext<'_>,
         (pod_key, task_key): (&Bytes, &Bytes),
     ) -> Option<()> {
-        let pair = self
-            .pair
-            .get()
-            .filter(|_| staged.read_encoded(task_key).is_none())?;
+        let pair = self.pair.get()?;
+        if staged.read_encoded(task_key).is_some() {
+            return None;
+        }
+
         let name = metadata::text(&self.identity, "name");
         let uid = metadata::text(&self.identity, "uid");
         let pod = ObjectText::split(&pair.pod)?;
         let task = ObjectText::split(&pair.task)?;
         let mut network = pair.network.clone();
-        if let Some(hostname) = network.as_mut().and_then(|it| it.hostname.as_mut()) {
+        if let Some(hostname) = network
+            .as_mut()
+            .and_then(|network| network.hostname.as_mut())
+        {
             *hostname =
                 task::hostname_of(self.identity["spec"]["hostname"].as_str().unwrap_or(name));
         }

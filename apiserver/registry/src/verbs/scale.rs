@@ -126,7 +126,7 @@ fn replicas(write: &ObjectWrite, scale: &Value) -> Result<i64, StatusError> {
         given.as_f64()
     };
     if let Some(number) =
-        number.filter(|it| it.fract() == 0.0 && (0.0..=i32::MAX.into()).contains(it))
+        number.filter(|number| number.fract() == 0.0 && (0.0..=i32::MAX.into()).contains(number))
     {
         return Ok(number as i64);
     }

@@ -34,7 +34,9 @@ pub(super) fn try_patch(
         return None;
     }
     let key = write.key();
-    let stored = staged.read_encoded(&key).filter(|it| it.mod_revision > 0)?;
+    let stored = staged
+        .read_encoded(&key)
+        .filter(|stored| stored.mod_revision > 0)?;
     let text = ObjectText::split(&stored)?;
     // The cluster's components change managedFields only if another manager owns a part of the status.
     let has_owners = context.field_manager.tracked
@@ -118,16 +120,28 @@ fn patched(write: &ObjectWrite, media: BodyMediaType, old: &Value) -> Option<Val
     let is_only_status = match (media, &write.input.value) {
         (BodyMediaType::MergePatch, Value::Object(fields)) => fields.iter().all(|(name, value)| {
             let holds = |(field, wanted)| identity.get::<String>(field) == Some(wanted);
-            let preconditions = value.as_object().filter(|_| name == "metadata");
-            name == "status" || preconditions.is_some_and(|all| all.iter().all(holds))
+            match name.as_str() {
+                "status" => true,
+                "metadata" => value
+                    .as_object()
+                    .is_some_and(|preconditions| preconditions.iter().all(holds)),
+                _ => false,
+            }
         }),
-        (BodyMediaType::JsonPatch, Value::Array(operations)) => operations.iter().all(|one| {
-            let path = one["path"].as_str();
-            one.get("from").is_none() && path.is_some_and(|path| path.starts_with("/status/"))
-        }),
+        (BodyMediaType::JsonPatch, Value::Array(operations)) => {
+            operations.iter().all(|operation| {
+                let path = operation["path"].as_str();
+                operation.get("from").is_none()
+                    && path.is_some_and(|path| path.starts_with("/status/"))
+            })
+        }
         _ => false,
     };
-    let status = old.get("status").filter(|_| is_only_status)?;
+    if !is_only_status {
+        return None;
+    }
+
+    let status = old.get("status")?;
     let mut object = Value::from_iter([("status", status.clone())]);
     patch::apply_to(write, media, &mut object).ok()?;
     let body = ParsedBody::from_value(object);

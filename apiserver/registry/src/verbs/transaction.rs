@@ -212,10 +212,8 @@ fn attributes(
         resource: resource.plural.clone(),
         subresource: subresource.to_owned(),
         // A namespace in the request gives no permission for a cluster-scoped object.
-        namespace: target
-            .namespace
-            .clone()
-            .filter(|_| resource.namespaced)
+        namespace: resource
+            .effective_namespace(target.namespace.clone())
             .unwrap_or_default(),
         name: target.name.clone(),
         field_selector: String::new(),
@@ -236,10 +234,11 @@ fn resolve_write(
         && resource.id() == (GROUP, "tasks")
         && user.is_system();
     // For authorization and admission, a rewrite is a write of the task itself.
-    let subresource = operation
-        .subresource
-        .filter(|_| !is_rewrite)
-        .unwrap_or_default();
+    let subresource = if is_rewrite {
+        String::new()
+    } else {
+        operation.subresource.unwrap_or_default()
+    };
     let target = with_default_name(operation.target, &operation.body);
     for verb in verbs(operation.verb) {
         authorizer.authorize(user, &attributes(verb, &resource, &target, &subresource))?;
@@ -260,7 +259,7 @@ fn resolve_write(
         | WriteAction::Patch(_)
         | WriteAction::Apply => ParsedBody::from_value(operation.body),
     };
-    let namespace = target.namespace.filter(|_| resource.namespaced);
+    let namespace = resource.effective_namespace(target.namespace);
     Ok(ObjectWrite {
         action,
         resource,
@@ -332,7 +331,7 @@ pub fn run(
         context.operation = Some(n);
         let result = run_write(staged, write, context);
         if is_limited {
-            charge(match result.as_ref().map(|it| &it.body) {
+            charge(match result.as_ref().map(|result| &result.body) {
                 Ok(ResultBody::Stored(key)) => staged.decoded_values(key),
                 Ok(_) | Err(_) => staged.decoded_values(&write.key()),
             })?;

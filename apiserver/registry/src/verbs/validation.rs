@@ -241,10 +241,12 @@ fn new_errors(
     kind: &str,
     old: Option<&Value>,
 ) -> Vec<schema::FieldError> {
-    if let Some(old) = old.filter(|_| !errors.is_empty()) {
+    if !errors.is_empty()
+        && let Some(old) = old
+    {
         let truncation = schema::FieldError::truncation().message;
         let known = validate::validate(kind, old).into_iter();
-        let known: HashSet<_> = known.filter(|it| it.message != truncation).collect();
+        let known: HashSet<_> = known.filter(|error| error.message != truncation).collect();
         errors.retain(|error| !known.contains(error));
     }
     errors

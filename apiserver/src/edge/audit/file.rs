@@ -104,11 +104,12 @@ impl AuditFile {
     /// Returns the file name that corresponds to the age limit. Files that sort before it have
     /// expired.
     fn expiry_cutoff(&self, now: Timestamp) -> Option<String> {
+        if self.age_max.is_zero() {
+            return None;
+        }
+
         let age = jiff::SignedDuration::try_from(self.age_max).ok()?;
-        let limit = now
-            .checked_sub(age)
-            .ok()
-            .filter(|_| !self.age_max.is_zero())?;
+        let limit = now.checked_sub(age).ok()?;
         let path = rotated_path(&self.path, limit);
         path.file_name()
             .map(|name| name.to_string_lossy().into_owned())

@@ -64,13 +64,17 @@ impl AuditRecord {
     /// Records the results of a successful transaction: generated names and response bodies.
     pub(crate) fn record_results(&self, reply: &EngineReply) {
         let mut operations = self.operations();
-        let is_needed = |one: &AuditedOperation| {
-            one.attributes.name.is_empty() || one.decision.level >= AuditLevel::RequestResponse
+        let is_needed = |operation: &AuditedOperation| {
+            operation.attributes.name.is_empty()
+                || operation.decision.level >= AuditLevel::RequestResponse
         };
-        let (EngineReply::Encoded { json, .. }, true) = (reply, operations.iter().any(is_needed))
-        else {
+        if !operations.iter().any(is_needed) {
+            return;
+        }
+        let EngineReply::Encoded { json, .. } = reply else {
             return;
         };
+
         let outcome: TransactionResult = codec::from_slice(json).unwrap_or_default();
         for operation in operations.iter_mut() {
             let TransactionPart::Operation(n) = operation.part else {

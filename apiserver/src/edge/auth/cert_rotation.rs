@@ -261,7 +261,11 @@ impl CertRotator {
                 late_count,
             },
             Err((to, problem)) => CaRotationProgress {
-                stage: self.reported.stage.filter(|_| self.reported.to == to),
+                stage: if self.reported.to == to {
+                    self.reported.stage
+                } else {
+                    None
+                },
                 to,
                 problem,
                 late,

@@ -141,23 +141,24 @@ impl OidcVerifier {
 
     /// Returns `None` if no key has the token's id.
     fn decode(&self, header: &Header, token: &str) -> Option<Result<TokenData<Value>, Error>> {
+        // The keys are public, so anybody could compute an HMAC with one.
+        if header.alg.family() == AlgorithmFamily::Hmac {
+            return None;
+        }
+
         let mut validation = Validation::new(header.alg);
         validation.set_issuer(&[&self.options.issuer]);
         validation.set_audience(&[&self.options.client_id]);
         validation.set_required_spec_claims(&["exp", "iss", "aud"]);
         // The provider's clock may be ahead, but a token gets no time beyond its `exp`.
-        (
-            validation.validate_nbf,
-            validation.leeway,
-            validation.reject_tokens_expiring_in_less_than,
-        ) = (true, CLOCK_SKEW_S, CLOCK_SKEW_S);
-        // The keys are public, so anybody could compute an HMAC with one.
-        let keys = self
-            .keys_with(header.kid.as_ref())
+        validation.validate_nbf = true;
+        validation.leeway = CLOCK_SKEW_S;
+        validation.reject_tokens_expiring_in_less_than = CLOCK_SKEW_S;
+
+        self.keys_with(header.kid.as_ref())
             .into_iter()
-            .filter(|_| header.alg.family() != AlgorithmFamily::Hmac);
-        let keys = keys.filter_map(|key| DecodingKey::from_jwk(&key).ok());
-        keys.map(|key| jsonwebtoken::decode::<Value>(token, &key, &validation))
+            .filter_map(|key| DecodingKey::from_jwk(&key).ok())
+            .map(|key| jsonwebtoken::decode::<Value>(token, &key, &validation))
             .reduce(Result::or)
     }
 

@@ -91,7 +91,9 @@ pub(crate) async fn handle(
 
 /// Lists in the audit record which objects the response contains.
 pub(super) fn audit_reads(record: Option<AuditRecord>, objects: &BTreeMap<String, ConfigData>) {
-    if let Some(record) = record.filter(|_| !objects.is_empty()) {
+    if !objects.is_empty()
+        && let Some(record) = record
+    {
         let names = [(READ_ANNOTATION.to_owned(), annotation_value(objects))];
         record.annotations().set(names.into());
     }

@@ -40,7 +40,10 @@ pub(super) const METRICS_MEDIA: &str = "text/plain; version=0.0.4; charset=utf-8
 /// Returns the proxied subresource for this path, if there is one.
 pub(crate) fn subresource(resource_path: &ResourcePath) -> Option<&'static StreamSubresource> {
     let name = resource_path.task_subresource()?;
-    task_subresources::stream_subresource(name).filter(|_| name == "log" || !resource_path.is_pod())
+    if name != "log" && resource_path.is_pod() {
+        return None;
+    }
+    task_subresources::stream_subresource(name)
 }
 
 /// Forwards the request to the task's agent and streams its response.
@@ -343,7 +346,7 @@ async fn read(
     let resource = registry
         .lookup(group, VERSION, plural)
         .ok_or_else(StatusError::no_such_resource)?;
-    let namespace = namespace.filter(|_| resource.namespaced).map(str::to_owned);
+    let namespace = resource.effective_namespace(namespace).map(str::to_owned);
     let call = ResourceCall {
         verb,
         resource,

@@ -37,12 +37,10 @@ pub(crate) async fn handle(
     let record = request.extensions().get::<AuditRecord>().cloned();
     let body: CsiRequest = stoa_routes::read_json(context, request).await?;
     let mut instruction = commit(context, agent, &body).await?;
-    if let (
-        CsiRequest::Mount {
-            namespace, task, ..
-        },
-        CsiInstruction::Mount(access),
-    ) = (&body, &mut instruction)
+    if let CsiRequest::Mount {
+        namespace, task, ..
+    } = &body
+        && let CsiInstruction::Mount(access) = &mut instruction
     {
         add_tokens(context, (namespace, task), access)?;
     }
@@ -78,7 +76,9 @@ fn add_tokens(
         let token = token_request::for_pod(context, pod, request)?;
         tokens.extend(token.map(|token| (&request.audience, token)));
     }
-    if let Some(source) = access.volume.csi.as_mut().filter(|_| !tokens.is_empty()) {
+    if !tokens.is_empty()
+        && let Some(source) = access.volume.csi.as_mut()
+    {
         let text = serde_json::to_string(&tokens).map_err(StatusError::internal)?;
         source
             .volume_attributes

@@ -184,14 +184,15 @@ impl OverviewSource {
         let agents = || WatchedIndex::open(context, &live.agents, "agents", None);
         let pools = || WatchedIndex::open(context, &live.pools, "resourcepools", None);
         let events = context.engine.registry().by_plural("", "events");
-        let events = events.filter(|_| has("events")).map(|resource| {
+        let events = if has("events")
+            && let Some(resource) = events
+        {
             let latest = LatestEvents::new(keys::list_prefix(&resource, namespace));
-            (
-                KeyFeed::new(&context.hub, &resource, namespace),
-                resource,
-                latest,
-            )
-        });
+            let feed = KeyFeed::new(&context.hub, &resource, namespace);
+            Some((feed, resource, latest))
+        } else {
+            None
+        };
         Self {
             context: Arc::clone(context),
             is_watch,

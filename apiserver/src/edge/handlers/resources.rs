@@ -41,7 +41,11 @@ pub(crate) async fn handle(
 ) -> Result<Response, StatusError> {
     let user = user.ok_or_else(StatusError::unauthorized)?;
     // The query of a proxied request belongs to the Pod.
-    let query = request.uri().query().filter(|_| !path.is_proxy());
+    let query = if path.is_proxy() {
+        None
+    } else {
+        request.uri().query()
+    };
     let params = Params::parse(query.unwrap_or_default())?;
     let gr = GroupResource::new(&path.group, &path.resource);
     let verb = request_info::verb(request.method(), &path, params.watch)
@@ -311,7 +315,9 @@ async fn call(
     current::reserve_decoding(decoded_bytes(context, &call)).await?;
     let mut reply = context.engine.call(call).await?;
     let scope = || ReadScope::new(&resource, grant.attributes());
-    if let (Some(user), EngineReply::Object { object, .. }) = (&reader, &mut reply) {
+    if let Some(user) = &reader
+        && let EngineReply::Object { object, .. } = &mut reply
+    {
         scope().check(object)?;
         let authorizer = context.engine.authorizer();
         authorizer.redact_pool(user, grant.attributes(), object)?;
@@ -331,10 +337,14 @@ async fn call(
 
 /// A write decodes its body and the object that it changes.
 fn decoded_bytes(context: &ApiContext, call: &ResourceCall) -> usize {
-    let name = call.name.as_ref().filter(|_| call.verb != RequestVerb::Get);
-    let key = name.map(|name| keys::for_object(&call.resource, call.namespace.as_deref(), name));
-    let stored = key.and_then(|key| context.store().view().size(&key));
-    call.body.bytes.len() + stored.unwrap_or(0)
+    let mut bytes = call.body.bytes.len();
+    if call.verb != RequestVerb::Get
+        && let Some(name) = &call.name
+    {
+        let key = keys::for_object(&call.resource, call.namespace.as_deref(), name);
+        bytes += context.store().view().size(&key).unwrap_or(0);
+    }
+    bytes
 }
 
 const fn response_kind(verb: RequestVerb) -> ResponseKind {

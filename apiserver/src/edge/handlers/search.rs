@@ -172,7 +172,10 @@ impl NameSearch {
         };
         if !resource.namespaced {
             // A permission in a namespace does not reach these.
-            return Vec::from_iter(allowed(&String::new()).filter(|_| self.namespace.is_empty()));
+            if !self.namespace.is_empty() {
+                return Vec::new();
+            }
+            return Vec::from_iter(allowed(&String::new()));
         }
         if let Some(list) = allowed(&self.namespace) {
             return vec![list];
@@ -205,9 +208,11 @@ impl NameSearch {
                     return found;
                 }
                 self.keys_left -= 1;
-                if let Some(one) = name_match(&key, &self.text).filter(|_| scope.contains(&key)) {
+                if let Some(matched) = name_match(&key, &self.text)
+                    && scope.contains(&key)
+                {
                     found.total += 1;
-                    found.items.insert(one);
+                    found.items.insert(matched);
                 }
                 if found.items.len() > ITEMS_MAX {
                     found.items.pop_last();

@@ -36,9 +36,13 @@ pub(crate) async fn handle(
     request: Request,
 ) -> Result<Response, StatusError> {
     let path = &info.path;
-    let (Some(namespace), Some(name)) = (path.namespace.as_deref(), path.name.as_deref()) else {
+    let Some(namespace) = path.namespace.as_deref() else {
         return Err(StatusError::no_such_resource());
     };
+    let Some(name) = path.name.as_deref() else {
+        return Err(StatusError::no_such_resource());
+    };
+
     if info.verb != "create" {
         return Err(StatusError::method_not_allowed(
             &GroupResource::new("", "serviceaccounts"),

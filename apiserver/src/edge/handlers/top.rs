@@ -68,8 +68,10 @@ pub(super) async fn handle(
     let view = context.store().view();
     let api_version = format!("{METRICS_GROUP}/{METRICS_VERSION}");
     let items = rates(&before, after, path.resource == "nodes").into_iter().filter_map(|(namespace, name, mut item)| {
-        let is_named = path.name.as_deref().is_none_or(|wanted| wanted == name);
-        let stored = object::decode(&view.get(&keys::for_object(&measured, namespace, name)).filter(|_| is_named)?);
+        if path.name.as_deref().is_some_and(|wanted| wanted != name) {
+            return None;
+        }
+        let stored = object::decode(&view.get(&keys::for_object(&measured, namespace, name))?);
         item["metadata"] = json!({"name": name, "namespace": namespace, "labels": stored["metadata"]["labels"]});
         (item["kind"], item["apiVersion"]) = (kind.into(), api_version.as_str().into());
         selector.matches(&stored).then_some(item)

@@ -147,8 +147,9 @@ fn parse_token(token: &str) -> Option<(i64, String)> {
 /// Returns the Unix time of a duration ago, a date in UTC, or an RFC 3339 timestamp.
 fn parse_time(text: &str, now_s: i64) -> Option<i64> {
     // `08:00:00` could also be a time of day.
-    let ago = text.parse::<Span>().ok().filter(|_| !text.contains(':'));
-    let time = if let Some(ago) = ago {
+    let time = if !text.contains(':')
+        && let Ok(ago) = text.parse::<Span>()
+    {
         Timestamp::from_second(now_s.checked_sub_unsigned(ago.ms() / 1_000)?).ok()?
     } else if let Ok(date) = jiff::civil::Date::strptime("%Y-%m-%d", text) {
         date.to_zoned(TimeZone::UTC).ok()?.timestamp()

@@ -34,12 +34,13 @@ pub(super) fn is_requested(info: &RequestInfo) -> Result<bool, StatusError> {
     let is_list = matches!(info.verb, "list" | "watch")
         && info.path.name.is_none()
         && !super::stoa_routes::serves(&info.path);
-    match info.params.flag("view") {
-        true if !is_list => Err(StatusError::bad_request(
+    let is_requested = info.params.flag("view");
+    if is_requested && !is_list {
+        return Err(StatusError::bad_request(
             "view: only a list of stored objects has views",
-        )),
-        is_requested => Ok(is_requested),
+        ));
     }
+    Ok(is_requested)
 }
 
 /// Responds with one page, and for a watch with each change of it.
@@ -116,8 +117,11 @@ impl LiveSource for ViewSource {
         }
         let sent = self.sent.clone();
         let encode = move |index: &ViewIndex, view: &StoreView| {
-            let reusable = sent.iter().filter(|_| !is_aged).flat_map(|page| &page.rows);
-            let mut rows: HashMap<Revision, Bytes> = reusable.cloned().collect();
+            let mut rows: HashMap<Revision, Bytes> = if is_aged {
+                HashMap::new()
+            } else {
+                sent.iter().flat_map(|page| &page.rows).cloned().collect()
+            };
             let keys = index
                 .page(wanted.window)
                 .into_iter()

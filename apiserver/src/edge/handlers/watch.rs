@@ -84,7 +84,7 @@ pub(crate) fn start(
     let filter = WatchFilter {
         group: resource.stored().group.clone(),
         plural: resource.stored().plural.clone(),
-        namespace: namespace.filter(|_| resource.namespaced),
+        namespace: resource.effective_namespace(namespace),
         selector,
     };
     let now = Instant::now();

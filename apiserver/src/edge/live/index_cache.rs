@@ -185,7 +185,11 @@ impl<I: ObjectIndex> SharedIndex<I> {
 fn recent_changes(store: &ReplicatedStore, after: Revision) -> Option<ChangedKeys> {
     let now = store.view().revision();
     let is_recent = after > 0 && now.saturating_sub(after) <= HISTORY_CHANGES_MAX;
-    let mut cursor = store.changes(after).ok().filter(|_| is_recent)?;
+    if !is_recent {
+        return None;
+    }
+
+    let mut cursor = store.changes(after).ok()?;
     let mut keys = Vec::new();
     while cursor.position() < now {
         let changes = cursor.next().now_or_never()?.ok()?;

@@ -30,7 +30,7 @@ impl KeyFeed {
         let filter = WatchFilter {
             group: resource.stored().group.clone(),
             plural: resource.stored().plural.clone(),
-            namespace: namespace.filter(|_| resource.namespaced).map(str::to_owned),
+            namespace: resource.effective_namespace(namespace).map(str::to_owned),
             ..WatchFilter::default()
         };
         Self {

@@ -77,9 +77,10 @@ impl ResourcePath {
     /// Returns the subresource of a Task or a Pod. Both are served by the Task's agent.
     pub(crate) fn task_subresource(&self) -> Option<&str> {
         let is_task = (&*self.group, &*self.version, &*self.resource) == (GROUP, VERSION, "tasks");
-        self.subresource
-            .as_deref()
-            .filter(|_| is_task || self.is_pod())
+        if !is_task && !self.is_pod() {
+            return None;
+        }
+        self.subresource.as_deref()
     }
 }
 

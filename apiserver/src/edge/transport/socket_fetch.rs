@@ -60,8 +60,11 @@ pub(crate) fn accept(handler: &ConnectionHandler, request: Request) -> Response 
 
 fn try_accept(handler: &ConnectionHandler, mut request: Request) -> Result<Response, StatusError> {
     let malformed = || StatusError::bad_request("this is not a WebSocket handshake of the console");
-    let socket = websocket::upgrade_request(&request)?.filter(|_| request.method() == Method::GET);
-    let socket = socket.ok_or_else(malformed)?;
+    let socket = websocket::upgrade_request(&request)?.ok_or_else(malformed)?;
+    if request.method() != Method::GET {
+        return Err(malformed());
+    }
+
     let headers = request.headers_mut();
     move_session_key(headers);
     let accept = subprotocol(headers, ACCEPT_PREFIX)

@@ -105,7 +105,11 @@ fn handshake(headers: &HeaderMap) -> Result<(HeaderValue, Option<HeaderValue>), 
     }
     let one = |name: HeaderName| {
         let mut all = headers.get_all(name).iter();
-        all.next().filter(|_| all.next().is_none())
+        let first = all.next()?;
+        if all.next().is_some() {
+            return None;
+        }
+        Some(first)
     };
     if one(header::SEC_WEBSOCKET_VERSION).is_none_or(|version| version != "13") {
         return Err(wrong("the Sec-WebSocket-Version header must be 13"));

@@ -79,7 +79,8 @@ impl<'a> UsageCollector<'a> {
         history: &UsageHistoryHandle,
     ) -> Result<Infallible, Box<dyn Error>> {
         context.store().barrier().await?;
-        let (now, wall_ms) = (Instant::now(), ambient::now().as_millisecond());
+        let now = Instant::now();
+        let wall_ms = ambient::now().as_millisecond();
         let offset_ms = wall_ms.rem_euclid(INTERVAL_S * 1_000);
         let origin = now.checked_sub(Duration::from_millis(offset_ms.unsigned_abs()));
         let view = context.store().view();

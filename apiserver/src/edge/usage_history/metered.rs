@@ -97,7 +97,11 @@ impl ClusterMeter {
         view: &StoreView,
     ) -> Option<ChargedRun> {
         let MeteredObject { uid, spec, status } = task;
-        let agent = spec.agent.filter(|_| status.state.is_active())?;
+        if !status.state.is_active() {
+            return None;
+        }
+
+        let agent = spec.agent?;
         let pool = spec.pool.or_else(|| {
             let framework = view.get(&keys::object(
                 GROUP,

@@ -42,7 +42,10 @@ impl UsageDirectory {
         let decode = || {
             let (checksum, body) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
             let is_intact = *checksum == crc32fast::hash(body).to_be_bytes();
-            postcard::from_bytes(body).ok().filter(|_| is_intact)
+            if !is_intact {
+                return None;
+            }
+            postcard::from_bytes(body).ok()
         };
         decode().map(Some).ok_or_else(|| damaged("corrupt"))
     }

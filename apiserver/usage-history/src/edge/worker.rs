@@ -113,7 +113,9 @@ impl UsageWorker {
             .as_ref()
             .err()
             .map(|error| (now_s, error.to_string()));
-        if let (None, Some((_, error))) = (&self.failure, &failure) {
+        if self.failure.is_none()
+            && let Some((_, error)) = &failure
+        {
             let directory = self.options.directory.display();
             tracing::warn!(%directory, error, "cannot use the usage history; retrying every minute");
         }

@@ -280,7 +280,9 @@ impl OperatorCache {
         let namespace = key.0.clone();
         let has_subscribers = self.subscriber_count() > 0;
         let event = state.snapshot.put::<K>(key, entry, has_subscribers);
-        if let (Some(event), Some(events)) = (event, self.0.events.get()) {
+        if let Some(event) = event
+            && let Some(events) = self.0.events.get()
+        {
             // Fails only if the last subscriber has just left.
             _ = events.send(Arc::new(OperatorEvent::new(K::PLURAL, namespace, event)));
         }

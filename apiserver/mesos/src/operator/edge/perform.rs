@@ -265,7 +265,11 @@ impl OperatorCallContext<'_> {
             self.require("create", "resourcepools", pool)
                 .or_else(|_denied| self.require("patch", "resourcepools", pool))?;
         }
-        let objection = quota::check(&self.snapshot, wanted).filter(|_| !force);
+        let objection = if force {
+            None
+        } else {
+            quota::check(&self.snapshot, wanted)
+        };
         match objection {
             None => Ok(pools::update_quotas(&self.snapshot, wanted)),
             // SET_QUOTA has no explicit limit: its guarantee also serves as the limit.
@@ -351,13 +355,16 @@ fn written_versions<'a>(
 ) -> BTreeMap<&'a str, u64> {
     let mut versions = BTreeMap::new();
     for ((plural, verb), object) in kinds.iter().zip(&result.results) {
-        let own = object
-            .pointer("/metadata/resourceVersion")
-            .and_then(Value::as_str);
         // The result of a delete has the object's resourceVersion from before the deletion, so use
         // the transaction's revision instead.
-        let own = own.filter(|_| *verb != TransactionVerb::Delete);
-        let version = own.unwrap_or(&result.revision);
+        let version = if *verb == TransactionVerb::Delete {
+            result.revision.as_str()
+        } else {
+            object
+                .pointer("/metadata/resourceVersion")
+                .and_then(Value::as_str)
+                .unwrap_or(&result.revision)
+        };
         let version: u64 = version.parse().unwrap_or_default();
         let last = versions.entry(plural.as_str()).or_insert(version);
         *last = version.max(*last);

@@ -181,7 +181,9 @@ pub(crate) fn state_counts(sum: &UsageTotals<'_>) -> Value {
 
 /// Adds the non-null fields of another object.
 fn merge(into: &mut Value, more: Value) {
-    if let (Value::Object(into), Value::Object(more)) = (into, more) {
+    if let Value::Object(into) = into
+        && let Value::Object(more) = more
+    {
         into.extend(more.into_iter().filter(|(_, value)| !value.is_null()));
     }
 }

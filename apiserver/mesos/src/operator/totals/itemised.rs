@@ -37,13 +37,15 @@ impl UsageTotals<'_> {
         let mut resources = AgentResources::new(free_in.unwrap_or_default(), &agent.name_any());
         // What is taken from each reservation. The empty name stands for unreserved resources.
         let mut taken: BTreeMap<&str, Resources> = BTreeMap::new();
-        for (_, task) in self.active.iter().filter(|_| free_in.is_some()) {
-            let mut rest = task.resources.clone();
-            for (source, part) in &task.reserved {
-                rest = rest.saturating_sub(part);
-                add(taken.entry(source).or_default(), part);
+        if free_in.is_some() {
+            for (_, task) in &self.active {
+                let mut rest = task.resources.clone();
+                for (source, part) in &task.reserved {
+                    rest = rest.saturating_sub(part);
+                    add(taken.entry(source).or_default(), part);
+                }
+                add(taken.entry("").or_default(), &rest);
             }
-            add(taken.entry("").or_default(), &rest);
         }
         for ((namespace, name), volume) in &self.volumes {
             let spec = volume.spec.clone();

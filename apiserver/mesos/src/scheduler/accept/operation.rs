@@ -27,7 +27,9 @@ impl AcceptPlanner<'_> {
         }
         let mut remaining = self.remaining.clone();
         let explain = |reason| format!("Task and its executor cannot use the offer: {reason}");
-        if let (Some(executor), Some(info)) = (started.as_deref_mut(), &info.executor) {
+        if let Some(executor) = started.as_deref_mut()
+            && let Some(info) = &info.executor
+        {
             let claim = remaining.claim(&info.resources).map_err(explain)?;
             record(&claim, executor);
             claim.mount_volumes(executor.spec.get_or_insert_default());
@@ -104,8 +106,10 @@ impl AcceptPlanner<'_> {
             .iter()
             .flat_map(|one| one.to_mesos(format))
             .collect();
-        for resource in list.iter_mut().filter(|_| capabilities.multi_role) {
-            resource["allocation_info"] = json!({"role": mesos::names::role(self.pool)});
+        if capabilities.multi_role {
+            for resource in &mut list {
+                resource["allocation_info"] = json!({"role": mesos::names::role(self.pool)});
+            }
         }
         Ok(list)
     }

@@ -62,9 +62,13 @@ impl SchedulerSession {
                     .is_none_or(|again_ms| again_ms > now_ms)
         });
         for agent in agents {
-            let Some(window) = next(agent).filter(|_| !by_agent.contains_key(agent)) else {
+            if by_agent.contains_key(agent) {
+                continue;
+            }
+            let Some(window) = next(agent) else {
                 continue;
             };
+
             *created += 1;
             let id = format!("inverse-{}-{created}", self.stream);
             let unavailability = mesos::offer::unavailability(window);

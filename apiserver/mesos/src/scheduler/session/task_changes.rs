@@ -69,7 +69,9 @@ impl SchedulerSession {
         let labels = task.metadata.labels.as_ref();
         let group = labels.and_then(|labels| labels.get(GROUP_LABEL).cloned());
         known.group.clone_from(&group);
-        if let (Some(executor), Some(agent)) = (known.executor.clone(), known.agent.clone()) {
+        if let Some(executor) = known.executor.clone()
+            && let Some(agent) = known.agent.clone()
+        {
             let here = self.executors_by_agent.entry(agent.clone()).or_default();
             here.insert(name.clone());
             effects.extend(known.send_messages(&name, (&agent, &executor), &task_status.outbox));
@@ -89,7 +91,8 @@ impl SchedulerSession {
             effects.extend(self.next_update(&name, now_ms));
         }
         let failed = task_status.state.is_terminal() && task_status.state != TaskState::Finished;
-        if let Some(group) = group.filter(|_| failed)
+        if failed
+            && let Some(group) = group
             && self.failed_by_group.entry(group).or_default().insert(name)
         {
             effects.extend(self.kill_failed_groups());
@@ -109,7 +112,7 @@ impl SchedulerSession {
         known.updates = stored.iter().cloned().map(MesosTaskStatus::from).collect();
         let oldest = known.updates.first().and_then(|update| update.uuid.clone());
         let is_acknowledged = known.revision <= state.stored || known.acknowledged == oldest;
-        known.acknowledged = oldest.filter(|_| is_acknowledged);
+        known.acknowledged = if is_acknowledged { oldest } else { None };
         if known.acknowledged.is_some() {
             known.updates.remove(0);
         }
@@ -123,8 +126,11 @@ impl SchedulerSession {
         }
         let left = self.tasks.iter().filter(|(_, task)| {
             let is_left = !task.killed && !task.state.is_terminal();
-            let mut group = task.group.iter().filter(|_| is_left);
-            group.any(|group| self.failed_by_group.contains_key(group))
+            is_left
+                && task
+                    .group
+                    .as_ref()
+                    .is_some_and(|group| self.failed_by_group.contains_key(group))
         });
         left.map(|(name, _)| SessionEffect::Kill(name.clone()))
             .collect()

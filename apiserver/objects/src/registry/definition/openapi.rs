@@ -95,7 +95,9 @@ fn check_keywords(
             &TYPES,
         ));
     }
-    if let (Some(reason), Some(_)) = (inherited.no_defaults, schema.get("default")) {
+    if let Some(reason) = inherited.no_defaults
+        && schema.get("default").is_some()
+    {
         let text = format!("must not be set {reason}");
         causes.push(StatusCause::forbidden(format!("{field}.default"), &text));
     }

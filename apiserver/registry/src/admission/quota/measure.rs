@@ -313,7 +313,8 @@ impl TaskQuotaUsage {
     /// Returns the usage of a stored or incoming task.
     #[must_use]
     pub(crate) fn from_task(task: &Value) -> Self {
-        let (TaskFields { spec, status }, json) = (TaskFields::of(task), &task["spec"]);
+        let TaskFields { spec, status } = TaskFields::of(task);
+        let json = &task["spec"];
         let own: TaskAmounts = partial::read(json);
         let mut limits = BTreeMap::new();
         if spec.pod.is_some()

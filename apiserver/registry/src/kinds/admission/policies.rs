@@ -119,8 +119,9 @@ fn check_param_kind(param: &Value, causes: &mut Vec<StatusCause>) {
         let problem = format!("unexpected GroupVersion string: {whole}");
         wrong(API_VERSION, whole, &problem);
     } else if !whole.is_empty() {
-        let problem = names::dns_subdomain(group).filter(|_| !group.is_empty());
-        if let Some(problem) = problem {
+        if !group.is_empty()
+            && let Some(problem) = names::dns_subdomain(group)
+        {
             wrong(API_VERSION, group, &problem);
         }
         match names::dns1035_label(version) {
@@ -129,8 +130,9 @@ fn check_param_kind(param: &Value, causes: &mut Vec<StatusCause>) {
             None => {}
         }
     }
-    let problem = names::dns1035_label(&kind.to_lowercase()).filter(|_| !kind.is_empty());
-    if let Some(problem) = problem {
+    if !kind.is_empty()
+        && let Some(problem) = names::dns1035_label(&kind.to_lowercase())
+    {
         let text = format!("may have mixed case, but should otherwise match: {problem}");
         wrong(KIND, kind, &text);
     }

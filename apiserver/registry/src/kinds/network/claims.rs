@@ -182,10 +182,13 @@ pub(crate) fn has_recorded_address(staged: &mut StagedTxn, service: &Service) ->
 /// Records the values of a Service that is about to be stored under `key`, as far as they are
 /// available, and frees those that it no longer has.
 pub fn record(staged: &mut StagedTxn, key: &Bytes, service: &Value, now: Timestamp) {
-    let (Ok(service), Some(ranges)) = (codec::from_value::<Service>(service), ranges(staged))
-    else {
+    let Some(ranges) = ranges(staged) else {
         return;
     };
+    let Ok(service) = codec::from_value::<Service>(service) else {
+        return;
+    };
+
     let claims = ServiceClaim::all_of(&service);
     let parent = parent_of(&service);
     release(staged, key, &claims);

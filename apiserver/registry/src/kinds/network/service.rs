@@ -93,9 +93,16 @@ impl KindStrategy for Service {
     }
 
     fn prepare_update(&mut self, old: &Self, subresource: &str, causes: &mut FieldCauses) {
-        let (Some(spec), Some(old), "") = (&mut self.spec, &old.spec, subresource) else {
+        if !subresource.is_empty() {
+            return;
+        }
+        let Some(spec) = &mut self.spec else {
             return;
         };
+        let Some(old) = &old.spec else {
+            return;
+        };
+
         keep_assigned(spec, old);
         drop_by_type(spec, old);
         complete_families(spec);
@@ -104,7 +111,9 @@ impl KindStrategy for Service {
         if !spec.is_load_balancer() {
             status.load_balancer = Some(Default::default());
         }
-        if let (Some(conditions), None) = (&mut status.conditions, &spec.external_ips) {
+        if spec.external_ips.is_none()
+            && let Some(conditions) = &mut status.conditions
+        {
             conditions.retain(|condition| condition.type_ != EXTERNAL_IPS_HELD);
         }
     }

@@ -64,10 +64,11 @@ pub(super) fn cells(pod: &Pod, age: AgeFormatter<'_>) -> Vec<Value> {
 
 /// Returns the progress or the problem of the init containers, or `None` once they are done.
 fn init_text(spec: &PodSpec, status: &PodStatus) -> Option<String> {
-    let containers = spec
-        .init_containers
-        .as_ref()
-        .filter(|_| !is_true(status, "Initialized"))?;
+    if is_true(status, "Initialized") {
+        return None;
+    }
+
+    let containers = spec.init_containers.as_ref()?;
     let mut all = status.init_container_statuses.iter().flatten().enumerate();
     let (done, current) = all.find(|(_, one)| {
         let mut sidecars = containers.iter().filter(|own| is_sidecar(own));

@@ -50,13 +50,10 @@ pub(super) fn pod(spec: &mut PodSpec) {
     let uses_host_network = spec.host_network == Some(true);
     for container in containers_mut(spec) {
         container.resources.iter_mut().for_each(request_limits);
-        for port in container
-            .ports
-            .iter_mut()
-            .flatten()
-            .filter(|_| uses_host_network)
-        {
-            port.host_port.get_or_insert(port.container_port);
+        if uses_host_network {
+            for port in container.ports.iter_mut().flatten() {
+                port.host_port.get_or_insert(port.container_port);
+            }
         }
     }
     pod_requests(spec);

@@ -63,7 +63,9 @@ pub(crate) fn updated_task_spec(pod: &Pod, old: &TaskSpec) -> TaskSpec {
         spec.tolerations
             .retain(|one| !is_for_placement(one) || known.contains(&without_time(one)));
     }
-    if let (Some(new), Some(old)) = (&mut spec.pod, &old.pod) {
+    if let Some(new) = &mut spec.pod
+        && let Some(old) = &old.pod
+    {
         new.runtime_handler.clone_from(&old.runtime_handler);
         new.gang.clone_from(&old.gang);
         // The run of an index that release 0.4.0 has bound has no recorded time limit. A later deadline

@@ -84,7 +84,11 @@ fn resize_condition(
     (task, run): (&TaskSpec, &TaskStatus),
     agent: &dyn Fn() -> Option<AgentStatus>,
 ) -> Option<(&'static str, &'static str, &'static str)> {
-    let process = run.process.as_ref().filter(|_| run.state.is_active())?;
+    if !run.state.is_active() {
+        return None;
+    }
+
+    let process = run.process.as_ref()?;
     let charged = process.resources.exact().ok()?;
     let wanted = task.resources.exact().ok()?;
     if charged.without_ports() != wanted {
@@ -174,7 +178,11 @@ fn unscheduled(spec: &PodSpec, task: &TaskSpec, run: &TaskStatus) -> UnmetCondit
         ));
     }
     let is_gated = task.pod.as_ref().is_some_and(|pod| pod.gated);
-    let waiting = run.waiting.as_ref().filter(|_| !is_gated)?;
+    if is_gated {
+        return None;
+    }
+
+    let waiting = run.waiting.as_ref()?;
     Some(("Unschedulable", Some(waiting.summary.clone())))
 }
 

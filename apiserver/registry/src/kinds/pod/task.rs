@@ -98,7 +98,11 @@ pub(crate) fn task_spec(pod: &Pod) -> TaskSpec {
 fn default_spread(metadata: &ObjectMeta, spec: &PodSpec) -> Vec<TopologySpreadConstraint> {
     let mut owners = metadata.owner_references.iter().flatten();
     let is_replica = owners.any(|owner| REPLICATING_KINDS.contains(&owner.kind.as_str()));
-    let mut labels = metadata.labels.clone().filter(|_| is_replica);
+    let mut labels = if is_replica {
+        metadata.labels.clone()
+    } else {
+        None
+    };
     if let Some(labels) = &mut labels {
         labels.retain(|key, _| !PER_POD_LABELS.contains(&key.as_str()));
     }
@@ -258,10 +262,11 @@ pub(crate) fn hostname_of(name: &str) -> String {
 }
 
 fn fqdn(pod: &Pod, spec: &PodSpec) -> Option<String> {
-    let subdomain = spec
-        .subdomain
-        .as_ref()
-        .filter(|_| spec.hostname_override.is_none())?;
+    if spec.hostname_override.is_some() {
+        return None;
+    }
+
+    let subdomain = spec.subdomain.as_ref()?;
     let namespace = pod.metadata.namespace.as_ref()?;
     Some(format!(
         "{}.{subdomain}.{namespace}.svc.{CLUSTER_DOMAIN}",
@@ -277,7 +282,11 @@ fn network(pod: &Pod, spec: &PodSpec) -> Network {
             dns_policy: None,
         };
     }
-    let long = fqdn(pod, spec).filter(|_| spec.set_hostname_as_fqdn == Some(true));
+    let long = if spec.set_hostname_as_fqdn == Some(true) {
+        fqdn(pod, spec)
+    } else {
+        None
+    };
     let hostname = spec
         .hostname_override
         .clone()

@@ -74,11 +74,21 @@ pub(crate) fn all(spec: &TaskSpec) -> Vec<TaskProcessSpec<'_>> {
 /// can affect other Pods.
 pub(crate) fn host_kernel_fields(spec: &TaskSpec) -> Vec<String> {
     let Some(pod) = &spec.pod else {
-        let has_image = || all(spec).iter().any(|process| process.image.is_some());
-        let own = spec.mesos_container().filter(|_| has_image()).into_iter();
-        let shared = own.flat_map(|own| [("hostPID", own.host_pid), ("hostIPC", own.host_ipc)]);
-        let shared = shared.filter(|(_, is_shared)| *is_shared == Some(true));
-        return shared
+        let Some(container) = spec.mesos_container() else {
+            return Vec::new();
+        };
+        let has_image = all(spec).iter().any(|process| process.image.is_some());
+        if !has_image {
+            return Vec::new();
+        }
+
+        let namespaces = [
+            ("hostPID", container.host_pid),
+            ("hostIPC", container.host_ipc),
+        ];
+        return namespaces
+            .into_iter()
+            .filter(|(_, is_shared)| *is_shared == Some(true))
             .map(|(field, _)| format!("mesos.container.{field}"))
             .collect();
     };

@@ -17,7 +17,8 @@ const SIZES: [(&str, SizeFn); 2] = [("resources", sizes::resources), ("limits", 
 /// previous sum, they are recomputed, and removed with the last container.
 pub(crate) fn complete(object: &mut Value, old: &Value) {
     let is_several = has_containers(object);
-    let (Some(fields), previous) = (object.get_mut("spec"), &old["spec"]) else {
+    let previous = &old["spec"];
+    let Some(fields) = object.get_mut("spec") else {
         return;
     };
     if !(is_several || has_containers(old)) || fields == previous {

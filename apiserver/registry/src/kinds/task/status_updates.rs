@@ -103,9 +103,13 @@ pub(crate) fn trim_acknowledged(staged: &StagedTxn, key: &Bytes, task: &mut Valu
     }
     let framework = task["spec"]["framework"].as_str().unwrap_or_default();
     let uuids = acknowledged_uuids(staged, key, framework).unwrap_or_default();
-    let Some(status) = task["status"].as_object_mut().filter(|_| !uuids.is_empty()) else {
+    if uuids.is_empty() {
+        return;
+    }
+    let Some(status) = task["status"].as_object_mut() else {
         return;
     };
+
     if let Some(updates) = status["updates"].as_array_mut() {
         updates.retain(|update| !uuids.iter().any(|it| update["uuid"] == *it.uuid));
         if updates.is_empty() {
@@ -159,8 +163,10 @@ fn without_updates(task: &Value) -> impl Iterator<Item = (&String, &Value)> {
 /// Returns when a change happened: the agent's time for a start, and otherwise that of the write.
 fn event_time(before: &TaskStatus, now: &TaskStatus, at: Timestamp) -> MicroTime {
     let has_just_started = now.state == TaskState::Running && before.started_at.is_none();
-    let started = now.started_at.clone().filter(|_| has_just_started);
-    started.unwrap_or(MicroTime(at))
+    if has_just_started && let Some(started_at) = &now.started_at {
+        return started_at.clone();
+    }
+    MicroTime(at)
 }
 
 fn set_updated_at(object: &mut Value, at: Option<&MicroTime>) {

@@ -247,7 +247,11 @@ fn validate_custom(
         Some(&target.type_),
         &["Utilization", "Value", "AverageValue"],
     );
-    let value = target.value.as_ref().filter(|_| metric.pods.is_none());
+    let value = if metric.pods.is_none() {
+        target.value.as_ref()
+    } else {
+        None
+    };
     if value.is_none() && target.average_value.is_none() {
         causes.required(
             "target.averageValue",

@@ -98,9 +98,10 @@ fn validate_schedule(causes: &mut FieldCauses, text: &str, metadata: &ObjectMeta
 }
 
 fn validate_template(causes: &mut FieldCauses, template: &JobTemplateSpec) {
-    let (Some(spec), unset) = (&template.spec, ObjectMeta::default()) else {
+    let Some(spec) = &template.spec else {
         return;
     };
+    let unset = ObjectMeta::default();
     let metadata = template.metadata.as_ref().unwrap_or(&unset);
     causes.labels("metadata.labels", metadata.labels.as_ref());
     job::validate_spec(causes, metadata, spec);

@@ -35,7 +35,9 @@ impl KindStrategy for Deployment {
         if subresource == "status" {
             self.metadata.labels.clone_from(&old.metadata.labels);
         }
-        if let (Some(spec), Some(before)) = (&self.spec, &old.spec) {
+        if let Some(spec) = &self.spec
+            && let Some(before) = &old.spec
+        {
             causes.immutable("spec.selector", &spec.selector, &before.selector);
         }
     }

@@ -105,7 +105,9 @@ impl KindStrategy for Job {
             Some(selector) => validate_selector(causes, selector, &spec.template),
             None => causes.required("spec.selector", ""),
         }
-        if let (Some(name), Some(count @ 1..)) = (&self.metadata.name, spec.completions) {
+        if let Some(name) = &self.metadata.name
+            && let Some(count @ 1..) = spec.completions
+        {
             let hostname = format!("{name}-{}", count - 1);
             if is_indexed(spec) && names::dns_label(&hostname).is_some() {
                 let text =
@@ -248,9 +250,11 @@ fn validate_named_indexes(causes: &mut FieldCauses, metadata: &ObjectMeta, spec:
         return;
     };
     let path = format!("metadata.annotations[{INDEXES_ANNOTATION}]");
-    let Some(completions) = spec.completions.filter(|_| is_indexed(spec)) else {
-        return causes.forbidden(path, "requires indexed completion mode");
+    let completions = match spec.completions {
+        Some(completions) if is_indexed(spec) => completions,
+        _ => return causes.forbidden(path, "requires indexed completion mode"),
     };
+
     if job_policies::count_indexes(text, completions.into()).is_none() {
         let problem = "must be increasing indexes below spec.completions, e.g. 1,3-5";
         causes.invalid(path, text, problem);
@@ -395,11 +399,15 @@ fn check_changes(causes: &mut FieldCauses, spec: &JobSpec, old: &JobSpec, status
 /// Returns `old` with the fields of `new` that a queue may change while the Job is suspended.
 fn with_placement_of(old: &PodTemplateSpec, new: &PodTemplateSpec) -> PodTemplateSpec {
     let mut allowed = old.clone();
-    if let (Some(metadata), Some(new)) = (&mut allowed.metadata, &new.metadata) {
+    if let Some(metadata) = &mut allowed.metadata
+        && let Some(new) = &new.metadata
+    {
         metadata.labels.clone_from(&new.labels);
         metadata.annotations.clone_from(&new.annotations);
     }
-    if let (Some(spec), Some(new)) = (&mut allowed.spec, &new.spec) {
+    if let Some(spec) = &mut allowed.spec
+        && let Some(new) = &new.spec
+    {
         spec.node_selector.clone_from(&new.node_selector);
         spec.tolerations.clone_from(&new.tolerations);
         spec.scheduling_gates.clone_from(&new.scheduling_gates);

@@ -37,7 +37,9 @@ pub(super) fn validate(causes: &mut FieldCauses, spec: &JobSpec) {
             failure_rule(causes, &path, rule, spec);
         }
     }
-    if let (Some(policy), Some(completions)) = (&spec.success_policy, spec.completions) {
+    if let Some(policy) = &spec.success_policy
+        && let Some(completions) = spec.completions
+    {
         if policy.rules.is_empty() {
             causes.required(SUCCESS, "must have at least one rule");
         }
@@ -143,11 +145,13 @@ pub(super) fn count_indexes(text: &str, completions: i64) -> Option<i64> {
     let mut previous = -1;
     for interval in text.split(',') {
         let (first, last) = interval.split_once('-').unwrap_or((interval, interval));
-        let (first, last): (i64, i64) = (first.parse().ok()?, last.parse().ok()?);
+        let first: i64 = first.parse().ok()?;
+        let last: i64 = last.parse().ok()?;
         if first <= previous || last < first || last >= completions {
             return None;
         }
-        (count, previous) = (count + last - first + 1, last);
+        count += last - first + 1;
+        previous = last;
     }
     Some(count)
 }

@@ -23,7 +23,9 @@ impl KindStrategy for ReplicaSet {
     }
 
     fn prepare_update(&mut self, old: &Self, _subresource: &str, causes: &mut FieldCauses) {
-        if let (Some(spec), Some(before)) = (&self.spec, &old.spec) {
+        if let Some(spec) = &self.spec
+            && let Some(before) = &old.spec
+        {
             causes.immutable("spec.selector", &spec.selector, &before.selector);
         }
     }

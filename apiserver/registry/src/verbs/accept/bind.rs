@@ -86,7 +86,7 @@ impl AcceptedOffers<'_> {
     /// Whether the offers have different reservations, or only some have one.
     pub(super) fn mixes_sources(&self) -> bool {
         self.all()
-            .any(|it| it.spec.reservation != self.offer.spec.reservation)
+            .any(|offer| offer.spec.reservation != self.offer.spec.reservation)
     }
 }
 
@@ -177,7 +177,7 @@ pub(crate) fn bind(
     let tasks = tasks.into_iter().enumerate().map(TaskToBind::decode);
     let tasks: Vec<TaskToBind> = tasks.collect::<Result<_, _>>()?;
     for (n, TaskToBind { task, spec, before }) in tasks.iter().enumerate() {
-        check_pending(task, spec, before, now).map_err(|it| BindError::stale_task(n, it))?;
+        check_pending(task, spec, before, now).map_err(|error| BindError::stale_task(n, error))?;
     }
     let mut causes = Vec::new();
     let offered_resources = fit::offered_total(accepted, &mut causes);
@@ -196,23 +196,28 @@ pub(crate) fn bind(
     let namespace = accepted.offer.namespace();
     let gangs = tasks
         .iter()
-        .filter_map(|it| LaunchedGang::of(namespace, &it.spec));
+        .filter_map(|task| LaunchedGang::of(namespace, &task.spec));
     let gangs = gangs.collect();
     let offered = &accepted.offer.spec;
     let usual_terms = RunTerms {
         run_time: offered.run_time,
         ..RunTerms::default()
     };
-    let common_source = offered
-        .reservation
-        .as_ref()
-        .filter(|_| !accepted.mixes_sources());
+    let common_source = if accepted.mixes_sources() {
+        None
+    } else {
+        offered.reservation.as_ref()
+    };
     let all = tasks
         .into_iter()
         .zip(&taken)
         .zip(fit::reserved_parts(accepted, acceptance, &taken));
     let bound = all.map(|((task, allocation), reserved)| {
-        let only = reserved.keys().next().filter(|_| reserved.len() == 1);
+        let only = if reserved.len() == 1 {
+            reserved.keys().next()
+        } else {
+            None
+        };
         let terms = accepted.terms.get(metadata::text(&task.task, "uid"));
         let placement = TaskPlacement {
             agent: &offered.agent,

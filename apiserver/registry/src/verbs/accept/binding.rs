@@ -145,7 +145,7 @@ fn complete(
     if spec
         .volumes
         .iter()
-        .any(|it| it.persistent_volume_claim.is_some())
+        .any(|volume| volume.persistent_volume_claim.is_some())
     {
         // They need the whole task.
         let mut whole = Value::clone(&staged.read(key).expect("the binding has staged it"));

@@ -25,7 +25,9 @@ pub(super) fn acceptance(
     let body = &write.input.value;
     let mut unknown = schema::unknown_fields(&SCHEMA, body);
     for (n, entry) in body["tasks"].as_array().into_iter().flatten().enumerate() {
-        let found = tasks.schema().map(|own| schema::unknown_fields(own, entry));
+        let found = tasks
+            .schema()
+            .map(|task_schema| schema::unknown_fields(task_schema, entry));
         let of_task = found.into_iter().flatten();
         let of_task =
             of_task.filter(|path| path.starts_with("spec.") || path.starts_with("metadata."));

@@ -57,7 +57,9 @@ pub(super) fn apply(
             "a revocable offer cannot be reserved",
         ));
     }
-    let offers = std::iter::once(offer).chain(additional).map(|it| &it.spec);
+    let offers = std::iter::once(offer)
+        .chain(additional)
+        .map(|offer| &offer.spec);
     let mut offered = OfferedObjects::new(staged, write, &offers.collect::<Vec<_>>());
     for volume in offered.volumes.clone() {
         let (before, after) = offered.volume_sizes(&volume);
@@ -120,7 +122,7 @@ impl<'a> OfferedObjects<'a> {
         let amounts = offers
             .iter()
             .map(|offer| offer.resources.exact().unwrap_or_default());
-        let total = amounts.fold(Resources::default(), |all, one| sum(&all, &one));
+        let total = amounts.fold(Resources::default(), |all, amount| sum(&all, &amount));
         let volumes = || offers.iter().flat_map(|offer| &offer.volumes);
         let reserved = offers.iter().flat_map(|offer| &offer.reserved);
         let sources = reserved
@@ -183,12 +185,13 @@ impl<'a> OfferedObjects<'a> {
         let (before, after) = self.written::<Reservation>("reservations", name)?;
         let Reservation { metadata, spec, .. } = after?;
         let agents = [self.agent.clone()];
-        let held = before.filter(|own| {
-            own.status
+        let held = before.filter(|reservation| {
+            reservation
+                .status
                 .as_ref()
                 .is_some_and(|status| status.agents == agents)
         });
-        let held = held.and_then(|own| own.spec.resources.exact().ok());
+        let held = held.and_then(|reservation| reservation.spec.resources.exact().ok());
         let growth = spec
             .resources
             .exact()
@@ -210,8 +213,10 @@ impl<'a> OfferedObjects<'a> {
             .written::<VolumeObject>("volumes", name)
             .unwrap_or_default();
         let exists = |volume: &VolumeObject| volume.metadata.deletion_timestamp.is_none();
-        let before = before.filter(exists).and_then(|own| own.allocated_size());
-        let after = after.filter(exists).map(|own| own.requested_size());
+        let before = before
+            .filter(exists)
+            .and_then(|volume| volume.allocated_size());
+        let after = after.filter(exists).map(|volume| volume.requested_size());
         (before.unwrap_or_default(), after.unwrap_or_default())
     }
 
@@ -220,7 +225,7 @@ impl<'a> OfferedObjects<'a> {
         let is_offered = spec
             .reservation
             .as_ref()
-            .is_none_or(|own| self.sources.contains(own));
+            .is_none_or(|source| self.sources.contains(source));
         if spec.agent != self.agent || !self.is_within(&spec.pool) || !is_offered {
             return None;
         }
@@ -257,7 +262,7 @@ pub(super) fn record_operations(
     let key = keys::object(GROUP, "frameworks", write.namespace.as_deref(), framework);
     let Some(stored) = staged
         .read(&key)
-        .filter(|own| !own["spec"]["mesos"].is_null())
+        .filter(|stored| !stored["spec"]["mesos"].is_null())
     else {
         return;
     };

@@ -60,7 +60,7 @@ pub(super) fn reserved_parts(
     for (own, wanted) in parts.iter_mut().zip(&acceptance.tasks) {
         own.clone_from(&wanted.reserved);
     }
-    if !accepted.mixes_sources() || parts.iter().any(|own| !own.is_empty()) {
+    if !accepted.mixes_sources() || parts.iter().any(|reserved| !reserved.is_empty()) {
         return parts;
     }
     let mut left = BTreeMap::<&String, Resources>::new();
@@ -93,7 +93,9 @@ pub(super) fn allocate(
     let mut left = offered.clone();
     let kept = ports::fixed_ports(tasks.iter().map(|task| &task.spec));
     let mut taken = vec![TaskAllocation::default(); tasks.len()];
-    let named = tasks.iter().filter_map(|it| it.spec.executor.as_deref());
+    let named = tasks
+        .iter()
+        .filter_map(|task| task.spec.executor.as_deref());
     let mut executors: BTreeSet<&str> = named.collect();
     executors.retain(|name| is_running(name));
     let needs_none = |(_, task): &(usize, &TaskToBind)| task.spec.executor.is_none();
@@ -173,8 +175,10 @@ fn take(
 /// Its tasks share its cgroup, so those on revocable CPUs need an executor at idle priority.
 pub(super) fn is_executor(task: &Task, offer: &OfferSpec, framework: &str) -> bool {
     let spec = &task.spec;
-    let state = task.status.as_ref().map(|it| it.state);
-    spec.mesos.as_ref().is_some_and(|it| it.executor.is_some())
+    let state = task.status.as_ref().map(|status| status.state);
+    spec.mesos
+        .as_ref()
+        .is_some_and(|mesos| mesos.executor.is_some())
         && spec.framework == framework
         && spec.agent.as_ref() == Some(&offer.agent)
         && (!offer.revocable

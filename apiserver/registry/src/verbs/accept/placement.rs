@@ -116,7 +116,10 @@ impl TaskPlacement<'_> {
         task["status"] = json!(status);
         progress::on_state_change(&mut task, &Value::Null);
         let mut finalizers = metadata::finalizers(&task);
-        if !finalizers.iter().any(|own| own == AGENT_FINALIZER) {
+        if !finalizers
+            .iter()
+            .any(|finalizer| finalizer == AGENT_FINALIZER)
+        {
             finalizers.push(AGENT_FINALIZER.to_owned());
         }
         metadata::set_finalizers(&mut task, &finalizers);

@@ -24,7 +24,10 @@ pub(super) fn record(
     let offer = accepted.offer;
     let namespace = offer.namespace();
     let mut new_volumes = Vec::new();
-    for volume in tasks.iter().flat_map(|it| &it.task.spec.volumes) {
+    for volume in tasks
+        .iter()
+        .flat_map(|launched| &launched.task.spec.volumes)
+    {
         if let Some(reference) = &volume.persistent_volume_claim {
             let key = keys::object(
                 "",
@@ -37,7 +40,7 @@ pub(super) fn record(
         }
         if let Some(reference) = &volume.persistent {
             let key = keys::object(GROUP, "volumes", Some(namespace), &reference.name);
-            let is_here = |it: VolumeObject| it.spec.agent == offer.spec.agent;
+            let is_here = |volume: VolumeObject| volume.spec.agent == offer.spec.agent;
             if staged.is_written(&key) && staged.peek(&key).is_some_and(is_here) {
                 new_volumes.push(reference.name.clone());
             }
@@ -47,8 +50,11 @@ pub(super) fn record(
     let agent = staged.read_encoded(&keys::object(GROUP, "agents", None, &offer.spec.agent));
     staged.launches.review.launches.push(OfferLaunch {
         namespace: namespace.to_owned(),
-        offers: accepted.all().map(|it| it.name().to_owned()).collect(),
-        agent_version: agent.map_or(0, |it| it.mod_revision),
+        offers: accepted
+            .all()
+            .map(|offer| offer.name().to_owned())
+            .collect(),
+        agent_version: agent.map_or(0, |agent| agent.mod_revision),
         resources: available.to_list(),
         new_volumes,
         tasks,

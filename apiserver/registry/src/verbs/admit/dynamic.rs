@@ -46,7 +46,11 @@ pub(super) fn mutate(request: &mut AdmissionAttributes<'_>) -> Result<Option<Val
         ..
     } = admission;
     let review = AdmissionRequest {
-        generated_name: context.generated_name.as_deref().filter(|_| old.is_none()),
+        generated_name: if old.is_none() {
+            context.generated_name.as_deref()
+        } else {
+            None
+        },
         ..admission.request(Some(&request.object))
     };
     let apply = |present: &Value, seen: &VersionedObjects, patch: &Value| {
@@ -190,7 +194,7 @@ fn patched(
 ) -> Result<Value, StatusError> {
     let mut object = seen.object.clone();
     patch::json_patch(write, patch, &mut object)
-        .map_err(|it| StatusError::internal(it.message()))?;
+        .map_err(|error| StatusError::internal(error.message()))?;
     if !object.is_object() {
         return Err(StatusError::internal(
             "the result of a mutation's patch is no object",
@@ -212,7 +216,9 @@ fn operation(
     let named = json!({"fieldManager": manager.tracked.then_some(manager.name)});
     let (operation, kind, given) = if let WriteAction::Delete(options) = &write.action {
         let mut options = options.clone();
-        options.propagation_policy.take_if(|it| it.is_empty());
+        options
+            .propagation_policy
+            .take_if(|policy| policy.is_empty());
         ("DELETE", "DeleteOptions", json!(options))
     } else if is_new {
         ("CREATE", "CreateOptions", named)
@@ -238,10 +244,8 @@ impl<'a> DynamicAdmission<'a> {
         let (snapshot, calls) = sources_for(write, context)?;
         let mut user = Cow::Borrowed(context.requester());
         if let WriteAction::Delete(options) = &write.action
-            && let Some(name) = options
-                .controller
-                .as_ref()
-                .filter(|_| context.user.is_system())
+            && context.user.is_system()
+            && let Some(name) = options.controller.as_ref()
         {
             user = Cow::Owned(cel_authorizer::service_account("kube-system", name).authenticated());
         }
@@ -260,8 +264,10 @@ impl<'a> DynamicAdmission<'a> {
 
     /// A write of `scale` was admitted as a Scale.
     fn of_object(request: &AdmissionAttributes<'a>) -> Option<Self> {
+        if request.write.subresource == "scale" {
+            return None;
+        }
         Self::new(request.write, request.context, request.old)
-            .filter(|_| request.write.subresource != "scale")
     }
 
     fn request<'b>(&'b self, object: Option<&'b Value>) -> AdmissionRequest<'b> {
@@ -271,9 +277,8 @@ impl<'a> DynamicAdmission<'a> {
             resource: &write.resource,
             subresource: &write.subresource,
             namespace: write
-                .namespace
-                .as_deref()
-                .filter(|_| write.resource.namespaced),
+                .resource
+                .effective_namespace(write.namespace.as_deref()),
             name: if write.name.is_empty() {
                 name_of(object, self.old)
             } else {
@@ -333,12 +338,13 @@ impl<'a> DynamicAdmission<'a> {
             .map_err(refused)
         };
         let policies = &self.snapshot.mutating_policies;
-        let Some(given) = request
-            .object
-            .filter(|_| !policies.is_empty() && self.operation != "CONNECT")
-        else {
+        if policies.is_empty() || self.operation == "CONNECT" {
             return call_webhooks(staged, request.object);
+        }
+        let Some(given) = request.object else {
+            return call_webhooks(staged, None);
         };
+
         let mutator = PolicyMutator {
             policies,
             registry: self.context.registry,

@@ -148,7 +148,7 @@ impl AdmissionFixture {
     pub(crate) fn create_all(&mut self, objects: &[Value]) -> Result<Vec<String>, String> {
         let writes = objects
             .iter()
-            .map(|one| object_write(WriteAction::Create, "", one));
+            .map(|object| object_write(WriteAction::Create, "", object));
         let all = ResolvedTransaction {
             guards: Vec::new(),
             writes: writes.collect(),

@@ -192,7 +192,9 @@ impl PodGuard {
                 (vec![hooks], AdmissionFixture::WEBHOOK_CALLED)
             }
         };
-        let warnings = objects.iter().flat_map(|one| fixture.create(one).unwrap());
+        let warnings = objects
+            .iter()
+            .flat_map(|object| fixture.create(object).unwrap());
         (warnings.collect(), rejection)
     }
 
@@ -211,7 +213,11 @@ impl PodGuard {
         {
             return Bridged;
         }
-        let kind = feature["kind"].as_str().filter(|_| tasks.is_empty());
+        let kind = if tasks.is_empty() {
+            feature["kind"].as_str()
+        } else {
+            None
+        };
         let plural = &testing::resource(kind.unwrap_or("Task")).plural;
         let advice = format!("apiGroups: [{GROUP}], resources: [{plural}]");
         if !warnings.iter().any(|text| text.ends_with(&advice)) {

@@ -80,7 +80,13 @@ impl InventoryPlan<'_, '_> {
         let will_be_owned = policy.as_ref()?.when_scaled.as_deref() == Some("Delete")
             && self.staged.exists(&key_of::<Pod>(namespace, pod))
             && stateful_pod(&set, pod.to_owned()).is_none();
-        Some(will_be_owned || claim.owner_references().iter().any(|it| it.name == pod))
+        Some(
+            will_be_owned
+                || claim
+                    .owner_references()
+                    .iter()
+                    .any(|owner| owner.name == pod),
+        )
     }
 
     /// Stores the PersistentVolume of a Volume. The uid in its `claimRef` keeps every other claim from it.
@@ -147,7 +153,7 @@ impl InventoryPlan<'_, '_> {
     /// Whether the snapshot has a namespace of this name that was created after `time`. It may be another tenant's.
     pub(super) fn is_namespace_newer(&mut self, name: &str, time: Option<&Time>) -> bool {
         let namespace = self.read::<Namespace>(None, name);
-        namespace.is_some_and(|it| self.is_newer_in_snapshot(&it, time))
+        namespace.is_some_and(|namespace| self.is_newer_in_snapshot(&namespace, time))
     }
 
     fn is_newer_in_snapshot(&self, object: &impl Resource, time: Option<&Time>) -> bool {

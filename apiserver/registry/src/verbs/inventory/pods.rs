@@ -35,7 +35,7 @@ impl InventoryPlan<'_, '_> {
         let known = run
             .pod
             .as_ref()
-            .filter(|it| self.precedes_restore(Some(&it.origin.created)))?;
+            .filter(|pod| self.precedes_restore(Some(&pod.origin.created)))?;
         let origin = &known.origin;
         let (kind, name) = origin.workload.split_once('/')?;
         let scheduled = (kind == "Job")
@@ -84,19 +84,19 @@ impl InventoryPlan<'_, '_> {
             .spec
             .taints
             .iter()
-            .filter(|it| it.key == BORROWED);
+            .filter(|taint| taint.key == BORROWED);
         // Before its start, it may wait for a Volume that was lost before the agent saw it.
         let mut volumes = spec.volumes.iter().flatten();
-        let has_claim =
-            volumes.any(|it| it.persistent_volume_claim.is_some() || it.ephemeral.is_some());
+        let has_claim = volumes
+            .any(|volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some());
         // The claim may have got another volume while this agent was missing.
         let claims = spec
             .volumes
             .iter()
             .flatten()
-            .filter_map(|it| it.persistent_volume_claim.as_ref());
+            .filter_map(|volume| volume.persistent_volume_claim.as_ref());
         let mut agents =
-            claims.filter_map(|it| self.agent_of_claim(&run.namespace, &it.claim_name));
+            claims.filter_map(|claim| self.agent_of_claim(&run.namespace, &claim.claim_name));
         node.is_some_and(|node| workload::selects_node(spec, &node))
             && agents.all(|agent| agent == self.name)
             && borrowed.all(|taint| tolerates(tolerations, taint))
@@ -215,7 +215,7 @@ impl InventoryPlan<'_, '_> {
         let tasks = keys.iter().filter_map(|key| self.staged.peek::<Task>(key));
         let pending = tasks.filter(|task| {
             task.spec.agent.is_none()
-                && PodOrigin::of(task).is_some_and(|it| it.workload == workload)
+                && PodOrigin::of(task).is_some_and(|origin| origin.workload == workload)
         });
         for task in Vec::from_iter(pending.take(REMOVED_PODS_MAX)) {
             for key in [
@@ -280,7 +280,12 @@ pub(super) fn stateful_pod(set: &StatefulSet, name: String) -> Option<Pod> {
         .strip_prefix('-')?
         .parse()
         .ok()?;
-    let first = i64::from(spec.ordinals.as_ref().and_then(|it| it.start).unwrap_or(0));
+    let first = i64::from(
+        spec.ordinals
+            .as_ref()
+            .and_then(|ordinals| ordinals.start)
+            .unwrap_or(0),
+    );
     let mut pod = pod_from_template(set, &spec.template, name);
     workload::set_ordinal(&mut pod, spec, ordinal);
     (first..first + i64::from(spec.replicas?))
@@ -291,7 +296,9 @@ pub(super) fn stateful_pod(set: &StatefulSet, name: String) -> Option<Pod> {
 /// Replaces the template's containers with those that run. Otherwise the agent would change them in place.
 fn set_reported(template: &mut Vec<Container>, running: &[Container]) {
     let merged = running.iter().map(|running| {
-        let base = template.iter().find(|it| it.name == running.name);
+        let base = template
+            .iter()
+            .find(|container| container.name == running.name);
         with_reported_fields(base.cloned().unwrap_or_default(), running)
     });
     *template = merged.collect();

@@ -77,7 +77,10 @@ pub(super) fn open_to(
     agent: &Agent,
     now: Timestamp,
 ) -> Option<RestoreProgress> {
-    let reported_to = agent.status.as_ref().and_then(|it| it.cluster.as_ref());
+    let reported_to = agent
+        .status
+        .as_ref()
+        .and_then(|status| status.cluster.as_ref());
     recovery.restore.filter(|restore| match reported_to {
         Some(_) => reported_to != recovery.cluster.as_ref(),
         None => now.duration_since(restore.at.0) < UNKNOWN_AGENT_WINDOW,

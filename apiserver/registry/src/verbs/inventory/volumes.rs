@@ -35,8 +35,10 @@ impl InventoryPlan<'_, '_> {
             return Some(());
         }
         let renamed = with_unique_name(&reported)?;
-        let stored = [&reported, &renamed].map(|it| self.stored_volume(it));
-        let is_same = |it: &VolumeObject| it.uid() == reported.uid() && it.spec.agent == self.name;
+        let stored = [&reported, &renamed].map(|volume| self.stored_volume(volume));
+        let is_same = |volume: &VolumeObject| {
+            volume.uid() == reported.uid() && volume.spec.agent == self.name
+        };
         let stored = stored.into_iter().flatten().find(is_same);
         if self.restore.is_none() || is_borrowed(&self.agent.spec.taints) {
             return stored.map(drop);
@@ -78,14 +80,15 @@ impl InventoryPlan<'_, '_> {
             && other
                 .status
                 .as_ref()
-                .is_some_and(|it| it.phase == VolumePhase::Pending);
+                .is_some_and(|status| status.phase == VolumePhase::Pending);
         (is_empty || is_earlier && !self.may_be_in_use(&other))
             .then(|| self.staged.remove(&own_key(&other)))?;
         // If it was pending in the snapshot, its agent may have created it again.
         if other.spec.agent != self.name
             && other.spec.csi.is_none()
             && has_data(&other)
-            && let Some(mut moved) = with_unique_name(&other).and_then(|it| self.create(&it))
+            && let Some(mut moved) =
+                with_unique_name(&other).and_then(|volume| self.create(&volume))
         {
             restore::hold(&mut moved.metadata);
             self.set_size(&mut moved, other.requested_size());
@@ -98,7 +101,7 @@ impl InventoryPlan<'_, '_> {
         let agent = self
             .staged
             .peek::<Agent>(&key_of::<Agent>(None, &volume.spec.agent));
-        let reported_to = agent.and_then(|it| it.status?.cluster);
+        let reported_to = agent.and_then(|agent| agent.status?.cluster);
         self.has_resumed() && has_data(volume) && reported_to.as_deref() == Some(self.cluster)
     }
 

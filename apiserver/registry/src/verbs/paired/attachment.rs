@@ -44,7 +44,9 @@ pub fn plan(
             volume,
         } => {
             let access = mount::plan(staged, context, agent, (namespace, task, uid), volume);
-            return access.map_or_else(CsiInstruction::Wait, |it| CsiInstruction::Mount(it.into()));
+            return access.map_or_else(CsiInstruction::Wait, |access| {
+                CsiInstruction::Mount(access.into())
+            });
         }
         CsiRequest::Release {
             persistent_volume,
@@ -85,7 +87,9 @@ pub fn plan(
             outcome,
         } => {
             let found = awaiting_call(staged, agent, attachment);
-            if let Some(found) = found.filter(|it| it.metadata.uid.as_ref() == Some(uid)) {
+            if let Some(found) =
+                found.filter(|attachment| attachment.metadata.uid.as_ref() == Some(uid))
+            {
                 record(staged, found, outcome, Time(context.now));
             }
             None
@@ -119,7 +123,10 @@ pub fn secrets(instruction: &CsiInstruction) -> BTreeMap<CsiSecret, SecretRefere
             )]
         }
         CsiInstruction::Provision { volume, .. } => {
-            let is_created = volume.status.as_ref().is_some_and(|own| own.csi.is_some());
+            let is_created = volume
+                .status
+                .as_ref()
+                .is_some_and(|status| status.csi.is_some());
             let calls = if is_created && volume.metadata.deletion_timestamp.is_none() {
                 CsiSecret::ControllerExpand
             } else {
@@ -157,7 +164,7 @@ fn attached_to(staged: &mut StagedTxn, agent: &str, names: &[String]) -> Option<
     let mut found = names
         .iter()
         .filter_map(|name| read(staged, &attachment_key(name)));
-    found.find(|one: &VolumeAttachment| one.spec.node_name == agent)
+    found.find(|attachment: &VolumeAttachment| attachment.spec.node_name == agent)
 }
 
 fn plugin_of(staged: &StagedTxn, agent: &str, driver: &str) -> Option<CsiPlugin> {
@@ -205,7 +212,7 @@ fn release(
     if csi::is_held_by_node(&attachment) {
         attachment
             .finalizers_mut()
-            .retain(|one| one != UNSTAGE_FINALIZER);
+            .retain(|finalizer| finalizer != UNSTAGE_FINALIZER);
         if !plugin_of(staged, agent, &driver).is_some_and(|plugin| plugin.controller) {
             set_acting_agent(&mut attachment, "");
         }
@@ -218,7 +225,9 @@ fn release(
 /// Returns a VolumeAttachment that waits for a controller call of `agent`.
 fn awaiting_call(staged: &mut StagedTxn, agent: &str, name: &str) -> Option<VolumeAttachment> {
     let found = read(staged, &attachment_key(name));
-    found.filter(|it| csi::acting_agent(it) == agent && !csi::is_held_by_node(it))
+    found.filter(|attachment| {
+        csi::acting_agent(attachment) == agent && !csi::is_held_by_node(attachment)
+    })
 }
 
 fn controller_call(attachment: &VolumeAttachment) -> Option<CsiInstruction> {
@@ -231,7 +240,7 @@ fn controller_call(attachment: &VolumeAttachment) -> Option<CsiInstruction> {
     let may_be_attached = attachment
         .finalizers()
         .iter()
-        .any(|one| one == DETACH_FINALIZER);
+        .any(|finalizer| finalizer == DETACH_FINALIZER);
     may_be_attached.then_some(match attachment.metadata.deletion_timestamp {
         None => CsiInstruction::Attach(access),
         Some(_) => CsiInstruction::Detach(access),
@@ -250,7 +259,7 @@ fn record(
         AttachOutcome::Detached if is_deleted => {
             attachment
                 .finalizers_mut()
-                .retain(|one| one != DETACH_FINALIZER);
+                .retain(|finalizer| finalizer != DETACH_FINALIZER);
         }
         AttachOutcome::Attached(_) | AttachOutcome::Detached => {}
         AttachOutcome::Failed(message) => {
@@ -287,7 +296,10 @@ fn read_volume(staged: &StagedTxn, agent: &str, name: &str) -> Option<CsiInstruc
     let volume = staged.peek::<VolumeObject>(&volume_key(name));
     let volume = volume.filter(|volume| volume.spec.agent == agent)?;
     let spec = volume.spec.csi.as_ref()?;
-    let created = volume.status.as_ref().and_then(|own| own.csi.as_ref());
+    let created = volume
+        .status
+        .as_ref()
+        .and_then(|status| status.csi.as_ref());
     let is_attached = created.is_some_and(|created| {
         let [prefix, _] = attachment_names(&spec.source(created), agent);
         !staged.keys(&attachment_key(&prefix)).is_empty()

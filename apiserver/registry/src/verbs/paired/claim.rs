@@ -103,7 +103,7 @@ pub(crate) fn has_data(volume: &VolumeObject) -> bool {
     // A Volume that was Pending when its Agent was deleted keeps that phase.
     let reason = volume
         .condition("Ready")
-        .and_then(|it| it.reason.as_deref());
+        .and_then(|condition| condition.reason.as_deref());
     volume.metadata.deletion_timestamp.is_none()
         && phase != Some(VolumePhase::Lost)
         && reason != Some(AGENT_DELETED)
@@ -170,7 +170,9 @@ fn sync_volume(
         read(staged, &key)
     });
     let (phase, message) = phase(&volume, claim.as_ref());
-    if let Some(claim) = claim.filter(|_| phase == "Bound") {
+    if phase == "Bound"
+        && let Some(claim) = claim
+    {
         retained_volume::record_original(&mut volume, &claim);
     }
     let status = volume.status.get_or_insert_default();
@@ -181,7 +183,9 @@ fn sync_volume(
     }
     record_claim(staged, &volume);
     let mut is_protected = phase == "Bound";
-    if let Some(provisioner) = deleting_provisioner(&volume).filter(|_| phase == "Released") {
+    if phase == "Released"
+        && let Some(provisioner) = deleting_provisioner(&volume)
+    {
         let data_key = volume_key(name);
         match read::<VolumeObject>(staged, &data_key) {
             Some(data) if restore::is_held(&data.metadata) => {}
@@ -200,7 +204,7 @@ fn sync_volume(
     let metadata = &mut volume.metadata;
     let is_deleted = metadata.deletion_timestamp.is_some() && !is_protected;
     if is_deleted && let Some(finalizers) = &mut metadata.finalizers {
-        finalizers.retain(|one| one != PERSISTENT_VOLUME_FINALIZER);
+        finalizers.retain(|finalizer| finalizer != PERSISTENT_VOLUME_FINALIZER);
     }
     metadata.finalizers.take_if(|all| all.is_empty());
     put(staged, &key, &volume);
@@ -229,7 +233,10 @@ fn phase(
 ) -> (&'static str, Option<&'static str>) {
     let uid = storage::claim_ref(volume).and_then(|to| to.uid.as_ref());
     let claim = claim.filter(|claim| claim.metadata.uid.as_ref() == uid);
-    let before = volume.status.as_ref().and_then(|own| own.phase.as_deref());
+    let before = volume
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
     match claim {
         Some(claim) if storage::are_bound(claim, volume) => ("Bound", None),
         _ if uid.is_none() || claim.is_some() => ("Available", None),
@@ -245,9 +252,12 @@ fn phase(
 /// Returns the provisioner that must delete a released volume.
 pub(super) fn deleting_provisioner(volume: &PersistentVolume) -> Option<String> {
     let policy = &volume.spec.as_ref()?.persistent_volume_reclaim_policy;
+    if policy.as_deref() != Some("Delete") {
+        return None;
+    }
+
     let annotations = volume.metadata.annotations.as_ref()?;
-    let provisioner = annotations.get(PROVISIONED_BY_ANNOTATION).cloned();
-    provisioner.filter(|_| policy.as_deref() == Some("Delete"))
+    annotations.get(PROVISIONED_BY_ANNOTATION).cloned()
 }
 
 pub(super) fn mark_deleted(metadata: &mut ObjectMeta, context: &WriteContext<'_>) {

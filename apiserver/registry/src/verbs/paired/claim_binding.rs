@@ -60,12 +60,14 @@ pub(crate) fn bind_claims(
     let task = ClaimingTask {
         namespace: metadata.namespace.as_deref().unwrap_or_default(),
         agent,
-        agent_labels: node.and_then(|it| it.metadata.labels).unwrap_or_default(),
+        agent_labels: node
+            .and_then(|node| node.metadata.labels)
+            .unwrap_or_default(),
         pool: spec.pool.as_deref().unwrap_or(mesos::names::DEFAULT_POOL),
         pod_uid: spec.pod.as_ref().map(|pod| pod.uid.as_str()),
     };
     let references = spec.volumes.iter();
-    for reference in references.filter_map(|one| one.persistent_volume_claim.as_ref()) {
+    for reference in references.filter_map(|volume| volume.persistent_volume_claim.as_ref()) {
         let name = &reference.claim_name;
         let found = task.bind(staged, context, reference).map_err(|problem| {
             let tasks = GroupResource::new(manifests::kinds::GROUP, "tasks");
@@ -80,8 +82,9 @@ pub(crate) fn bind_claims(
 /// Binds the written claims whose data still exists, and provisions the local volumes of those for which
 /// a node is selected. kube-scheduler binds a Pod only after that.
 pub(super) fn bind_written(staged: &mut StagedTxn, context: &mut WriteContext<'_>) {
-    let is_claim =
-        |key: &&Bytes| keys::parse(key).is_some_and(|it| (it.group, it.plural) == ("", CLAIMS));
+    let is_claim = |key: &&Bytes| {
+        keys::parse(key).is_some_and(|parts| (parts.group, parts.plural) == ("", CLAIMS))
+    };
     for key in Vec::from_iter(
         staged
             .writes()
@@ -101,8 +104,9 @@ fn provision_if_selected(
     key: &Bytes,
 ) -> Option<()> {
     let mut claim: PersistentVolumeClaim = read(staged, key)?;
-    let metadata = Some(&claim.metadata)
-        .filter(|it| it.deletion_timestamp.is_none() && storage::volume_name(&claim).is_none())?;
+    let metadata = Some(&claim.metadata).filter(|metadata| {
+        metadata.deletion_timestamp.is_none() && storage::volume_name(&claim).is_none()
+    })?;
     let agent = metadata
         .annotations
         .as_ref()?
@@ -181,9 +185,13 @@ impl ClaimingTask<'_> {
             .peek(&class_key(claim))
             .filter(storage::waits_for_consumer);
         let class = class.filter(|class: &StorageClass| csi::is_driver(&class.provisioner));
-        let Some(class) = class.filter(|_| storage::volume_name(claim).is_none()) else {
+        if storage::volume_name(claim).is_some() {
+            return Ok(false);
+        }
+        let Some(class) = class else {
             return Ok(false);
         };
+
         let terms = csi::with_driver(storage::allowed_terms(&class), &class.provisioner);
         let annotations = claim.metadata.annotations.get_or_insert_default();
         let selected = annotations.entry(SELECTED_NODE_ANNOTATION.to_owned());
@@ -243,7 +251,10 @@ impl ClaimingTask<'_> {
         if staged.exists(&volume_key(&name)) || staged.exists(&persistent_volume_key(&name)) {
             return Err(format!("cannot be provisioned, because {name} exists"));
         }
-        let access_modes = claim.spec.as_ref().and_then(|it| it.access_modes.clone());
+        let access_modes = claim
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.access_modes.clone());
         let mut modes = access_modes.iter().flatten();
         let spec = VolumeSpec {
             agent: self.agent.to_owned(),
@@ -295,7 +306,7 @@ impl ClaimingTask<'_> {
         let is_block = storage::is_block_volume(&spec);
         let local = spec.local.as_ref();
         let may_be_disk =
-            local.is_some_and(|it| it.fs_type.is_some() || it.path.starts_with("/dev/"));
+            local.is_some_and(|local| local.fs_type.is_some() || local.path.starts_with("/dev/"));
         if let Some(name) = storage::local_volume_name(volume) {
             let data = staged.peek::<VolumeObject>(&volume_key(name));
             data.filter(|data| data.spec.agent == self.agent)

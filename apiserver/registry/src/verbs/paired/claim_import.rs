@@ -39,8 +39,9 @@ pub fn prepare(
     unbind_if_agent_deleted(staged, context, namespace, name);
     let key = claim_key(namespace, name);
     let claim = read::<PersistentVolumeClaim>(staged, &key);
-    let claim = claim.filter(|it| storage::awaits_import(it) && storage::volume_name(it).is_none());
-    let Some(mut claim) = claim.filter(|it| has_local_class(staged, it)) else {
+    let claim = claim
+        .filter(|claim| storage::awaits_import(claim) && storage::volume_name(claim).is_none());
+    let Some(mut claim) = claim.filter(|claim| has_local_class(staged, claim)) else {
         return Ok(());
     };
     remove_annotation(&mut claim.metadata, IMPORT_AGENT_ANNOTATION);
@@ -160,9 +161,11 @@ fn claims_used_with(staged: &StagedTxn, namespace: &str, name: &str) -> BTreeSet
     let all = staged.keys(&keys::object(GROUP, "tasks", Some(namespace), ""));
     let mut found = BTreeSet::new();
     for task in all.iter().filter_map(|key| staged.peek::<Task>(key)) {
-        let state = task.status.map_or(TaskState::Pending, |it| it.state);
+        let state = task
+            .status
+            .map_or(TaskState::Pending, |status| status.state);
         let volumes = task.spec.volumes.into_iter();
-        let claims = volumes.filter_map(|it| Some(it.persistent_volume_claim?.claim_name));
+        let claims = volumes.filter_map(|volume| Some(volume.persistent_volume_claim?.claim_name));
         let claims = BTreeSet::from_iter(claims);
         if claims.contains(name) && (!state.is_terminal() || state == TaskState::GoneByOperator) {
             found.extend(claims);

@@ -24,7 +24,7 @@ pub fn unmarked(view: &StoreView) -> Vec<Bytes> {
     let is_unmarked = |item: &KvItem| {
         let json = str::from_utf8(object::stored_json(item)).unwrap_or_default();
         let is_marked = json.contains("\"ownerReferences\"");
-        !is_marked && ObjectText::split(item).is_some_and(|it| it.has_spec_field("pod"))
+        !is_marked && ObjectText::split(item).is_some_and(|text| text.has_spec_field("pod"))
     };
     let tasks = keys::resource_prefix(GROUP, "tasks");
     let volumes = volume_key("");
@@ -61,7 +61,8 @@ pub(super) fn mark_volume(staged: &mut StagedTxn, name: &str) -> Option<()> {
     let mut data: VolumeObject = read(staged, &key)?;
     let before = data.metadata.clone();
     let volume = read::<PersistentVolume>(staged, &persistent_volume_key(name));
-    let volume = volume.filter(|it| it.annotations().contains_key(PROVISIONED_BY_ANNOTATION));
+    let volume =
+        volume.filter(|volume| volume.annotations().contains_key(PROVISIONED_BY_ANNOTATION));
     if volume.is_some()
         && staged
             .view()

@@ -38,7 +38,9 @@ pub fn sync(
         Some(agent) => Some(codec::from_value(&agent).map_err(StatusError::internal)?),
         None => None::<Agent>,
     };
-    if let Some(written) = stored.as_ref().filter(|_| staged.is_written(&node_key)) {
+    if staged.is_written(&node_key)
+        && let Some(written) = stored.as_ref()
+    {
         let is_new = written.metadata.resource_version.is_none();
         let agent = agent.get_or_insert_with(|| Agent {
             metadata: new_metadata(context, None, name),
@@ -135,16 +137,20 @@ fn sync_csi_node(
     (agent, node): (&Agent, &Node),
 ) {
     let plugins = agent.status.iter().flat_map(|status| &status.csi_plugins);
-    let drivers = Vec::from_iter(plugins.filter(|it| it.registered).filter_map(|plugin| {
-        Some(CSINodeDriver {
-            name: plugin.driver.clone(),
-            node_id: plugin.node_id.clone()?,
-            topology_keys: Some(plugin.topology.keys().cloned().collect()),
-            allocatable: plugin
-                .max_volumes
-                .map(|count| VolumeNodeResources { count: Some(count) }),
-        })
-    }));
+    let drivers = Vec::from_iter(
+        plugins
+            .filter(|plugin| plugin.registered)
+            .filter_map(|plugin| {
+                Some(CSINodeDriver {
+                    name: plugin.driver.clone(),
+                    node_id: plugin.node_id.clone()?,
+                    topology_keys: Some(plugin.topology.keys().cloned().collect()),
+                    allocatable: plugin
+                        .max_volumes
+                        .map(|count| VolumeNodeResources { count: Some(count) }),
+                })
+            }),
+    );
     // An attacher needs the id of a node whose plugin is restarting.
     if drivers.is_empty() {
         return;

@@ -95,7 +95,7 @@ pub fn sync(
     if value != stored.value || staged.is_written(&pod_key) {
         staged.put_encoded(&pod_key, value);
     }
-    if let Some(copy) = copy.filter(|_| is_new_pair) {
+    if is_new_pair && let Some(copy) = copy {
         copy.share(staged, (&pod_key, &task_key));
     }
     if is_stopped && pod.metadata.finalizers.as_ref().is_none_or(Vec::is_empty) {
@@ -257,14 +257,13 @@ fn reassign(
         let name = spec.scheduler_name.as_deref();
         name.is_some_and(|name| name != DEFAULT_SCHEDULER)
     };
-    let Some(spec) = pod
-        .spec
-        .as_ref()
-        .filter(names_scheduler)
-        .filter(|_| is_pending)
-    else {
+    if !is_pending {
+        return Ok(false);
+    }
+    let Some(spec) = pod.spec.as_ref().filter(names_scheduler) else {
         return Ok(false);
     };
+
     let is_external = spec.scheduler_name.as_ref() == Some(&task.spec.framework);
     match pod_framework::choose(staged, context, pod) {
         Ok(name) if is_external != (spec.scheduler_name.as_ref() == Some(&name)) => {
@@ -298,12 +297,14 @@ fn update_status(
 /// Starts to delete a Pod whose Task the controllers have evicted, because a Pod never moves.
 /// Returns true if it did.
 fn start_eviction(pod: &mut Pod, task: &mut Task, context: &WriteContext<'_>) -> bool {
+    if pod.metadata.deletion_timestamp.is_some() {
+        return false;
+    }
     let run = task
         .status
         .as_ref()
         .filter(|run| lifecycle::is_evicted(run));
-    let eviction = run.and_then(|run| run.eviction.as_ref());
-    let Some(eviction) = eviction.filter(|_| pod.metadata.deletion_timestamp.is_none()) else {
+    let Some(eviction) = run.and_then(|run| run.eviction.as_ref()) else {
         return false;
     };
     let reason = match &*eviction.reason {

@@ -51,7 +51,9 @@ pub(super) fn check_writes(staged: &StagedTxn) -> Result<(), StatusError> {
             let resource = GroupResource::new(GROUP, BLOCKS);
             return Err(StatusError::forbidden(&resource, parts.name, text));
         }
-        if let Some(object) = object.filter(|_| parts.plural == NETWORKS) {
+        if parts.plural == NETWORKS
+            && let Some(object) = object
+        {
             let network = codec::from_value::<PodNetwork>(object).map_err(StatusError::internal)?;
             check_network(staged, parts.name, &network.spec).map_err(|cause| {
                 StatusError::invalid(GROUP, "PodNetwork", parts.name, vec![cause])
@@ -81,7 +83,7 @@ fn check_network(staged: &StagedTxn, name: &str, spec: &PodNetworkSpec) -> Resul
         let Some(PodBlock { spec: block, .. }) = staged.peek(&key) else {
             continue;
         };
-        let is_kept = |own| range.has_block(spec.block_prefix, own);
+        let is_kept = |cidr| range.has_block(spec.block_prefix, cidr);
         if !block.cidr.parse().is_ok_and(is_kept) {
             return Err(invalid(&format!(
                 "agent {} has {}, which would not be a /{} block of this range; delete that Agent first",
@@ -191,10 +193,10 @@ fn claim_block(
 fn block_state(status: &AgentStatus) -> Option<PodBlockState> {
     let mut abilities = status.abilities.iter().flatten();
     abilities.find(|name| *name == NETWORK_PROBES)?;
-    let has_own_fault = status.conditions.iter().any(|one| {
-        one.kind == NETWORK_DEGRADED
-            && one.status == "True"
-            && one.reason.as_deref() != Some(PEER_UNREACHABLE)
+    let has_own_fault = status.conditions.iter().any(|condition| {
+        condition.kind == NETWORK_DEGRADED
+            && condition.status == "True"
+            && condition.reason.as_deref() != Some(PEER_UNREACHABLE)
     });
     Some(match status.phase {
         AgentPhase::Registering | AgentPhase::Unreachable => PodBlockState::Unreachable,

@@ -33,7 +33,10 @@ pub(super) fn choose(
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     if let Some(name) = pod.spec.as_ref().and_then(other_scheduler) {
         let key = keys::object(GROUP, "frameworks", Some(namespace), name);
-        if staged.peek(&key).is_some_and(|own| launches_pods(&own)) {
+        if staged
+            .peek(&key)
+            .is_some_and(|framework| launches_pods(&framework))
+        {
             return Ok(name.to_owned());
         }
         // A framework that appears later takes only the Pods that are stored by then.

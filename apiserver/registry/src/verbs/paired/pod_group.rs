@@ -39,9 +39,13 @@ impl PodGroup {
 
 /// Updates the gang of a pending Pod's Task from its PodGroup. Returns true if that changes it.
 pub(super) fn assign(staged: &mut StagedTxn, pod: &Pod, task: &mut TaskSpec) -> bool {
-    let Some(settings) = task.pod.as_mut().filter(|_| task.agent.is_none()) else {
+    if task.agent.is_some() {
+        return false;
+    }
+    let Some(settings) = task.pod.as_mut() else {
         return false;
     };
+
     // Stoa's own annotations go first.
     if settings
         .gang

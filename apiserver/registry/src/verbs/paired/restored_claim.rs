@@ -37,7 +37,7 @@ pub(super) fn bind(staged: &mut StagedTxn, key: &Bytes) -> Option<()> {
     // An administrator may have given the volume to another claim.
     let is_wanted = claim_key_of(&volume).as_ref() == Some(key)
         && claim.metadata.deletion_timestamp.is_none()
-        && storage::volume_name(&claim).is_none_or(|own| own == name)
+        && storage::volume_name(&claim).is_none_or(|bound_to| bound_to == name)
         && !storage::are_bound(&claim, &volume)
         && storage::local_size(&claim).is_ok();
     is_wanted.then(|| {

@@ -22,15 +22,17 @@ pub(super) fn bind(staged: &mut StagedTxn, key: &Bytes) -> Option<()> {
     let original = original_uid(&claim)?;
     // Later the claim may have had newer data than that volume.
     let before = stored::<PersistentVolumeClaim>(staged, key);
-    if before.is_some_and(|it| original_uid(&it) == Some(original)) {
+    if before.is_some_and(|old_claim| original_uid(&old_claim) == Some(original)) {
         return None;
     }
     let all = staged.keys(&keys::resource_prefix("", PERSISTENT_VOLUMES));
     let latest = all
         .iter()
         .filter_map(|key| staged.peek::<PersistentVolume>(key))
-        .filter(|it| is_retained_from(it, original) && fits(it, &claim) && is_usable(staged, it))
-        .max_by_key(|it| it.status.as_ref()?.last_phase_transition_time.clone())?;
+        .filter(|volume| {
+            is_retained_from(volume, original) && fits(volume, &claim) && is_usable(staged, volume)
+        })
+        .max_by_key(|volume| volume.status.as_ref()?.last_phase_transition_time.clone())?;
     let latest_key = persistent_volume_key(&latest.name_any());
     let mut volume = read(staged, &latest_key)?;
     storage::bind(&mut claim, &mut volume);
@@ -42,12 +44,13 @@ pub(super) fn bind(staged: &mut StagedTxn, key: &Bytes) -> Option<()> {
 
 /// Copies the uid of a claim's original to its bound volume, where the next restore of that backup finds it.
 pub(super) fn record_original(volume: &mut PersistentVolume, claim: &PersistentVolumeClaim) {
-    match original_uid(claim).filter(|_| !storage::awaits_import(claim)) {
-        Some(uid) => {
-            let annotations = volume.annotations_mut();
-            annotations.insert(RESTORED_FROM_ANNOTATION.to_owned(), uid.to_owned());
-        }
-        None => remove_annotation(&mut volume.metadata, RESTORED_FROM_ANNOTATION),
+    if !storage::awaits_import(claim)
+        && let Some(uid) = original_uid(claim)
+    {
+        let annotations = volume.annotations_mut();
+        annotations.insert(RESTORED_FROM_ANNOTATION.to_owned(), uid.to_owned());
+    } else {
+        remove_annotation(&mut volume.metadata, RESTORED_FROM_ANNOTATION);
     }
 }
 
@@ -57,7 +60,10 @@ fn original_uid(object: &impl ResourceExt) -> Option<&str> {
 }
 
 fn is_retained_from(volume: &PersistentVolume, original: &str) -> bool {
-    let phase = volume.status.as_ref().and_then(|it| it.phase.as_deref());
+    let phase = volume
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
     let last_claim = storage::claim_ref(volume).and_then(|to| to.uid.as_deref());
     phase == Some("Released")
         && deleting_provisioner(volume).is_none()
@@ -89,7 +95,7 @@ fn is_usable(staged: &StagedTxn, volume: &PersistentVolume) -> bool {
             let name = node.name_any();
             terms
                 .iter()
-                .any(|it| matches_node(it, &name, node.labels()))
+                .any(|term| matches_node(term, &name, node.labels()))
         })
     })
 }

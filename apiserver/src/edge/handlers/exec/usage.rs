@@ -99,7 +99,10 @@ pub(crate) async fn measure(
 /// The agent on which a task runs, if it does.
 fn running_agent(task: &Value) -> Option<&str> {
     let state = codec::from_value::<TaskState>(task.pointer("/status/state")?).ok()?;
-    agent_proxy::str_at(task, "/status/agent").filter(|_| state.is_active())
+    if !state.is_active() {
+        return None;
+    }
+    agent_proxy::str_at(task, "/status/agent")
 }
 
 /// Restricts an agent's usage to one namespace. Returns `None` if nothing is left.

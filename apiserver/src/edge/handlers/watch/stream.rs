@@ -229,8 +229,11 @@ impl WatchBody {
             self.schedule_bookmark(now);
             self.timer = None;
             // A watch that is behind gets the revision of its last event.
-            let taken = subscription.taken_revision().filter(|_| pending.is_empty());
-            self.sent_revision = self.sent_revision.max(taken.unwrap_or(0));
+            if pending.is_empty()
+                && let Some(taken) = subscription.taken_revision()
+            {
+                self.sent_revision = self.sent_revision.max(taken);
+            }
             let chunk = self.encoder.bookmark(self.sent_revision, false);
             self.phase = WatchPhase::Live {
                 subscription,

@@ -127,7 +127,7 @@ impl StreamTask {
         let (mut head, body) = response.into_parts();
         let headers = &mut head.headers;
         let is_empty = body.is_end_stream();
-        if let Some(length) = body.size_hint().exact().filter(|_| !is_empty) {
+        if !is_empty && let Some(length) = body.size_hint().exact() {
             let length = || HeaderValue::from(length);
             headers.entry(header::CONTENT_LENGTH).or_insert_with(length);
         }

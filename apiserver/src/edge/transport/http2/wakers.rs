@@ -45,8 +45,11 @@ impl ReadyList {
         let mut ready = self.lock();
         ready.streams.push(stream);
         // The task takes all ids at once, so only the first one needs to wake it.
-        let wakes = ready.streams.len() == 1;
-        let connection = ready.connection.clone().filter(|_| wakes);
+        if ready.streams.len() > 1 {
+            return;
+        }
+
+        let connection = ready.connection.clone();
         drop(ready);
         if let Some(connection) = connection {
             connection.wake();

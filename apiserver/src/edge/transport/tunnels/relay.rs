@@ -295,7 +295,9 @@ pub(crate) async fn handle(
     let tunnels = context.agents.tunnels.entry(agent);
     let wait = Duration::from_secs(info.params.timeout_seconds.unwrap_or_default());
     let upgrade = ProtocolUpgrade::from_request(TUNNEL_PROTOCOL, &request);
-    if let Some(upgrade) = upgrade.filter(|_| !wait.is_zero() || tunnels.has_idle()) {
+    if let Some(upgrade) = upgrade
+        && (!wait.is_zero() || tunnels.has_idle())
+    {
         let wait = wait.clamp(REPLACEMENT_TIMEOUT, SEARCH_TIMEOUT);
         let claim = timeout(wait, tunnels.claim());
         if let Some(Ok(Ok(tunnel))) = context.shutdown.run_until_cancelled(claim).await {

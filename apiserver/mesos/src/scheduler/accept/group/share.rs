@@ -29,9 +29,8 @@ pub(super) fn inherit(task: &mut TaskSpec, info: &TaskInfo, executor: &TaskSpec)
             if let Some(source) = &mut volume.sandbox {
                 source.parent = true;
             }
-            if let Some(theirs) = executor
-                .mesos_container()
-                .filter(|_| volume.secret.is_some())
+            if volume.secret.is_some()
+                && let Some(theirs) = executor.mesos_container()
             {
                 let own = task
                     .mesos

@@ -77,10 +77,13 @@ fn update_queues(staged: &mut StagedTxn, key: &Bytes, wanted: &BTreeSet<SharedNa
                 granted.insert(object_key(claim));
             }
         }
-        match queue.claims.is_empty() {
-            _ if queue == before => {}
-            true => staged.remove(&queue_key),
-            false => staged.put(&queue_key, json!(queue)),
+        if queue == before {
+            continue;
+        }
+        if queue.claims.is_empty() {
+            staged.remove(&queue_key);
+        } else {
+            staged.put(&queue_key, json!(queue));
         }
     }
     granted.remove(key);

@@ -25,7 +25,7 @@ pub(super) fn complete(staged: &mut StagedTxn, agent: &str, name: &str, bytes: i
     let (key, mut claim) = awaiting_claim(staged, &volume)?;
     let status = claim.status.as_mut()?;
     let conditions = status.conditions.as_mut()?;
-    conditions.retain(|one| ![RESIZE_PENDING, "Resizing"].contains(&&*one.type_));
+    conditions.retain(|condition| ![RESIZE_PENDING, "Resizing"].contains(&&*condition.type_));
     status.conditions.take_if(|all| all.is_empty());
     (status.capacity, status.allocated_resource_statuses) = (volume.capacity, None);
     put(staged, &key, &claim);

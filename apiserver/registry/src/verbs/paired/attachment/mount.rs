@@ -41,7 +41,11 @@ pub(super) fn plan(
     let (namespace, ..) = task;
     let task = active_task(staged, agent, task);
     let task = task.ok_or("the task does not run on this agent")?;
-    let volume = task.spec.volumes.iter().find(|one| one.name == volume);
+    let volume = task
+        .spec
+        .volumes
+        .iter()
+        .find(|declared| declared.name == volume);
     let volume = volume.ok_or("the task has no such volume")?;
     let (mut access, driver) = match &volume.csi {
         Some(source) => inline(staged, source, namespace)?,
@@ -89,7 +93,7 @@ fn driver_spec(staged: &StagedTxn, driver: &str, mode: &str) -> Result<CSIDriver
     let spec = found.map(|found| found.spec).unwrap_or_default();
     let is_supported = match spec.volume_lifecycle_modes.as_deref().unwrap_or_default() {
         [] => mode == "Persistent",
-        modes => modes.iter().any(|one| one == mode),
+        modes => modes.iter().any(|supported| supported == mode),
     };
     let problem = || format!("no CSIDriver {driver} has {mode} in its volumeLifecycleModes");
     is_supported.then_some(spec).ok_or_else(problem)
@@ -132,7 +136,7 @@ fn persistent(
     let data = read::<VolumeObject>(staged, &volume_key(name));
     let is_deleted = data
         .as_ref()
-        .is_some_and(|it| it.metadata.deletion_timestamp.is_some());
+        .is_some_and(|data| data.metadata.deletion_timestamp.is_some());
     let status = data.and_then(|data| data.status).unwrap_or_default();
     let volume = read::<PersistentVolume>(staged, &persistent_volume_key(name));
     let volume = volume
@@ -175,13 +179,16 @@ fn without_driver(
     volume: PersistentVolumeSpec,
 ) -> Result<CsiVolumeAccess, String> {
     let node = staged.peek::<Node>(&keys::object("", "nodes", None, agent));
-    let labels = node.and_then(|it| it.metadata.labels).unwrap_or_default();
+    let labels = node
+        .and_then(|node| node.metadata.labels)
+        .unwrap_or_default();
     let required = volume
         .node_affinity
         .as_ref()
-        .and_then(|it| it.required.as_ref());
-    let is_reached = |it: &NodeSelector| {
-        it.node_selector_terms
+        .and_then(|affinity| affinity.required.as_ref());
+    let is_reached = |selector: &NodeSelector| {
+        selector
+            .node_selector_terms
             .iter()
             .any(|term| matches_node(term, agent, &labels))
     };

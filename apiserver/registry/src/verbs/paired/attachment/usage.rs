@@ -28,9 +28,11 @@ pub(super) fn record(
     }
     // A volume that nobody can write is often full by design.
     let is_writable = *claim.spec.as_ref()?.access_modes.as_ref()? != ["ReadOnlyMany"];
-    let message = message
-        .filter(|_| is_writable)
-        .map(|text| text.chars().take(MESSAGE_CHARS_MAX).collect());
+    let message = if is_writable {
+        message.map(|text| text.chars().take(MESSAGE_CHARS_MAX).collect())
+    } else {
+        None
+    };
     let status = claim.status.as_mut()?;
     let before = status.conditions.take().unwrap_or_default();
     let mut after = before.clone();
