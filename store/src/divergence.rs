@@ -129,10 +129,14 @@ fn compare_at(
 ) -> DigestComparison {
     let majority = voters.len() / 2 + 1;
     let holders = |digest: u128| {
-        let others = held.iter().filter(|(_, theirs)| **theirs == digest);
-        let me = std::iter::once(me).filter(|_| digest == local);
-        let all = others.map(|(id, _)| *id).chain(me);
-        all.filter(|id| voters.contains(id)).count()
+        let others = held
+            .iter()
+            .filter(|(_, theirs)| **theirs == digest)
+            .map(|(id, _)| *id)
+            .filter(|id| voters.contains(id))
+            .count();
+        let counts_itself = digest == local && voters.contains(&me);
+        others + usize::from(counts_itself)
     };
     let differing = held.iter().filter(|(_, theirs)| **theirs != local);
     let others: BTreeMap<NodeId, u128> = differing.map(|(id, digest)| (*id, *digest)).collect();

@@ -18,9 +18,13 @@ impl ScopeSizes {
 
     /// Records that an item has changed its size. An absent item has the size 0.
     pub(crate) fn resize(&mut self, key: &[u8], before: usize, after: usize) {
-        let Some(scope) = scope_of(key).filter(|_| before != after) else {
+        if before == after {
+            return;
+        }
+        let Some(scope) = scope_of(key) else {
             return;
         };
+
         let Some(total) = self.0.get_mut(scope) else {
             self.0.insert(scope.into(), after);
             return;
@@ -34,7 +38,10 @@ impl ScopeSizes {
 
 fn scope_of(key: &[u8]) -> Option<&[u8]> {
     let mut segments = key.splitn(5, |byte| *byte == b'/');
-    segments.nth(3).filter(|_| segments.next().is_some())
+    let scope = segments.nth(3)?;
+    // The segment is a scope only if another one follows it.
+    let _rest = segments.next()?;
+    Some(scope)
 }
 
 #[cfg(test)]

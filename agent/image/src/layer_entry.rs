@@ -26,7 +26,10 @@ impl LayerEntry {
     /// The reason why the path is not allowed in an image.
     pub(crate) fn from_path(path: &Path) -> Result<Self, &'static str> {
         let path = normalize_path(path)?;
-        let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
+        let Some(dir) = path.parent() else {
+            return Ok(Self::File(path));
+        };
+        let Some(name) = path.file_name() else {
             return Ok(Self::File(path));
         };
         let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") else {

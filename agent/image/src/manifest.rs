@@ -111,12 +111,14 @@ fn supported_entries(entries: Vec<OciIndexEntry>) -> Result<Vec<OciDescriptor>, 
             OciIndexEntry::Other { digest } => other = Some(digest),
         }
     }
-    match other.filter(|_| supported.is_empty()) {
-        Some(digest) => Err(ImageErrorKind::Malformed(format!(
+    if supported.is_empty()
+        && let Some(digest) = other
+    {
+        return Err(ImageErrorKind::Malformed(format!(
             "its index has no valid entry with a sha256 digest, only {digest:?}"
-        ))),
-        None => Ok(supported),
+        )));
     }
+    Ok(supported)
 }
 
 #[derive(Deserialize)]

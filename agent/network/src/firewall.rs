@@ -110,8 +110,10 @@ impl ForeignTable {
     }
 
     fn rule_position(&self, chain: &ForeignChain) -> Option<usize> {
+        if !self.can_edit(chain) {
+            return None;
+        }
         self.default_position(chain)
-            .filter(|_| self.can_edit(chain))
     }
 
     /// Returns a chain's rules without those of agents.
@@ -135,7 +137,10 @@ impl ForeignTable {
     /// Returns the effect of each rule. A jump has the effect of its chain.
     fn effects(&self, chain: &str, jumps_left: u8) -> Vec<RuleEffect> {
         let resolve = |rule: &ForeignRule| {
-            let (RuleEffect::Jump(target), 1..) = (&rule.effect, jumps_left) else {
+            if jumps_left == 0 {
+                return rule.effect.clone();
+            }
+            let RuleEffect::Jump(target) = &rule.effect else {
                 return rule.effect.clone();
             };
             let inner = self.effects(target, jumps_left - 1);
@@ -152,7 +157,11 @@ impl ForeignTable {
     }
 
     fn edits(&self, chain: &ForeignChain, agent: &str, is_wanted: bool) -> Vec<RuleEdit> {
-        let mut missing = self.rule_position(chain).filter(|_| is_wanted);
+        let mut missing = if is_wanted {
+            self.rule_position(chain)
+        } else {
+            None
+        };
         let mut edits = Vec::new();
         let mut position = 0;
         for rule in self.rules.get(&chain.name).into_iter().flatten() {

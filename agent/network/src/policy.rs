@@ -178,7 +178,11 @@ impl PolicyTable {
             let rules: Vec<_> = rules.collect();
             for (address, target) in &selected {
                 let chain = self.chains.entry((direction, *address)).or_default();
-                let own = Some(*target).filter(|_| direction == TrafficDirection::Ingress);
+                let own = if direction == TrafficDirection::Ingress {
+                    Some(*target)
+                } else {
+                    None
+                };
                 chain.extend(rules.iter().flat_map(|rule| rule.allowed(own)));
             }
         }

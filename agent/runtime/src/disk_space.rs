@@ -67,11 +67,13 @@ pub fn imminent_exhaustion(
 /// at most 2 GB or creates 100,000 files a second.
 pub fn safe_ms(stats: FilesystemStats, threshold: DiskThreshold) -> u64 {
     let threshold = threshold.capped_for(stats);
-    let for_inodes =
-        Some(stats.free_inodes.saturating_sub(threshold.inodes) / 100).filter(|_| stats.inodes > 0);
-    for_inodes
-        .unwrap_or(u64::MAX)
-        .min(stats.free_bytes.saturating_sub(threshold.bytes) / 2_000_000)
+    let for_bytes = stats.free_bytes.saturating_sub(threshold.bytes) / 2_000_000;
+    if stats.inodes == 0 {
+        return for_bytes;
+    }
+
+    let for_inodes = stats.free_inodes.saturating_sub(threshold.inodes) / 100;
+    for_inodes.min(for_bytes)
 }
 
 /// What the disk is short of.

@@ -116,10 +116,10 @@ impl PlanContext<'_> {
     /// Returns the unprivileged user of the task's Kubernetes namespace, if this process runs as
     /// that user.
     fn namespace_user(&self) -> Option<&NamespaceUser> {
-        self.spec
-            .namespace_user
-            .as_ref()
-            .filter(|_| self.image.is_none())
+        if self.image.is_some() {
+            return None;
+        }
+        self.spec.namespace_user.as_ref()
     }
 
     fn plan(&self, features: &HostFeatures) -> Result<ProcessPlan, String> {
@@ -130,7 +130,11 @@ impl PlanContext<'_> {
         let steps = self.steps(&mut privileges, &working_dir, features)?;
         let command = self.command(&env)?;
         let own_pids = self.has_init_process(&command);
-        let mesos = self.spec.mesos.as_ref().filter(|_| container.name == MAIN);
+        let mesos = if container.name == MAIN {
+            self.spec.mesos.as_ref()
+        } else {
+            None
+        };
         Ok(ProcessPlan {
             name: container.name.clone(),
             role: self.container.role,
@@ -138,14 +142,14 @@ impl PlanContext<'_> {
             working_dir,
             steps,
             own_pids,
-            pid_namespace: self.pid_namespace().filter(|_| !own_pids),
+            pid_namespace: if own_pids { None } else { self.pid_namespace() },
             limits: self.own_limits(privileges.privileged),
             stop_signal: self.stop_signal()?,
             restart: self.pod.restart_rules(self.container).policy,
             hooks: self.hooks()?,
             origin: PlanOrigin::default(),
             argv0: mesos.and_then(|run| run.argv0.clone()),
-            terminal: self.mesos_settings().and_then(|own| own.terminal),
+            terminal: self.mesos_settings().and_then(|settings| settings.terminal),
             // An image's program that is process 1 stops its own children, as under a kubelet.
             stops_children: own_pids || self.image.is_none(),
             env,

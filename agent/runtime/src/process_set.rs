@@ -207,8 +207,8 @@ impl ProcessSet {
     pub(crate) fn wake_ms(&self) -> Option<u64> {
         let times = self.slots.iter().filter_map(|slot| match slot.state {
             SlotState::Alive { .. } => slot.kill_due_ms().or(self.stop_deadline_ms),
-            SlotState::BackingOff { until_ms } => Some(until_ms).filter(|_| slot.has_plan()),
-            SlotState::New | SlotState::Done => None,
+            SlotState::BackingOff { until_ms } if slot.has_plan() => Some(until_ms),
+            SlotState::BackingOff { .. } | SlotState::New | SlotState::Done => None,
         });
         times.chain(self.restart_all_due_ms()).min()
     }
@@ -235,9 +235,12 @@ impl ProcessSet {
         let is_main = |slot: &ProcessSlot| slot.role() == ContainerRole::Main;
         let counts = |slot: &ProcessSlot| is_main(slot) || slot.role() == ContainerRole::Init;
         let slots = || self.slots.iter();
-        let have_run = slots().all(|one| !is_main(one) || one.number.is_some());
-        let failed = slots().position(|one| counts(one) && one.has_failed);
-        failed.or(slots().position(is_main).filter(|_| have_run))
+        let have_run = slots().all(|slot| !is_main(slot) || slot.number.is_some());
+        let failed = slots().position(|slot| counts(slot) && slot.has_failed);
+        if !have_run {
+            return failed;
+        }
+        failed.or(slots().position(is_main))
     }
 
     /// Whether all main containers have exited, or a failure ends the run.
@@ -277,8 +280,11 @@ impl ProcessSet {
     fn restart_all_due_ms(&self) -> Option<u64> {
         let is_left =
             |slot: &ProcessSlot| slot.is_alive() && slot.role() != ContainerRole::Ephemeral;
-        self.restart_all_ms
-            .filter(|_| !self.slots.iter().any(is_left))
+        let due_ms = self.restart_all_ms?;
+        if self.slots.iter().any(is_left) {
+            return None;
+        }
+        Some(due_ms)
     }
 
     /// Begins the stops of single containers.
@@ -339,7 +345,9 @@ impl ProcessSet {
                     EarlyPreStop::Running => None,
                     EarlyPreStop::Exited => Some(ProcessAction::Signal(index)),
                 };
-                actions.extend(action.filter(|_| !is_late));
+                if !is_late {
+                    actions.extend(action);
+                }
             } else if slot.has_early_pre_stop
                 && slot.instance.is_running
                 && hook == EarlyPreStop::NotStarted

@@ -95,11 +95,14 @@ pub(crate) fn explain(
     } else {
         NOT_EXECUTABLE
     };
-    let windows = crlf_script_error(program, &failure.file, &failure.head);
-    let message = windows.filter(|_| failure.is_interpreter_missing);
+    if failure.is_interpreter_missing
+        && let Some(message) = crlf_script_error(program, &failure.file, &failure.head)
+    {
+        return (code, message);
+    }
     (
         code,
-        message.unwrap_or_else(|| format!("cannot run {program:?}: {}", failure.reason(place))),
+        format!("cannot run {program:?}: {}", failure.reason(place)),
     )
 }
 

@@ -153,7 +153,7 @@ impl FetchSpec {
     fn new(task: &Task, request: &Resources, limits: &Resources) -> Self {
         let bytes = |from: &Resources| Some(from.get(DISK).floor()).filter(|bytes| *bytes > 0);
         let is_mesos = task.spec.mesos.is_some();
-        let requested = bytes(request).filter(|_| !is_mesos);
+        let requested = if is_mesos { None } else { bytes(request) };
         Self {
             uris: task.spec.uris.clone(),
             bytes_max: bytes(limits).or(requested),
@@ -375,7 +375,7 @@ impl RunSpec {
     /// Raises the run's time limit, if it has a shorter one. Returns true if it did.
     pub fn extend_run(&mut self, limit_ms: Option<u64>) -> bool {
         let is_longer = self.run_max_ms().is_some() && self.run_max_ms() < limit_ms;
-        if let Some(run) = self.container_spec.as_mut().filter(|_| is_longer) {
+        if is_longer && let Some(run) = self.container_spec.as_mut() {
             run.run_max_ms = limit_ms;
         }
         is_longer

@@ -46,7 +46,11 @@ pub(crate) fn frontends(service: &JoinedService, node_ip: IpAddr) -> BTreeSet<Pr
         let balanced = &route.frontend.load_balancer_ips;
         let external = route.frontend.external_ips.iter();
         let external = external.filter(|ip| !balanced.contains(ip));
-        let health = route.frontend.health_check_node_port.filter(|_| index == 0);
+        let health = if index == 0 {
+            route.frontend.health_check_node_port
+        } else {
+            None
+        };
         let mut add = |kind, addresses: &mut dyn Iterator<Item = SocketAddr>| {
             all.extend(addresses.map(|address| ProxyFrontend {
                 address,

@@ -148,12 +148,16 @@ impl SliceRecord {
         };
         let service = slice.labels().get(SERVICE_NAME_LABEL);
         // The server checks addresses against the slice's type, so other types must not be parsed.
-        let endpoints = slice.endpoints.iter().flatten();
-        let endpoints = endpoints.filter(|_| slice.address_type == "IPv4");
+        let hosts = if slice.address_type == "IPv4" {
+            let endpoints = slice.endpoints.iter().flatten();
+            endpoints.filter_map(host).map(Arc::new).collect()
+        } else {
+            Vec::new()
+        };
         Self {
             service: service.cloned().unwrap_or_default(),
             ports: slice.ports.iter().flatten().filter_map(port).collect(),
-            hosts: endpoints.filter_map(host).map(Arc::new).collect(),
+            hosts,
         }
     }
 }
@@ -188,8 +192,12 @@ fn frontend(service: &core::Service, spec: &core::ServiceSpec, ip: Ipv4Addr) -> 
         .iter()
         .flat_map(|all| all.conditions.iter().flatten());
     let is_held = conditions.any(|condition| condition.type_ == EXTERNAL_IPS_HELD);
-    let external = spec.external_ips.iter().flatten().filter(|_| !is_held);
-    let mut external_ips: Vec<Ipv4Addr> = external.filter_map(|text| text.parse().ok()).collect();
+    let mut external_ips: Vec<Ipv4Addr> = if is_held {
+        Vec::new()
+    } else {
+        let external = spec.external_ips.iter().flatten();
+        external.filter_map(|text| text.parse().ok()).collect()
+    };
     let mut load_balancer_ips = load_balancer_ips(service);
     for awaited in SharedName::awaited_by(&service.metadata) {
         match awaited {

@@ -231,7 +231,15 @@ impl RoutingTable {
             ServiceTarget::ClusterIp(_) | ServiceTarget::Headless => true,
             ServiceTarget::ExternalName(_) | ServiceTarget::Unallocated => false,
         };
-        let slices: Vec<&SliceRecord> = self.slices_of(id).filter(|_| has_endpoints).collect();
+        if !has_endpoints {
+            return Some(JoinedService {
+                record: Arc::clone(record),
+                hosts: Vec::new(),
+                routes: Vec::new(),
+            });
+        }
+
+        let slices: Vec<&SliceRecord> = self.slices_of(id).collect();
         let route = |port: &ServicePortSpec| ServicePortRoute {
             id: ServicePortId {
                 service: id.clone(),
@@ -244,11 +252,14 @@ impl RoutingTable {
             is_manual: record.is_manual,
             endpoints: self.endpoints(port, &slices),
         };
-        let ports = record.ports.iter().filter(|_| has_endpoints);
         Some(JoinedService {
             record: Arc::clone(record),
-            hosts: slices.iter().flat_map(|one| &one.hosts).cloned().collect(),
-            routes: ports.map(route).map(Arc::new).collect(),
+            hosts: slices
+                .iter()
+                .flat_map(|slice| &slice.hosts)
+                .cloned()
+                .collect(),
+            routes: record.ports.iter().map(route).map(Arc::new).collect(),
         })
     }
 

@@ -135,10 +135,8 @@ impl DevicePlugins {
                 .ok()
                 .flatten();
             has_had_gpus |= found > Some(0);
-            if let Err(error) = self
-                .publish(&agents, &agent, found.filter(|_| has_had_gpus))
-                .await
-            {
+            let gpus = if has_had_gpus { found } else { None };
+            if let Err(error) = self.publish(&agents, &agent, gpus).await {
                 debug!(error = %error_chain(&error), "cannot list the devices of plugins");
             }
             let _is_due = timeout(RESYNC_INTERVAL, self.has_changed.notified()).await;

@@ -86,7 +86,11 @@ pub(crate) fn seccomp_profiles(data_dir: &AgentDataDir) -> Option<PathBuf> {
 
 /// Returns the directory of the Pods' volumes, if it is this agent's and the agent may mount.
 pub(crate) fn pods(data_dir: &AgentDataDir) -> Option<PathBuf> {
-    own_dir(data_dir, "pods").filter(|_| host::features().mounts)
+    let dir = own_dir(data_dir, "pods")?;
+    if !host::features().mounts {
+        return None;
+    }
+    Some(dir)
 }
 
 fn own_dir(data_dir: &AgentDataDir, name: &str) -> Option<PathBuf> {

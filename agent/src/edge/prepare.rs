@@ -213,7 +213,10 @@ impl RunPreparer {
             let own = dir.join(name);
             let copied =
                 super::kubelet_dirs::seccomp_profiles(&self.data_dir).map(|dir| dir.join(name));
-            let file = copied.filter(|_| !own.exists()).unwrap_or(own);
+            let file = match copied {
+                Some(copied) if !own.exists() => copied,
+                _ => own,
+            };
             let text = fs::read_to_string(&file).map_err(|error| {
                 let file = file.display();
                 format!("cannot read the seccomp profile {file}: {error}")

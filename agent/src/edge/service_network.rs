@@ -159,7 +159,7 @@ impl ServiceNetwork {
     /// A process of the host gets the address of the agent's server, which needs no rules.
     fn api_variables(&self, uses_rules: bool) -> BTreeMap<String, String> {
         let mode = *self.mode.borrow();
-        let address = if let (ServiceMode::Rules(range), true) = (mode, uses_rules) {
+        let address = if uses_rules && let ServiceMode::Rules(range) = mode {
             format!("{}:443", range.address_at(API_OFFSET))
         } else {
             let server = self.servers.get().map(|servers| servers.current().url);

@@ -255,7 +255,12 @@ impl StreamingSession {
             }
         };
         // Only a disconnect leaves the command running. Dropping it kills it.
-        let detached = process.filter(|_| result.is_none());
+        let detached = if result.is_none() {
+            process
+        } else {
+            drop(process);
+            None
+        };
         let frame = result.and_then(|result| match self.protocol {
             // The SPDY tunnel has no channel for an exit status.
             tunnel::PROTOCOL => None,

@@ -181,8 +181,10 @@ impl ExecutorTask {
         before: &MesosTaskVersion,
         context: &mut ExecutorContext<'_>,
     ) {
-        let last = before.status().report.clone().filter(is_terminal_status);
-        let Some(status) = last.filter(|_| !self.object.state().is_terminal()) else {
+        if self.object.state().is_terminal() {
+            return;
+        }
+        let Some(status) = before.status().report.clone().filter(is_terminal_status) else {
             return;
         };
         let bytes = status.to_string().len();
@@ -249,7 +251,7 @@ impl ExecutorTask {
                 .back()
                 .is_some_and(|last| is_terminal_status(&last.status));
         let runs = self.is_launched && self.loss.is_none() && !has_ended;
-        if let Some(stream) = stream.filter(|_| runs) {
+        if runs && let Some(stream) = stream {
             let kill = event::kill(self.object.task_id(), self.grace_ms());
             context.send(stream, kill);
         }

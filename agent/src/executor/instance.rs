@@ -158,7 +158,10 @@ impl ExecutorInstance {
 
     /// Returns the ID of the executor's event stream, unless the executor is shutting down.
     fn active_stream(&self) -> Option<u64> {
-        self.stream.filter(|_| !self.is_shutting_down())
+        if self.is_shutting_down() {
+            return None;
+        }
+        self.stream
     }
 
     fn is_shutting_down(&self) -> bool {
@@ -199,10 +202,13 @@ impl ExecutorInstance {
         context: &mut ExecutorContext<'_>,
     ) {
         context.respond(call, ExecutorReply::Stream);
-        let (Some(object), false) = (self.object.clone(), self.is_shutting_down()) else {
-            context.send(call, event::without_body("SHUTDOWN"));
-            context.effects.push(Effect::Close(call));
-            return;
+        let object = match &self.object {
+            Some(object) if !self.is_shutting_down() => object.clone(),
+            _ => {
+                context.send(call, event::without_body("SHUTDOWN"));
+                context.effects.push(Effect::Close(call));
+                return;
+            }
         };
         self.close_stream(context);
         self.stream = Some(call);
@@ -217,8 +223,10 @@ impl ExecutorInstance {
         // If the backlog is full, skip the updates. The executor resends them when it next
         // subscribes.
         let is_full = self.check_accepting().is_some();
-        for status in updates.into_iter().filter(|_| !is_full) {
-            self.on_update(status, context);
+        if !is_full {
+            for status in updates {
+                self.on_update(status, context);
+            }
         }
         let tasks: BTreeSet<&str> = tasks.iter().map(String::as_str).collect();
         for id in self.ordered_task_ids() {
@@ -386,16 +394,19 @@ impl ExecutorInstance {
         now: EventTime,
     ) {
         self.backoff.on_response(version, response, now.ms);
-        if let (Some(message), ReportResponse::Stored { .. }) = (message, response) {
+        if let Some(message) = message
+            && let ReportResponse::Stored { .. } = response
+        {
             self.messages.on_stored(message);
         }
     }
 
     /// Returns the subscription deadline in milliseconds, if the executor has yet to subscribe.
     pub(super) fn subscribe_deadline_ms(&self) -> Option<u64> {
-        let waits = !self.has_subscribed && !self.is_shutting_down();
+        if self.has_subscribed || self.is_shutting_down() {
+            return None;
+        }
         self.running_since_ms
-            .filter(|_| waits)
             .map(|since_ms| since_ms + SUBSCRIBE_TIMEOUT_MS)
     }
 
@@ -404,7 +415,7 @@ impl ExecutorInstance {
         let is_due = self
             .subscribe_deadline_ms()
             .is_some_and(|at_ms| at_ms <= context.now.ms);
-        if let Some(object) = self.object.as_ref().filter(|_| is_due) {
+        if is_due && let Some(object) = self.object.as_ref() {
             context.effects.push(Effect::Stop(object.run.clone()));
             self.is_timed_out = true;
             self.reconcile_all(context);
@@ -424,9 +435,13 @@ impl ExecutorInstance {
 
     /// Returns the journal records that describe the executor and its tasks.
     pub(super) fn records(&self, key: &MesosTaskKey) -> Vec<ExecutorRecord> {
-        let Some(object) = self.object.as_ref().filter(|_| self.has_subscribed) else {
+        if !self.has_subscribed {
+            return Vec::new();
+        }
+        let Some(object) = self.object.as_ref() else {
             return Vec::new();
         };
+
         let target = |executor_task: Option<&str>| ExecutorTarget {
             executor: key.clone(),
             task_id: executor_task.map(str::to_owned),

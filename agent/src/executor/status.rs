@@ -147,7 +147,10 @@ pub(super) fn patch_from_update(
 /// Returns the merge patch that turns `old` into `new`. Removed fields are set to null. Otherwise,
 /// the data of one update would reach the framework again as part of the next update.
 fn merge_patch(old: Option<&Value>, new: &Value) -> Value {
-    let (Some(Value::Object(old)), Value::Object(new)) = (old, new) else {
+    let Some(Value::Object(old)) = old else {
+        return new.clone();
+    };
+    let Value::Object(new) = new else {
         return new.clone();
     };
     let removed = old.keys().filter(|name| !new.contains_key(*name));
@@ -186,9 +189,13 @@ fn patch(
 ) -> Value {
     let at = Timestamp::from_microsecond(now.us).ok();
     let has_started = matches!(state, TaskState::Running | TaskState::Finished);
-    let first = has_started.then_some(at).flatten().map(MicroTime);
+    let first = if has_started { at.map(MicroTime) } else { None };
     let started_at = current.started_at.clone().or(first);
-    let finished_at = at.filter(|_| state.is_terminal()).map(MicroTime);
+    let finished_at = if state.is_terminal() {
+        at.map(MicroTime)
+    } else {
+        None
+    };
     let mut conditions = current.conditions.clone();
     if let Some(started) = &started_at {
         let started = Condition {

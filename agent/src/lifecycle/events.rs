@@ -41,7 +41,9 @@ impl PodEvent {
         };
         let mut events = Vec::new();
         // The first restart is immediate, so the end of the previous instance may be new too.
-        if let (Some(previous), true) = (&now.history.previous, before.restarts < now.restarts) {
+        if before.restarts < now.restarts
+            && let Some(previous) = &now.history.previous
+        {
             events = Self::of_instance(name, known(now.restarts - 1), previous);
         }
         if now.has_instance() {
@@ -70,16 +72,22 @@ impl PodEvent {
                 None => normal("Started", "Started container"),
             });
         }
-        if let (None, Some(error)) = (&old.post_start_error, &new.post_start_error) {
+        if old.post_start_error.is_none()
+            && let Some(error) = &new.post_start_error
+        {
             events.push(warning("FailedPostStartHook", error));
         }
-        if let (None, Some(error)) = (&old.resize_error, &new.resize_error) {
+        if old.resize_error.is_none()
+            && let Some(error) = &new.resize_error
+        {
             events.push(warning("ResizeError", error));
         }
         if new.is_stopping && !old.is_stopping {
             events.push(normal("Killing", "Stopping container"));
         }
-        if let (None, Some(error)) = (&old.pre_stop_error, &new.pre_stop_error) {
+        if old.pre_stop_error.is_none()
+            && let Some(error) = &new.pre_stop_error
+        {
             events.push(warning("FailedPreStopHook", error));
         }
         if old.exit.is_none() && new.backoff_ms.is_some_and(|backoff_ms| backoff_ms > 0) {

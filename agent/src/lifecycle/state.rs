@@ -154,7 +154,8 @@ impl LifecycleState {
     /// Records a container's new plan, and the image in `resources` from which it was built.
     pub(crate) fn on_planned(&mut self, plan: ProcessPlan, resources: &PreparedResources) {
         self.blockers.remove(&plan.name);
-        if let (Some(own), Some(image)) = (&mut self.own.prepared, resources.images.get(&plan.name))
+        if let Some(own) = &mut self.own.prepared
+            && let Some(image) = resources.images.get(&plan.name)
         {
             own.images.insert(plan.name.clone(), image.clone());
         }
@@ -205,7 +206,9 @@ impl LifecycleState {
             self.events.extend(PodEvent::between(name, before, &record));
         }
         let mut probed = record.clone();
-        probed.running = record.running.filter(|_| !record.history.is_in_post_start);
+        if record.history.is_in_post_start {
+            probed.running = None;
+        }
         self.prober.observe(name, probed, now);
         self.direct_startup(name, record.restarts);
         self.processes.insert(name.to_owned(), record);
@@ -310,7 +313,11 @@ impl LifecycleState {
                 pod_uid: self.own.spec.pod().map_or("", |pod| &pod.uid),
                 container,
                 record: self.processes.get(name).unwrap_or(&never_started),
-                blocker: self.blockers.get(name).filter(|_| is_due),
+                blocker: if is_due {
+                    self.blockers.get(name)
+                } else {
+                    None
+                },
                 results: self.prober.results(name),
                 is_initializing: (has_init || has_sidecar)
                     && (policy.reports_as_kubelet || role == ContainerRole::Main),
@@ -376,7 +383,10 @@ impl LifecycleState {
 
     /// Returns the run's deadline on the monotonic clock, until it has been reported.
     fn deadline_ms(&self) -> Option<u64> {
-        let since_ms = self.active_since_ms.filter(|_| !self.is_overdue)?;
+        if self.is_overdue {
+            return None;
+        }
+        let since_ms = self.active_since_ms?;
         Some(self.time_limit()?.ms().saturating_add_signed(since_ms))
     }
 

@@ -43,7 +43,11 @@ impl ContainerStatusView<'_> {
         let record = self.record;
         let spec = &self.container.spec;
         let (state, last_state) = self.states();
-        let results = self.results.filter(|_| state.running.is_some());
+        let results = if state.running.is_some() {
+            self.results
+        } else {
+            None
+        };
         let is_started = results.is_some_and(|results| results.is_started);
         let is_ready = match self.container.role {
             ContainerRole::Init => state.terminated.as_ref().is_some_and(|e| e.exit_code == 0),
@@ -75,7 +79,11 @@ impl ContainerStatusView<'_> {
         let record = self.record;
         let spec = &self.container.spec;
         let has_instance = record.has_instance();
-        let origin = Some(&record.history.origin).filter(|_| has_instance);
+        let origin = if has_instance {
+            Some(&record.history.origin)
+        } else {
+            None
+        };
         let image = origin.map(|origin| origin.image.clone());
         let mounts = spec.volume_mounts.as_ref();
         ContainerStatus {
@@ -126,7 +134,10 @@ impl ContainerStatusView<'_> {
             return (self.not_started(), None);
         };
         let exited = self.exited(exit, record.restarts);
-        match history.backoff_ms.filter(|_| !self.has_ended) {
+        if self.has_ended {
+            return (exited, previous);
+        }
+        match history.backoff_ms {
             None => (exited, previous),
             Some(_) if !self.policy.reports_as_kubelet => {
                 let message = "it has exited, and will restart after a backoff".to_owned();

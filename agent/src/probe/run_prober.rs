@@ -314,9 +314,11 @@ impl RunProber {
             .containers
             .values()
             .filter_map(|probed_container| probed_container.record.started_us);
-        let start_us = starts
-            .min()
-            .filter(|_| !is_ready && self.readiness.is_none());
+        let start_us = if !is_ready && self.readiness.is_none() {
+            starts.min()
+        } else {
+            None
+        };
         Some(Readiness {
             is_ready,
             reason,

@@ -137,7 +137,10 @@ impl RunEntry {
         Self {
             run,
             notes: RunNotes::new(spec.not_enforced.clone()),
-            awaits_parent: spec.parent.as_ref().is_some_and(|own| own.run.is_none()),
+            awaits_parent: spec
+                .parent
+                .as_ref()
+                .is_some_and(|parent| parent.run.is_none()),
             grace_ms: spec.grace_ms.unwrap_or(DEFAULT_GRACE_MS),
             spec,
             is_abandoned: false,
@@ -260,7 +263,10 @@ impl RunEntry {
     /// Returns the report that is due, if any. A state change is reported at once. Other changes
     /// are reported after [`DETAIL_DEBOUNCE_MS`], with the values at that time.
     pub(super) fn next_report(&mut self, id: &RunId, agent: &str, now_ms: u64) -> ReportDue {
-        let (Some(stored), false) = (&self.stored, self.is_abandoned) else {
+        if self.is_abandoned {
+            return ReportDue::Nothing;
+        }
+        let Some(stored) = &self.stored else {
             return ReportDue::Nothing;
         };
         let stored_state = StoredTaskState {

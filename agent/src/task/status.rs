@@ -169,7 +169,7 @@ impl ObservedStatus {
     /// whole lists, so the result includes conditions set by other writers.
     pub(super) fn conditions(&self, present: &[Condition]) -> Vec<Condition> {
         let mut conditions = present.to_vec();
-        conditions.retain(|one| self.is_frozen() || !is_of_freeze(one));
+        conditions.retain(|condition| self.is_frozen() || !is_of_freeze(condition));
         for noted in &self.conditions {
             condition::set(&mut conditions, noted.clone());
         }
@@ -237,7 +237,9 @@ impl ObservedStatus {
         if present.iter().any(is_of_freeze) {
             patch["ready"] = Value::Null;
         }
-        if let (Some(containers_report), Some(fields)) = (&self.containers, patch.as_object_mut()) {
+        if let Some(containers_report) = &self.containers
+            && let Some(fields) = patch.as_object_mut()
+        {
             fields.extend(containers_report.fields(self.finished_us));
         }
         if self.is_frozen() {
@@ -267,7 +269,7 @@ impl ObservedStatus {
             .containers
             .as_ref()
             .map_or(&[][..], |report| &report.containers);
-        let mut states = all.iter().map(|one| one.state.as_ref());
+        let mut states = all.iter().map(|container| container.state.as_ref());
         !all.is_empty() && states.all(|state| state.is_some_and(|state| state.terminated.is_some()))
     }
 
@@ -366,7 +368,9 @@ fn final_status(
     let stop_reason = local_reason.or(stored_reason);
     let status = end.terminal_status(stop_reason, stored.tolerated);
     let cause = end.effective_stop(stop_reason);
-    if let (Some(fault), Some(true)) = (&notes.failure, cause.map(StopReason::is_failure)) {
+    if cause.is_some_and(StopReason::is_failure)
+        && let Some(fault) = &notes.failure
+    {
         let message = Some(fault.clone());
         return TerminalStatus { message, ..status };
     }

@@ -256,8 +256,11 @@ impl TaskManager {
             return;
         }
         let event = pods::with_kill_margin(entry, event);
-        let kill_before =
-            pods::supervised_kill(entry).filter(|_| matches!(event, RunEvent::Kill { .. }));
+        let kill_before = if matches!(event, RunEvent::Kill { .. }) {
+            pods::supervised_kill(entry)
+        } else {
+            None
+        };
         let before = mem::replace(&mut entry.run, RunState::Held);
         let kind = mem::discriminant(&before);
         let was_over = before.is_over();

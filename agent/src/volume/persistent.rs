@@ -248,13 +248,17 @@ fn set_or_remove_condition(
 pub(crate) fn set_ready_condition(status: &mut VolumeStatus, obstacle: Option<&str>, now: Time) {
     let exists = status.phase == VolumePhase::Ready;
     let failed = failure_message(status).map(|_| FAILED);
-    let obstacle = failed.or(obstacle.filter(|_| exists));
+    let obstacle = if exists { failed.or(obstacle) } else { failed };
     let is_ready = exists && obstacle.is_none();
     let ready = Condition {
         kind: "Ready".to_owned(),
         status: if is_ready { "True" } else { "False" }.to_owned(),
         reason: Some(obstacle.map_or_else(|| format!("{:?}", status.phase), str::to_owned)),
-        message: status.message.clone().filter(|_| !is_ready),
+        message: if is_ready {
+            None
+        } else {
+            status.message.clone()
+        },
         last_transition_time: Some(now),
     };
     condition::set(&mut status.conditions, ready);
@@ -287,8 +291,10 @@ pub fn wait_reason(volume: &VolumeObject, others: &[String]) -> Option<String> {
         Some(advice.unwrap_or_else(|| "awaits an import".to_owned()))
     } else if is_undecided {
         Some("is being resized".to_owned())
+    } else if volume.spec.shared {
+        None
     } else {
-        let task = others.first().filter(|_| !volume.spec.shared)?;
+        let task = others.first()?;
         Some(format!("is not shared, and the task {task:?} uses it"))
     }
 }

@@ -82,9 +82,14 @@ impl ProjectedToken {
 
 /// Returns the tokens that a run's volumes hold. Only a Pod has any.
 pub(super) fn projected_tokens(run: &RunContainers) -> BTreeSet<ProjectedToken> {
-    let volumes = run.volumes.iter().filter(|_| run.pod.is_some());
-    let projected = volumes.filter_map(|volume| volume.projected.as_ref()?.sources.as_ref());
-    let tokens = projected
+    if run.pod.is_none() {
+        return BTreeSet::new();
+    }
+
+    let tokens = run
+        .volumes
+        .iter()
+        .filter_map(|volume| volume.projected.as_ref()?.sources.as_ref())
         .flatten()
         .filter_map(|source| source.service_account_token.as_ref());
     tokens.map(ProjectedToken::new).collect()
@@ -111,5 +116,8 @@ pub(super) fn token_owner(run: &RunContainers) -> Option<u32> {
     });
     let first = users.next()??;
     let is_shared = users.all(|user| user == Some(first));
-    u32::try_from(first).ok().filter(|_| is_shared)
+    if !is_shared {
+        return None;
+    }
+    u32::try_from(first).ok()
 }

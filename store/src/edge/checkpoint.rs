@@ -133,7 +133,9 @@ impl Checkpointer {
     /// Allocates the reserve if it is missing and there is space, unless a running write may need
     /// that space. Blocks.
     pub(crate) fn allocate_reserve(&self) {
-        if let (Some(reserve), Ok(_writing)) = (&self.reserve, self.writing.try_lock()) {
+        if let Some(reserve) = &self.reserve
+            && let Ok(_writing) = self.writing.try_lock()
+        {
             reserve.allocate();
         }
     }
@@ -331,7 +333,7 @@ impl Checkpointer {
             let CheckpointWriteResult { result, cleared } = full_disk::write(
                 &*generation,
                 &image,
-                changed.as_ref().filter(|_| !compacts),
+                if compacts { None } else { changed.as_ref() },
                 reserve.as_deref(),
                 batch.expendable.then_some(&*other),
                 before.as_ref(),
@@ -345,8 +347,10 @@ impl Checkpointer {
             // deleted for space.
             let held = if result.is_ok() {
                 Some(DirtyKeys::new())
+            } else if cleared {
+                None
             } else {
-                changed.filter(|_| !cleared)
+                changed
             };
             lock(&missing_keys).0[batch.target] = held;
             drop(writing);

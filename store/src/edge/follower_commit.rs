@@ -37,7 +37,9 @@ pub(crate) async fn run(core: Arc<ReplicaCore>) {
         }
         let here = *durable.borrow_and_update();
         let forwarder = core.fast_path.forwarder();
-        if let Some(forwarder) = forwarder.filter(|_| core.leadership.borrow().is_local) {
+        if let Some(forwarder) = forwarder
+            && core.leadership.borrow().is_local
+        {
             notify(&core, forwarder, here).await;
         }
         let notice = *notices.borrow_and_update();
@@ -68,7 +70,12 @@ async fn notify(core: &ReplicaCore, forwarder: NodeId, here: Position) {
         let vote = *state.vote_ref();
         pair_commits(me, forwarder, &vote, membership.get_joint_config(), &last).then_some(vote)
     });
-    let (Ok(Some(vote)), Some(link)) = (leads.await, core.control_link(forwarder)) else {
+    let vote = leads.await;
+    let link = core.control_link(forwarder);
+    let Ok(Some(vote)) = vote else {
+        return;
+    };
+    let Some(link) = link else {
         return;
     };
     core.fast_path.will_notify(here);

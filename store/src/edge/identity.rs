@@ -123,11 +123,11 @@ pub(crate) fn begin_restore(dir: &Path) -> io::Result<()> {
     files::ensure_dir(dir)?;
     if is_restoring(dir) {
         for entry in fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()? {
-            match entry.file_type()?.is_dir() {
-                true => fs::remove_dir_all(entry.path())?,
-                // The marker file is removed last.
-                false if entry.file_name() == RESTORING => {}
-                false => fs::remove_file(entry.path())?,
+            // The marker file is removed last.
+            if entry.file_type()?.is_dir() {
+                fs::remove_dir_all(entry.path())?;
+            } else if entry.file_name() != RESTORING {
+                fs::remove_file(entry.path())?;
             }
         }
         return Ok(());

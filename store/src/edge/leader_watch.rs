@@ -168,10 +168,10 @@ async fn replace_silent_leader(core: &ReplicaCore, now: RaftLeadership, leader: 
     let timeout = lease + shortest - EARLY_ELECTION_MAX.min(shortest / 3);
     loop {
         let silence = core.raft.with_raft_state(move |state| {
-            let last_contact = state
-                .vote_last_modified()
-                .filter(|_| *state.vote_ref() == vote);
-            last_contact.map(|at| at.elapsed())
+            if *state.vote_ref() != vote {
+                return None;
+            }
+            state.vote_last_modified().map(|at| at.elapsed())
         });
         let remaining = match (silence.await, core.successor_rank(leader)) {
             (Err(_ended), _) => return,

@@ -129,7 +129,8 @@ impl PeerLink {
     ) -> Result<PendingPeerResponse, LinkError> {
         let idle = self.calls.capacity() == self.calls.max_capacity();
         if let Ok(mut shared_writer) = self.writer.try_lock()
-            && let Some(sending) = shared_writer.as_mut().filter(|_| idle)
+            && idle
+            && let Some(sending) = shared_writer.as_mut()
             && let Some(pending) = sending.try_buffer(&request)
         {
             // If the connection broke, the read half notices too and needs the lock. Anything not

@@ -119,8 +119,9 @@ impl ReplicaCore {
 
     /// Returns true unless another process still runs at the member's known address.
     async fn may_move(&self, id: NodeId, node: &RaftNode) -> bool {
-        let Some(link) = self.control_link(id).filter(|_| id != self.id) else {
-            return *node == self.me;
+        let link = match self.control_link(id) {
+            Some(link) if id != self.id => link,
+            _ => return *node == self.me,
         };
         let probe = PeerRequest::Probe(FormationProbe {
             name: self.me.name.clone(),
@@ -243,11 +244,14 @@ impl ReplicaCore {
             return MemberHealth::CaughtUp;
         }
         let has_responded = self.confirmations.has_confirmed(id, start.term, start.at);
-        match has_responded {
-            true if self.matched_index(id) >= start.committed => MemberHealth::CaughtUp,
-            true => MemberHealth::Behind,
-            false if start.at.elapsed() < CHANGE_TIMEOUT => MemberHealth::Awaited,
-            false => MemberHealth::Unreachable,
+        if has_responded && self.matched_index(id) >= start.committed {
+            MemberHealth::CaughtUp
+        } else if has_responded {
+            MemberHealth::Behind
+        } else if start.at.elapsed() < CHANGE_TIMEOUT {
+            MemberHealth::Awaited
+        } else {
+            MemberHealth::Unreachable
         }
     }
 

@@ -313,9 +313,8 @@ fn ensure_not_reverted(
 /// Returns the delay before sending entries to a follower that lags far behind. Its catch-up takes
 /// disk and CPU time from current writes.
 fn throttle_delay(rpc: &AppendEntriesRequest<Types>) -> Option<Duration> {
-    let (Some(last), Some(committed)) = (rpc.entries.last(), rpc.leader_commit) else {
-        return None;
-    };
+    let last = rpc.entries.last()?;
+    let committed = rpc.leader_commit?;
     let behind = committed.index.saturating_sub(last.log_id.index);
     let bytes = rpc.entries.iter().map(|entry| match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.0.len() as u64,

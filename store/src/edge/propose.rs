@@ -85,7 +85,9 @@ async fn commit(proposer: Proposer, batch: Vec<QueuedTxn>, slot: OwnedSemaphoreP
     fast_path.set_forwarder(watches);
     let written = write(&raft, &stop_cause, entry).await;
     let mut urgent = true;
-    if let (Ok(written), Some(_)) = (&written, remote) {
+    if remote.is_some()
+        && let Ok(written) = &written
+    {
         let entry = position(written.log_id);
         urgent = watches.is_none_or(|member| !fast_path.learns_commit_itself(member, entry));
         if urgent {

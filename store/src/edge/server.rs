@@ -157,7 +157,9 @@ async fn handshake(
             hello.protocol
         )));
     }
-    if let (None, Some((cluster_id, _))) = (me, hello.to) {
+    if me.is_none()
+        && let Some((cluster_id, _)) = hello.to
+    {
         state.responder.record_contact(cluster_id);
     }
     if hello.to.is_some() && hello.to != me {

@@ -132,7 +132,7 @@ impl StateDir {
             writer::write(&path, blocks, &self.faults, &self.throttle).and_then(|bytes| {
                 listed.bytes = bytes;
                 self.faults.hit(Point::CheckpointCommit)?;
-                let under = existing.filter(|_| changed.is_some());
+                let under = if changed.is_some() { existing } else { None };
                 let manifest = GenerationManifest::new(under, listed, header);
                 manifest.write(&self.dir)?;
                 Ok(manifest)
@@ -222,11 +222,10 @@ impl GenerationStorage for StateDir {
     fn write(&self, image: &StateImage, changed: ChangedKeys<'_>) -> io::Result<()> {
         let existing = self.valid_manifest()?;
         files::ensure_dir(&self.dir)?;
-        let changed = changed.filter(|_| {
-            existing
-                .as_ref()
-                .is_some_and(GenerationManifest::accepts_deltas)
-        });
+        let accepts_deltas = existing
+            .as_ref()
+            .is_some_and(GenerationManifest::accepts_deltas);
+        let changed = if accepts_deltas { changed } else { None };
         self.add_file(existing.as_ref(), image, changed)
     }
 

@@ -99,7 +99,10 @@ impl WalIndex {
         let far =
             |slot: &WalIndexEntry| start(slot.location) + u64::from(slot.location.len) < limit;
         let count = self.slots.partition_point(far) as u64;
-        (self.first() + count).checked_sub(1).filter(|_| count > 0)
+        if count == 0 {
+            return None;
+        }
+        Some(self.first() + count - 1)
     }
 
     /// The number of present entries.
@@ -171,8 +174,11 @@ impl WalIndex {
         self.slots
             .truncate(usize::try_from(kept).unwrap_or(usize::MAX));
         self.state.last = to;
-        self.lost = self.lost.map(|lost| lost.min(from.saturating_sub(1)));
-        self.lost = self.lost.filter(|_| to > self.state.purged);
+        self.lost = if to > self.state.purged {
+            self.lost.map(|lost| lost.min(from.saturating_sub(1)))
+        } else {
+            None
+        };
         Ok(())
     }
 

@@ -156,8 +156,12 @@ impl<'a> WalRecord<'a> {
             STATE_KIND => len as usize == STATE_BODY_BYTES,
             _ => len == 0,
         };
-        let whole = bytes.get(..size(len as usize)).filter(|_| fits);
-        let whole = whole.ok_or(WalRecordDefect::Length(len))?;
+        if !fits {
+            return Err(WalRecordDefect::Length(len));
+        }
+        let whole = bytes
+            .get(..size(len as usize))
+            .ok_or(WalRecordDefect::Length(len))?;
         if checksum(seq, offset, &whole[4..]) != u32_at(header, 0) {
             return Err(WalRecordDefect::Checksum);
         }

@@ -322,8 +322,10 @@ impl ImageStore {
     /// Returns an image's config, or `None` if it is missing or does not match its digest.
     fn config(&self, id: &Digest) -> Option<ParsedImageConfig> {
         let bytes = fs::read(self.configs_dir().join(id.hex())).ok()?;
-        let config = ParsedImageConfig::parse(&bytes, None).ok();
-        config.filter(|_| Digest::compute(&bytes) == *id)
+        if Digest::compute(&bytes) != *id {
+            return None;
+        }
+        ParsedImageConfig::parse(&bytes, None).ok()
     }
 
     fn mark_used(&self, id: &Digest, run: &RunId) -> io::Result<()> {

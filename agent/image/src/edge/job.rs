@@ -59,7 +59,9 @@ struct StagedLayer {
 /// the async runtime.
 impl Drop for StagedLayer {
     fn drop(&mut self) {
-        if let (Some(staging), Ok(runtime)) = (self.staging.take(), Handle::try_current()) {
+        if let Some(staging) = self.staging.take()
+            && let Ok(runtime) = Handle::try_current()
+        {
             drop(runtime.spawn_blocking(move || drop(staging)));
         }
     }
@@ -77,7 +79,8 @@ impl LayerPullJob {
         let needed = packed.saturating_mul(SPACE_PER_PACKED_BYTE);
         while self.budget.check_fits(needed).is_err() && self.free_space().await {}
         // A download stays until it is unpacked. One that cannot fit must not fill the disk first.
-        if let (LayerOrigin::Registry(..), Some(largest)) = (&self.image.origin, sizes.iter().max())
+        if let LayerOrigin::Registry(..) = &self.image.origin
+            && let Some(largest) = sizes.iter().max()
         {
             let fits = self.budget.check_fits(largest.saturating_mul(2));
             fits.map_err(|error| self.image_error(&error))?;

@@ -133,9 +133,12 @@ impl ImageManager {
         let mut saved = saved
             .await
             .map_err(ImageErrorKind::host("read the archive"))??;
-        if let Some(name) = name.as_ref().filter(|_| selects && saved.len() > 1) {
-            saved.retain(|(own, _)| {
-                assign_names(std::slice::from_ref(own), None)
+        if selects
+            && saved.len() > 1
+            && let Some(name) = name.as_ref()
+        {
+            saved.retain(|(names, _)| {
+                assign_names(std::slice::from_ref(names), None)
                     .is_ok_and(|all| all.concat().contains(name))
             });
         }

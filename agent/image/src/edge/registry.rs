@@ -142,7 +142,9 @@ impl RegistryClient {
                 ImageDocument::Index(images) => {
                     let entry = select_for_platform(&images, platform)?;
                     // As in containerd, the index overrules the configuration.
-                    unchecked = unchecked.filter(|_| entry.platform.is_none());
+                    if entry.platform.is_some() {
+                        unchecked = None;
+                    }
                     let digest = entry.digest.clone();
                     path = digest.to_string();
                     wanted = Some(digest);
@@ -279,7 +281,11 @@ impl RegistryClient {
         is_redirected: bool,
     ) -> Result<FetchUrl, FetchError> {
         let is_registry = address.origin() == self.object_url("")?.origin();
-        let credentials = self.credentials.clone().filter(|_| is_registry);
+        let credentials = if is_registry {
+            self.credentials.clone()
+        } else {
+            None
+        };
         let (user, token) = match challenge {
             Challenge::Basic if credentials.is_none() => {
                 return Err(FetchError::HttpStatus(StatusCode::UNAUTHORIZED.into()));

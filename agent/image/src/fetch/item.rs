@@ -76,7 +76,11 @@ impl FetchItem {
             destination.parent()
         };
         let is_packed = !uri.executable && uri.extract.unwrap_or(true);
-        let format = ArchiveFormat::from_file_name(name).filter(|_| is_packed);
+        let format = if is_packed {
+            ArchiveFormat::from_file_name(name)
+        } else {
+            None
+        };
         Ok(Self {
             source,
             is_executable: uri.executable,

@@ -109,10 +109,10 @@ fn status_error(status: StatusCode, headers: &HeaderMap) -> FetchError {
         StatusCode::SERVICE_UNAVAILABLE,
     ]
     .contains(&status);
-    match retry_after(headers).filter(|_| is_busy) {
-        Some(after) => FetchError::RetryLater { status, after },
-        None => FetchError::HttpStatus(status.into()),
+    if is_busy && let Some(after) = retry_after(headers) {
+        return FetchError::RetryLater { status, after };
     }
+    FetchError::HttpStatus(status.into())
 }
 
 /// Parses `Retry-After`: a number of seconds, or a date by the server's clock.

@@ -257,7 +257,8 @@ impl NetworkManager {
         let hold = self.prepare_bridge(id).await?;
         let is_host_local = hold.is_none();
         let mtu = hold.as_ref().map(|hold| hold.mtu);
-        let (id, files) = (id.clone(), EtcFiles::new(id, pod));
+        let files = EtcFiles::new(id, pod);
+        let id = id.clone();
         let run = id.clone();
         let published = ports.clone();
         let allocated = self.blocking(move |inner| {

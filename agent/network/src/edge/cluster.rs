@@ -247,9 +247,13 @@ impl ClusterNetwork {
         let claimed = timeout(SERVER_TIMEOUT, Box::pin(self.ensure_claimed(member))).await;
         let late = "the servers have not confirmed this agent's block of Pod addresses";
         let is_claimed = claimed.map_err(|_elapsed| (NO_CLAIM, late.to_owned()))??;
-        let Some(own) = self.own_block(member).filter(|_| is_claimed) else {
+        if !is_claimed {
+            return Ok(false);
+        }
+        let Some(own) = self.own_block(member) else {
             return Ok(false);
         };
+
         let synced = self.blocking(move |this| {
             let all = this.claimed_blocks();
             this.routes().sync(&own, &all)?;

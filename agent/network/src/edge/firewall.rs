@@ -66,10 +66,17 @@ impl HostFirewall {
         let generation = ruleset::read_generation(&socket.request(&ruleset::get_generation())?);
         let generation = generation.ok_or(io::ErrorKind::InvalidData)?;
         let tables = read_tables(&socket)?;
-        let problem = tables.iter().find_map(|table| table.problem(self.may_edit));
-        self.problem = problem.filter(|_| self.traffic.is_some());
+        self.problem = if self.traffic.is_some() {
+            tables.iter().find_map(|table| table.problem(self.may_edit))
+        } else {
+            None
+        };
         let is_needed = self.may_edit && tables.iter().any(ForeignTable::needs_rule);
-        let traffic = self.traffic.as_ref().filter(|_| is_needed);
+        let traffic = if is_needed {
+            self.traffic.as_ref()
+        } else {
+            None
+        };
         if let Some(batch) =
             firewall::edit_rules(&tables, generation, &self.name, traffic.is_some())
         {

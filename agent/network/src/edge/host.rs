@@ -100,7 +100,9 @@ pub fn remove_all(data_dir: &Path) -> io::Result<()> {
         runs => runs?,
     };
     let dir = |id: &RunId| NetworkDir(networks.join(id.to_string()));
-    if let Some(owner) = mac::read_mac(&networks).filter(|_| can_program_nftables()) {
+    if let Some(owner) = mac::read_mac(&networks)
+        && can_program_nftables()
+    {
         HostFirewall::new(owner, false).ensure(None)?;
         let mut recorded = BTreeSet::new();
         for id in &runs {

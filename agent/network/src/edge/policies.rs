@@ -175,7 +175,9 @@ impl PolicyEnforcer {
                 None => pass.saved.restore(&self.table)?,
             }
         }
-        if let Some(installed) = state.installed.as_ref().filter(|_| state.is_unsaved) {
+        if state.is_unsaved
+            && let Some(installed) = state.installed.as_ref()
+        {
             let batch = installed.replace(&self.table);
             state.is_unsaved = pass.saved.save(&self.table, &batch).is_err();
         }

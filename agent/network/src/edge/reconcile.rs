@@ -153,7 +153,9 @@ impl Inner {
         let path = self.network_dir(id).namespace();
         for (is_host_local, mtu) in [(true, None), (false, self.bridges.cluster.pod_mtu())] {
             let lease = self.bridges.bridge(is_host_local).detached_lease(id, mtu)?;
-            if let Some(lease) = lease.filter(|_| namespace::is_pinned(&path)) {
+            if let Some(lease) = lease
+                && namespace::is_pinned(&path)
+            {
                 warn!(run = %id, "the run's veth pair is missing; restoring it");
                 let run = self
                     .data_dir
@@ -180,8 +182,13 @@ impl Inner {
 
     /// Removes these rules permanently.
     pub(super) fn close_firewall(&self) -> io::Result<()> {
-        let firewall = self.firewall().take().filter(|_| can_program_nftables());
-        firewall.map_or(Ok(()), |mut firewall| firewall.ensure(None))
+        let firewall = self.firewall().take();
+        if let Some(mut firewall) = firewall
+            && can_program_nftables()
+        {
+            firewall.ensure(None)?;
+        }
+        Ok(())
     }
 
     fn firewall(&self) -> MutexGuard<'_, Option<HostFirewall>> {

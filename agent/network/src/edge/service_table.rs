@@ -350,7 +350,10 @@ fn delete_stale_flows(
         };
         for entry in socket.request(&conntrack::dump_request(port))? {
             let is_stale = |to: Ipv4Addr| {
-                let node_port = || endpoints(None).filter(|_| host.has_address(to));
+                let node_port = || match endpoints(None) {
+                    Some(valid) if host.has_address(to) => Some(valid),
+                    _ => None,
+                };
                 let valid = endpoints(Some(to)).or_else(node_port);
                 let current = conntrack::responder(&entry);
                 valid

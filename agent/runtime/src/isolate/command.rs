@@ -52,8 +52,11 @@ impl PlanContext<'_> {
         let mut words = Vec::new();
         let mut bytes = 0;
         let value = |name: &str| {
-            let value = env.get(name).filter(|_| self.is_expandable(name));
-            value.map(String::as_str)
+            let value = env.get(name)?;
+            if !self.is_expandable(name) {
+                return None;
+            }
+            Some(value.as_str())
         };
         for (word, is_own) in entry.chain(rest) {
             // Variables are not expanded in the image's own entrypoint and cmd.
@@ -64,14 +67,17 @@ impl PlanContext<'_> {
             };
             let word = word.filter(|word| word.len() <= ARG_BYTES_MAX);
             bytes += word.as_ref().map_or(0, String::len);
-            let Some(word) = word.filter(|_| bytes <= ARGS_BYTES_MAX) else {
+            if bytes <= ARGS_BYTES_MAX
+                && let Some(word) = word
+            {
+                words.push(word);
+            } else {
                 let reason =
                     "the kernel allows 128 KiB for one argument, and 6 MiB for all arguments";
                 return Err(format!(
                     "its command is too long after variable expansion: {reason}"
                 ));
-            };
-            words.push(word);
+            }
         }
         if words.first().is_none_or(String::is_empty) {
             return Err(match self.image {
@@ -88,9 +94,13 @@ impl PlanContext<'_> {
     /// Whether `$(name)` in the command refers to a variable. In a Pod, the variables of the image
     /// and `HOSTNAME` do not count, because the kubelet does not know them.
     fn is_expandable(&self, name: &str) -> bool {
-        let Some(image) = self.image.filter(|_| self.pod.pod.is_some()) else {
+        if self.pod.pod.is_none() {
+            return true;
+        }
+        let Some(image) = self.image else {
             return true;
         };
+
         let declared = self.prepared.env.get(&self.container.spec.name);
         let is_from_runtime = matches!(name, "PATH" | "HOSTNAME")
             || image.config.env.iter().any(|(own, _)| own == name);

@@ -43,9 +43,14 @@ impl PlanContext<'_> {
     }
 
     fn block_volume(&self, wanted: &VolumeDevice, has_host_dev: bool) -> Result<DeviceFile, &str> {
-        let volume = self.pod.volumes.iter().find(|one| one.name == wanted.name);
-        let (volume, path) = (volume.zip(self.prepared.volumes.get(&wanted.name)))
-            .ok_or("the task has no volume of this name")?;
+        let missing = "the task has no volume of this name";
+        let volume = self
+            .pod
+            .volumes
+            .iter()
+            .find(|volume| volume.name == wanted.name)
+            .ok_or(missing)?;
+        let path = self.prepared.volumes.get(&wanted.name).ok_or(missing)?;
         let at = self.container_path(&wanted.device_path);
         if has_host_dev && at.starts_with(Path::new("/dev")) {
             return Err("this container has the host's /dev; choose a devicePath outside it");

@@ -69,13 +69,20 @@ impl PlanContext<'_> {
             .map(|own| &own.ambient_capabilities[..]);
         let ambient = capability::apply_changes(0, names.unwrap_or_default(), &[])?;
         identity.ambient = ambient & identity.capabilities.unwrap_or(0);
-        let (Some(run), Some(account)) = (&self.spec.mesos, self.spec.mesos_account()) else {
+        let Some(run) = &self.spec.mesos else {
+            return Ok(identity);
+        };
+        let Some(account) = self.spec.mesos_account() else {
             return Ok(identity);
         };
         let HostAccount { uid, gid, .. } = account;
-        let name = run.user.as_ref().filter(|_| self.image.is_some());
-        identity.passwd_entry =
-            name.map(|name| format!("{name}:x:{uid}:{gid}::{MESOS_SANDBOX}:/bin/sh"));
+        identity.passwd_entry = if self.image.is_some()
+            && let Some(name) = &run.user
+        {
+            Some(format!("{name}:x:{uid}:{gid}::{MESOS_SANDBOX}:/bin/sh"))
+        } else {
+            None
+        };
         Ok(as_account(identity, account))
     }
 }

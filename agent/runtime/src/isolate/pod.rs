@@ -100,7 +100,12 @@ impl PlanContext<'_> {
 
     /// Returns the container's OOM priority, from the Pod's QoS class.
     pub(super) fn oom_priority(&self) -> Option<OomPriority> {
-        let pod = self.pod_settings().filter(|_| self.image.is_some())?;
+        let has_image = self.image.is_some();
+        if !has_image {
+            return None;
+        }
+
+        let pod = self.pod_settings()?;
         let is_regular = |container: &&Container| {
             let mut ephemeral = pod.ephemeral_containers.iter();
             ephemeral.all(|one| one.container.name != container.name)

@@ -29,7 +29,9 @@ pub fn complete_pod_plan(
         {
             ensure_not_root(identity.user.as_deref(), features)?;
         }
-        if let (IsolationStep::Root(tree), Some(at)) = (step, message_path) {
+        if let IsolationStep::Root(tree) = step
+            && let Some(at) = message_path
+        {
             mount_message_file(tree, &Path::new("/").join(at), message_file);
         }
     }

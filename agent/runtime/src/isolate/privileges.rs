@@ -92,12 +92,15 @@ impl PlanContext<'_> {
         privileges: &ContainerPrivileges,
         features: &HostFeatures,
     ) -> Result<Option<IsolationStep>, String> {
-        let (Some(host), identity) = (features.rootless, &privileges.identity) else {
+        let identity = &privileges.identity;
+        let Some(host) = features.rootless else {
             return Ok(None);
         };
         if self.image.is_some() {
-            let identity = identity.clone().filter(|_| host.is_single_user);
-            return Ok(identity.map(IsolationStep::NestedUser));
+            if !host.is_single_user {
+                return Ok(None);
+            }
+            return Ok(identity.clone().map(IsolationStep::NestedUser));
         }
         if identity.as_ref().is_some_and(ProcessIdentity::names_ids) {
             return Err(USERS_UNSUPPORTED.to_owned());
@@ -187,23 +190,18 @@ impl PlanContext<'_> {
             .supplemental_groups
             .iter()
             .chain(&task_context.fs_group);
-        let groups: Result<Vec<u32>, String> = groups
+        let mut groups = groups
             .map(|group| validate_id("supplementalGroups", *group))
-            .collect();
+            .collect::<Result<Vec<u32>, String>>()?;
+        if self.image.is_some() {
+            groups.extend(&self.prepared.device_groups);
+        }
+
         let not_root = own.run_as_non_root.or(task_context.run_as_non_root);
         let identity = self.with_mesos_user(ProcessIdentity {
             user,
             group,
-            groups: groups?
-                .into_iter()
-                .chain(
-                    self.prepared
-                        .device_groups
-                        .iter()
-                        .copied()
-                        .filter(|_| self.image.is_some()),
-                )
-                .collect(),
+            groups,
             strict_groups: false,
             not_root: not_root.unwrap_or(false),
             capabilities,

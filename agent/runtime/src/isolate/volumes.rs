@@ -48,7 +48,9 @@ impl PlanContext<'_> {
             }
             value
         });
-        if let Some(name) = missing.get().filter(|_| self.pod_settings().is_some()) {
+        if self.pod_settings().is_some()
+            && let Some(name) = missing.get()
+        {
             return Err(format!("subPathExpr: the variable {name} has no value"));
         }
         Ok(expanded

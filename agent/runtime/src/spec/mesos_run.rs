@@ -52,7 +52,7 @@ impl MesosRun {
             && spec.init_containers.is_empty()
             && (spec.image.is_none() || spec.user == mesos.user);
         Some(Self {
-            user: mesos.user.clone().filter(|_| is_checked),
+            user: if is_checked { mesos.user.clone() } else { None },
             argv0: mesos.argv0.clone(),
             ..Self::default()
         })
@@ -75,12 +75,13 @@ impl RunSpec {
         };
         let settings = mesos.container.as_deref();
         let terminal = settings.and_then(|own| own.terminal).map(|_| "xterm");
-        let uid = task
-            .metadata
-            .uid
-            .as_ref()
-            .filter(|_| task.spec.image.is_some());
-        let container = uid.map(|uid| format!("mesos-{uid}"));
+        let container = if task.spec.image.is_some()
+            && let Some(uid) = &task.metadata.uid
+        {
+            Some(format!("mesos-{uid}"))
+        } else {
+            None
+        };
         for (name, value) in [
             ("MESOS_CONTAINER_NAME", container.as_deref()),
             ("LIBPROCESS_PORT", Some("0")),
@@ -88,12 +89,17 @@ impl RunSpec {
             ("MESOS_CONTAINER_IP", mesos.agent_ip.as_deref()),
             ("TERM", terminal),
         ] {
-            if let Some(value) = value.filter(|_| !self.env.contains_key(name)) {
+            if !self.env.contains_key(name)
+                && let Some(value) = value
+            {
                 self.env.insert(name.to_owned(), value.to_owned());
             }
         }
+
+        if !task.spec.containers.is_empty() {
+            return;
+        }
         let pod = self.container_spec.as_mut();
-        let pod = pod.filter(|_| task.spec.containers.is_empty());
         let Some(main) = pod.and_then(|pod| pod.containers.last_mut()) else {
             return;
         };

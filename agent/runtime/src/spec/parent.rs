@@ -159,7 +159,9 @@ impl RunSpec {
                     )
                 })?;
                 top.inner.extend(rest);
-            } else if let (Ok(below), Some(source)) = (at.strip_prefix(&path), source) {
+            } else if let Ok(below) = at.strip_prefix(&path)
+                && let Some(source) = source
+            {
                 let below = below.to_path_buf();
                 nested.push(ParentMount { below, ..source });
             }

@@ -141,7 +141,10 @@ impl DnsServer {
         let namespace = task.as_ref().and_then(|task| task.namespace.clone());
         let permit =
             limiter.acquire(namespace.map_or(ShareHolder::Client(client), ShareHolder::Namespace));
-        if let (None, Some(about)) = (&permit, task.filter(|task| task.name.is_some())) {
+        if permit.is_none()
+            && let Some(about) = task
+            && about.name.is_some()
+        {
             self.events.report(EventReport {
                 about,
                 is_warning: true,

@@ -160,15 +160,14 @@ impl ProxyListener {
                 if failures > FAILURES_QUIET && error.kind() == ErrorKind::AddrInUse {
                     self.set_port_in_use(true);
                 }
-                let warning = self.frontend.warning(error.kind());
-                match warning.filter(|_| failures > FAILURES_QUIET) {
-                    Some(warning) if warning.about.field_path.is_none() => {
+                if failures > FAILURES_QUIET
+                    && let Some(warning) = self.frontend.warning(error.kind())
+                {
+                    if warning.about.field_path.is_none() {
                         self.context.warnings.report(warning);
-                    }
-                    Some(warning) if lock(&self.outage).fail(0, now()) => {
+                    } else if lock(&self.outage).fail(0, now()) {
                         self.context.warnings.report_outage(&warning);
                     }
-                    Some(_) | None => {}
                 }
             }
             sleep(backoff.next(random_u64())).await;

@@ -153,7 +153,11 @@ impl IngressTable {
             (Some(one), Some(other)) if one.origin.is_restricted() => {
                 // No one rule enforces the access rules of both.
                 let is_same = one.origin.settings.access == other.origin.settings.access;
-                found.filter(|_| is_same && !other.origin.is_closed())
+                if is_same && !other.origin.is_closed() {
+                    found
+                } else {
+                    None
+                }
             }
             (_, restricted) => restricted.or(found),
         }
@@ -283,18 +287,22 @@ impl IngressTable {
 impl VirtualHost {
     /// Sorts the rules, and builds the locations. `records` have a rule for the host, and come oldest first.
     fn order(&mut self, name: &str, records: &[&IngressRecord], previous: Option<&Self>) {
-        if records.iter().any(|it| it.origin.needs_locations()) {
+        if records.iter().any(|record| record.origin.needs_locations()) {
             // As in ingress-nginx, the oldest Ingress has the paths without a rule.
-            let default = records.first().filter(|_| name != ANY_HOST).map(|oldest| {
+            let default = if name != ANY_HOST
+                && let Some(oldest) = records.first()
+            {
                 let rule = oldest.default_backend.as_deref().cloned();
-                Arc::new(IngressPathRule {
+                Some(Arc::new(IngressPathRule {
                     host: DEFAULT_HOST.to_owned(),
                     ..rule.unwrap_or_else(|| IngressPathRule::without_backend(&oldest.origin))
-                })
-            });
+                }))
+            } else {
+                None
+            };
             let previous = previous.and_then(|host| host.locations.as_ref());
             self.locations = Some(HostLocations::new(&self.paths, default.as_ref(), previous));
-            self.has_access_rules = records.iter().any(|it| it.origin.is_restricted());
+            self.has_access_rules = records.iter().any(|record| record.origin.is_restricted());
             self.paths
                 .sort_by(|a, b| b.written_path.cmp(&a.written_path));
         }

@@ -63,10 +63,11 @@ impl PasswordFile {
 /// Returns the user and the password in the value of `Authorization`.
 pub(crate) fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, encoded) = header.split_at_checked(6)?;
-    let decoded = BASE64_STANDARD
-        .decode(encoded.trim_ascii())
-        .ok()
-        .filter(|_| scheme.eq_ignore_ascii_case(b"basic "))?;
+    if !scheme.eq_ignore_ascii_case(b"basic ") {
+        return None;
+    }
+
+    let decoded = BASE64_STANDARD.decode(encoded.trim_ascii()).ok()?;
     let (user, password) = decoded.split_at(decoded.iter().position(|byte| *byte == b':')?);
     (password.len() <= PASSWORD_BYTES_MAX).then(|| (user.to_vec(), password[1..].to_vec()))
 }

@@ -252,8 +252,11 @@ fn read_forwarded(
     for text in list(headers, FORWARDED_FOR).rev() {
         let ip = text
             .parse::<IpAddr>()
-            .or_else(|_| text.parse::<SocketAddr>().map(|it| it.ip()));
-        let Some(ip) = ip.ok().filter(|_| config.trusts(request.client)) else {
+            .or_else(|_| text.parse::<SocketAddr>().map(|address| address.ip()));
+        if !config.trusts(request.client) {
+            break;
+        }
+        let Ok(ip) = ip else {
             break;
         };
         request.client = ip.to_canonical();

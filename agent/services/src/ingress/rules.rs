@@ -110,8 +110,11 @@ pub(crate) enum BackendProblem {
 impl IngressRecord {
     /// Returns `None` for an Ingress of another class.
     pub(crate) fn new(ingress: &Ingress) -> Option<Self> {
-        let spec = ingress.spec.as_ref();
-        let spec = spec.filter(|_| is_builtin_ingress(ingress))?;
+        if !is_builtin_ingress(ingress) {
+            return None;
+        }
+
+        let spec = ingress.spec.as_ref()?;
         let origin = Arc::new(RuleOrigin {
             namespace: ingress.namespace().unwrap_or_default(),
             name: ingress.name_any(),

@@ -53,7 +53,8 @@ const fn differs(before: u64, now: u64) -> bool {
 
 /// Runs forever.
 pub(super) async fn run(monitor: &DiskMonitor, client: &kube::Client, agent: &str) {
-    let (data_dir, Some(registered)) = (&monitor.data_dir, monitor.detected) else {
+    let data_dir = &monitor.data_dir;
+    let Some(registered) = monitor.detected else {
         return std::future::pending().await;
     };
     let agents: Api<Agent> = Api::all(client.clone());

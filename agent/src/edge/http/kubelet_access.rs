@@ -38,10 +38,14 @@ pub(crate) fn routers(servers: Router, client: &kube::Client, node: &str) -> Age
 }
 
 async fn handle(State(access): State<Arc<KubeletAccess>>, request: Request) -> Response {
-    let page = KUBELET_PAGES
-        .into_iter()
-        .find(|(path, _)| *path == request.uri().path());
-    let Some((path, subresource)) = page.filter(|_| request.method() == Method::GET) else {
+    let page = if request.method() == Method::GET {
+        KUBELET_PAGES
+            .into_iter()
+            .find(|(path, _)| *path == request.uri().path())
+    } else {
+        None
+    };
+    let Some((path, subresource)) = page else {
         return (
             StatusCode::FORBIDDEN,
             "only the cluster's servers may call the agent API\n",

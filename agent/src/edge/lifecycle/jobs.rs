@@ -97,7 +97,9 @@ impl LifecycleJobs {
         };
         for container in state.containers() {
             let name = &container.spec.name;
-            if let Some(origin) = wanted.get(name).filter(|_| !self.plans.contains_key(name)) {
+            if !self.plans.contains_key(name)
+                && let Some(origin) = wanted.get(name)
+            {
                 self.plan(ContainerPlanRequest {
                     id: self.id.clone(),
                     spec: state.spec().clone(),

@@ -113,7 +113,8 @@ pub(super) async fn run(
     }
     // A run that has already ended has still been running.
     if !worker.reported.has_started
-        && let (Ok(Some(started)), Ok(Some(_))) = (worker.dir.started(), worker.dir.exit())
+        && let Ok(Some(started)) = worker.dir.started()
+        && let Ok(Some(_)) = worker.dir.exit()
     {
         worker.report_status().await;
         worker.report_start(started).await;
@@ -223,7 +224,9 @@ impl LifecycleWorker {
             self.send(Event::Run(self.id.clone(), RunEvent::Fetched))
                 .await;
         }
-        if let Some(started) = started.filter(|_| !self.reported.has_started) {
+        if !self.reported.has_started
+            && let Some(started) = started
+        {
             self.report_start(started).await;
             self.jobs.start_checks(&self.state);
         }

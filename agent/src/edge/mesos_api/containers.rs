@@ -211,8 +211,11 @@ impl MesosAgentApi {
             signals,
             exit_code: watch::Sender::default(),
         });
-        let oldest = all.iter().position(|one| one.exit_code.borrow().is_some());
-        if let Some(oldest) = oldest.filter(|_| all.len() >= NESTED_MAX) {
+        if all.len() >= NESTED_MAX
+            && let Some(oldest) = all
+                .iter()
+                .position(|container| container.exit_code.borrow().is_some())
+        {
             all.remove(oldest);
         }
         all.push_back(Arc::clone(&nested));

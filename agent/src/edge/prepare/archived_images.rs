@@ -58,7 +58,10 @@ impl RunPreparer {
         name: &str,
         on_progress: PullProgressFn<'_>,
     ) -> Result<(), ImageErrorKind> {
-        let (Some(client), Ok(name)) = (self.client.get(), full_name(name)) else {
+        let Some(client) = self.client.get() else {
+            return Ok(());
+        };
+        let Ok(name) = full_name(name) else {
             return Ok(());
         };
         let Some(image) = find(client, &name).await? else {

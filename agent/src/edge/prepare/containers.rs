@@ -93,8 +93,12 @@ fn unsupported(containers: &RunContainers) -> Option<String> {
     let has_images = containers
         .containers
         .iter()
-        .any(|one| one.spec.image.is_some());
-    let handler = pod.runtime_handler.as_deref().filter(|_| has_images)?;
+        .any(|container| container.spec.image.is_some());
+    if !has_images {
+        return None;
+    }
+
+    let handler = pod.runtime_handler.as_deref()?;
     (!IMAGE_HANDLERS.contains(&handler)).then(|| {
         let known = IMAGE_HANDLERS.join(", ");
         format!("the agent has no runtime handler {handler:?}; use one of {known}, or runtimeClassName: process")

@@ -54,7 +54,9 @@ impl RunPreparer {
         if request.needs_driver && request.share.is_empty() && is_privileged {
             given.merge(&edits_for_ids(&GpuSearchPaths::default(), "all"));
         }
-        if let Some(problem) = edits_problem(&given).filter(|_| request.has_image) {
+        if request.has_image
+            && let Some(problem) = edits_problem(&given)
+        {
             return Err(problem);
         }
         for env in resources.env.values_mut() {

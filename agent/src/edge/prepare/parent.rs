@@ -29,9 +29,11 @@ impl RunPreparer {
         let unreadable = |e: io::Error| format!("cannot access its executor's files: {e}");
         let dir = self.data_dir.run(&executor);
         let parent = dir.spec().map_err(unreadable)?;
-        let is_finished = dir.is_finished().map_err(unreadable)?;
-        let parent = parent.filter(|_| !is_finished);
-        let parent = parent.ok_or("its executor has ended")?;
+        let ended = "its executor has ended";
+        if dir.is_finished().map_err(unreadable)? {
+            return Err(ended.into());
+        }
+        let parent = parent.ok_or(ended)?;
         let theirs = dir.prepared().map_err(unreadable)?.unwrap_or_default();
         if spec.parent.as_ref().is_some_and(|own| own.shares_network) {
             let network = theirs.network.clone();

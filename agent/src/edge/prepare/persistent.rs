@@ -67,14 +67,15 @@ fn replace_mounts_by_symlinks(
                 && mount.read_only != Some(true)
                 && (&mount.sub_path, &mount.sub_path_expr) == (&None, &None)
                 && parts.all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
-            match resources.volumes.get(&mount.name).filter(|_| can_link) {
-                Some(data) => ensure_symlink(data, &sandbox.join(&mount.mount_path))
-                    .map_err(|error| format!("volumeMounts: {}: {error}", mount.name))?,
-                None => container
+            if can_link && let Some(data) = resources.volumes.get(&mount.name) {
+                ensure_symlink(data, &sandbox.join(&mount.mount_path))
+                    .map_err(|error| format!("volumeMounts: {}: {error}", mount.name))?;
+            } else {
+                container
                     .spec
                     .volume_mounts
                     .get_or_insert_default()
-                    .push(mount),
+                    .push(mount);
             }
         }
     }

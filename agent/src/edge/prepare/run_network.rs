@@ -30,13 +30,19 @@ impl RunPreparer {
             return Ok(());
         }
         let dns = self.services.admit_run(&spec.namespace, &run.network).await;
-        if let Some(own) = resources.network.as_ref().filter(|_| is_lent_agent(run)) {
+        if is_lent_agent(run)
+            && let Some(own) = resources.network.as_ref()
+        {
             let excluded = self.services.exclude_run(own.namespace.clone()).await;
             excluded.map_err(|error| format!("cannot block the cluster IPs: {error}"))?;
         }
-        let Some(dns) = dns.filter(|_| ClusterDns::is_used_by(run)) else {
+        if !ClusterDns::is_used_by(run) {
+            return Ok(());
+        }
+        let Some(dns) = dns else {
             return Ok(());
         };
+
         let written = self.networks.use_cluster_dns(id, run, &dns);
         written.map_err(|error| format!("cannot write the task's /etc/resolv.conf: {error}"))
     }

@@ -171,7 +171,12 @@ pub(crate) fn live_runs(data_dir: &Path) -> io::Result<BTreeSet<RunId>> {
         let name = entry.file_name();
         let id = name.to_str().and_then(|name| name.parse::<RunId>().ok());
         let has = |record: &str| entry.path().join(record).exists();
-        found.extend(id.filter(|_| has("pid") && !has("exit")));
+        if let Some(id) = id
+            && has("pid")
+            && !has("exit")
+        {
+            found.insert(id);
+        }
     }
     Ok(found)
 }

@@ -170,9 +170,13 @@ impl ProbeTarget {
                     .map_err(|error| format!("TLS handshake failed: {}", error_chain(&error)))?;
             }
             let (status, next) = http_get(stream, &url, headers).await?;
-            match next.filter(|_| self.follows_redirects && redirects.next().is_some()) {
-                Some(next) => url = next,
-                None => return Ok((status, url)),
+            if self.follows_redirects
+                && let Some(next) = next
+                && redirects.next().is_some()
+            {
+                url = next;
+            } else {
+                return Ok((status, url));
             }
         }
     }
@@ -293,11 +297,13 @@ async fn http_get(
         }
     })?;
     let status = response.status();
-    let location = response
-        .headers()
-        .get(LOCATION)
-        .filter(|_| status.is_redirection());
-    let location = location.and_then(|location| location.to_str().ok());
+    let location = if status.is_redirection()
+        && let Some(location) = response.headers().get(LOCATION)
+    {
+        location.to_str().ok()
+    } else {
+        None
+    };
     let status = status.as_u16();
     Ok((
         status,

@@ -66,7 +66,9 @@ impl MesosChecker<'_> {
             let problem = result.map_or_else(Some, |(code, output)| failure(check, code, &output));
             if let Some(verdict) = health.on_result(check, problem.is_none(), age_ms) {
                 self.note(RunNote::HealthFailures(verdict.failures)).await;
-                if let Some(problem) = problem.filter(|_| verdict.is_fatal) {
+                if verdict.is_fatal
+                    && let Some(problem) = problem
+                {
                     let count = verdict.failures;
                     let failure = RunFailure {
                         stop: StopReason::Unhealthy,
@@ -123,7 +125,9 @@ impl MesosChecker<'_> {
     /// Returns the time since the command's start, if it is running and not frozen.
     fn age_ms(&self) -> Option<u64> {
         let record = self.dir.process_record(MAIN_PROCESS).ok()??;
-        record.running.filter(|_| !self.dir.is_paused())?;
+        if record.running.is_none() || self.dir.is_paused() {
+            return None;
+        }
         let age_us = clock::now_us().saturating_sub(record.started_us?);
         Some(u64::try_from(age_us / 1_000).unwrap_or(0))
     }

@@ -236,7 +236,9 @@ impl EffectRunner {
         // A worker reports the start itself, together with the status of the containers.
         if self.workers.is_managed(id) {
             self.workers.wake(id);
-        } else if let (Ok(()), Ok(Some(started))) = (noted, self.data_dir.run(id).started()) {
+        } else if noted.is_ok()
+            && let Ok(Some(started)) = self.data_dir.run(id).started()
+        {
             self.send(Event::Run(id.clone(), RunEvent::Started(started)))
                 .await;
         }

@@ -289,9 +289,13 @@ pub(super) async fn bind_ingress(options: &Options) -> Result<StartingSockets, A
     };
     let mut starting = inherited.unwrap_or_default();
     for (listener, address) in starting.sockets.ingress.iter_mut().zip(addresses) {
-        let Some(address) = address.filter(|_| listener.is_none()) else {
+        if listener.is_some() {
+            continue;
+        }
+        let Some(address) = address else {
             continue;
         };
+
         let mut bound = TcpListener::bind(address).await;
         for _ in 0..tries {
             if bound.is_err() {

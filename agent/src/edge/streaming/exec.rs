@@ -263,7 +263,9 @@ pub(super) async fn forward_input(
             ChannelFrame::End(STDIN) if ends_with_input => return Some(()),
             ChannelFrame::End(STDIN) => end_input(input.take(), terminal.is_some()).await,
             ChannelFrame::Data(RESIZE, data) => {
-                if let (Some(terminal), Some(size)) = (terminal, channel::parse_resize(&data)) {
+                if let Some(terminal) = terminal
+                    && let Some(size) = channel::parse_resize(&data)
+                {
                     // The resize fails harmlessly if the command has exited.
                     let _ended = terminal.resize(size);
                 }

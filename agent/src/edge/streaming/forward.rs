@@ -88,8 +88,10 @@ async fn forward_input(
     while let Some(frame) = ws_reader.recv_frame().await {
         conn.touch();
         let (ChannelFrame::Data(channel, _) | ChannelFrame::End(channel)) = &frame;
-        let input = inputs.get_mut(usize::from(channel / 2));
-        let Some(slot) = input.filter(|_| channel % 2 == 0) else {
+        if channel % 2 != 0 {
+            continue;
+        }
+        let Some(slot) = inputs.get_mut(usize::from(channel / 2)) else {
             continue;
         };
         let is_open = match (&frame, slot.as_mut()) {

@@ -124,9 +124,11 @@ fn pod_stats(data_dir: &AgentDataDir, id: &RunId, tasks: &[TaskUsage]) -> Option
         })
     });
     let containers = containers.collect();
-    let interfaces = pid
-        .filter(|_| pod.network != NetworkMode::Host)
-        .map(|pid| format!("/proc/{pid}/net/dev"));
+    let interfaces = if pod.network == NetworkMode::Host {
+        None
+    } else {
+        pid.map(|pid| format!("/proc/{pid}/net/dev"))
+    };
     Some(PodStats {
         started: modified(&dir.path().join("pid")),
         cgroup: cgroup_stats(&task.usage, &spec.cgroups),

@@ -158,7 +158,10 @@ impl SpdyDecoder {
     /// Takes the next complete frame from the buffer.
     fn take_frame(&mut self) -> Result<Option<Bytes>, String> {
         let mut head = &self.buffer[..];
-        let (Ok(first), Ok(second)) = (head.try_get_u32(), head.try_get_u32()) else {
+        let Ok(first) = head.try_get_u32() else {
+            return Ok(None);
+        };
+        let Ok(second) = head.try_get_u32() else {
             return Ok(None);
         };
         let is_control = first >> 31 == 1;

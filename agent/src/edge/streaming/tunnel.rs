@@ -111,7 +111,7 @@ impl TunnelStreams<'_> {
                     // The send fails if the task has closed the connection.
                     let _hung_up = to.send(bytes).await;
                 }
-                if let Some(handle) = handle.filter(|_| is_last) {
+                if is_last && let Some(handle) = handle {
                     handle.sender = None;
                 }
                 Some(())
@@ -140,10 +140,13 @@ impl TunnelStreams<'_> {
         let request = find("requestid").to_owned();
         let port = find("port").parse::<u16>().ok().filter(|port| *port > 0);
         let has_capacity = self.connections.len().max(self.errors.len()) < CONNECTIONS_MAX;
-        let Some(port) = port.filter(|_| has_capacity) else {
-            // Drop this request's error stream, because its data stream will never be opened.
-            self.errors.remove(&request);
-            return self.conn.send(refuse_stream(stream)).await;
+        let port = match port {
+            Some(port) if has_capacity => port,
+            _ => {
+                // Drop this request's error stream, because its data stream will never be opened.
+                self.errors.remove(&request);
+                return self.conn.send(refuse_stream(stream)).await;
+            }
         };
         match find("streamtype") {
             "error" => {

@@ -334,9 +334,13 @@ impl HeartbeatLoop {
         let is_due = self
             .failback
             .is_due(preferred.is_some(), clock::now_ms(), random_u64());
-        let Some(preferred) = preferred.filter(|_| is_due) else {
+        if !is_due {
+            return;
+        }
+        let Some(preferred) = preferred else {
             return;
         };
+
         match self.check_readiness(&preferred).await {
             Ok(_checks) => self.servers.switch_to(&preferred),
             Err(error) => {

@@ -99,9 +99,10 @@ impl EmptyDirProvisioner {
             None | Some("") if !is_ready && !is_new && image.exists() => {
                 let has_image = remount(&image, path)
                     .map_err(|error| format!("cannot mount the emptyDir again: {error}"))?;
-                limit.filter(|_| !has_image)
+                if has_image { None } else { limit }
             }
-            None | Some("") if is_ready || !is_new => limit.filter(|_| !is_ready),
+            None | Some("") if is_ready => None,
+            None | Some("") if !is_new => limit,
             None | Some("") => limit.filter(|bytes| !self.mount_loop_fs(path, *bytes)),
             Some(other) => {
                 return Err(format!(
@@ -149,7 +150,10 @@ impl EmptyDirProvisioner {
 pub(super) fn measured_limit(path: &Path, source: &EmptyDirVolumeSource) -> Option<u64> {
     let is_on_disk = source.medium.as_deref().unwrap_or_default().is_empty();
     let is_free = is_on_disk && path.is_dir() && is_mounted(path).is_ok_and(|mounted| !mounted);
-    size_limit(source).ok().flatten().filter(|_| is_free)
+    if !is_free {
+        return None;
+    }
+    size_limit(source).ok().flatten()
 }
 
 fn size_limit(source: &EmptyDirVolumeSource) -> Result<Option<u64>, String> {

@@ -401,7 +401,9 @@ fn size_violations(path: &Path) -> io::Result<Vec<(RunId, String)>> {
     let Some(dir) = PersistentDir::lock(path)? else {
         return Ok(Vec::new());
     };
-    let (PersistentDiskState::Present(record), users) = (dir.state()?, dir.users()?) else {
+    let state = dir.state()?;
+    let users = dir.users()?;
+    let PersistentDiskState::Present(record) = state else {
         return Ok(Vec::new());
     };
     let data = dir.data();

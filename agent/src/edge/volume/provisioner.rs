@@ -97,9 +97,11 @@ impl VolumeProvisioner {
                 }
                 let takes_group =
                     pod.local_claims.contains(name) && volume.persistent_read_only() == Some(false);
-                let group = owner
-                    .group
-                    .filter(|_| takes_group && pod.security.fs_group.is_some());
+                let group = if takes_group && pod.security.fs_group.is_some() {
+                    owner.group
+                } else {
+                    None
+                };
                 kubelet_dirs::prepare_for_mount(&self.data_dir, Path::new(&source.path))
                     .and_then(|()| host_path::resolve_local(&source, group))
             } else if let Some(source) = &volume.sandbox {

@@ -22,11 +22,11 @@ impl VolumeManager {
         id: &RunId,
         known: &[PullSecret],
     ) -> Vec<PullSecret> {
+        if known.is_empty() {
+            return std::future::pending().await;
+        }
         let spec = self.data_dir.run(id).spec().ok().flatten();
-        let Some(identity) = spec
-            .filter(|_| !known.is_empty())
-            .map(|spec| task_ref(id, &spec))
-        else {
+        let Some(identity) = spec.map(|spec| task_ref(id, &spec)) else {
             return std::future::pending().await;
         };
         let names: Vec<String> = known.iter().map(|secret| secret.name.clone()).collect();

@@ -31,13 +31,13 @@ impl VolumeManager {
     }
 
     fn recover_run(&self, id: &RunId, spec: &RunSpec) {
-        let Some(pod) = spec
-            .container_spec
-            .as_ref()
-            .filter(|_| !self.tracked().contains_key(id))
-        else {
+        let Some(pod) = &spec.container_spec else {
             return;
         };
+        if self.tracked().contains_key(id) {
+            return;
+        }
+
         let tracked = TrackedVolumes {
             task_ref: task_ref(id, spec),
             pod: Arc::new(pod.clone()),

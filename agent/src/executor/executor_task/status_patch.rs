@@ -143,8 +143,11 @@ impl ExecutorTask {
     /// Returns the event that restores an unreachable task to the state that its executor last
     /// reported.
     fn reconnect_event(&self) -> Option<TaskEvent> {
-        let report = self.object.status().report.as_ref();
-        let last = report.filter(|_| self.object.is_unreachable() && self.has_updates())?;
+        if !self.object.is_unreachable() || !self.has_updates() {
+            return None;
+        }
+
+        let last = self.object.status().report.as_ref()?;
         Some(if string_at(last, "/state") == Some("TASK_STARTING") {
             TaskEvent::AgentStarting
         } else {

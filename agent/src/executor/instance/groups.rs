@@ -15,7 +15,9 @@ impl ExecutorInstance {
         let stream = self.active_stream();
         let mut groups: BTreeMap<String, Vec<&mut ExecutorTask>> = BTreeMap::new();
         for task in self.executor_tasks.values_mut() {
-            if let Some(member) = task.object.group_member().filter(|_| task.is_queued()) {
+            if task.is_queued()
+                && let Some(member) = task.object.group_member()
+            {
                 let group = member.group.to_owned();
                 groups.entry(group).or_default().push(task);
             }
@@ -30,7 +32,7 @@ impl ExecutorInstance {
                 for task in tasks {
                     task.cancel_with_group(context);
                 }
-            } else if let Some(stream) = stream.filter(|_| is_complete) {
+            } else if is_complete && let Some(stream) = stream {
                 for task in &mut tasks {
                     task.record_launch(context);
                 }

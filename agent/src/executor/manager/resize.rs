@@ -37,7 +37,9 @@ impl ExecutorManager {
             {
                 effects.push(Effect::Resize(run.clone(), None));
             }
-            if let Some((run, limits)) = wanted.clone().filter(|_| wanted != before) {
+            if wanted != before
+                && let Some((run, limits)) = wanted.clone()
+            {
                 effects.push(Effect::Resize(run, Some(limits)));
             }
             self.limits.extend(wanted.map(|wanted| (key, wanted)));

@@ -32,7 +32,7 @@ impl TaskManager {
             && self
                 .runs
                 .get(&oldest)
-                .is_some_and(|it| it.gc_at_ms == Some(at_ms))
+                .is_some_and(|entry| entry.gc_at_ms == Some(at_ms))
         {
             self.collect_by(&oldest, now_ms);
         }
@@ -40,10 +40,13 @@ impl TaskManager {
 
     /// Schedules the run's removal for this time, unless it is due earlier.
     fn collect_by(&mut self, id: &RunId, at_ms: u64) {
-        let entry = self.runs.get_mut(id);
-        let Some(entry) = entry.filter(|it| it.gc_at_ms.is_none_or(|due_ms| at_ms < due_ms)) else {
+        let Some(entry) = self.runs.get_mut(id) else {
             return;
         };
+        if entry.gc_at_ms.is_some_and(|due_ms| due_ms <= at_ms) {
+            return;
+        }
+
         if let Some(later_ms) = entry.gc_at_ms.replace(at_ms) {
             self.timers.remove(&(later_ms, id.clone()));
         }

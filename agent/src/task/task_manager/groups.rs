@@ -210,9 +210,13 @@ impl TaskManager {
                 }
                 (Some(_), Some((stop, grace_ms))) => {
                     let is_limited = !executor.is_evicted && stop != StopReason::AgentStopped;
-                    let preempted = self.runs.get(task).filter(|_| executor.is_preempted);
-                    let bound_ms = preempted.map(RunEntry::bounded_grace_ms);
-                    let grace_max_ms = is_limited.then_some(grace_ms).or(bound_ms);
+                    let grace_max_ms = if is_limited {
+                        Some(grace_ms)
+                    } else if executor.is_preempted {
+                        self.runs.get(task).map(RunEntry::bounded_grace_ms)
+                    } else {
+                        None
+                    };
                     self.stop_with_executor(task, stop, grace_max_ms, now_ms, effects);
                 }
                 (Some(RunState::Running { .. }), None) => self.admit(task),

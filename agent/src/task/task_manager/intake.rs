@@ -107,7 +107,7 @@ impl TaskManager {
     fn on_new_task(&mut self, observed: &ObservedTask, effects: &mut Vec<Effect>) {
         let pod = observed.task.spec.pod.as_ref();
         // It may have been deleted since the snapshot, and its successor may run on another agent.
-        let is_outdated = self.is_list_restored && pod.is_some_and(|it| it.replaced_by.is_some());
+        let is_outdated = self.is_list_restored && pod.is_some_and(|pod| pod.replaced_by.is_some());
         match observed.state {
             TaskState::Staging | TaskState::Unreachable if is_outdated => {
                 self.refuse(observed, ExitCause::Forgotten, effects);

@@ -87,8 +87,10 @@ fn known_run(id: &RunId, entry: &RunEntry) -> KnownRun {
 fn known_pod(entry: &RunEntry) -> Option<KnownPod> {
     let run = entry.spec.container_spec.as_ref()?;
     let containers = |roles: &[ContainerRole]| {
-        let own = run.containers.iter().filter(|it| roles.contains(&it.role));
-        own.map(|it| with_reported_fields(Container::default(), &it.spec))
+        run.containers
+            .iter()
+            .filter(|container| roles.contains(&container.role))
+            .map(|container| with_reported_fields(Container::default(), &container.spec))
             .collect()
     };
     let origin = entry.spec.origin.clone()?;
@@ -107,7 +109,7 @@ fn known_pod(entry: &RunEntry) -> Option<KnownPod> {
 fn stop_reason(run: &RunState) -> Option<StopReason> {
     match run {
         RunState::Killing { kill, .. } => Some(kill.stop),
-        RunState::Launching { kill, .. } => kill.as_ref().map(|it| it.stop),
+        RunState::Launching { kill, .. } => kill.as_ref().map(|kill| kill.stop),
         RunState::Aborting { stop } => Some(*stop),
         RunState::Accepted { kill } => *kill,
         RunState::Ended { killed, .. } | RunState::Reported { killed, .. } => *killed,

@@ -35,9 +35,9 @@ impl TaskManager {
     /// Takes over a time limit that the controllers have extended.
     pub(super) fn extend_run(&mut self, observed: &ObservedTask, effects: &mut Vec<Effect>) {
         let status = observed.task.status.as_ref();
-        let limit = status.and_then(|it| it.process.as_ref()?.max_run_time);
+        let limit = status.and_then(|status| status.process.as_ref()?.max_run_time);
         if let Some(entry) = self.runs.get_mut(&observed.id)
-            && entry.spec.extend_run(limit.map(|it| it.ms()))
+            && entry.spec.extend_run(limit.map(|limit| limit.ms()))
         {
             let spec = Box::new(entry.spec.clone());
             effects.push(Effect::UpdateSpec(observed.id.clone(), spec));

@@ -71,9 +71,13 @@ impl TaskManager {
             let id = report.id.clone();
             let state = report.state();
             self.mark_dirty(&id);
-            let Some(entry) = self.runs.get_mut(&id).filter(|_| !is_outdated) else {
+            if is_outdated {
+                continue;
+            }
+            let Some(entry) = self.runs.get_mut(&id) else {
                 continue;
             };
+
             match response {
                 ReportResponse::Stored { version } => {
                     entry.on_stored(version, report.observed);

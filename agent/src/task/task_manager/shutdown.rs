@@ -26,7 +26,10 @@ impl TaskManager {
             return;
         };
         let is_last = |entry: &RunEntry| entry.spec.stops_last();
-        let is_first_over = self.runs.values().all(|it| is_last(it) || !is_live(it));
+        let is_first_over = self
+            .runs
+            .values()
+            .all(|entry| is_last(entry) || !is_live(entry));
         if is_first_over || schedule.second_phase_by_ms <= now_ms {
             self.shutdown = None;
             self.stop_runs(is_last, schedule.grace_max_ms(now_ms), now_ms, effects);

@@ -111,9 +111,12 @@ impl Downloader {
             }
             // Do not retry an unresponsive server if a cached copy can be used instead.
             let has_copy = request.cached.is_some() && sink.received() == 0;
-            let delay = self.timeouts.retry_delays.get(failures);
-            let delay = delay.and_then(|planned| error.retry_delay(*planned));
-            let Some(delay) = delay.filter(|_| !has_copy) else {
+            if has_copy {
+                return Err(error);
+            }
+
+            let planned = self.timeouts.retry_delays.get(failures);
+            let Some(delay) = planned.and_then(|planned| error.retry_delay(*planned)) else {
                 return Err(error);
             };
             debug!(address = %request.address, %error, "retrying download");

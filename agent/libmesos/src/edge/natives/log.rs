@@ -63,7 +63,8 @@ exports! { "Log_00024Reader";
         finish(env, result, READ_EXCEPTION)
     }
     "read" => |env, this, from: JObject<'local>, to: JObject<'local>, timeout: i64, unit: JObject<'local>| -> JObject<'local> {
-        let (from, to) = (position(env, &from)?, position(env, &to)?);
+        let from = position(env, &from)?;
+        let to = position(env, &to)?;
         let timeout = storage::duration(env, timeout, &unit)?;
         let result = READERS.get(env, &this)?.run(timeout, move |session| session.read(from, to));
         finish(env, result, READ_EXCEPTION)

@@ -47,7 +47,9 @@ natives! {
     }
 
     "Java_org_apache_mesos_MesosSchedulerDriver_stop" => stop(env, this, failover: sys::jboolean) {
-        let teardown = |scheduler: &SchedulerProtocol| scheduler.teardown().filter(|_| !failover);
+        let teardown = |scheduler: &SchedulerProtocol| {
+            if failover { None } else { scheduler.teardown() }
+        };
         Ok(DRIVERS.get(env, &this)?.stop(teardown))
     }
 

@@ -76,7 +76,8 @@ exports! { "state_Variable";
     "mutate" => |env, this, value: JObject<'local>| -> JObject<'local> {
         let old = VARIABLES.get(env, &this)?;
         let value = Arc::new(Base64Bytes(java::read_byte_array(env, value)?));
-        let (name, version) = (old.name.clone(), old.version.clone());
+        let name = old.name.clone();
+        let version = old.version.clone();
         storage::new_variable(env, Arc::new(StateVariable { name, version, value }))
     }
 }

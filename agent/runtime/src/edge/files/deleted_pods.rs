@@ -41,9 +41,9 @@ fn move_output(data_dir: &AgentDataDir, id: &RunId, to: &Path) -> io::Result<()>
         let rotated = segments.numbers()?.into_iter();
         let rotated = rotated.map(|number| segments.rotated(number));
         for path in rotated.chain([segments.active()]) {
-            let has_output =
-                fs::symlink_metadata(&path).is_ok_and(|it| it.is_file() && it.len() > 0);
-            if let Some(name) = path.file_name().filter(|_| has_output) {
+            let has_output = fs::symlink_metadata(&path)
+                .is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0);
+            if has_output && let Some(name) = path.file_name() {
                 DirBuilder::new().recursive(true).mode(0o700).create(to)?;
                 fs::rename(&path, to.join(name))?;
             }

@@ -81,7 +81,9 @@ impl SingleThreaded {
         if matches!(forked, Ok(None)) {
             return forked;
         }
-        if let (Err(error), Ok(Some(child))) = (restore(), &forked) {
+        if let Err(error) = restore()
+            && let Ok(Some(child)) = &forked
+        {
             kill_process(*child, Signal::KILL)?;
             return Err(error.into());
         }

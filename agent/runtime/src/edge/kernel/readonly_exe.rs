@@ -62,7 +62,9 @@ pub(crate) fn ensure_read_only() {
     }
     let program = ReadOnlyExe::new(mine);
     let mut args = env::args_os();
-    if let (Some(_), Some(name)) = (&program.mount, args.next()) {
+    if program.mount.is_some()
+        && let Some(name) = args.next()
+    {
         let mut again = Command::new(program.path());
         let _exec_error = again.arg0(name).args(args).env(REEXEC_ENV, "").exec();
     }

@@ -129,8 +129,8 @@ fn first_range(file: &str, names: &[String]) -> Option<Range<u32>> {
         fields
             .next()
             .filter(|name| names.iter().any(|own| own == name))?;
-        let (start, count): (u32, u32) =
-            (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let start: u32 = fields.next()?.parse().ok()?;
+        let count: u32 = fields.next()?.parse().ok()?;
         Some(start..start.checked_add(count)?).filter(|ids| !ids.is_empty())
     })
 }

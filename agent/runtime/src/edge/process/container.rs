@@ -101,10 +101,13 @@ impl SupervisedContainer {
         // In an image, signal only the command and let it stop its children, as other container
         // runtimes do. Otherwise signal the whole process group.
         let is_container = self.plan.own_pids || self.plan.has_image();
-        let group = Pid::from_raw(command.0).filter(|_| !is_container);
-        if group.is_none_or(|group| kill_process_group(group, signal).is_err()) {
-            let _has_ended = kill::signal_process(command, signal);
+        if !is_container
+            && let Some(group) = Pid::from_raw(command.0)
+            && kill_process_group(group, signal).is_ok()
+        {
+            return;
         }
+        let _has_ended = kill::signal_process(command, signal);
     }
 
     /// Sends SIGKILL, which also kills everything in the container's PID namespace.

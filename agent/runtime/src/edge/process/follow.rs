@@ -160,9 +160,13 @@ pub async fn wait_until_started(dir: &RunDir, claim: &RunClaim) -> io::Result<Op
 /// user, because `pidfd_open` would fail for it. The second test, after the open, guards against
 /// PID reuse.
 fn claimant_pidfd(claim: &RunClaim) -> io::Result<Option<OwnedFd>> {
-    let Some(pid) = Pid::from_raw(claim.pid).filter(|_| !claim.forbids) else {
+    if claim.forbids {
+        return Ok(None);
+    }
+    let Some(pid) = Pid::from_raw(claim.pid) else {
         return Ok(None);
     };
+
     if !procs::is_alive(claim.pid, claim.ticks)? {
         return Ok(None);
     }

@@ -30,7 +30,9 @@ pub(super) fn run_init(
         let _nobody_listens = status_pipe.write_all(&status.to_bytes());
     }
     // The group 1 stands for all other processes, which for PID 1 are those of its namespace.
-    if let Some(signal) = received.filter(|_| getpid().is_init()) {
+    if let Some(signal) = received
+        && getpid().is_init()
+    {
         let _none_left = kill_process_group(Pid::INIT, from_number(signal));
         while matches!(wait(WaitOptions::empty()), Ok(_) | Err(Errno::INTR)) {}
     }

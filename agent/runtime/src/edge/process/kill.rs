@@ -76,11 +76,16 @@ fn kill_run(started: &Started, spec: &RunSpec) {
 /// lists those first, so that a program which the command's signal handler starts gets no signal.
 pub(super) fn send_stop_signal(command: &Started, members: &[i32], signal: Signal) {
     // A signal to the group also reaches the children that were forked since then.
-    let group = Pid::from_raw(command.pid).filter(|_| is_alive(command));
-    let group = group.filter(|group| kill_process_group(*group, signal).is_ok());
-    if group.is_none() {
+    let group = if let Some(group) = Pid::from_raw(command.pid)
+        && is_alive(command)
+        && kill_process_group(group, signal).is_ok()
+    {
+        Some(group)
+    } else {
         let _has_ended = signal_leader(command, signal);
-    }
+        None
+    };
+
     let others = members.iter().filter(|pid| **pid != command.pid);
     for pid in others.filter_map(|pid| Pid::from_raw(*pid)) {
         if getpgid(Some(pid)).ok() != group {
@@ -91,14 +96,16 @@ pub(super) fn send_stop_signal(command: &Started, members: &[i32], signal: Signa
 
 /// Returns the processes of one container without an image: those in its own cgroups, or else in its session.
 pub(super) fn container_pids(session: i32, plan: &ProcessPlan) -> Vec<i32> {
-    if let Some(group) = plan.cgroups().first().filter(|_| plan.limits.is_some()) {
+    if plan.limits.is_some()
+        && let Some(group) = plan.cgroups().first()
+    {
         return cgroup::pids(group);
     }
     let all = procs::list().unwrap_or_default();
     let members = all
         .iter()
-        .filter(|it| it.session == session && !it.is_zombie);
-    members.map(|it| it.pid).collect()
+        .filter(|process| process.session == session && !process.is_zombie);
+    members.map(|process| process.pid).collect()
 }
 
 fn is_alive(command: &Started) -> bool {
@@ -134,7 +141,9 @@ pub(crate) fn pids(spec: &RunSpec, leader: Option<&Started>) -> Vec<i32> {
         .iter()
         .flat_map(|group| cgroup::pids(group))
         .collect();
-    if let Some(started) = leader.filter(|_| spec.cgroups.is_empty()) {
+    if spec.cgroups.is_empty()
+        && let Some(started) = leader
+    {
         // Children that started their own session are identified by their environment variables.
         let markers = RunEnvMarkers::from_spec(spec);
         let all = procs::list().unwrap_or_default();

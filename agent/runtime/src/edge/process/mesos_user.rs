@@ -23,7 +23,8 @@ use crate::{HostAccount, NamespaceUser, RunSpec};
 pub(super) fn provision(data_dir: &Path, spec: &mut RunSpec) -> io::Result<()> {
     let pod = spec.container_spec.as_ref();
     let has_image = pod.is_some_and(|pod| pod.containers.iter().any(|c| c.spec.image.is_some()));
-    let (features, Some(run)) = (host::features(), &mut spec.mesos) else {
+    let features = host::features();
+    let Some(run) = &mut spec.mesos else {
         return Ok(());
     };
     let name = run.user.as_deref();

@@ -48,7 +48,9 @@ pub(super) fn exec_plan(plan: &ProcessPlan, argv0: Option<&String>) -> (u8, Stri
         let error = try_exec(&file, &argv, &environment);
         // Ignore a `PATH` directory that this user cannot enter.
         let is_there = command_name(plan).contains('/') || Path::new(&file).exists();
-        failure = failure.or_else(|| inspect(&file, &error).filter(|_| is_there));
+        if is_there && failure.is_none() {
+            failure = inspect(&file, &error);
+        }
     }
     program::explain(
         command_name(plan),

@@ -65,8 +65,10 @@ impl Upstreams {
             )
         };
         let (silent, others): (Vec<_>, Vec<_>) = resolvers.into_iter().partition(is_silent);
-        for resolver in silent.iter().filter(|_| !others.is_empty()) {
-            self.probe_if_due(*resolver, &question);
+        if !others.is_empty() {
+            for resolver in &silent {
+                self.probe_if_due(*resolver, &question);
+            }
         }
         let mut last = None;
         for resolver in others.iter().chain(&silent) {

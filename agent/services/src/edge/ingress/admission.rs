@@ -101,7 +101,10 @@ fn check(
     if settings.is_passthrough && !is_acme() {
         return Err(ONLY_PASSTHROUGH.into());
     }
-    for auth in host.client_certificates.iter().filter(|_| !is_acme()) {
+    for auth in &host.client_certificates {
+        if is_acme() {
+            break;
+        }
         client_certificates::check(
             context,
             auth,

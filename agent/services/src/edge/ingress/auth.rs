@@ -119,11 +119,8 @@ impl IngressAuthentication {
         if !access.needs_only_one || access.external.is_none() {
             by_password.transpose()?;
         }
-        if let Some(external) = access
-            .external
-            .as_ref()
-            .filter(|_| !(access.needs_only_one && is_verified))
-        {
+        let is_satisfied = access.needs_only_one && is_verified;
+        if !is_satisfied && let Some(external) = &access.external {
             let checked = Box::pin(check_with_service(context, rule, external, (request, head)));
             self.cookies.extend(checked.await?);
         }

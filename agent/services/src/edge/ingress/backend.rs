@@ -207,7 +207,9 @@ impl Body for ResponseBody {
                 ready @ Poll::Ready(_) => ready,
             },
         };
-        if let (Some(entry), Poll::Ready(Some(Ok(frame)))) = (log_entry, &frame) {
+        if let Some(entry) = log_entry
+            && let Poll::Ready(Some(Ok(frame))) = &frame
+        {
             entry.add_bytes(frame.data_ref().map_or(0, Bytes::len));
         }
         frame

@@ -50,7 +50,10 @@ pub(super) struct RequestProgress {
 impl RequestProgress {
     /// Applies the snippets of the host, and then that of the rule.
     fn edit_response(&self, kinds: &[EditedMessage], response: &mut HeaderMap) {
-        if let (Some(host), Some(rule), Some(request)) = (&self.host, &self.rule, &self.request) {
+        if let Some(host) = &self.host
+            && let Some(rule) = &self.rule
+            && let Some(request) = &self.request
+        {
             let edits = host
                 .headers
                 .iter()
@@ -144,7 +147,7 @@ async fn forward(
 ) -> Result<Response<ResponseBody>, IngressReply> {
     let interim = (request.version() == Version::HTTP_11).then_some(&connection.interim);
     let (mut head, body) = request.into_parts();
-    let client_upgrade = head.extensions.remove::<OnUpgrade>();
+    let mut client_upgrade = head.extensions.remove::<OnUpgrade>();
     let length = if body.is_end_stream() {
         Some(0)
     } else {
@@ -183,7 +186,9 @@ async fn forward(
     if let Some(timeout) = settings.idle_timeout {
         connection.allow_silence(timeout);
     }
-    let client_upgrade = client_upgrade.filter(|_| head.headers.contains_key(UPGRADE));
+    if !head.headers.contains_key(UPGRADE) {
+        client_upgrade = None;
+    }
     let body = Either::Left(Limited::new(
         body,
         bytes_max.try_into().unwrap_or(usize::MAX),
@@ -191,10 +196,8 @@ async fn forward(
     let (mut response, exchange) = send(context, target, head, body).await?;
     let endpoint = &exchange.lease.endpoint;
     progress.endpoint = Some(endpoint.address);
-    if let Some(affinity) = settings
-        .affinity
-        .as_ref()
-        .filter(|_| pinned != Some(endpoint.cookie()))
+    if let Some(affinity) = settings.affinity.as_ref()
+        && pinned != Some(endpoint.cookie())
     {
         cookies.extend(policy::affinity_cookie(
             affinity,

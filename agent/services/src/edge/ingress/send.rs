@@ -137,9 +137,11 @@ pub(super) async fn send(
             };
         unsent = failure.take_message().map(Request::into_body);
         let error = failure.into_error();
-        final_refusal(&error)
-            .filter(|_| unsent.is_none())
-            .map_or(Ok(()), Err)?;
+        if unsent.is_none()
+            && let Some(refusal) = final_refusal(&error)
+        {
+            return Err(refusal);
+        }
         refusal = BROKEN;
         if cause::<io::Error>(&error).is_some_and(net::is_silence) {
             lock(&pool.balancer).mark_silent(address, now());
@@ -205,20 +207,18 @@ async fn keep_small(
         .size_hint()
         .exact()
         .is_some_and(|bytes| bytes <= REPEATED_BYTES_MAX);
-    match head.method.is_idempotent() {
-        true if body.is_end_stream() => Ok((None, Some(Bytes::new()))),
-        true if is_small => Ok((
-            None,
-            Some(
-                Box::pin(body.collect())
-                    .await
-                    .ok()
-                    .ok_or(INCOMPLETE)?
-                    .to_bytes(),
-            ),
-        )),
-        true | false => Ok((Some(body), None)),
+    if !head.method.is_idempotent() {
+        return Ok((Some(body), None));
     }
+    if body.is_end_stream() {
+        return Ok((None, Some(Bytes::new())));
+    }
+    if !is_small {
+        return Ok((Some(body), None));
+    }
+
+    let collected = Box::pin(body.collect()).await.ok().ok_or(INCOMPLETE)?;
+    Ok((None, Some(collected.to_bytes())))
 }
 
 async fn connect(

@@ -95,16 +95,16 @@ impl LogMerger {
                 self.surplus_lines -= u64::from(text.ends_with(b"\n"));
                 continue;
             }
-            match line_time.filter(|_| self.options.timestamps) {
+            if self.options.timestamps
+                && let Some(time) = line_time
+            {
                 // A Pod's log has the kubelet's format, and its limit counts the timestamps.
-                Some(time) if self.options.instance.is_some() => {
+                if self.options.instance.is_some() {
                     self.append(&mut chunk, format!("{time:.9} ").as_bytes());
-                }
-                Some(time) => {
+                } else {
                     let time = Timestamp::from_second(time.as_second()).unwrap_or_default();
                     chunk.extend_from_slice(format!("{time} ").as_bytes());
                 }
-                None => {}
             }
             self.append(&mut chunk, &text);
         }

@@ -127,9 +127,13 @@ impl SegmentReader {
         }
         let chunk = self.read()?;
         self.is_idle = chunk.is_empty();
-        let Some(file) = self.file.as_ref().filter(|_| !chunk.is_empty()) else {
+        if chunk.is_empty() {
+            return Ok(false);
+        }
+        let Some(file) = self.file.as_ref() else {
             return Ok(false);
         };
+
         // The index is read after the chunk, because it is written before it.
         let index = self.segments.time_index_path(self.number);
         let entries = time_index::read_entries(&index, self.offset, SPANS_MAX)?;

@@ -61,7 +61,7 @@ impl<'a> HostMount<'a> {
             .chain(options.iter().map(String::as_str));
         let options = Vec::from_iter(options.chain(is_read_only.then_some("ro"))).join(",");
         let run = async {
-            if let (Self::Disk(disk), false) = (self, is_read_only) {
+            if !is_read_only && let Self::Disk(disk) = self {
                 format_if_blank(disk).await?;
             }
             fs::create_dir_all(target)?;
@@ -73,7 +73,9 @@ impl<'a> HostMount<'a> {
                 )
                 .await?,
             )?;
-            if let (Self::Disk(_), Some(group)) = (self, group) {
+            if let Self::Disk(_) = self
+                && let Some(group) = group
+            {
                 let target = target.to_owned();
                 spawn_blocking(move || fs_group::apply(&target, group)).await??;
             }

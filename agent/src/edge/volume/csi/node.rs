@@ -112,7 +112,11 @@ impl CsiVolumes {
         }
         let (access, response) = self.attach(key, id, user).await?;
         dir.check_single_user(&access.volume, &run)?;
-        let group = user.fs_group.filter(|_| user.is_writable);
+        let group = if user.is_writable {
+            user.fs_group
+        } else {
+            None
+        };
         if let Some(source) = HostMount::of(&access.volume) {
             dir.update(|record| {
                 record.is_export = true;
@@ -158,11 +162,8 @@ impl CsiVolumes {
             return Err("the server's response is not for a mount".to_owned());
         };
         let mut access = CsiVolumeAccess::clone(access);
-        if let Some(source) = access
-            .volume
-            .csi
-            .as_mut()
-            .filter(|_| key.starts_with(INLINE_PREFIX))
+        if key.starts_with(INLINE_PREFIX)
+            && let Some(source) = access.volume.csi.as_mut()
         {
             source.volume_handle = format!("csi-{:x}", Sha256::digest(key));
         }
@@ -263,13 +264,13 @@ impl CsiVolumeDir {
             if let Some(user) = record.users.get_mut(run) {
                 if is_registered && user.publication == CsiPublication::NotRequested {
                     let owner = user.pod_uid.as_deref().unwrap_or(run);
-                    user.target = Some(match is_block_volume(&volume.access.volume) {
-                        true => kubelet_dirs::device_path(owner, key),
-                        false if key.starts_with(INLINE_PREFIX) => {
-                            kubelet_dirs::target_path(owner, &user.volume)
-                        }
+                    user.target = Some(if is_block_volume(&volume.access.volume) {
+                        kubelet_dirs::device_path(owner, key)
+                    } else if key.starts_with(INLINE_PREFIX) {
+                        kubelet_dirs::target_path(owner, &user.volume)
+                    } else {
                         // Backup tools look for the name of the PersistentVolume.
-                        false => kubelet_dirs::target_path(owner, key),
+                        kubelet_dirs::target_path(owner, key)
                     });
                 }
                 user.publication = CsiPublication::Unknown;

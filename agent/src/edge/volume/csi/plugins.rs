@@ -58,11 +58,12 @@ struct PluginScan {
 
 impl PluginClient {
     pub(super) async fn call<C: CsiCall>(&self, request: C) -> Result<C::Response, CsiError> {
-        let other = self
-            .controller_socket
-            .as_ref()
-            .filter(|_| C::PATH.starts_with("/csi.v1.Controller/"));
-        csi::call(other.unwrap_or(&self.socket), request, self.timeout).await
+        let socket = if C::PATH.starts_with("/csi.v1.Controller/") {
+            self.controller_socket.as_ref().unwrap_or(&self.socket)
+        } else {
+            &self.socket
+        };
+        csi::call(socket, request, self.timeout).await
     }
 
     async fn connect(found: &Path, is_registrar: bool, timeout: Duration) -> Result<Self, String> {

@@ -36,10 +36,10 @@ impl AttachedVolume {
         let plugin = &self.plugin;
         let access = &self.access;
         let readonly = !user.is_writable || is_read_only(&access.volume);
-        let mut group = user.fs_group.filter(|_| !readonly);
+        let mut group = if readonly { None } else { user.fs_group };
         let mut capability = self.capability();
         let sets_group = (plugin.description.node).contains(&message::VOLUME_MOUNT_GROUP);
-        if let Some(mount) = capability.mount.as_mut().filter(|_| sets_group) {
+        if sets_group && let Some(mount) = capability.mount.as_mut() {
             let text = group.take().map(|group| group.to_string());
             mount.volume_mount_group = text.unwrap_or_default();
         }
@@ -91,7 +91,9 @@ impl AttachedVolume {
                 target.display()
             ));
         }
-        if let Some(group) = group.filter(|_| takes_fs_group(access)) {
+        if takes_fs_group(access)
+            && let Some(group) = group
+        {
             let target = target.to_owned();
             let applied = spawn_blocking(move || fs_group::apply(&target, group)).await;
             let applied = applied.map_err(io::Error::other).flatten();

@@ -72,11 +72,10 @@ impl CsiVolumes {
         }
         for (run, user) in dir.record.users.clone() {
             let is_published = matches!(user.publication, CsiPublication::Published(_));
-            let Some(id) = run
-                .parse::<RunId>()
-                .ok()
-                .filter(|_| is_published && !dir.record.is_export)
-            else {
+            if !is_published || dir.record.is_export {
+                continue;
+            }
+            let Ok(id) = run.parse::<RunId>() else {
                 continue;
             };
             let (access, response) = self.attach(key, &id, &user).await?;
@@ -84,7 +83,9 @@ impl CsiVolumes {
             let target = dir.target(&run);
             volume.expand(&mut dir, &target).await?;
             let access = &volume.access;
-            if let Some(bytes) = (access.node_expansion_bytes).filter(|_| access.awaits_expansion) {
+            if access.awaits_expansion
+                && let Some(bytes) = access.node_expansion_bytes
+            {
                 let persistent_volume = key.to_owned();
                 let request = CsiRequest::Expanded {
                     persistent_volume,

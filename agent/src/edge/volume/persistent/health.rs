@@ -67,7 +67,9 @@ impl PersistentVolumes {
         let Some(dir) = PersistentDir::lock(&self.path(volume)?)? else {
             return Ok(false);
         };
-        let (Some(failure), users) = (dir.image().failure(), self.started_users(&dir)?) else {
+        let failure = dir.image().failure();
+        let users = self.started_users(&dir)?;
+        let Some(failure) = failure else {
             return Ok(false);
         };
         drop(dir);
@@ -76,8 +78,12 @@ impl PersistentVolumes {
             let run = self.data_dir.run(id);
             // A stop would end a Pod that is being prepared again. It loses its `pid` file before its
             // kill record, so they are read in this order.
-            let (Some(events), None, Some(_)) = (&self.events, run.kill_record()?, run.started()?)
-            else {
+            let is_being_killed = run.kill_record()?.is_some();
+            let has_started = run.started()?.is_some();
+            if is_being_killed || !has_started {
+                continue;
+            }
+            let Some(events) = &self.events else {
                 continue;
             };
             warn!(run = %id, volume = volume.name_any(), "stopping the run: its volume {failure}");

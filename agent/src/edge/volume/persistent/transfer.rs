@@ -174,10 +174,12 @@ impl PersistentVolumes {
         let volume = find(&self.objects.borrow(), uid);
         let volume =
             volume.ok_or_else(|| io::Error::other("its agent does not have its Volume"))?;
-        match wait_reason(&volume, &[]).filter(|_| !is_usable(&volume)) {
-            Some(reason) => Err(io::Error::other(format!("its volume {reason}"))),
-            None => Ok(volume),
+        if !is_usable(&volume)
+            && let Some(reason) = wait_reason(&volume, &[])
+        {
+            return Err(io::Error::other(format!("its volume {reason}")));
         }
+        Ok(volume)
     }
 
     /// Returns the name of a task that uses the volume.

@@ -38,11 +38,13 @@ impl GroupCommit {
     fn wait_for_work(&self) -> bool {
         let mut inner = self.lock();
         loop {
-            // The task that was to sync inline may have ended with its runtime.
-            match inner.is_idle() {
-                false if !inner.inline_sync_pending || inner.closed => return true,
-                true if inner.closed => return false,
-                _ => {}
+            if inner.is_idle() {
+                if inner.closed {
+                    return false;
+                }
+            } else if !inner.inline_sync_pending || inner.closed {
+                // The task that was to sync inline may have ended with its runtime.
+                return true;
             }
             let woken = self.work.wait(inner);
             inner = woken.unwrap_or_else(PoisonError::into_inner);

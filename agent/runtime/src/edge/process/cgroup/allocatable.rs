@@ -116,7 +116,11 @@ impl AllocatableLimits {
             self.memory_bytes
         };
         let limits = CgroupLimits {
-            memory_bytes: Some(bytes).filter(|_| self.memory_bytes > 0),
+            memory_bytes: if self.memory_bytes > 0 {
+                Some(bytes)
+            } else {
+                None
+            },
             pids_max: self.pids_max,
             ..CgroupLimits::default()
         };

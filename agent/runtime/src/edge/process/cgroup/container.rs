@@ -62,7 +62,9 @@ fn set_limits(
     (controller, version): (CgroupController, CgroupVersion),
     limits: &CgroupLimits,
 ) -> io::Result<()> {
-    if let (CgroupController::Memory, Some(limit)) = (controller, limits.memory_bytes) {
+    if matches!(controller, CgroupController::Memory)
+        && let Some(limit) = limits.memory_bytes
+    {
         check_memory_fits(cgroup, limit)?;
     }
     update_settings(cgroup, settings(controller, version, limits))

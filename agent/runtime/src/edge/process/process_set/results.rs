@@ -66,7 +66,11 @@ fn result_volumes(run: &RunContainers) -> Vec<&String> {
 
 /// Skips a device, a socket, and a directory that the container has removed or made unreadable.
 fn sync_file_system(path: &Path) -> io::Result<()> {
-    let dir = path.parent().filter(|_| path.is_file()).unwrap_or(path);
+    let dir = if path.is_file() {
+        path.parent().unwrap_or(path)
+    } else {
+        path
+    };
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     match open(dir, flags, Mode::empty()) {
         Err(Errno::NOTDIR | Errno::NOENT | Errno::ACCESS) => Ok(()),

@@ -144,7 +144,8 @@ impl ContainerStdio {
     pub(super) fn copy(&mut self, pump: &mut LogPump, index: usize) {
         let Self::Terminal(relay) = self else { return };
         let mut buffer = [0; CHUNK_BYTES];
-        if let Some(fifo) = relay.fifo.as_mut().filter(|_| relay.pending.is_empty())
+        if relay.pending.is_empty()
+            && let Some(fifo) = &mut relay.fifo
             && let Ok(count) = fifo.read(&mut buffer)
         {
             relay.pending.extend_from_slice(&buffer[..count]);

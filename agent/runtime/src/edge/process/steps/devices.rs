@@ -117,17 +117,17 @@ fn is_dev_null(file: impl AsFd) -> io::Result<bool> {
 fn add_device(rootfs: &ContainerRoot, at: &Path, device: &Path) -> io::Result<DeviceRule> {
     let found = fs::metadata(device)?;
     let kind = FileType::from_raw_mode(found.mode());
-    let name = device.strip_prefix("/dev").ok();
-    let (Some(name), FileType::CharacterDevice | FileType::BlockDevice) = (name, kind) else {
-        return Err(io::Error::new(
-            ErrorKind::InvalidInput,
-            "it is not a device under /dev",
-        ));
+    let not_a_device = || io::Error::new(ErrorKind::InvalidInput, "it is not a device under /dev");
+    if !matches!(kind, FileType::CharacterDevice | FileType::BlockDevice) {
+        return Err(not_a_device());
+    }
+    let Ok(name) = device.strip_prefix("/dev") else {
+        return Err(not_a_device());
     };
+
     let at = at.join(name);
-    let (Some(parent), Some(name)) = (at.parent(), at.file_name()) else {
-        return Err(ErrorKind::InvalidInput.into());
-    };
+    let parent = at.parent().ok_or(ErrorKind::InvalidInput)?;
+    let name = at.file_name().ok_or(ErrorKind::InvalidInput)?;
     let parent = rootfs.ensure(parent, MountPointKind::Directory)?;
     let mode = Mode::from_raw_mode(found.mode() & 0o777);
     let rule = rule_for(&found, false)?;

@@ -251,12 +251,9 @@ const LINKS_MAX: u32 = 40;
 fn create_path(root: &OwnedFd, at: &Path, kind: MountPointKind, mode: Mode) -> io::Result<OwnedFd> {
     let mut at = at.to_path_buf();
     for _ in 0..LINKS_MAX {
-        let (Some(parent), Some(name)) = (at.parent(), at.file_name()) else {
-            return Err(io::Error::new(
-                ErrorKind::NotFound,
-                "the path does not end with a name",
-            ));
-        };
+        let no_name = || io::Error::new(ErrorKind::NotFound, "the path does not end with a name");
+        let parent = at.parent().ok_or_else(no_name)?;
+        let name = at.file_name().ok_or_else(no_name)?;
         let parent = if parent.as_os_str().is_empty() {
             Path::new("/")
         } else {

@@ -87,9 +87,8 @@ fn mount_all(
     if tree.read_only && !tree.has_layers() {
         raw::mount_setattr(&rootfs.root, read_only(true))?;
         // `IsolationStep::NestedUser` writes its ID maps there.
-        if let Some(proc) = rootfs
-            .find(Path::new("/proc"))?
-            .filter(|_| id_map::is_nested())
+        if let Some(proc) = rootfs.find(Path::new("/proc"))?
+            && id_map::is_nested()
         {
             raw::mount_setattr(&proc, mount_points::writable())?;
         }
@@ -124,7 +123,8 @@ fn mount_all(
         created.map_err(|e| with_path(dir, &e))?;
     }
     for (mount, opened) in tree.mounts.iter().zip(opened) {
-        if let (MountSource::Bind(bind), Some(opened)) = (&mount.source, opened)
+        if let MountSource::Bind(bind) = &mount.source
+            && let Some(opened) = opened
             && bind.read_only
             && bind.has_mount_points
         {
@@ -172,7 +172,9 @@ fn open_base(base: &RootfsBase, users: Option<&UserNamespace>) -> io::Result<Con
         .map(|layer| idmap_layer(open(layer), users).map_err(|e| with_path(layer, &e)))
         .collect();
     let lower = lower?;
-    if let Some(top) = lower.first().filter(|_| !layers.is_empty()) {
+    if !layers.is_empty()
+        && let Some(top) = lower.first()
+    {
         writable_layer::inherit_root_attributes(&upper, top)?;
     }
     overlay::mount_layers(&lower, Some([&open(&upper)?, &open(&work)?]), &root)?;
@@ -220,12 +222,16 @@ fn apply_mount(
     let at = &mount.at;
     let restricted = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     match &mount.source {
-        MountSource::Bind(bind) => match changes.zip(at.file_name()).filter(|_| bind.copied) {
-            Some((changes, name)) => {
+        MountSource::Bind(bind) => {
+            if bind.copied
+                && let Some(changes) = changes
+                && let Some(name) = at.file_name()
+            {
                 writable_layer::mount_copy(rootfs, at, &bind.path, &changes.join(name))
+            } else {
+                opened.map_or(Ok(()), |opened| rootfs.attach(at, opened))
             }
-            None => opened.map_or(Ok(()), |opened| rootfs.attach(at, opened)),
-        },
+        }
         MountSource::Proc => rootfs.mount(at, "proc", restricted, c""),
         MountSource::ProcHidePid => rootfs.mount(at, "proc", restricted, c"hidepid=2"),
         MountSource::Sysfs { read_only: true } => {
