@@ -6,6 +6,12 @@
 /// Size limit of a record. Java's protobuf parser rejects larger messages anyway.
 const RECORD_MAX: usize = 64 << 20;
 
+// Protobuf's wire types.
+const WIRE_VARINT: u64 = 0;
+const WIRE_I64: u64 = 1;
+const WIRE_LEN: u64 = 2;
+const WIRE_I32: u64 = 5;
+
 /// A protobuf message under construction. Fields are encoded in the order in which they are added.
 #[derive(Debug, Default)]
 pub(crate) struct ProtoBuilder(Vec<u8>);
@@ -24,7 +30,7 @@ impl ProtoBuilder {
     /// Adds a field that holds a string, bytes or a nested message.
     pub(crate) fn bytes(mut self, field: u32, value: impl AsRef<[u8]>) -> Self {
         let value = value.as_ref();
-        self.varint(u64::from(field) << 3 | 2);
+        self.varint(u64::from(field) << 3 | WIRE_LEN);
         self.varint(value.len() as u64);
         self.0.extend_from_slice(value);
         self
@@ -50,7 +56,7 @@ impl ProtoBuilder {
 
     /// Adds a double.
     pub(crate) fn double(mut self, field: u32, value: f64) -> Self {
-        self.varint(u64::from(field) << 3 | 1);
+        self.varint(u64::from(field) << 3 | WIRE_I64);
         self.0.extend_from_slice(&value.to_le_bytes());
         self
     }
@@ -109,13 +115,13 @@ impl<'a> ProtoFieldIter<'a> {
     fn field(&mut self) -> Option<(u32, ProtoValue<'a>)> {
         let key = self.varint()?;
         let value = match key & 7 {
-            0 => ProtoValue::Number(self.varint()?),
-            1 => ProtoValue::Double(f64::from_le_bytes(self.take(8)?.try_into().ok()?)),
-            2 => {
+            WIRE_VARINT => ProtoValue::Number(self.varint()?),
+            WIRE_I64 => ProtoValue::Double(f64::from_le_bytes(self.take(8)?.try_into().ok()?)),
+            WIRE_LEN => {
                 let length = usize::try_from(self.varint()?).ok()?;
                 ProtoValue::Bytes(self.take(length)?)
             }
-            5 => self.take(4).map(|_| ProtoValue::Fixed32)?,
+            WIRE_I32 => self.take(4).map(|_| ProtoValue::Fixed32)?,
             _ => return None,
         };
         Some((u32::try_from(key >> 3).ok()?, value))

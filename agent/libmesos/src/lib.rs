@@ -18,6 +18,7 @@ mod edge;
 mod frames;
 mod http;
 mod masters;
+mod proto;
 mod storage;
 mod tls;
 mod zookeeper;

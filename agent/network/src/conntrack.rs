@@ -7,6 +7,7 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use super::message::{ACKNOWLEDGE, DUMP, attribute, find_attribute, message, nest, u32_ne};
+use crate::uapi;
 
 /// The high byte of the message type is the conntrack subsystem, 1.
 const GET: u16 = (1 << 8) | 1;
@@ -26,10 +27,19 @@ const UDP: u8 = 17;
 pub(crate) fn dump_request(port: u16) -> Vec<u8> {
     /// Filter flags: match only the protocol and destination port.
     const FILTER_FLAGS: u32 = 8 | 32;
-    let to = [attribute(1, &[UDP]), attribute(3, &port.to_be_bytes())];
+    let to = [
+        attribute(uapi::CTA_PROTO_NUM, &[UDP]),
+        attribute(uapi::CTA_PROTO_DST_PORT, &port.to_be_bytes()),
+    ];
     let attributes = [
-        nest(TUPLE_ORIG, &[nest(2, &to)]),
-        nest(25, &[u32_ne(1, FILTER_FLAGS), u32_ne(2, 0)]),
+        nest(TUPLE_ORIG, &[nest(uapi::CTA_TUPLE_PROTO, &to)]),
+        nest(
+            uapi::CTA_FILTER,
+            &[
+                u32_ne(uapi::CTA_FILTER_ORIG_FLAGS, FILTER_FLAGS),
+                u32_ne(uapi::CTA_FILTER_REPLY_FLAGS, 0),
+            ],
+        ),
     ];
     message(GET, DUMP, &NFGENMSG, &attributes)
 }
@@ -42,11 +52,13 @@ pub(crate) fn delete_request(
     is_local: impl Fn(Ipv4Addr) -> bool,
 ) -> Option<Vec<u8>> {
     let flow = find_attribute(entry.get(NFGENMSG.len()..)?, TUPLE_ORIG)?;
-    let addresses = find_attribute(flow, 1)?;
-    let ports = find_attribute(flow, 2)?;
-    let to: [u8; 4] = find_attribute(addresses, 2)?.try_into().ok()?;
-    let is_match =
-        find_attribute(ports, 1)? == [UDP] && find_attribute(ports, 3)? == port.to_be_bytes();
+    let addresses = find_attribute(flow, uapi::CTA_TUPLE_IP)?;
+    let ports = find_attribute(flow, uapi::CTA_TUPLE_PROTO)?;
+    let to: [u8; 4] = find_attribute(addresses, uapi::CTA_IP_V4_DST)?
+        .try_into()
+        .ok()?;
+    let is_match = find_attribute(ports, uapi::CTA_PROTO_NUM)? == [UDP]
+        && find_attribute(ports, uapi::CTA_PROTO_DST_PORT)? == port.to_be_bytes();
     let is_match = is_match && is_local(to.into());
     is_match.then(|| {
         message(
@@ -63,12 +75,18 @@ pub(crate) fn delete_request(
 pub(crate) fn responder(entry: &[u8]) -> Option<SocketAddrV4> {
     const TUPLE_REPLY: u16 = 2;
     let flow = find_attribute(entry.get(NFGENMSG.len()..)?, TUPLE_REPLY)?;
-    let address: [u8; 4] = find_attribute(find_attribute(flow, 1)?, 1)?
-        .try_into()
-        .ok()?;
-    let port = find_attribute(find_attribute(flow, 2)?, 2)?
-        .try_into()
-        .ok()?;
+    let address: [u8; 4] = find_attribute(
+        find_attribute(flow, uapi::CTA_TUPLE_IP)?,
+        uapi::CTA_IP_V4_SRC,
+    )?
+    .try_into()
+    .ok()?;
+    let port = find_attribute(
+        find_attribute(flow, uapi::CTA_TUPLE_PROTO)?,
+        uapi::CTA_PROTO_SRC_PORT,
+    )?
+    .try_into()
+    .ok()?;
     Some(SocketAddrV4::new(address.into(), u16::from_be_bytes(port)))
 }
 

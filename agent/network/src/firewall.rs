@@ -25,6 +25,7 @@ use crate::nftables::batch::{DELETE_RULE, NEW_RULE, NetfilterHook, delimit, fami
 use crate::nftables::expressions::accept;
 use crate::nftables::expressions::services::has_mark;
 use crate::route::VXLAN_PORT;
+use crate::uapi;
 
 /// An agent's table of marks and the comment of its rules are this prefix and the agent's id.
 pub(crate) const NAME_PREFIX: &str = "stoa-firewall-";
@@ -186,14 +187,25 @@ impl RuleEdit {
     fn encode(self, agent: &str) -> (u16, u16, Vec<u8>) {
         let length = u8::try_from(agent.len() + 1).unwrap_or(u8::MAX);
         let comment = [[0, length].as_slice(), agent.as_bytes(), &[0]].concat();
-        let expressions = nest(4, &[has_mark(ACCEPT_BIT), accept()].concat());
-        let rule = [expressions, attribute(7, &comment)].concat();
+        let expressions = nest(
+            uapi::NFTA_RULE_EXPRESSIONS,
+            &[has_mark(ACCEPT_BIT), accept()].concat(),
+        );
+        let rule = [expressions, attribute(uapi::NFTA_RULE_USERDATA, &comment)].concat();
         match self {
-            Self::Delete(handle) => (DELETE_RULE, 0, attribute(3, &handle.to_be_bytes())),
+            Self::Delete(handle) => (
+                DELETE_RULE,
+                0,
+                attribute(uapi::NFTA_RULE_HANDLE, &handle.to_be_bytes()),
+            ),
             Self::InsertBefore(handle) => (
                 NEW_RULE,
                 CREATE,
-                [rule, attribute(6, &handle.to_be_bytes())].concat(),
+                [
+                    rule,
+                    attribute(uapi::NFTA_RULE_POSITION, &handle.to_be_bytes()),
+                ]
+                .concat(),
             ),
             Self::Append => (NEW_RULE, CREATE | APPEND, rule),
         }
@@ -224,7 +236,11 @@ pub(crate) fn edit_rules(
         } else {
             flags
         };
-        let attributes = [string(1, &table.name), string(2, &chain.name), rule];
+        let attributes = [
+            string(uapi::NFTA_RULE_TABLE, &table.name),
+            string(uapi::NFTA_RULE_CHAIN, &chain.name),
+            rule,
+        ];
         messages.extend(family_message(table.family, kind, flags, &attributes));
     }
     Some(delimit(messages, Some(generation)))

@@ -21,6 +21,7 @@ pub mod subnet;
 pub(crate) mod port;
 
 pub(crate) mod message;
+mod uapi;
 
 pub(crate) mod conntrack;
 mod former_leases;

@@ -7,6 +7,7 @@ use super::message::{
     read_i32, string, u32_ne,
 };
 use super::subnet::Subnet;
+use crate::uapi;
 
 /// An interface index, unique within a network namespace.
 pub(crate) type InterfaceIndex = u32;
@@ -50,7 +51,7 @@ pub(super) fn ifinfomsg(family: u8, index: InterfaceIndex, up: bool) -> Vec<u8> 
 
 /// Creates a bridge and brings it up. Its MAC address identifies the agent that owns it.
 pub(crate) fn create_bridge(name: &str, owner: Mac) -> Vec<u8> {
-    let kind = nest(LINK_INFO, &[string(1, "bridge")]);
+    let kind = nest(LINK_INFO, &[string(uapi::IFLA_INFO_KIND, "bridge")]);
     let attributes = [string(NAME, name), attribute(ADDRESS, &owner), kind];
     let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
     message(NEW_LINK, flags, &ifinfomsg(0, 0, true), &attributes)
@@ -73,7 +74,13 @@ pub(crate) fn create_veth_pair(
         u32_ne(NAMESPACE, namespace),
         mtu.clone(),
     ];
-    let kind = nest(LINK_INFO, &[string(1, "veth"), nest(2, &[nest(1, &ends)])]);
+    let kind = nest(
+        LINK_INFO,
+        &[
+            string(uapi::IFLA_INFO_KIND, "veth"),
+            nest(uapi::IFLA_INFO_DATA, &[nest(uapi::VETH_INFO_PEER, &ends)]),
+        ],
+    );
     let attributes = [string(NAME, name), u32_ne(MASTER, bridge), mtu, kind];
     let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
     message(NEW_LINK, flags, &ifinfomsg(0, 0, true), &attributes)
@@ -82,20 +89,20 @@ pub(crate) fn create_veth_pair(
 /// Passes a bridge's IPv4 traffic through netfilter, whatever `bridge-nf-call-iptables` is.
 pub(crate) fn filter_bridged_traffic(index: InterfaceIndex) -> Vec<u8> {
     const NF_CALL_IPTABLES: u16 = 36;
-    let data = nest(2, &[attribute(NF_CALL_IPTABLES, &[1])]);
-    let info = nest(LINK_INFO, &[string(1, "bridge"), data]);
+    let data = nest(uapi::IFLA_INFO_DATA, &[attribute(NF_CALL_IPTABLES, &[1])]);
+    let info = nest(LINK_INFO, &[string(uapi::IFLA_INFO_KIND, "bridge"), data]);
     message(NEW_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, false), &[info])
 }
 
 /// Enables hairpin mode on a bridge port. A run needs it to reach its own published port on hosts
 /// where bridged traffic passes through netfilter.
 pub(crate) fn enable_hairpin(index: InterfaceIndex) -> Vec<u8> {
-    set_port_flag(index, 4)
+    set_port_flag(index, uapi::IFLA_BRPORT_MODE)
 }
 
 /// Lets a bridge port exchange frames only with the bridge's own interface.
 pub(crate) fn isolate_port(index: InterfaceIndex) -> Vec<u8> {
-    set_port_flag(index, 33)
+    set_port_flag(index, uapi::IFLA_BRPORT_ISOLATED)
 }
 
 fn set_port_flag(index: InterfaceIndex, flag: u16) -> Vec<u8> {
@@ -163,7 +170,10 @@ pub(crate) fn add_address_with_prefix(
 ) -> Vec<u8> {
     let fixed = [[IPV4, prefix, 0, 0], index.to_ne_bytes()].concat();
     let octets = address.octets();
-    let attributes = [attribute(2, &octets), attribute(1, &octets)];
+    let attributes = [
+        attribute(uapi::IFA_LOCAL, &octets),
+        attribute(uapi::IFA_ADDRESS, &octets),
+    ];
     let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
     message(NEW_ADDRESS, flags, &fixed, &attributes)
 }
@@ -175,14 +185,26 @@ pub(crate) fn add_route_via(
     gateway: Ipv4Addr,
 ) -> Vec<u8> {
     // The kernel looks for loopback addresses in the local table, before the main one.
-    let (table, prefix) = range.map_or((254, 0), |range| (255, range.prefix()));
+    let (table, prefix) = range.map_or((uapi::RT_TABLE_MAIN, 0), |range| {
+        (uapi::RT_TABLE_LOCAL, range.prefix())
+    });
     // `RTPROT_STATIC`, universe scope, unicast.
-    let fixed = [IPV4, prefix, 0, 0, table, 4, 0, 1, 0, 0, 0, 0];
-    let to = range.map(|range| attribute(1, &range.network().octets()));
+    let fixed = [
+        [IPV4, prefix, 0, 0],
+        [
+            table,
+            uapi::RTPROT_STATIC,
+            uapi::RT_SCOPE_UNIVERSE,
+            uapi::RTN_UNICAST,
+        ],
+        [0; 4],
+    ]
+    .concat();
+    let to = range.map(|range| attribute(uapi::RTA_DST, &range.network().octets()));
     let attributes = [
         to.unwrap_or_default(),
-        attribute(5, &gateway.octets()),
-        u32_ne(4, index),
+        attribute(uapi::RTA_GATEWAY, &gateway.octets()),
+        u32_ne(uapi::RTA_OIF, index),
     ];
     message(
         NEW_ROUTE,
@@ -195,8 +217,21 @@ pub(crate) fn add_route_via(
 /// Adds a route to one address on the interface's link.
 pub(crate) fn add_neighbour_route(index: InterfaceIndex, address: Ipv4Addr) -> Vec<u8> {
     // The main table, `RTPROT_STATIC`, link scope, unicast.
-    let fixed = [IPV4, 32, 0, 0, 254, 4, 253, 1, 0, 0, 0, 0];
-    let attributes = [attribute(1, &address.octets()), u32_ne(4, index)];
+    let fixed = [
+        [IPV4, 32, 0, 0],
+        [
+            uapi::RT_TABLE_MAIN,
+            uapi::RTPROT_STATIC,
+            uapi::RT_SCOPE_LINK,
+            uapi::RTN_UNICAST,
+        ],
+        [0; 4],
+    ]
+    .concat();
+    let attributes = [
+        attribute(uapi::RTA_DST, &address.octets()),
+        u32_ne(uapi::RTA_OIF, index),
+    ];
     message(
         NEW_ROUTE,
         ACKNOWLEDGE | CREATE | EXCLUSIVE,
@@ -208,11 +243,21 @@ pub(crate) fn add_neighbour_route(index: InterfaceIndex, address: Ipv4Addr) -> V
 /// Adds the route that the kernel creates together with the gateway's address.
 pub(crate) fn add_subnet_route(index: InterfaceIndex, subnet: Subnet) -> Vec<u8> {
     // The main table, `RTPROT_KERNEL`, link scope, unicast.
-    let fixed = [IPV4, subnet.prefix(), 0, 0, 254, 2, 253, 1, 0, 0, 0, 0];
+    let fixed = [
+        [IPV4, subnet.prefix(), 0, 0],
+        [
+            uapi::RT_TABLE_MAIN,
+            uapi::RTPROT_KERNEL,
+            uapi::RT_SCOPE_LINK,
+            uapi::RTN_UNICAST,
+        ],
+        [0; 4],
+    ]
+    .concat();
     let attributes = [
-        attribute(1, &subnet.network().octets()),
-        u32_ne(4, index),
-        attribute(7, &subnet.gateway().octets()),
+        attribute(uapi::RTA_DST, &subnet.network().octets()),
+        u32_ne(uapi::RTA_OIF, index),
+        attribute(uapi::RTA_PREFSRC, &subnet.gateway().octets()),
     ];
     let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
     message(NEW_ROUTE, flags, &fixed, &attributes)
@@ -276,8 +321,8 @@ impl HostAddress {
 /// Parses one response to [`dump_addresses`].
 pub(crate) fn read_address(body: &[u8]) -> Option<HostAddress> {
     let attributes = body.get(8..)?;
-    let octets: [u8; 4] = find_attribute(attributes, 2)
-        .or_else(|| find_attribute(attributes, 1))?
+    let octets: [u8; 4] = find_attribute(attributes, uapi::IFA_LOCAL)
+        .or_else(|| find_attribute(attributes, uapi::IFA_ADDRESS))?
         .try_into()
         .ok()?;
     Some(HostAddress {

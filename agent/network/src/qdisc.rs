@@ -2,6 +2,7 @@
 
 use super::link::InterfaceIndex;
 use super::message::{ACKNOWLEDGE, CREATE, attribute, message, nest, string, u32_ne};
+use crate::uapi;
 
 const NEW_QDISC: u16 = 36;
 const ROOT: u32 = u32::MAX;
@@ -24,12 +25,15 @@ pub(crate) fn limit_rate(interface: InterfaceIndex, bits_per_second: u64) -> Vec
         &[0; 8],
     ];
     let options = [
-        attribute(1, &parameters.concat()),
-        attribute(4, &rate.to_ne_bytes()),
-        u32_ne(6, burst),
+        attribute(uapi::TCA_TBF_PARMS, &parameters.concat()),
+        attribute(uapi::TCA_TBF_RATE64, &rate.to_ne_bytes()),
+        u32_ne(uapi::TCA_TBF_BURST, burst),
     ];
     let fixed = [0, interface, 1 << 16, ROOT, 0].map(u32::to_ne_bytes);
-    let attributes = [string(1, "tbf"), nest(2, &options)];
+    let attributes = [
+        string(uapi::TCA_KIND, "tbf"),
+        nest(uapi::TCA_OPTIONS, &options),
+    ];
     message(
         NEW_QDISC,
         ACKNOWLEDGE | CREATE,

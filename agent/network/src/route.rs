@@ -9,6 +9,7 @@ use super::message::{
     string, u32_ne,
 };
 use super::subnet::{Subnet, block_id, subnet_at};
+use crate::uapi;
 
 /// The UDP port of VXLAN. Flannel uses 8472, and Calico and Docker use 4789.
 pub const VXLAN_PORT: u16 = 8473;
@@ -168,7 +169,13 @@ fn vxlan_mac(block: Subnet) -> Mac {
 fn vxlan_info(local: Ipv4Addr, more: &[Vec<u8>]) -> Vec<u8> {
     const LOCAL: u16 = 4;
     let data = [attribute(LOCAL, &local.octets()), more.concat()];
-    nest(link::LINK_INFO, &[string(1, "vxlan"), nest(2, &data)])
+    nest(
+        link::LINK_INFO,
+        &[
+            string(uapi::IFLA_INFO_KIND, "vxlan"),
+            nest(uapi::IFLA_INFO_DATA, &data),
+        ],
+    )
 }
 
 /// Creates a block's VXLAN device. Its VNI is the block's id, so agents of one host share the port.

@@ -199,20 +199,30 @@ fn detect_format(head: &[u8]) -> ExecutableFormat<'_> {
 
 /// Returns an ELF file's architecture, by its Rust name.
 fn elf_arch(head: &[u8]) -> Option<&'static str> {
+    const EI_DATA: usize = 5;
+    const ELFDATA2MSB: u8 = 2;
+    const EM_386: u16 = 3;
+    const EM_PPC64: u16 = 21;
+    const EM_S390: u16 = 22;
+    const EM_ARM: u16 = 40;
+    const EM_X86_64: u16 = 62;
+    const EM_AARCH64: u16 = 183;
+    const EM_RISCV: u16 = 243;
+
     let bytes = head.get(18..20)?.try_into().ok()?;
-    let number = if head[5] == 2 {
+    let number = if head[EI_DATA] == ELFDATA2MSB {
         u16::from_be_bytes(bytes)
     } else {
         u16::from_le_bytes(bytes)
     };
     Some(match number {
-        3 => "x86",
-        21 => "powerpc64",
-        22 => "s390x",
-        40 => "arm",
-        62 => "x86_64",
-        183 => "aarch64",
-        243 => "riscv64",
+        EM_386 => "x86",
+        EM_PPC64 => "powerpc64",
+        EM_S390 => "s390x",
+        EM_ARM => "arm",
+        EM_X86_64 => "x86_64",
+        EM_AARCH64 => "aarch64",
+        EM_RISCV => "riscv64",
         _ => "other",
     })
 }

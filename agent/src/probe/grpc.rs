@@ -8,11 +8,25 @@ pub(crate) const PATH: &str = "/grpc.health.v1.Health/Check";
 /// Length of the gRPC message prefix.
 const PREFIX_BYTES: usize = 5;
 
+// Values of `grpc-status`.
+const OK: &str = "0";
+const NOT_FOUND: &str = "5";
+const UNIMPLEMENTED: &str = "12";
+
+// Protobuf tags of `HealthCheckRequest.service` and `HealthCheckResponse.status`.
+const SERVICE_TAG: u8 = 0x0a;
+const STATUS_TAG: u8 = 0x08;
+
+// Values of `HealthCheckResponse.ServingStatus`.
+const SERVING: u8 = 1;
+const NOT_SERVING: u8 = 2;
+const SERVICE_UNKNOWN: u8 = 3;
+
 /// Encodes a `HealthCheckRequest`, in which `service` is protobuf field 1.
 pub(crate) fn request(service: &str) -> Vec<u8> {
     let mut message = Vec::new();
     if !service.is_empty() {
-        message.push(0x0a);
+        message.push(SERVICE_TAG);
         varint(service.len() as u64, &mut message);
         message.extend_from_slice(service.as_bytes());
     }
@@ -29,16 +43,16 @@ pub(crate) fn request(service: &str) -> Vec<u8> {
 /// Returns a message unless the service's status is SERVING.
 pub(crate) fn check_response(status: Option<&str>, body: &[u8]) -> Result<(), String> {
     match status {
-        Some("0") => {}
-        Some("5") => return Err("the service is unknown".to_owned()),
-        Some("12") => return Err("it does not offer grpc.health.v1.Health".to_owned()),
+        Some(OK) => {}
+        Some(NOT_FOUND) => return Err("the service is unknown".to_owned()),
+        Some(UNIMPLEMENTED) => return Err("it does not offer grpc.health.v1.Health".to_owned()),
         Some(code) => return Err(format!("gRPC status {code}")),
         None => return Err("it does not speak gRPC".to_owned()),
     }
     match serving_status(body.get(PREFIX_BYTES..).unwrap_or_default()) {
-        Some(1) => Ok(()),
-        Some(2) => Err("it is not serving".to_owned()),
-        Some(3) => Err("the service is unknown".to_owned()),
+        Some(SERVING) => Ok(()),
+        Some(NOT_SERVING) => Err("it is not serving".to_owned()),
+        Some(SERVICE_UNKNOWN) => Err("the service is unknown".to_owned()),
         Some(_) | None => Err("its serving status is unknown".to_owned()),
     }
 }
@@ -47,7 +61,7 @@ pub(crate) fn check_response(status: Option<&str>, body: &[u8]) -> Result<(), St
 /// zero status, and other fields may follow the status.
 fn serving_status(message: &[u8]) -> Option<u8> {
     match message {
-        [0x08, status, ..] => Some(*status),
+        [STATUS_TAG, status, ..] => Some(*status),
         _ => None,
     }
 }

@@ -8,6 +8,7 @@ use super::{
     MesosDriver, UnixSeconds,
 };
 use crate::frames::{self, ProtoBuilder};
+use crate::proto::{self, executor as api};
 
 const UPDATE: CallType = CallType::new("UPDATE", 2, 5);
 const MESSAGE: CallType = CallType::new("MESSAGE", 3, 6);
@@ -126,10 +127,10 @@ impl ExecutorProtocol {
     }
 
     fn call_with_ids(&self) -> ProtoBuilder {
-        let id = |value: &str| ProtoBuilder::new().bytes(1, value).build();
+        let id = |value: &str| ProtoBuilder::new().bytes(proto::ID_VALUE, value).build();
         ProtoBuilder::new()
-            .bytes(1, id(&self.environment.executor_id))
-            .bytes(2, id(&self.environment.framework_id))
+            .bytes(api::CALL_EXECUTOR_ID, id(&self.environment.executor_id))
+            .bytes(api::CALL_FRAMEWORK_ID, id(&self.environment.framework_id))
     }
 
     fn shut_down(&mut self, shared: &mut DriverState, reason: &str) {
@@ -146,13 +147,13 @@ impl ExecutorProtocol {
             CallbackArgument::Message(class, bytes.to_vec())
         };
         shared.is_connected = true;
-        let agent = message("SlaveInfo", 3);
+        let agent = message("SlaveInfo", api::SUBSCRIBED_AGENT_INFO);
         if self.has_registered {
             shared.queue_callback(Callback::new("reregistered", vec![agent]));
         } else {
             let arguments = vec![
-                message("ExecutorInfo", 1),
-                message("FrameworkInfo", 2),
+                message("ExecutorInfo", api::SUBSCRIBED_EXECUTOR_INFO),
+                message("FrameworkInfo", api::SUBSCRIBED_FRAMEWORK_INFO),
                 agent,
             ];
             shared.queue_callback(Callback::new("registered", arguments));
@@ -161,22 +162,35 @@ impl ExecutorProtocol {
     }
 
     fn on_acknowledged(&mut self, event: &[u8]) {
-        let uuid = frames::bytes(event, 2);
+        let uuid = frames::bytes(event, api::ACKNOWLEDGED_UUID);
         self.updates
             .retain(|update| Some(update.uuid.as_slice()) != uuid);
-        let task = frames::bytes(event, 1);
-        self.tasks.retain(|info| frames::bytes(info, 2) != task);
+        let task = frames::bytes(event, api::ACKNOWLEDGED_TASK_ID);
+        self.tasks
+            .retain(|info| frames::bytes(info, proto::TASK_INFO_TASK_ID) != task);
     }
 
     /// Fills in the status fields that the agent requires: source, IDs, timestamp and UUID.
     fn complete_status(&self, status: &[u8], uuid: &[u8], now: UnixSeconds) -> ProtoBuilder {
-        let id = |value: &str| ProtoBuilder::new().bytes(1, value).build();
-        ProtoBuilder::from_bytes(frames::without(status, &[5, 6, 7, 9, 11]))
-            .bytes(5, id(&self.environment.agent_id))
-            .double(6, now)
-            .bytes(7, id(&self.environment.executor_id))
-            .number(9, SOURCE_EXECUTOR)
-            .bytes(11, uuid)
+        let id = |value: &str| ProtoBuilder::new().bytes(proto::ID_VALUE, value).build();
+        ProtoBuilder::from_bytes(frames::without(
+            status,
+            &[
+                proto::TASK_STATUS_AGENT_ID,
+                proto::TASK_STATUS_TIMESTAMP,
+                proto::TASK_STATUS_EXECUTOR_ID,
+                proto::TASK_STATUS_SOURCE,
+                proto::TASK_STATUS_UUID,
+            ],
+        ))
+        .bytes(proto::TASK_STATUS_AGENT_ID, id(&self.environment.agent_id))
+        .double(proto::TASK_STATUS_TIMESTAMP, now)
+        .bytes(
+            proto::TASK_STATUS_EXECUTOR_ID,
+            id(&self.environment.executor_id),
+        )
+        .number(proto::TASK_STATUS_SOURCE, SOURCE_EXECUTOR)
+        .bytes(proto::TASK_STATUS_UUID, uuid)
     }
 }
 
@@ -185,16 +199,21 @@ impl DriverProtocol for ExecutorProtocol {
 
     fn encode_subscribe(&self) -> Vec<u8> {
         let subscribe = ProtoBuilder::new()
-            .repeated(1, &self.tasks)
-            .repeated(2, self.updates.iter().map(|update| &update.body));
+            .repeated(api::SUBSCRIBE_UNACKNOWLEDGED_TASKS, &self.tasks)
+            .repeated(
+                api::SUBSCRIBE_UNACKNOWLEDGED_UPDATES,
+                self.updates.iter().map(|update| &update.body),
+            );
         self.call_with_ids()
-            .number(3, 1)
-            .bytes(4, subscribe.build())
+            .number(api::CALL_TYPE, api::CALL_TYPE_SUBSCRIBE)
+            .bytes(api::CALL_SUBSCRIBE, subscribe.build())
             .build()
     }
 
     fn encode_call(&self, call: &DriverCall) -> Option<Vec<u8>> {
-        let envelope = self.call_with_ids().number(3, call.kind.number);
+        let envelope = self
+            .call_with_ids()
+            .number(api::CALL_TYPE, call.kind.number);
         Some(envelope.repeated(call.kind.field, &call.body).build())
     }
 
@@ -203,29 +222,38 @@ impl DriverProtocol for ExecutorProtocol {
             return;
         }
         let part = |field| frames::bytes(event, field).unwrap_or_default();
-        match frames::number(event, 1).unwrap_or_default() {
-            1 => self.on_subscribed(shared, part(2)),
-            2 => {
-                let task = frames::bytes(part(4), 1).unwrap_or_default().to_vec();
+        match frames::number(event, api::EVENT_TYPE).unwrap_or_default() {
+            api::EVENT_TYPE_SUBSCRIBED => self.on_subscribed(shared, part(api::EVENT_SUBSCRIBED)),
+            api::EVENT_TYPE_LAUNCH => {
+                let task = frames::bytes(part(api::EVENT_LAUNCH), api::LAUNCH_TASK)
+                    .unwrap_or_default()
+                    .to_vec();
                 self.tasks.push(task.clone());
                 let task = CallbackArgument::Message("TaskInfo", task);
                 shared.queue_callback(Callback::new("launchTask", vec![task]));
             }
-            3 => {
-                let task = frames::bytes(part(5), 1).unwrap_or_default().to_vec();
+            api::EVENT_TYPE_KILL => {
+                let task = frames::bytes(part(api::EVENT_KILL), api::KILL_TASK_ID)
+                    .unwrap_or_default()
+                    .to_vec();
                 let task = CallbackArgument::Message("TaskID", task);
                 shared.queue_callback(Callback::new("killTask", vec![task]));
             }
-            4 => self.on_acknowledged(part(3)),
-            5 => {
-                let data = frames::bytes(part(6), 1).unwrap_or_default().to_vec();
+            api::EVENT_TYPE_ACKNOWLEDGED => self.on_acknowledged(part(api::EVENT_ACKNOWLEDGED)),
+            api::EVENT_TYPE_MESSAGE => {
+                let data = frames::bytes(part(api::EVENT_MESSAGE), api::EVENT_MESSAGE_DATA)
+                    .unwrap_or_default()
+                    .to_vec();
                 shared.queue_callback(Callback::new(
                     "frameworkMessage",
                     vec![CallbackArgument::Bytes(data)],
                 ));
             }
-            6 => shared.fail(frames::text(part(7), 1).unwrap_or_default()),
-            7 => self.shut_down(shared, "the agent requested shutdown of this executor"),
+            api::EVENT_TYPE_ERROR => shared
+                .fail(frames::text(part(api::EVENT_ERROR), api::ERROR_MESSAGE).unwrap_or_default()),
+            api::EVENT_TYPE_SHUTDOWN => {
+                self.shut_down(shared, "the agent requested shutdown of this executor")
+            }
             // Ignore heartbeats, task groups (only sent to the default executor) and unknown
             // events.
             _ => {}
@@ -288,12 +316,12 @@ impl MesosDriver<ExecutorProtocol> {
         if shared.status != DriverStatus::Running {
             return shared.status;
         }
-        if frames::number(status, 2) == Some(TASK_STAGING) {
+        if frames::number(status, proto::TASK_STATUS_STATE) == Some(TASK_STAGING) {
             shared.fail("an executor may not report TASK_STAGING".to_owned());
             return shared.status;
         }
         let status = protocol.complete_status(status, uuid, now).build();
-        let body = ProtoBuilder::new().bytes(1, status);
+        let body = ProtoBuilder::new().bytes(api::UPDATE_STATUS, status);
         let call = DriverCall::new(UPDATE, body);
         protocol.updates.push(UnacknowledgedUpdate {
             uuid: uuid.to_vec(),
@@ -308,7 +336,11 @@ impl MesosDriver<ExecutorProtocol> {
         let shared = &mut self.shared;
         if shared.status == DriverStatus::Running {
             shared.send_or_drop(
-                DriverCall::new(MESSAGE, ProtoBuilder::new().bytes(2, data)).non_idempotent(),
+                DriverCall::new(
+                    MESSAGE,
+                    ProtoBuilder::new().bytes(api::CALL_MESSAGE_DATA, data),
+                )
+                .non_idempotent(),
             );
         }
         shared.status

@@ -10,6 +10,7 @@ use super::{
     LaunchedTask, MesosDriver, UnixSeconds,
 };
 use crate::frames::{self, ProtoBuilder};
+use crate::proto::{self, scheduler as api};
 
 pub(crate) use request::SchedulerRequest;
 
@@ -60,7 +61,7 @@ impl SchedulerProtocol {
     /// returns.
     pub(crate) fn new(info: Vec<u8>, suppressed: Vec<String>, implicit_acks: bool) -> Self {
         Self {
-            id: frames::bytes(&info, 3).map(<[u8]>::to_vec),
+            id: frames::bytes(&info, proto::FRAMEWORK_INFO_ID).map(<[u8]>::to_vec),
             info,
             suppressed: suppressed.into_iter().collect(),
             constraints: None,
@@ -72,7 +73,8 @@ impl SchedulerProtocol {
 
     /// The failover timeout: how long the master keeps the tasks of a disconnected framework.
     pub(crate) fn failover_ms(&self) -> u64 {
-        let seconds = frames::double(&self.info, 4).unwrap_or_default();
+        let seconds =
+            frames::double(&self.info, proto::FRAMEWORK_INFO_FAILOVER_TIMEOUT).unwrap_or_default();
         std::time::Duration::try_from_secs_f64(seconds).map_or(0, |timeout| {
             timeout.as_millis().try_into().unwrap_or(u64::MAX)
         })
@@ -84,18 +86,22 @@ impl SchedulerProtocol {
     }
 
     fn has_capability(&self, capability: u64) -> bool {
-        frames::repeated(&self.info, 10).any(|c| frames::number(c, 1) == Some(capability))
+        frames::repeated(&self.info, proto::FRAMEWORK_INFO_CAPABILITIES)
+            .any(|c| frames::number(c, proto::FRAMEWORK_INFO_CAPABILITY_TYPE) == Some(capability))
     }
 
     /// Returns the framework's roles: the `roles` field if set, otherwise the `role` field,
     /// otherwise `*`.
     fn roles(&self) -> Vec<String> {
-        let several = frames::repeated(&self.info, 12);
+        let several = frames::repeated(&self.info, proto::FRAMEWORK_INFO_ROLES);
         let several: Vec<String> = several
             .map(|role| String::from_utf8_lossy(role).into_owned())
             .collect();
         if several.is_empty() {
-            vec![frames::text(&self.info, 6).unwrap_or_else(|| "*".to_owned())]
+            vec![
+                frames::text(&self.info, proto::FRAMEWORK_INFO_ROLE)
+                    .unwrap_or_else(|| "*".to_owned()),
+            ]
         } else {
             several
         }
@@ -103,14 +109,15 @@ impl SchedulerProtocol {
 
     /// Encodes the fields that SUBSCRIBE and UPDATE_FRAMEWORK share.
     fn encode_framework(&self) -> ProtoBuilder {
-        let mut info = ProtoBuilder::from_bytes(frames::without(&self.info, &[3]));
+        let mut info =
+            ProtoBuilder::from_bytes(frames::without(&self.info, &[proto::FRAMEWORK_INFO_ID]));
         if let Some(id) = &self.id {
-            info = info.bytes(3, id);
+            info = info.bytes(proto::FRAMEWORK_INFO_ID, id);
         }
         ProtoBuilder::new()
-            .bytes(1, info.build())
-            .repeated(2, &self.suppressed)
-            .repeated(3, &self.constraints)
+            .bytes(api::SUBSCRIBE_FRAMEWORK_INFO, info.build())
+            .repeated(api::SUBSCRIBE_SUPPRESSED_ROLES, &self.suppressed)
+            .repeated(api::SUBSCRIBE_OFFER_CONSTRAINTS, &self.constraints)
     }
 
     /// The `TaskState` of a task that was never launched: TASK_DROPPED for partition-aware
@@ -136,13 +143,13 @@ impl SchedulerProtocol {
     ) {
         for LaunchedTask { task, agent } in &call.launches {
             let status = ProtoBuilder::new()
-                .bytes(1, task)
-                .number(2, state)
-                .bytes(4, message)
-                .bytes(5, agent)
-                .double(6, now)
-                .number(9, 0)
-                .number(10, reason);
+                .bytes(proto::TASK_STATUS_TASK_ID, task)
+                .number(proto::TASK_STATUS_STATE, state)
+                .bytes(proto::TASK_STATUS_MESSAGE, message)
+                .bytes(proto::TASK_STATUS_AGENT_ID, agent)
+                .double(proto::TASK_STATUS_TIMESTAMP, now)
+                .number(proto::TASK_STATUS_SOURCE, proto::TASK_STATUS_SOURCE_MASTER)
+                .number(proto::TASK_STATUS_REASON, reason);
             let status = CallbackArgument::Message("TaskStatus", status.build());
             shared.queue_callback(Callback::new("statusUpdate", vec![status]));
         }
@@ -158,18 +165,22 @@ impl SchedulerProtocol {
             } => {
                 let launches = operations.iter().flat_map(|o| launched_tasks(o)).collect();
                 let body = ProtoBuilder::new()
-                    .repeated(1, offers)
-                    .repeated(2, operations);
-                DriverCall::new(ACCEPT, body.bytes(3, filters)).with_launches(launches)
+                    .repeated(api::ACCEPT_OFFER_IDS, offers)
+                    .repeated(api::ACCEPT_OPERATIONS, operations);
+                DriverCall::new(ACCEPT, body.bytes(api::ACCEPT_FILTERS, filters))
+                    .with_launches(launches)
             }
             SchedulerRequest::Decline { offers, filters } => {
-                let body = ProtoBuilder::new().repeated(1, offers);
-                DriverCall::new(DECLINE, body.bytes(2, filters))
+                let body = ProtoBuilder::new().repeated(api::DECLINE_OFFER_IDS, offers);
+                DriverCall::new(DECLINE, body.bytes(api::DECLINE_FILTERS, filters))
             }
             SchedulerRequest::Revive(roles) => {
                 self.suppressed
                     .retain(|role| !roles.is_empty() && !roles.contains(role));
-                DriverCall::new(REVIVE, ProtoBuilder::new().repeated(1, roles))
+                DriverCall::new(
+                    REVIVE,
+                    ProtoBuilder::new().repeated(api::REVIVE_ROLES, roles),
+                )
             }
             SchedulerRequest::Suppress(roles) if roles.is_empty() => {
                 self.suppressed.extend(self.roles());
@@ -177,31 +188,47 @@ impl SchedulerProtocol {
             }
             SchedulerRequest::Suppress(roles) => {
                 self.suppressed.extend(roles.iter().cloned());
-                DriverCall::new(SUPPRESS, ProtoBuilder::new().repeated(1, roles))
+                DriverCall::new(
+                    SUPPRESS,
+                    ProtoBuilder::new().repeated(api::SUPPRESS_ROLES, roles),
+                )
             }
             SchedulerRequest::Kill(task) => {
-                DriverCall::new(KILL, ProtoBuilder::new().bytes(1, task))
+                DriverCall::new(KILL, ProtoBuilder::new().bytes(api::KILL_TASK_ID, task))
             }
             SchedulerRequest::Acknowledge(_) if self.implicit_acks => return None,
             SchedulerRequest::Acknowledge(status) => acknowledgement(&status)?,
             SchedulerRequest::Reconcile(statuses) => {
                 let tasks = statuses.iter().map(|status| {
-                    let task = ProtoBuilder::new().repeated(1, frames::bytes(status, 1));
-                    task.repeated(2, frames::bytes(status, 5)).build()
+                    let task = ProtoBuilder::new().repeated(
+                        api::RECONCILE_TASK_ID,
+                        frames::bytes(status, proto::TASK_STATUS_TASK_ID),
+                    );
+                    task.repeated(
+                        api::RECONCILE_AGENT_ID,
+                        frames::bytes(status, proto::TASK_STATUS_AGENT_ID),
+                    )
+                    .build()
                 });
-                DriverCall::new(RECONCILE, ProtoBuilder::new().repeated(1, tasks))
+                DriverCall::new(
+                    RECONCILE,
+                    ProtoBuilder::new().repeated(api::RECONCILE_TASKS, tasks),
+                )
             }
             SchedulerRequest::Message {
                 executor,
                 agent,
                 data,
             } => {
-                let body = ProtoBuilder::new().bytes(1, agent).bytes(2, executor);
-                DriverCall::new(MESSAGE, body.bytes(3, data)).non_idempotent()
+                let body = ProtoBuilder::new()
+                    .bytes(api::MESSAGE_AGENT_ID, agent)
+                    .bytes(api::MESSAGE_EXECUTOR_ID, executor);
+                DriverCall::new(MESSAGE, body.bytes(api::MESSAGE_DATA, data)).non_idempotent()
             }
-            SchedulerRequest::Resources(requests) => {
-                DriverCall::new(REQUEST, ProtoBuilder::new().repeated(1, requests))
-            }
+            SchedulerRequest::Resources(requests) => DriverCall::new(
+                REQUEST,
+                ProtoBuilder::new().repeated(api::REQUEST_REQUESTS, requests),
+            ),
             SchedulerRequest::Update {
                 info,
                 suppressed,
@@ -217,21 +244,22 @@ impl SchedulerProtocol {
     }
 
     fn on_subscribed(&mut self, shared: &mut DriverState, event: &[u8]) {
-        let id = frames::bytes(event, 1).map(<[u8]>::to_vec);
+        let id = frames::bytes(event, api::SUBSCRIBED_FRAMEWORK_ID).map(<[u8]>::to_vec);
         let id = id.or_else(|| self.id.clone()).unwrap_or_default();
         self.idle_timeout_ms = idle_timeout_ms(event);
         // If the master sends no `MasterInfo`, supply the fields that Java requires.
         let placeholder = || {
             ProtoBuilder::new()
-                .bytes(1, "")
-                .number(2, 0)
-                .number(3, 5050)
+                .bytes(proto::MASTER_INFO_ID, "")
+                .number(proto::MASTER_INFO_IP, 0)
+                .number(proto::MASTER_INFO_PORT, 5050)
                 .build()
         };
-        let master = frames::bytes(event, 3).map_or_else(placeholder, <[u8]>::to_vec);
+        let master = frames::bytes(event, api::SUBSCRIBED_MASTER_INFO)
+            .map_or_else(placeholder, <[u8]>::to_vec);
         let master = CallbackArgument::Message("MasterInfo", master);
         shared.is_connected = true;
-        let name = frames::text(&id, 1).unwrap_or_default();
+        let name = frames::text(&id, proto::ID_VALUE).unwrap_or_default();
         shared.log(format!("the framework {name} is subscribed"));
         if self.has_registered {
             shared.queue_callback(Callback::new("reregistered", vec![master]));
@@ -262,16 +290,16 @@ impl DriverProtocol for SchedulerProtocol {
 
     fn encode_subscribe(&self) -> Vec<u8> {
         let call = ProtoBuilder::new()
-            .repeated(1, &self.id)
-            .number(2, 1)
-            .bytes(3, self.encode_framework().build());
+            .repeated(api::CALL_FRAMEWORK_ID, &self.id)
+            .number(api::CALL_TYPE, api::CALL_TYPE_SUBSCRIBE)
+            .bytes(api::CALL_SUBSCRIBE, self.encode_framework().build());
         call.build()
     }
 
     fn encode_call(&self, call: &DriverCall) -> Option<Vec<u8>> {
         let envelope = ProtoBuilder::new()
-            .bytes(1, self.id.as_ref()?)
-            .number(2, call.kind.number)
+            .bytes(api::CALL_FRAMEWORK_ID, self.id.as_ref()?)
+            .number(api::CALL_TYPE, call.kind.number)
             .repeated(call.kind.field, &call.body);
         Some(envelope.build())
     }
@@ -282,40 +310,63 @@ impl DriverProtocol for SchedulerProtocol {
             let bytes = frames::bytes(part, field).unwrap_or_default();
             CallbackArgument::Message(class, bytes.to_vec())
         };
-        match frames::number(event, 1).unwrap_or_default() {
-            1 => self.on_subscribed(shared, part(2)),
-            2 => {
-                let offers = frames::repeated(part(3), 1).map(<[u8]>::to_vec).collect();
+        match frames::number(event, api::EVENT_TYPE).unwrap_or_default() {
+            api::EVENT_TYPE_SUBSCRIBED => self.on_subscribed(shared, part(api::EVENT_SUBSCRIBED)),
+            api::EVENT_TYPE_OFFERS => {
+                let offers = frames::repeated(part(api::EVENT_OFFERS), api::OFFERS_OFFERS)
+                    .map(<[u8]>::to_vec)
+                    .collect();
                 let offers = CallbackArgument::Messages("Offer", offers);
                 shared.queue_callback(Callback::new("resourceOffers", vec![offers]));
             }
-            3 => {
-                let offer = message("OfferID", part(4), 1);
+            api::EVENT_TYPE_RESCIND => {
+                let offer = message("OfferID", part(api::EVENT_RESCIND), api::RESCIND_OFFER_ID);
                 shared.queue_callback(Callback::new("offerRescinded", vec![offer]));
             }
-            4 => self.on_update(shared, frames::bytes(part(5), 1).unwrap_or_default()),
-            5 => {
-                let data = frames::bytes(part(6), 3).unwrap_or_default().to_vec();
-                let agent = message("SlaveID", part(6), 1);
+            api::EVENT_TYPE_UPDATE => self.on_update(
+                shared,
+                frames::bytes(part(api::EVENT_UPDATE), api::UPDATE_STATUS).unwrap_or_default(),
+            ),
+            api::EVENT_TYPE_MESSAGE => {
+                let data = frames::bytes(part(api::EVENT_MESSAGE), api::MESSAGE_DATA)
+                    .unwrap_or_default()
+                    .to_vec();
+                let agent = message("SlaveID", part(api::EVENT_MESSAGE), api::MESSAGE_AGENT_ID);
                 let arguments = vec![
-                    message("ExecutorID", part(6), 2),
+                    message(
+                        "ExecutorID",
+                        part(api::EVENT_MESSAGE),
+                        api::MESSAGE_EXECUTOR_ID,
+                    ),
                     agent,
                     CallbackArgument::Bytes(data),
                 ];
                 shared.queue_callback(Callback::new("frameworkMessage", arguments));
             }
-            6 if frames::bytes(part(7), 2).is_some() => {
-                let status = frames::number(part(7), 3).unwrap_or_default();
+            api::EVENT_TYPE_FAILURE
+                if frames::bytes(part(api::EVENT_FAILURE), api::FAILURE_EXECUTOR_ID).is_some() =>
+            {
+                let status = frames::number(part(api::EVENT_FAILURE), api::FAILURE_STATUS)
+                    .unwrap_or_default();
                 let status = CallbackArgument::Number(int32(status));
-                let agent = message("SlaveID", part(7), 1);
-                let arguments = vec![message("ExecutorID", part(7), 2), agent, status];
+                let agent = message("SlaveID", part(api::EVENT_FAILURE), api::FAILURE_AGENT_ID);
+                let arguments = vec![
+                    message(
+                        "ExecutorID",
+                        part(api::EVENT_FAILURE),
+                        api::FAILURE_EXECUTOR_ID,
+                    ),
+                    agent,
+                    status,
+                ];
                 shared.queue_callback(Callback::new("executorLost", arguments));
             }
-            6 => {
-                let agent = message("SlaveID", part(7), 1);
+            api::EVENT_TYPE_FAILURE => {
+                let agent = message("SlaveID", part(api::EVENT_FAILURE), api::FAILURE_AGENT_ID);
                 shared.queue_callback(Callback::new("slaveLost", vec![agent]));
             }
-            7 => shared.fail(frames::text(part(8), 1).unwrap_or_default()),
+            api::EVENT_TYPE_ERROR => shared
+                .fail(frames::text(part(api::EVENT_ERROR), api::ERROR_MESSAGE).unwrap_or_default()),
             // Ignore heartbeats, inverse offers and unknown events.
             _ => {}
         }
@@ -342,12 +393,12 @@ impl DriverProtocol for SchedulerProtocol {
             // is not running, because it would not deliver the resulting status updates.
             None if !call.launches.is_empty() && shared.status == DriverStatus::Running => {
                 let tasks = call.launches.iter().map(|launch| {
-                    let task = ProtoBuilder::new().bytes(1, &launch.task);
-                    task.bytes(2, &launch.agent).build()
+                    let task = ProtoBuilder::new().bytes(api::RECONCILE_TASK_ID, &launch.task);
+                    task.bytes(api::RECONCILE_AGENT_ID, &launch.agent).build()
                 });
                 shared.send_or_drop(DriverCall::new(
                     RECONCILE,
-                    ProtoBuilder::new().repeated(1, tasks),
+                    ProtoBuilder::new().repeated(api::RECONCILE_TASKS, tasks),
                 ));
             }
             None => {}
@@ -393,30 +444,44 @@ impl MesosDriver<SchedulerProtocol> {
 
 /// Returns how long a stream may be idle, given the body of its SUBSCRIBED event.
 pub(super) fn idle_timeout_ms(subscribed: &[u8]) -> Option<u64> {
-    let heartbeat = frames::double(subscribed, 2).filter(|seconds| *seconds > 0.0)?;
+    let heartbeat = frames::double(subscribed, api::SUBSCRIBED_HEARTBEAT_INTERVAL_SECONDS)
+        .filter(|seconds| *seconds > 0.0)?;
     let timeout = std::time::Duration::try_from_secs_f64(heartbeat * HEARTBEATS_MISSED_MAX);
     timeout.ok()?.as_millis().try_into().ok()
 }
 
 /// Returns the tasks that a LAUNCH or LAUNCH_GROUP operation launches.
 fn launched_tasks(operation: &[u8]) -> Vec<LaunchedTask> {
-    let single = frames::repeated(operation, 2).flat_map(|launch| frames::repeated(launch, 1));
-    let groups = frames::repeated(operation, 7).flat_map(|launch| frames::repeated(launch, 2));
-    let tasks = single.chain(groups.flat_map(|group| frames::repeated(group, 1)));
+    let single = frames::repeated(operation, proto::OPERATION_LAUNCH)
+        .flat_map(|launch| frames::repeated(launch, proto::LAUNCH_TASK_INFOS));
+    let groups = frames::repeated(operation, proto::OPERATION_LAUNCH_GROUP)
+        .flat_map(|launch| frames::repeated(launch, proto::LAUNCH_GROUP_TASK_GROUP));
+    let tasks = single
+        .chain(groups.flat_map(|group| frames::repeated(group, proto::TASK_GROUP_INFO_TASKS)));
     let launch = |task: &[u8]| LaunchedTask {
-        task: frames::bytes(task, 2).unwrap_or_default().to_vec(),
-        agent: frames::bytes(task, 3).unwrap_or_default().to_vec(),
+        task: frames::bytes(task, proto::TASK_INFO_TASK_ID)
+            .unwrap_or_default()
+            .to_vec(),
+        agent: frames::bytes(task, proto::TASK_INFO_AGENT_ID)
+            .unwrap_or_default()
+            .to_vec(),
     };
     tasks.map(launch).collect()
 }
 
 /// Builds the acknowledgement of a `TaskStatus`. A status without a UUID needs none.
 fn acknowledgement(status: &[u8]) -> Option<DriverCall> {
-    let uuid = frames::bytes(status, 11).filter(|uuid| !uuid.is_empty())?;
+    let uuid = frames::bytes(status, proto::TASK_STATUS_UUID).filter(|uuid| !uuid.is_empty())?;
     let body = ProtoBuilder::new()
-        .bytes(1, frames::bytes(status, 5)?)
-        .bytes(2, frames::bytes(status, 1)?)
-        .bytes(3, uuid);
+        .bytes(
+            api::ACKNOWLEDGE_AGENT_ID,
+            frames::bytes(status, proto::TASK_STATUS_AGENT_ID)?,
+        )
+        .bytes(
+            api::ACKNOWLEDGE_TASK_ID,
+            frames::bytes(status, proto::TASK_STATUS_TASK_ID)?,
+        )
+        .bytes(api::ACKNOWLEDGE_UUID, uuid);
     Some(DriverCall::new(ACKNOWLEDGE, body))
 }
 

@@ -10,6 +10,7 @@ use super::{
     MesosDriver, UnixSeconds,
 };
 use crate::frames::{self, ProtoBuilder};
+use crate::proto::{self, scheduler as api};
 
 // Numbers of `Call.Type`.
 const SUBSCRIBE: u64 = 1;
@@ -53,7 +54,7 @@ impl V1Protocol {
 
     /// Returns whether a `Call` is a TEARDOWN.
     pub(crate) fn is_teardown(call: &[u8]) -> bool {
-        frames::number(call, 2) == Some(TEARDOWN)
+        frames::number(call, api::CALL_TYPE) == Some(TEARDOWN)
     }
 
     /// Converts the driver's `error` callback, which a v1 scheduler lacks, to an ERROR event.
@@ -67,8 +68,14 @@ impl V1Protocol {
     fn on_subscribed(&mut self, shared: &mut DriverState, subscribed: &[u8]) {
         self.idle_timeout_ms = idle_timeout_ms(subscribed);
         if let Some(info) = &mut self.v0_info {
-            let others = ProtoBuilder::from_bytes(frames::without(info, &[3]));
-            *info = others.repeated(3, frames::bytes(subscribed, 1)).build();
+            let others =
+                ProtoBuilder::from_bytes(frames::without(info, &[proto::FRAMEWORK_INFO_ID]));
+            *info = others
+                .repeated(
+                    proto::FRAMEWORK_INFO_ID,
+                    frames::bytes(subscribed, api::SUBSCRIBED_FRAMEWORK_ID),
+                )
+                .build();
         }
         // A call that was in flight when the last stream broke has been queued again.
         shared.clear_calls();
@@ -82,9 +89,17 @@ impl DriverProtocol for V1Protocol {
     fn encode_subscribe(&self) -> Vec<u8> {
         match (&self.v0_info, &self.phase) {
             (Some(info), _) => ProtoBuilder::new()
-                .repeated(1, frames::bytes(info, 3))
-                .number(2, SUBSCRIBE)
-                .bytes(3, ProtoBuilder::new().bytes(1, info).build())
+                .repeated(
+                    api::CALL_FRAMEWORK_ID,
+                    frames::bytes(info, proto::FRAMEWORK_INFO_ID),
+                )
+                .number(api::CALL_TYPE, SUBSCRIBE)
+                .bytes(
+                    api::CALL_SUBSCRIBE,
+                    ProtoBuilder::new()
+                        .bytes(api::SUBSCRIBE_FRAMEWORK_INFO, info)
+                        .build(),
+                )
                 .build(),
             (None, V1Phase::Subscribing(call)) => call.clone(),
             (None, V1Phase::Disconnected | V1Phase::Connected) => Vec::new(),
@@ -121,11 +136,13 @@ impl DriverProtocol for V1Protocol {
             return;
         }
         let part = |field| frames::bytes(event, field).unwrap_or_default();
-        match frames::number(event, 1) {
-            Some(SUBSCRIBED) => self.on_subscribed(shared, part(2)),
+        match frames::number(event, api::EVENT_TYPE) {
+            Some(SUBSCRIBED) => self.on_subscribed(shared, part(api::EVENT_SUBSCRIBED)),
             // A `V0Mesos` is a driver, so an error ends it.
             Some(ERROR) if self.v0_info.is_some() => {
-                return shared.fail(frames::text(part(8), 1).unwrap_or_default());
+                return shared.fail(
+                    frames::text(part(api::EVENT_ERROR), api::ERROR_MESSAGE).unwrap_or_default(),
+                );
             }
             _ => {}
         }
@@ -166,7 +183,7 @@ impl MesosDriver<V1Protocol> {
     /// the connection is dropped.
     pub(crate) fn send(&mut self, call: Vec<u8>) {
         let Self { protocol, shared } = self;
-        let kind = frames::number(&call, 2).unwrap_or_default();
+        let kind = frames::number(&call, api::CALL_TYPE).unwrap_or_default();
         let is_running = shared.status == DriverStatus::Running;
         if is_running && kind == SUBSCRIBE && protocol.phase == V1Phase::Connected {
             protocol.phase = V1Phase::Subscribing(call);
@@ -198,8 +215,15 @@ fn received(event: Vec<u8>) -> Callback {
 }
 
 fn error_event(message: &str) -> Callback {
-    let error = ProtoBuilder::new().bytes(1, message).build();
-    received(ProtoBuilder::new().number(1, ERROR).bytes(8, error).build())
+    let error = ProtoBuilder::new()
+        .bytes(api::ERROR_MESSAGE, message)
+        .build();
+    received(
+        ProtoBuilder::new()
+            .number(api::EVENT_TYPE, ERROR)
+            .bytes(api::EVENT_ERROR, error)
+            .build(),
+    )
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use crate::message::{
     ACKNOWLEDGE, DUMP, find_attribute, find_string, find_u32_be, split_attributes, string,
 };
 use crate::nftables::batch::{GET_RULE, IPV4, NetfilterHook, family_message};
+use crate::uapi;
 
 const GET_TABLE: u16 = 1;
 const GET_CHAIN: u16 = 4;
@@ -69,7 +70,7 @@ pub(crate) fn get_generation() -> Vec<u8> {
 
 /// Parses the response to [`get_generation`].
 pub(crate) fn read_generation(bodies: &[Vec<u8>]) -> Option<u32> {
-    find_u32_be(bodies.first()?.get(4..)?, 1)
+    find_u32_be(bodies.first()?.get(4..)?, uapi::NFTA_GEN_ID)
 }
 
 pub(crate) fn dump_tables() -> Vec<u8> {
@@ -87,7 +88,7 @@ impl ForeignTable {
         const DORMANT: u32 = 1;
         const OWNER: u32 = 2;
         let (family, name) = table_of(body)?;
-        let flags = find_u32_be(body.get(4..)?, 2)?;
+        let flags = find_u32_be(body.get(4..)?, uapi::NFTA_TABLE_FLAGS)?;
         if ![INET, IPV4].contains(&family) || name.starts_with("stoa") || flags & DORMANT != 0 {
             return None;
         }
@@ -107,7 +108,12 @@ impl ForeignTable {
     }
 
     pub(crate) fn dump_rules(&self) -> Vec<u8> {
-        family_message(self.family, GET_RULE, DUMP, &[string(1, &self.name)])
+        family_message(
+            self.family,
+            GET_RULE,
+            DUMP,
+            &[string(uapi::NFTA_RULE_TABLE, &self.name)],
+        )
     }
 
     /// Takes the responses to [`Self::dump_rules`].
@@ -128,21 +134,24 @@ impl fmt::Display for ForeignTable {
 
 /// Returns the family and the table of any nftables object.
 pub(crate) fn table_of(body: &[u8]) -> Option<(u8, &str)> {
-    Some((*body.first()?, find_string(body.get(4..)?, 1)?))
+    Some((
+        *body.first()?,
+        find_string(body.get(4..)?, uapi::NFTA_TABLE_NAME)?,
+    ))
 }
 
 fn read_chain(attributes: &[u8]) -> Option<ForeignChain> {
     use NetfilterHook::{Forward, Input, Output};
-    find_string(attributes, 7).filter(|kind| *kind == "filter")?;
-    let hook = find_attribute(attributes, 4)?;
-    let number = find_u32_be(hook, 1)?;
+    find_string(attributes, uapi::NFTA_CHAIN_TYPE).filter(|kind| *kind == "filter")?;
+    let hook = find_attribute(attributes, uapi::NFTA_CHAIN_HOOK)?;
+    let number = find_u32_be(hook, uapi::NFTA_HOOK_HOOKNUM)?;
     Some(ForeignChain {
-        name: find_string(attributes, 3)?.to_owned(),
+        name: find_string(attributes, uapi::NFTA_CHAIN_NAME)?.to_owned(),
         hook: [Input, Forward, Output]
             .into_iter()
             .find(|one| *one as u32 == number)?,
-        priority: find_u32_be(hook, 2)?.cast_signed(),
-        drops: find_u32_be(attributes, 5)? == 0,
+        priority: find_u32_be(hook, uapi::NFTA_HOOK_PRIORITY)?.cast_signed(),
+        drops: find_u32_be(attributes, uapi::NFTA_CHAIN_POLICY)? == 0,
     })
 }
 
@@ -152,14 +161,16 @@ fn read_rule(attributes: &[u8]) -> Option<(&str, ForeignRule)> {
     let comment = text
         .find(NAME_PREFIX)
         .and_then(|at| text[at..].split('\0').next());
-    let expressions = find_attribute(attributes, 4).unwrap_or_default();
+    let expressions = find_attribute(attributes, uapi::NFTA_RULE_EXPRESSIONS).unwrap_or_default();
     let rule = ForeignRule {
-        handle: u64::from_be_bytes(*find_attribute(attributes, 3)?.first_chunk()?),
+        handle: u64::from_be_bytes(
+            *find_attribute(attributes, uapi::NFTA_RULE_HANDLE)?.first_chunk()?,
+        ),
         effect: read_effect(expressions).unwrap_or(RuleEffect::Specific),
         agent: comment.map(str::to_owned),
         mentions_stoa: text.contains("stoa"),
     };
-    Some((find_string(attributes, 2)?, rule))
+    Some((find_string(attributes, uapi::NFTA_RULE_CHAIN)?, rule))
 }
 
 /// Returns `None` for a specific rule.
@@ -167,17 +178,21 @@ pub(super) fn read_effect(expressions: &[u8]) -> Option<RuleEffect> {
     let mut is_conditional = false;
     let mut is_specific = false;
     for (_, expression) in split_attributes(expressions) {
-        let data = find_attribute(expression, 2).unwrap_or_default();
-        let name = match find_string(expression, 1)? {
+        let data = find_attribute(expression, uapi::NFTA_EXPR_DATA).unwrap_or_default();
+        let name = match find_string(expression, uapi::NFTA_EXPR_NAME)? {
             // The extensions of iptables.
-            "match" | "target" => find_string(data, 1)?,
+            "match" | "target" => find_string(data, uapi::NFTA_MATCH_NAME)?,
             native => native,
         };
         match name {
             "counter" | "comment" | "log" | "LOG" | "NFLOG" => {}
             "limit" | "cmp" => is_conditional = true,
             // `nfproto`, `l4proto` and `pkttype` choose the kind of a rejection.
-            "meta" if matches!(find_u32_be(data, 2), Some(15 | 16 | 19)) => {}
+            "meta"
+                if matches!(
+                    find_u32_be(data, uapi::NFTA_META_KEY),
+                    Some(uapi::NFT_META_NFPROTO | uapi::NFT_META_L4PROTO | uapi::NFT_META_PKTTYPE)
+                ) => {}
             "reject" | "REJECT" if is_conditional || is_specific => {}
             "reject" | "REJECT" => return Some(RuleEffect::DenyAll),
             "immediate" => {
@@ -193,10 +208,15 @@ pub(super) fn read_effect(expressions: &[u8]) -> Option<RuleEffect> {
 fn read_verdict(immediate: &[u8]) -> Option<RuleEffect> {
     const DROP: i32 = 0;
     const RETURN: i32 = -5;
-    let verdict = find_attribute(find_attribute(immediate, 2)?, 2)?;
-    match find_u32_be(verdict, 1)?.cast_signed() {
+    let verdict = find_attribute(
+        find_attribute(immediate, uapi::NFTA_IMMEDIATE_DATA)?,
+        uapi::NFTA_DATA_VERDICT,
+    )?;
+    match find_u32_be(verdict, uapi::NFTA_VERDICT_CODE)?.cast_signed() {
         DROP => Some(RuleEffect::DenyAll),
         RETURN => Some(RuleEffect::Return),
-        _ => Some(RuleEffect::Jump(find_string(verdict, 2)?.to_owned())),
+        _ => Some(RuleEffect::Jump(
+            find_string(verdict, uapi::NFTA_VERDICT_CHAIN)?.to_owned(),
+        )),
     }
 }

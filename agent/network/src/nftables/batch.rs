@@ -4,6 +4,7 @@
 use super::expressions::Expressions;
 use super::sets::{NftElement, NftSet};
 use crate::message::{ACKNOWLEDGE, APPEND, CREATE, DUMP, message, nest, string, u32_be};
+use crate::uapi;
 
 /// The high byte of the message type is the nftables subsystem, 10.
 const SUBSYS_NFTABLES: u16 = 10 << 8;
@@ -86,12 +87,20 @@ impl NftBatch {
 
     /// Returns the request for the rules of a chain. A missing table or chain has none.
     pub(crate) fn dump_rules(table: &str, chain: &str) -> Vec<u8> {
-        family_message(IPV4, GET_RULE, DUMP, &[string(1, table), string(2, chain)])
+        family_message(
+            IPV4,
+            GET_RULE,
+            DUMP,
+            &[
+                string(uapi::NFTA_RULE_TABLE, table),
+                string(uapi::NFTA_RULE_CHAIN, chain),
+            ],
+        )
     }
 
     /// Adds a chain that rules and verdict maps can jump to. It is no error if it exists.
     pub(crate) fn add_chain(&mut self, name: &str) {
-        self.push(NEW_CHAIN, CREATE, &[string(3, name)]);
+        self.push(NEW_CHAIN, CREATE, &[string(uapi::NFTA_CHAIN_NAME, name)]);
     }
 
     /// Adds a chain that a hook calls.
@@ -101,44 +110,50 @@ impl NftBatch {
             BaseChain::Filter(hook, priority) => ("filter", hook, priority),
             BaseChain::Nat(hook, priority) => ("nat", hook, priority),
         };
-        let hook = [u32_be(1, hook as u32), u32_be(2, priority.cast_unsigned())];
+        let hook = [
+            u32_be(uapi::NFTA_HOOK_HOOKNUM, hook as u32),
+            u32_be(uapi::NFTA_HOOK_PRIORITY, priority.cast_unsigned()),
+        ];
         let parts = [
-            string(3, name),
-            nest(4, &hook),
-            u32_be(5, ACCEPT),
-            string(7, kind),
+            string(uapi::NFTA_CHAIN_NAME, name),
+            nest(uapi::NFTA_CHAIN_HOOK, &hook),
+            u32_be(uapi::NFTA_CHAIN_POLICY, ACCEPT),
+            string(uapi::NFTA_CHAIN_TYPE, kind),
         ];
         self.push(NEW_CHAIN, CREATE, &parts);
     }
 
     /// Deletes all rules of a chain.
     pub(crate) fn flush_chain(&mut self, name: &str) {
-        self.push(DELETE_RULE, 0, &[string(2, name)]);
+        self.push(DELETE_RULE, 0, &[string(uapi::NFTA_RULE_CHAIN, name)]);
     }
 
     /// Deletes a chain and its rules. Nothing may jump to it.
     pub(crate) fn delete_chain(&mut self, name: &str) {
         self.flush_chain(name);
-        self.push(DELETE_CHAIN, 0, &[string(3, name)]);
+        self.push(DELETE_CHAIN, 0, &[string(uapi::NFTA_CHAIN_NAME, name)]);
     }
 
     /// Appends a rule, given as its matches and statements.
     pub(crate) fn add_rule(&mut self, chain: &str, parts: &[Expressions]) {
-        let parts = [string(2, chain), nest(4, &parts.concat())];
+        let parts = [
+            string(uapi::NFTA_RULE_CHAIN, chain),
+            nest(uapi::NFTA_RULE_EXPRESSIONS, &parts.concat()),
+        ];
         self.push(NEW_RULE, CREATE | APPEND, &parts);
     }
 
     /// Adds a set or map.
     pub(crate) fn add_set(&mut self, name: &str, set: &NftSet) {
         self.sets_added += 1;
-        let name = string(2, name);
-        let id = u32_be(10, self.sets_added);
+        let name = string(uapi::NFTA_SET_NAME, name);
+        let id = u32_be(uapi::NFTA_SET_ID, self.sets_added);
         self.push(NEW_SET, CREATE, &[name, set.attributes(), id]);
     }
 
     /// Deletes a set or map. No rule may refer to it.
     pub(crate) fn delete_set(&mut self, name: &str) {
-        self.push(DELETE_SET, 0, &[string(2, name)]);
+        self.push(DELETE_SET, 0, &[string(uapi::NFTA_SET_NAME, name)]);
     }
 
     /// Adds elements. It fails if a map has another value for one of the keys.
@@ -177,15 +192,25 @@ impl NftBatch {
         while let Some(element) = elements.next() {
             list.extend(element);
             if list.len() > ELEMENT_BYTES_MAX || elements.peek().is_none() {
-                let list = nest(3, &[std::mem::take(&mut list)]);
-                self.push(kind, flags, &[string(2, set), list]);
+                let list = nest(
+                    uapi::NFTA_SET_ELEM_LIST_ELEMENTS,
+                    &[std::mem::take(&mut list)],
+                );
+                self.push(
+                    kind,
+                    flags,
+                    &[string(uapi::NFTA_SET_ELEM_LIST_SET, set), list],
+                );
             }
         }
     }
 
     /// Appends a message. The first attribute of every message is the table's name.
     fn push(&mut self, kind: u16, flags: u16, attributes: &[Vec<u8>]) {
-        let attributes = [string(1, &self.table), attributes.concat()];
+        let attributes = [
+            string(uapi::NFTA_TABLE_NAME, &self.table),
+            attributes.concat(),
+        ];
         let encoded = family_message(IPV4, kind, flags, &attributes);
         self.messages.extend(encoded);
     }
@@ -194,7 +219,7 @@ impl NftBatch {
 /// Makes messages one transaction. With a generation, it fails if the ruleset has another.
 pub(crate) fn delimit(messages: Vec<u8>, generation: Option<u32>) -> Vec<u8> {
     const FIXED: [u8; 4] = [0, 0, 0, 10];
-    let guard = generation.map(|generation| u32_be(1, generation));
+    let guard = generation.map(|generation| u32_be(uapi::NFNL_BATCH_GENID, generation));
     let begin = message(BATCH_BEGIN, 0, &FIXED, guard.as_slice());
     [begin, messages, message(BATCH_END, 0, &FIXED, &[])].concat()
 }

@@ -11,6 +11,7 @@ use std::ops::RangeInclusive;
 
 use crate::message::{attribute, nest, string, u32_be};
 use crate::subnet::Subnet;
+use crate::uapi;
 
 /// `NFT_REG_1`, the first 16-byte register.
 const REG_1: u32 = 1;
@@ -59,14 +60,22 @@ impl NftVerdict<'_> {
     /// Encodes the data attribute of an `immediate` expression or of a map's element.
     pub(super) fn encode(self) -> Vec<u8> {
         let (code, chain): (i32, _) = match self {
-            Self::Drop => (0, None),
-            Self::Accept => (1, None),
-            Self::Jump(chain) => (-3, Some(chain)),
-            Self::Goto(chain) => (-4, Some(chain)),
-            Self::Return => (-5, None),
+            Self::Drop => (uapi::NF_DROP, None),
+            Self::Accept => (uapi::NF_ACCEPT, None),
+            Self::Jump(chain) => (uapi::NFT_JUMP, Some(chain)),
+            Self::Goto(chain) => (uapi::NFT_GOTO, Some(chain)),
+            Self::Return => (uapi::NFT_RETURN, None),
         };
-        let chain = chain.map(|chain| string(2, chain)).unwrap_or_default();
-        nest(2, &[nest(2, &[u32_be(1, code.cast_unsigned()), chain])])
+        let chain = chain
+            .map(|chain| string(uapi::NFTA_VERDICT_CHAIN, chain))
+            .unwrap_or_default();
+        nest(
+            uapi::NFTA_IMMEDIATE_DATA,
+            &[nest(
+                uapi::NFTA_DATA_VERDICT,
+                &[u32_be(uapi::NFTA_VERDICT_CODE, code.cast_unsigned()), chain],
+            )],
+        )
     }
 }
 
@@ -76,22 +85,33 @@ fn load(fields: &[PacketField]) -> Expressions {
     let one = |(field, to): (&PacketField, u32)| match *field {
         PacketField::Source => payload(NETWORK, 12, 4, to),
         PacketField::Destination => payload(NETWORK, 16, 4, to),
-        PacketField::Protocol => meta(16, to),
+        PacketField::Protocol => meta(uapi::NFT_META_L4PROTO, to),
         PacketField::Port => payload(TRANSPORT, 2, 2, to),
-        PacketField::Random(modulus) => {
-            expression("numgen", &[u32_be(1, to), u32_be(2, modulus), u32_be(3, 1)])
-        }
+        PacketField::Random(modulus) => expression(
+            "numgen",
+            &[
+                u32_be(uapi::NFTA_NG_DREG, to),
+                u32_be(uapi::NFTA_NG_MODULUS, modulus),
+                u32_be(uapi::NFTA_NG_TYPE, uapi::NFT_NG_RANDOM),
+            ],
+        ),
     };
     fields.iter().zip(registers).map(one).collect()
 }
 
 fn expression(name: &str, parts: &[Vec<u8>]) -> Vec<u8> {
-    nest(1, &[string(1, name), nest(2, parts)])
+    nest(
+        uapi::NFTA_LIST_ELEM,
+        &[
+            string(uapi::NFTA_EXPR_NAME, name),
+            nest(uapi::NFTA_EXPR_DATA, parts),
+        ],
+    )
 }
 
 /// Encodes an `NFTA_DATA_VALUE` attribute.
 pub(super) fn value(kind: u16, value: &[u8]) -> Vec<u8> {
-    nest(kind, &[attribute(1, value)])
+    nest(kind, &[attribute(uapi::NFTA_DATA_VALUE, value)])
 }
 
 /// `cmp`: matches if the first register equals `to`. If `is_equal` is false, the match is inverted.
@@ -99,39 +119,55 @@ fn compare(is_equal: bool, to: &[u8]) -> Vec<u8> {
     let operator = u32::from(!is_equal);
     expression(
         "cmp",
-        &[u32_be(1, REG_1), u32_be(2, operator), value(3, to)],
+        &[
+            u32_be(uapi::NFTA_CMP_SREG, REG_1),
+            u32_be(uapi::NFTA_CMP_OP, operator),
+            value(uapi::NFTA_CMP_DATA, to),
+        ],
     )
 }
 
 /// `meta`: loads packet metadata into a register.
 fn meta(key: u32, to: u32) -> Vec<u8> {
-    expression("meta", &[u32_be(1, to), u32_be(2, key)])
+    expression(
+        "meta",
+        &[
+            u32_be(uapi::NFTA_META_DREG, to),
+            u32_be(uapi::NFTA_META_KEY, key),
+        ],
+    )
 }
 
 /// `payload`: loads packet bytes into a register.
 fn payload(base: u32, offset: u32, length: u32, to: u32) -> Vec<u8> {
     let parts = [
-        u32_be(1, to),
-        u32_be(2, base),
-        u32_be(3, offset),
-        u32_be(4, length),
+        u32_be(uapi::NFTA_PAYLOAD_DREG, to),
+        u32_be(uapi::NFTA_PAYLOAD_BASE, base),
+        u32_be(uapi::NFTA_PAYLOAD_OFFSET, offset),
+        u32_be(uapi::NFTA_PAYLOAD_LEN, length),
     ];
     expression("payload", &parts)
 }
 
 /// `ct`: loads a conntrack field into the first register.
 fn ct(key: u32) -> Vec<u8> {
-    expression("ct", &[u32_be(1, REG_1), u32_be(2, key)])
+    expression(
+        "ct",
+        &[
+            u32_be(uapi::NFTA_CT_DREG, REG_1),
+            u32_be(uapi::NFTA_CT_KEY, key),
+        ],
+    )
 }
 
 /// `bitwise`: masks the first register.
 fn mask(bits: [u8; 4]) -> Vec<u8> {
     let parts = [
-        u32_be(1, REG_1),
-        u32_be(2, REG_1),
-        u32_be(3, 4),
-        value(4, &bits),
-        value(5, &[0; 4]),
+        u32_be(uapi::NFTA_BITWISE_SREG, REG_1),
+        u32_be(uapi::NFTA_BITWISE_DREG, REG_1),
+        u32_be(uapi::NFTA_BITWISE_LEN, 4),
+        value(uapi::NFTA_BITWISE_MASK, &bits),
+        value(uapi::NFTA_BITWISE_XOR, &[0; 4]),
     ];
     expression("bitwise", &parts)
 }
@@ -145,13 +181,13 @@ fn interface(key: u32, name: &str, is_equal: bool) -> Expressions {
 /// `iifname`: matches if the input interface has this name. If `is_equal` is false, the match is
 /// inverted.
 pub(crate) fn iifname(name: &str, is_equal: bool) -> Expressions {
-    interface(6, name, is_equal)
+    interface(uapi::NFT_META_IIFNAME, name, is_equal)
 }
 
 /// `oifname`: matches if the output interface has this name. If `is_equal` is false, the match is
 /// inverted.
 pub(crate) fn oifname(name: &str, is_equal: bool) -> Expressions {
-    interface(7, name, is_equal)
+    interface(uapi::NFT_META_OIFNAME, name, is_equal)
 }
 
 /// `ip daddr 127.0.0.0/8`.
@@ -173,7 +209,7 @@ fn ct_established_or_related(is_set: bool) -> Expressions {
     /// The conntrack state bits for `established` and `related`.
     const ESTABLISHED_OR_RELATED: u32 = 2 | 4;
     vec![
-        ct(0),
+        ct(uapi::NFT_CT_STATE),
         mask(ESTABLISHED_OR_RELATED.to_ne_bytes()),
         compare(!is_set, &[0; 4]),
     ]
@@ -193,7 +229,7 @@ fn ct_status_dnat(is_negated: bool) -> Expressions {
     /// The conntrack status bit for `dnat`.
     const DST_NAT: u32 = 1 << 5;
     vec![
-        ct(2),
+        ct(uapi::NFT_CT_STATUS),
         mask(DST_NAT.to_ne_bytes()),
         compare(is_negated, &[0; 4]),
     ]
@@ -221,7 +257,11 @@ pub(crate) fn daddr_local() -> Expressions {
     const LOCAL: u32 = 2;
     let lookup = expression(
         "fib",
-        &[u32_be(1, REG_1), u32_be(2, ADDRTYPE), u32_be(3, DADDR)],
+        &[
+            u32_be(uapi::NFTA_FIB_DREG, REG_1),
+            u32_be(uapi::NFTA_FIB_RESULT, ADDRTYPE),
+            u32_be(uapi::NFTA_FIB_FLAGS, DADDR),
+        ],
     );
     vec![lookup, compare(true, &LOCAL.to_ne_bytes())]
 }
@@ -241,37 +281,55 @@ pub(crate) fn address_in(
 
 /// `meta l4proto NUMBER`.
 pub(crate) fn protocol_is(number: u8) -> Expressions {
-    vec![meta(16, REG_1), compare(true, &[number])]
+    vec![
+        meta(uapi::NFT_META_L4PROTO, REG_1),
+        compare(true, &[number]),
+    ]
 }
 
 /// `th dport FIRST-LAST`.
 pub(crate) fn port_in(ports: &RangeInclusive<u16>) -> Expressions {
     let range = [
-        u32_be(1, REG_1),
-        u32_be(2, 0),
-        value(3, &ports.start().to_be_bytes()),
-        value(4, &ports.end().to_be_bytes()),
+        u32_be(uapi::NFTA_RANGE_SREG, REG_1),
+        u32_be(uapi::NFTA_RANGE_OP, uapi::NFT_RANGE_EQ),
+        value(uapi::NFTA_RANGE_FROM_DATA, &ports.start().to_be_bytes()),
+        value(uapi::NFTA_RANGE_TO_DATA, &ports.end().to_be_bytes()),
     ];
     vec![payload(TRANSPORT, 2, 2, REG_1), expression("range", &range)]
 }
 
 /// `KEY @set`: matches if the set contains the key. If `is_member` is false, the match is inverted.
 pub(crate) fn in_set(key: &[PacketField], set: &str, is_member: bool) -> Expressions {
-    let inverted = u32_be(5, u32::from(!is_member));
-    let lookup = expression("lookup", &[string(1, set), u32_be(2, REG_1), inverted]);
+    let inverted = u32_be(uapi::NFTA_LOOKUP_FLAGS, u32::from(!is_member));
+    let lookup = expression(
+        "lookup",
+        &[
+            string(uapi::NFTA_LOOKUP_SET, set),
+            u32_be(uapi::NFTA_LOOKUP_SREG, REG_1),
+            inverted,
+        ],
+    );
     [load(key), vec![lookup]].concat()
 }
 
 /// `KEY vmap @map`: applies the verdict that the map has for the key, if any.
 pub(crate) fn verdict_map(key: &[PacketField], map: &str) -> Expressions {
-    let lookup = [string(1, map), u32_be(2, REG_1), u32_be(3, REG_VERDICT)];
+    let lookup = [
+        string(uapi::NFTA_LOOKUP_SET, map),
+        u32_be(uapi::NFTA_LOOKUP_SREG, REG_1),
+        u32_be(uapi::NFTA_LOOKUP_DREG, REG_VERDICT),
+    ];
     [load(key), vec![expression("lookup", &lookup)]].concat()
 }
 
 /// `dnat ip to KEY map @map`: applies DNAT to the address and port that the map has for the key, if
 /// any.
 pub(crate) fn dnat_by_map(key: &[PacketField], map: &str) -> Expressions {
-    let lookup = [string(1, map), u32_be(2, REG_1), u32_be(3, REG_1)];
+    let lookup = [
+        string(uapi::NFTA_LOOKUP_SET, map),
+        u32_be(uapi::NFTA_LOOKUP_SREG, REG_1),
+        u32_be(uapi::NFTA_LOOKUP_DREG, REG_1),
+    ];
     [load(key), vec![expression("lookup", &lookup), dnat()]].concat()
 }
 
@@ -291,10 +349,10 @@ fn dnat() -> Vec<u8> {
     const DESTINATION: u32 = 1;
     const IPV4: u32 = 2;
     let to = [
-        u32_be(1, DESTINATION),
-        u32_be(2, IPV4),
-        u32_be(3, REG_1),
-        u32_be(5, REG32_01),
+        u32_be(uapi::NFTA_NAT_TYPE, DESTINATION),
+        u32_be(uapi::NFTA_NAT_FAMILY, IPV4),
+        u32_be(uapi::NFTA_NAT_REG_ADDR_MIN, REG_1),
+        u32_be(uapi::NFTA_NAT_REG_PROTO_MIN, REG32_01),
     ];
     expression("nat", &to)
 }
@@ -311,7 +369,10 @@ pub(crate) fn accept() -> Expressions {
 
 /// Any verdict.
 pub(crate) fn verdict(verdict: NftVerdict<'_>) -> Expressions {
-    let parts = [u32_be(1, REG_VERDICT), verdict.encode()];
+    let parts = [
+        u32_be(uapi::NFTA_IMMEDIATE_DREG, REG_VERDICT),
+        verdict.encode(),
+    ];
     vec![expression("immediate", &parts)]
 }
 

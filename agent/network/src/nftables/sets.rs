@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use super::expressions::{NftVerdict, value};
 use super::type_of;
 use crate::message::{attribute, nest, u32_be};
+use crate::uapi;
 
 /// The type of one field of a key or value. The numbers are those by which `nft` prints it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,20 +48,38 @@ impl NftSet {
             Self::Intervals(key) => (INTERVAL, key, vec![]),
             Self::Expiring(key, timeout_ms) => {
                 // The kernel then allows 65,535 keys. With a size, it would allocate them at once.
-                let timeout = attribute(11, &timeout_ms.to_be_bytes());
+                let timeout = attribute(uapi::NFTA_SET_TIMEOUT, &timeout_ms.to_be_bytes());
                 (TIMEOUT | EVAL, key, vec![timeout])
             }
             Self::Map(key, data) => {
-                let mut more = vec![u32_be(6, type_id(data)), u32_be(7, length(data))];
+                let mut more = vec![
+                    u32_be(uapi::NFTA_SET_DATA_TYPE, type_id(data)),
+                    u32_be(uapi::NFTA_SET_DATA_LEN, length(data)),
+                ];
                 if key.contains(&NftType::Number) {
-                    more.push(attribute(13, &type_of::user_data(key, data)));
+                    more.push(attribute(
+                        uapi::NFTA_SET_USERDATA,
+                        &type_of::user_data(key, data),
+                    ));
                 }
                 (MAP, key, more)
             }
-            Self::Verdicts(key) => (MAP, key, vec![u32_be(6, DATA_VERDICT)]),
+            Self::Verdicts(key) => (
+                MAP,
+                key,
+                vec![u32_be(uapi::NFTA_SET_DATA_TYPE, DATA_VERDICT)],
+            ),
         };
-        let key = [u32_be(4, type_id(key)), u32_be(5, length(key))];
-        [u32_be(3, flags), key.concat(), more.concat()].concat()
+        let key = [
+            u32_be(uapi::NFTA_SET_KEY_TYPE, type_id(key)),
+            u32_be(uapi::NFTA_SET_KEY_LEN, length(key)),
+        ];
+        [
+            u32_be(uapi::NFTA_SET_FLAGS, flags),
+            key.concat(),
+            more.concat(),
+        ]
+        .concat()
     }
 }
 
@@ -113,7 +132,7 @@ pub(crate) struct NftElement {
 impl NftElement {
     pub(crate) fn new(NftKey(key): NftKey) -> Self {
         Self {
-            key: value(1, &key),
+            key: value(uapi::NFTA_SET_ELEM_KEY, &key),
             data: Vec::new(),
         }
     }
@@ -125,7 +144,8 @@ impl NftElement {
         let at = |address| Self::new(NftKey::default().address(address));
         let end = last.to_bits().checked_add(1).map(|after| {
             let mut end = at(after.into());
-            end.key.extend(u32_be(3, INTERVAL_END));
+            end.key
+                .extend(u32_be(uapi::NFTA_SET_ELEM_FLAGS, INTERVAL_END));
             end
         });
         [at(first)].into_iter().chain(end).collect()
@@ -133,7 +153,7 @@ impl NftElement {
 
     /// Makes this an element of a map.
     pub(crate) fn with_value(self, NftKey(data): NftKey) -> Self {
-        let data = value(2, &data);
+        let data = value(uapi::NFTA_SET_ELEM_DATA, &data);
         Self { data, ..self }
     }
 
@@ -144,10 +164,10 @@ impl NftElement {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        nest(1, &[self.key.clone(), self.data.clone()])
+        nest(uapi::NFTA_LIST_ELEM, &[self.key.clone(), self.data.clone()])
     }
 
     pub(super) fn encode_key(&self) -> Vec<u8> {
-        nest(1, std::slice::from_ref(&self.key))
+        nest(uapi::NFTA_LIST_ELEM, std::slice::from_ref(&self.key))
     }
 }

@@ -1,6 +1,7 @@
 //! Requests from a scheduler to its driver.
 
 use crate::frames::ProtoBuilder;
+use crate::proto;
 
 /// A request from the application to its scheduler driver. Protobuf messages are passed as encoded
 /// bytes.
@@ -61,8 +62,15 @@ impl SchedulerRequest {
         if tasks.is_empty() {
             return Self::Decline { offers, filters };
         }
-        let launch = ProtoBuilder::new().repeated(1, tasks).build();
-        let operations = vec![ProtoBuilder::new().number(1, 1).bytes(2, launch).build()];
+        let launch = ProtoBuilder::new()
+            .repeated(proto::LAUNCH_TASK_INFOS, tasks)
+            .build();
+        let operations = vec![
+            ProtoBuilder::new()
+                .number(proto::OPERATION_TYPE, proto::OPERATION_TYPE_LAUNCH)
+                .bytes(proto::OPERATION_LAUNCH, launch)
+                .build(),
+        ];
         Self::Accept {
             offers,
             operations,

@@ -14,6 +14,7 @@ use crate::edge::{system, tls};
 use crate::frames::{self, ProtoBuilder};
 use crate::http;
 use crate::masters::MasterLocation;
+use crate::proto;
 
 const PROTOS: &str = "org/apache/mesos/Protos";
 
@@ -216,8 +217,8 @@ fn boolean_field(env: &mut Env<'_>, this: &JObject<'_>, name: &JNIStr, default: 
 /// this process.
 pub(super) fn complete_framework_info(env: &mut Env<'_>, info: Vec<u8>) -> Result<Vec<u8>> {
     let is_empty = |field| frames::bytes(&info, field).is_none_or(<[u8]>::is_empty);
-    let wants_user = is_empty(1);
-    let wants_hostname = is_empty(7);
+    let wants_user = is_empty(proto::FRAMEWORK_INFO_USER);
+    let wants_hostname = is_empty(proto::FRAMEWORK_INFO_HOSTNAME);
     let mut info = ProtoBuilder::from_bytes(info);
     if wants_user {
         let name = env.new_string("user.name")?;
@@ -227,7 +228,10 @@ pub(super) fn complete_framework_info(env: &mut Env<'_>, info: Vec<u8>) -> Resul
             jni_sig!("(Ljava/lang/String;)Ljava/lang/String;"),
             &[JValue::Object(&name)],
         )?;
-        info = info.bytes(1, java::read_string(env, user.l()?)?);
+        info = info.bytes(
+            proto::FRAMEWORK_INFO_USER,
+            java::read_string(env, user.l()?)?,
+        );
     }
     if wants_hostname {
         info = info.repeated(7, system::hostname());

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use rustix::process::Signal;
+
 use crate::RunSpec;
 use crate::container_spec::ProcessPlan;
 use crate::edge::files::segments::MAIN_PROCESS;
@@ -25,7 +27,7 @@ pub(super) fn plan(spec: &RunSpec) -> io::Result<ProcessPlan> {
         env: spec.env.clone(),
         working_dir: spec.sandbox.clone(),
         steps,
-        stop_signal: 15,
+        stop_signal: Signal::TERM.as_raw(),
         argv0: spec.mesos.as_ref().and_then(|run| run.argv0.clone()),
         ..ProcessPlan::default()
     })
