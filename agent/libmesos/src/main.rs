@@ -6,6 +6,7 @@ mod edge;
 mod frames;
 mod http;
 mod masters;
+mod proto;
 mod storage;
 mod tls;
 mod zookeeper;

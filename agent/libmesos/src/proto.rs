@@ -2,6 +2,9 @@
 //!
 //! A field number is a `u32` named after its message and field. An enum's value is a `u64`.
 
+pub(crate) const CREDENTIAL_PRINCIPAL: u32 = 1;
+pub(crate) const CREDENTIAL_SECRET: u32 = 2;
+
 pub(crate) const FRAMEWORK_INFO_CAPABILITY_TYPE: u32 = 1;
 pub(crate) const FRAMEWORK_INFO_USER: u32 = 1;
 pub(crate) const FRAMEWORK_INFO_ID: u32 = 3;

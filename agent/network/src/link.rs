@@ -188,7 +188,6 @@ pub(crate) fn add_route_via(
     let (table, prefix) = range.map_or((uapi::RT_TABLE_MAIN, 0), |range| {
         (uapi::RT_TABLE_LOCAL, range.prefix())
     });
-    // `RTPROT_STATIC`, universe scope, unicast.
     let fixed = [
         [IPV4, prefix, 0, 0],
         [

@@ -234,15 +234,15 @@ pub(super) fn complete_framework_info(env: &mut Env<'_>, info: Vec<u8>) -> Resul
         );
     }
     if wants_hostname {
-        info = info.repeated(7, system::hostname());
+        info = info.repeated(proto::FRAMEWORK_INFO_HOSTNAME, system::hostname());
     }
     Ok(info.build())
 }
 
 /// Builds the HTTP Basic `Authorization` value for a `Credential`.
 fn basic_authorization(credential: &[u8]) -> Option<String> {
-    let mut pair = frames::bytes(credential, 1)?.to_vec();
+    let mut pair = frames::bytes(credential, proto::CREDENTIAL_PRINCIPAL)?.to_vec();
     pair.push(b':');
-    pair.extend_from_slice(frames::bytes(credential, 2).unwrap_or_default());
+    pair.extend_from_slice(frames::bytes(credential, proto::CREDENTIAL_SECRET).unwrap_or_default());
     Some(http::basic(pair))
 }
