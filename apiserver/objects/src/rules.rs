@@ -224,7 +224,7 @@ mod tests {
         assert!(rules.reads_change(&object(0, "a"), &object(1, "a")));
         assert_eq!(
             rules.check(&object(0, "a"), Some(&object(1, "a")))[0].field,
-            "<nil>"
+            "<root>"
         );
         assert_eq!(rules.check(&object(2, "a"), Some(&object(1, "a"))), []);
     }

@@ -45,6 +45,7 @@ pub const LEASE_MS: u64 = 15_000;
     status = "AgentGroupStatus",
     derive = "PartialEq",
     validation = kube::core::Rule::new("self.spec.borrowed == oldSelf.spec.borrowed")
+        .field_path(".spec.borrowed")
         .message("spec.borrowed is immutable; create another group"),
     printcolumn(name = "Min", type_ = "integer", json_path = ".spec.min"),
     printcolumn(name = "Max", type_ = "integer", json_path = ".spec.max"),

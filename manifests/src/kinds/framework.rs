@@ -34,6 +34,7 @@ pub const SCHEDULER_LEASE_PREFIX: &str = "scheduler-";
     derive = "PartialEq",
     selectable = ".spec.pool",
     validation = kube::core::Rule::new("self.spec.pool == oldSelf.spec.pool")
+        .field_path(".spec.pool")
         .message("pool is immutable; create another framework instead"),
     printcolumn(name = "Pool", type_ = "string", json_path = ".spec.pool"),
     printcolumn(name = "Scheduler", type_ = "string", json_path = ".spec.scheduler"),

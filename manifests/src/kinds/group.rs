@@ -28,16 +28,19 @@ use crate::lifecycle::TaskState;
     derive = "PartialEq",
     selectable = ".spec.framework",
     validation = kube::core::Rule::new("self.spec.framework == oldSelf.spec.framework")
+        .field_path(".spec.framework")
         .message("framework is immutable; create another group instead"),
     validation = kube::core::Rule::new(
         "has(self.spec.topology) == has(oldSelf.spec.topology) \
          && (!has(self.spec.topology) || self.spec.topology == oldSelf.spec.topology)"
     )
+    .field_path(".spec.topology")
     .message("topology is immutable; create another group instead"),
     validation = kube::core::Rule::new(
         "self.spec.placement == oldSelf.spec.placement || !has(oldSelf.status) \
          || !has(oldSelf.status.phase) || oldSelf.status.phase == 'Pending'"
     )
+    .field_path(".spec.placement")
     .message("placement is immutable once members have run; create another group instead"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
     printcolumn(name = "Framework", type_ = "string", json_path = ".spec.framework"),

@@ -31,6 +31,7 @@ use crate::resources::ResourceList;
     selectable = ".spec.agent",
     selectable = ".spec.pool",
     validation = kube::core::Rule::new("self.spec == oldSelf.spec")
+        .field_path(".spec")
         .message("an offer is immutable; accept or decline it to get a new one"),
     printcolumn(name = "Framework", type_ = "string", json_path = ".spec.framework"),
     printcolumn(name = "Agent", type_ = "string", json_path = ".spec.agent"),

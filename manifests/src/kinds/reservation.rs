@@ -26,10 +26,12 @@ use crate::resources::ResourceList;
     derive = "PartialEq",
     selectable = ".spec.pool",
     validation = kube::core::Rule::new("self.spec.pool == oldSelf.spec.pool")
+        .field_path(".spec.pool")
         .message("pool is immutable; create another reservation instead"),
     validation = kube::core::Rule::new(
         "has(self.spec.framework) == has(oldSelf.spec.framework) && (!has(self.spec.framework) || self.spec.framework == oldSelf.spec.framework)"
     )
+    .field_path(".spec.framework")
     .message("framework is immutable; create another reservation instead"),
     printcolumn(name = "Pool", type_ = "string", json_path = ".spec.pool"),
     printcolumn(name = "Count", type_ = "integer", json_path = ".spec.count"),

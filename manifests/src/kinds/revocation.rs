@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
     category = "stoa",
     derive = "PartialEq",
     validation = kube::core::Rule::new("self.spec == oldSelf.spec")
+        .field_path(".spec")
         .message("a revocation is immutable; delete it and create another"),
     printcolumn(name = "User", type_ = "string", json_path = ".spec.user"),
     printcolumn(name = "Serial", type_ = "string", json_path = ".spec.serial"),

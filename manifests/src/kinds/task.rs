@@ -41,8 +41,10 @@ use crate::resources::ResourceList;
     selectable = ".spec.framework",
     selectable = ".status.state",
     validation = kube::core::Rule::new("self.spec.framework == oldSelf.spec.framework")
+        .field_path(".spec.framework")
         .message("framework is immutable; create another task instead"),
     validation = kube::core::Rule::new(immutable_rule("executor"))
+        .field_path(".spec.executor")
         .message("executor is immutable; create another task instead"),
     printcolumn(name = "State", type_ = "string", json_path = ".status.state"),
     printcolumn(name = "Framework", type_ = "string", json_path = ".spec.framework"),

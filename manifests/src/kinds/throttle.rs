@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
     category = "stoa",
     derive = "PartialEq",
     validation = kube::core::Rule::new("!self.spec.user.startsWith('stoa:agent:')")
+        .field_path(".spec.user")
         .message("a throttled agent would miss its heartbeats; drain or revoke it instead"),
     printcolumn(name = "User", type_ = "string", json_path = ".spec.user"),
     printcolumn(name = "Rate", type_ = "integer", json_path = ".spec.requestsPerSecond"),

@@ -30,12 +30,16 @@ pub const VOLUME_FINALIZER: &str = "stoa.dev/volume";
     validation = kube::core::Rule::new(
         "(has(self.spec.csi) || self.spec.agent == oldSelf.spec.agent) && self.spec.pool == oldSelf.spec.pool"
     )
+    .field_path(".spec")
     .message("agent and pool are immutable; create another volume instead"),
     validation = kube::core::Rule::new(super::task::immutable_rule("reservation"))
+        .field_path(".spec.reservation")
         .message("reservation is immutable; create another volume instead"),
     validation = kube::core::Rule::new(super::task::immutable_rule("shared"))
+        .field_path(".spec.shared")
         .message("shared is immutable; create another volume instead"),
     validation = kube::core::Rule::new(super::task::immutable_rule("csi"))
+        .field_path(".spec.csi")
         .message("csi is immutable; create another volume instead"),
     printcolumn(name = "Agent", type_ = "string", json_path = ".spec.agent"),
     printcolumn(name = "Pool", type_ = "string", json_path = ".spec.pool"),

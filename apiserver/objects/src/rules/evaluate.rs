@@ -179,9 +179,13 @@ fn quoted_type(schema: &Json) -> String {
     format!("{:?}", kind.unwrap_or_default())
 }
 
-/// Formats a path for a message. The root has no path, for which Go prints `<nil>`.
+/// Formats a path for a message.
 fn format_path(path: &str) -> String {
-    let path = if path.is_empty() { "<nil>" } else { path };
+    let path = if path.is_empty() {
+        StatusCause::ROOT_FIELD
+    } else {
+        path
+    };
     path.to_owned()
 }
 

@@ -66,6 +66,10 @@ impl From<FieldError> for StatusCause {
 }
 
 impl StatusCause {
+    /// The field of a cause that is about the whole object. It is not empty, because kubectl prints
+    /// `field: message` in any case.
+    pub const ROOT_FIELD: &str = "<root>";
+
     /// Converts what a validator has collected.
     #[must_use]
     pub fn all(causes: FieldCauses) -> Vec<Self> {

@@ -252,11 +252,11 @@ fn new_errors(
     errors
 }
 
-/// The message that rules were not evaluated. It has no field, and Go prints `<nil>`.
+/// The message that rules were not evaluated.
 fn rules_not_checked() -> StatusCause {
     const TEXT: &str = "\"null\": some validation rules were not checked because the object \
                         was invalid; correct the existing errors to complete validation";
-    StatusCause::invalid_because("<nil>", TEXT)
+    StatusCause::invalid_because(StatusCause::ROOT_FIELD, TEXT)
 }
 
 /// Checks only the status if nothing else has changed. This is the most frequent write.

@@ -481,7 +481,7 @@ async fn rules_are_evaluated_unless_their_inputs_may_be_missing() {
         .await
         .unwrap();
     let unchecked =
-        "<nil>: Invalid value: \"null\": some validation rules were not checked because";
+        "<root>: Invalid value: \"null\": some validation rules were not checked because";
     let rule = "spec: Invalid value: too many";
     for (spec, said, unsaid) in [
         (json!({"n": "x"}), unchecked, rule),

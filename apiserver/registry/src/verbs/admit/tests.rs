@@ -7,6 +7,7 @@ use objects::body::{BodyMediaType, ParsedBody};
 use objects::keys;
 use objects::managed::field_manager::FieldManager;
 use objects::params::Params;
+use objects::rules::ValidationRules;
 use objects::user::{MASTERS, User};
 use serde_json::{Value, json};
 use store::MemoryStore;
@@ -117,4 +118,58 @@ fn a_status_has_valid_addresses_and_names() {
         );
     }
     write(json!({"podIP": "10.0.0.2", "conditions": [{"type": "example.com/gate", "status": "True"}]})).unwrap();
+}
+
+#[test]
+fn the_error_for_an_immutable_field_names_it() {
+    let mut fixture = AdmissionFixture::new();
+    let task =
+        json!({"framework": "x", "command": ["true"], "resources": {"cpus": 1, "mem": "16Mi"}});
+    for (kind, spec, field) in [
+        ("Framework", json!({"pool": "default"}), "pool"),
+        ("Task", task, "framework"),
+    ] {
+        fixture.create(&object(kind, spec)).unwrap();
+        let error = fixture
+            .patch("", &object(kind, json!({field: "other"})))
+            .unwrap_err();
+        let expected = format!("is invalid: spec.{field}: Invalid value: {field} is immutable");
+        assert!(error.contains(&expected), "{error}");
+    }
+}
+
+#[test]
+fn every_rule_on_the_spec_of_a_stoa_kind_has_a_field_path() {
+    for definition in manifests::kinds::definitions() {
+        for version in definition.spec.versions {
+            let schema = version.schema.unwrap().open_api_v3_schema.unwrap();
+            for rule in schema.x_kubernetes_validations.unwrap_or_default() {
+                // A path must be in the schema, which does not describe the metadata.
+                let is_about_metadata = rule.rule.starts_with("self.metadata.");
+                assert!(
+                    rule.field_path.is_some() || is_about_metadata,
+                    "{}",
+                    rule.rule
+                );
+            }
+        }
+    }
+}
+
+/// Users write such rules, and the definitions that releases up to 0.4.0 stored have them.
+#[test]
+fn a_rule_without_a_field_path_is_reported_at_the_root() {
+    let schema = json!({
+        "type": "object",
+        "properties": {"spec": {"type": "object", "properties": {"pool": {"type": "string"}}}},
+        "x-kubernetes-validations": [{"rule": "self.spec.pool == oldSelf.spec.pool"}],
+    });
+    let rules = ValidationRules::compile(&schema, "schema")
+        .unwrap()
+        .unwrap();
+    let old = json!({"spec": {"pool": "a"}});
+    // The first violates the rule. For the second, it cannot be evaluated.
+    for new in [json!({"spec": {"pool": "b"}}), json!({"spec": {}})] {
+        assert_eq!(rules.check(&new, Some(&old))[0].field, "<root>");
+    }
 }
