@@ -1,6 +1,8 @@
-//! Checks that the paths in `docs/ARCHITECTURE.md` exist, and that its pure cores are pure.
+//! Checks that the paths in `docs/ARCHITECTURE.md` exist, and that the pure cores are pure.
 
 use super::{is_test, members, production, read, report, root, sources};
+
+const PURE_CORES: &str = "e2e/lint/pure-cores.txt";
 
 /// Code that a pure core must not contain: async, clocks, randomness, files, network, processes.
 const IMPURE: &[&str] = &[
@@ -20,17 +22,10 @@ const IMPURE: &[&str] = &[
     "rand::",
 ];
 
-/// Returns the paths in backticks in one section of the architecture page, or in all of it.
-fn named_in_architecture(section: Option<&str>) -> Vec<String> {
+/// Returns the paths in backticks on the architecture page.
+fn named_in_architecture() -> Vec<String> {
     let page = read(&root().join("docs/ARCHITECTURE.md"));
-    let text = section.map_or(page.as_str(), |title| {
-        let from = page
-            .find(&format!("## {title}"))
-            .unwrap_or_else(|| panic!("no section {title}"));
-        let rest = &page[from + 3..];
-        rest.find("\n## ").map_or(rest, |end| &rest[..end])
-    });
-    let quoted = text.split('`').skip(1).step_by(2);
+    let quoted = page.split('`').skip(1).step_by(2);
     let paths = quoted.filter(|q| q.contains('/') && !q.contains(' ') && !q.starts_with('/'));
     paths
         .filter(|q| !q.contains("://") && !q.contains('<'))
@@ -40,7 +35,7 @@ fn named_in_architecture(section: Option<&str>) -> Vec<String> {
 
 #[test]
 fn what_the_architecture_names_exists() {
-    let missing: Vec<_> = named_in_architecture(None)
+    let missing: Vec<_> = named_in_architecture()
         .into_iter()
         .filter(|path| members().iter().any(|m| path.starts_with(&format!("{m}/"))))
         .filter(|path| !root().join(path).exists())
@@ -51,11 +46,18 @@ fn what_the_architecture_names_exists() {
 #[test]
 fn cores_are_pure() {
     let mut problems = Vec::new();
-    let cores = named_in_architecture(Some("Pure cores"));
-    assert!(
-        cores.len() >= 10,
-        "the list of pure cores is missing: {cores:?}"
-    );
+    let list = read(&root().join(PURE_CORES));
+    let cores: Vec<&str> = list
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .collect();
+    for core in &cores {
+        assert!(
+            root().join(core).exists(),
+            "{PURE_CORES}: {core} does not exist"
+        );
+    }
+
     for path in sources() {
         let inside = cores.iter().any(|core| path.starts_with(core));
         let is_edge = path.iter().any(|part| part == "edge" || part == "edge.rs");

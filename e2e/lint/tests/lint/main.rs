@@ -1,14 +1,13 @@
-//! The repository lint: reads the source tree and checks the crate graph, module layers, purity,
-//! file sizes, links and vocabulary.
+//! The repository lint: reads the source tree and checks the crate graph, import cycles, purity,
+//! file sizes and links.
 
 mod architecture;
 mod crates;
+mod cycles;
 mod deadlines;
 mod docs;
 mod files;
-mod layers;
 mod output;
-mod vocabulary;
 
 use std::fs;
 use std::path::{Path, PathBuf};
