@@ -92,7 +92,7 @@ pub(crate) struct Args {
         requires = "mesos_listen",
         value_name = "REGION/ZONE"
     )]
-    mesos_domain: Option<master::FaultDomain>,
+    mesos_domain: Option<mesos_master::FaultDomain>,
     /// Address at which others reach this server, if it differs from the listen address
     #[arg(long, env = "STOA_ADVERTISE", value_name = "HOST[:PORT]")]
     advertise: Option<String>,

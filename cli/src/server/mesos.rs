@@ -25,7 +25,7 @@ pub(super) async fn serve(
     };
     let impersonator = handle.clone();
     let policy = handle.clone();
-    let options = master::Options {
+    let options = mesos_master::Options {
         client: handle.client(),
         impersonate: Arc::new(move |name, groups| impersonator.client_as(name, groups)),
         authorize: Arc::new(move |user, groups, verb, plural, object| {
@@ -35,7 +35,7 @@ pub(super) async fn serve(
         advertise: advertised_address(args, &listener),
         domain: args.mesos_domain.clone(),
         zookeeper,
-        console: Some(master::ConsoleLocation {
+        console: Some(mesos_master::ConsoleLocation {
             api_url: handle.url(),
             loopback: handle.console_address(),
         }),
@@ -43,7 +43,7 @@ pub(super) async fn serve(
     };
     let stop = stop.clone();
     Ok(tokio::spawn(async move {
-        if let Err(error) = master::serve(listener, options, stop).await {
+        if let Err(error) = mesos_master::serve(listener, options, stop).await {
             tracing::error!(%error, "the Mesos API has failed");
         }
     }))
@@ -52,7 +52,7 @@ pub(super) async fn serve(
 /// Lets agents have the clients of their Mesos API reviewed, until the result is dropped.
 pub(super) fn review_agent_clients(args: &Args, handle: &Handle) -> Arc<MesosAccessFn> {
     let policy = handle.clone();
-    let reviewer = Arc::new(master::AgentAccessReviewer::new(
+    let reviewer = Arc::new(mesos_master::AgentAccessReviewer::new(
         handle.client(),
         Arc::new(move |user, groups, verb, plural, object| {
             policy.allows(user, groups, verb, plural, object)

@@ -9,9 +9,9 @@
 
 mod console;
 mod curl;
+mod kube_rs;
 mod kubectl;
 mod kubectl_lines;
-mod kuberust;
 mod parity;
 mod python;
 mod schedulers;
@@ -96,8 +96,8 @@ fn trials() -> Vec<Trial> {
             curl::wire_protocol_matches_kubernetes,
         ),
         own.trial(
-            "kuberust::a_controller_works_unmodified",
-            kuberust::a_controller_works_unmodified,
+            "kube_rs::a_controller_works_unmodified",
+            kube_rs::a_controller_works_unmodified,
         ),
         pypi.trial(
             "python::the_client_works_unmodified",

@@ -14,13 +14,13 @@ mod failover;
 mod frameworks;
 mod jvm;
 mod lifecycle;
-mod others;
 mod pods;
 mod protocol;
 mod revocable;
-mod strangers;
 mod table;
 mod tasks;
+mod third_party;
+mod untrusted_clients;
 mod volumes;
 
 use std::process::ExitCode;
@@ -71,12 +71,12 @@ fn trials() -> Vec<Trial> {
             table::invalid_launches_are_reported,
         ),
         (
-            "strangers::task_is_not_trusted_as_a_local_client",
-            strangers::task_is_not_trusted_as_a_local_client,
+            "untrusted_clients::task_is_not_trusted_as_a_local_client",
+            untrusted_clients::task_is_not_trusted_as_a_local_client,
         ),
         (
-            "strangers::do_not_affect_other_clients",
-            strangers::do_not_affect_other_clients,
+            "untrusted_clients::do_not_affect_other_clients",
+            untrusted_clients::do_not_affect_other_clients,
         ),
     ];
     let need = Prerequisite::none();
@@ -98,7 +98,7 @@ fn trials() -> Vec<Trial> {
         .chain(executor_limits::trials())
         .chain(volumes::trials())
         .chain(tasks::trials())
-        .chain(others::trials())
+        .chain(third_party::trials())
         .chain([demand::trial(), revocable::trial(), jvm::trial()])
         .collect()
 }

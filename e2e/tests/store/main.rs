@@ -1,17 +1,12 @@
-//! Short versions of the `stoa-e2e store` fault tests (kills, restarts, power loss and partitions
-//! of bare store processes), and a multi-host test of complete servers.
+//! Short versions of the `stoa-e2e store` fault tests: kills, restarts, power loss and partitions
+//! of bare store processes.
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,
     reason = "a test that cannot go on has failed; what a benchmark measures is shown"
 )]
 
-mod containers;
-mod devices;
 mod fault_tests;
-mod multi_host;
-mod services;
-mod soak;
 mod store_cluster;
 
 use std::process::ExitCode;
@@ -82,15 +77,7 @@ fn trials() -> Vec<Trial> {
             fault_tests::injected_bugs_are_caught,
         ),
     ];
-    let trials = all.into_iter();
-    let trials = trials.map(|(need, name, proof)| need.trial(name, move |_| proof()));
-    trials
-        .chain([
-            containers::trial(),
-            multi_host::trial(),
-            services::trial(),
-            soak::trial(),
-        ])
-        .chain(devices::trials())
+    all.into_iter()
+        .map(|(prerequisite, name, test)| prerequisite.trial(name, move |_| test()))
         .collect()
 }

@@ -16,10 +16,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kube::api::DeleteParams;
 use kube::{Api, Client};
-use master::MasterContext;
-use master::auth::{MesosAuthenticator, MesosCaller};
 use mesos_listener::MesosRequest;
 use mesos_listener::owner::{ConnectionOrigin, SocketOwner};
+use mesos_master::MasterContext;
+use mesos_master::auth::{MesosAuthenticator, MesosCaller};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -147,7 +147,7 @@ async fn callers_authenticate_by_principal_token_or_local_process() {
         cluster: "c".to_owned(),
         started: Timestamp::UNIX_EPOCH,
         domain: None,
-        legacy_pools: master::LegacyPools::default(),
+        legacy_pools: mesos_master::LegacyPools::default(),
     };
     let fixture = AuthFixture {
         callers: MesosAuthenticator::new(&context),

@@ -51,10 +51,10 @@ async fn populate(cluster: &MesosTenantFixture, namespace: &str, marker: &str) {
 /// Returns the responses of all legacy endpoints and all calls without arguments.
 async fn read_all_endpoints(cluster: &MesosTenantFixture, headers: &str) -> String {
     let mut all = String::new();
-    for path in master::paths() {
+    for path in mesos_master::paths() {
         all += &cluster.page(headers, path).await;
     }
-    for kind in master::operator_calls() {
+    for kind in mesos_master::operator_calls() {
         if kind != "SUBSCRIBE" {
             let call = json!({"type": kind, kind.to_lowercase(): {}}).to_string();
             all += &cluster
@@ -77,7 +77,7 @@ fn the_tables_name_every_call_of_the_protocol() {
     let types = types.unwrap().split(", ");
     let mut types: Vec<_> = types.map(|one| one.split_once(' ').unwrap().0).collect();
     types.sort_unstable();
-    assert_eq!(master::operator_calls(), types);
+    assert_eq!(mesos_master::operator_calls(), types);
 }
 
 #[tokio::test(flavor = "multi_thread")]

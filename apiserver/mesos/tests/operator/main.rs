@@ -10,9 +10,9 @@ use http::{HeaderValue, Method, Request};
 use http_body_util::BodyExt;
 use jiff::Timestamp;
 use kube::Client;
-use master::auth::MesosCaller;
-use master::{MasterContext, operator};
 use mesos_listener::{MesosBody, MesosRequest};
+use mesos_master::auth::MesosCaller;
+use mesos_master::{MasterContext, operator};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -144,7 +144,7 @@ async fn operators_see_and_change_the_cluster() {
         cluster: "m1".to_owned(),
         started: Timestamp::UNIX_EPOCH,
         domain: None,
-        legacy_pools: master::LegacyPools::default(),
+        legacy_pools: mesos_master::LegacyPools::default(),
     };
     let context = operator::OperatorContext::new(context);
     let operator = OperatorFixture::new(&context, "admin", "system:masters");

@@ -98,7 +98,7 @@ pub(super) async fn populate_storage(address: &str, a: &IsolationTenant) -> Test
 fn requests(framework: &str) -> Vec<RawHttpRequest> {
     let mut all = Vec::new();
     let form = format!("frameworkId={framework}&framework_id={framework}&slaveId=a1&slave_id=a1");
-    for path in master::paths() {
+    for path in mesos_master::paths() {
         let paths = [path.to_owned(), format!("{path}?{form}")];
         all.extend(paths.map(|path| RawHttpRequest::new("GET", &path, Vec::new())));
         let post = RawHttpRequest::new("POST", path, form.clone().into());
@@ -112,7 +112,7 @@ fn requests(framework: &str) -> Vec<RawHttpRequest> {
     });
     let body =
         |name: &str| json!({"type": name, "framework_id": id, name.to_lowercase(): arguments});
-    for name in master::operator_calls() {
+    for name in mesos_master::operator_calls() {
         all.push(call("/api/v1", &body(&name)));
         all.push(call("/api/v1", &body(&name)).with_header("Accept", "application/x-protobuf"));
     }

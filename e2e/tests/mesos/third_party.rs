@@ -24,7 +24,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         InstallCache::has_spark,
         "`stoa-e2e mesos spark` installs Spark",
     );
-    trials.push(spark.trial("others::spark_shares_the_cluster", |_| {
+    trials.push(spark.trial("third_party::spark_shares_the_cluster", |_| {
         host::run_test(async || {
             sharing::run(&Spark::install().await?, SHARING_TIME, false)
                 .await?
@@ -33,10 +33,10 @@ pub(crate) fn trials() -> Vec<Trial> {
     }));
     let hint = "`stoa-e2e mesos flink` installs Flink and Spark";
     let large = installed(InstallCache::has_spark_and_flink, hint);
-    trials.push(large.trial("others::spark_gets_right_results", |_| {
+    trials.push(large.trial("third_party::spark_gets_right_results", |_| {
         host::run_test(async || spark::run(&Spark::install().await?, false).await?.outcome());
     }));
-    trials.push(large.trial("others::flink_gets_right_results", |_| {
+    trials.push(large.trial("third_party::flink_gets_right_results", |_| {
         host::run_test(async || flink::run(&Flink::install().await?, false).await?.outcome());
     }));
     trials
@@ -44,7 +44,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 
 fn pymesos_trial(version: &'static str) -> Trial {
     let name = format!(
-        "others::pymesos_works_on_python_{}",
+        "third_party::pymesos_works_on_python_{}",
         version.replace('.', "_")
     );
     let (need, python) = match find_python(version) {
