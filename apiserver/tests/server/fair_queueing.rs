@@ -3,14 +3,31 @@
 use std::time::Duration;
 
 use apiserver::fair::FairQueueLimits;
-use apiserver::pki::CertSubject;
 use client::rate_limit::TokenRate;
-use futures::future::join_all;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::client::TlsStream;
 
-use crate::rig::{TIMEOUT, TestApiServer, raw};
+use crate::raw_client::RawDialer;
+use crate::revocations::certificate;
+use crate::rig::{TIMEOUT, TestApiServer, raw, wait_until};
 
 const LIST: &str = "/apis/stoa.dev/v1/tasks";
 
+/// The number of requests that one user may have waiting.
+const QUEUE_LENGTH: usize = 8;
+
+/// The number of requests that the noisy user sends beyond that.
+const EXCESS: usize = 4;
+
+const UPLOAD_BODY: &str = r#"{"metadata": {"name": "upload"}}"#;
+
+/// Both users are in one class of clients, so only fair queueing separates them. The noisy user's
+/// queue stays full until the test releases it, so the host's speed does not matter.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_noisy_user_does_not_starve_others() {
     let dir = tempfile::tempdir().unwrap();
@@ -19,38 +36,88 @@ async fn a_noisy_user_does_not_starve_others() {
             permits: 2,
             flow_permits: 1,
             waiting: 64,
-            flow_waiting: 8,
+            flow_waiting: QUEUE_LENGTH,
         };
-        options.limits.queue_timeout = TIMEOUT;
-        // A hundred handshakes start at once.
+        // No deadline of the server may free a permit or a place in the queue.
+        options.limits.queue_timeout = 10 * TIMEOUT;
+        options.limits.body_timeout = 10 * TIMEOUT;
+        options.limits.request_timeout = 10 * TIMEOUT;
         options.limits.handshake_timeout = TIMEOUT;
         options.limits.user_watches = 2;
     })
     .await;
-    let noisy = server.as_subject(&CertSubject::Admin).await;
-    let quiet = server
-        .as_subject(&CertSubject::Server("s9".to_owned()))
-        .await;
-    let crowd = join_all((0..100).map(|_| raw(&noisy, "GET", LIST, &[], "")));
-    let calm = async {
-        for _ in 0..50 {
-            let (code, _) = raw(&quiet, "GET", LIST, &[], "").await;
-            assert_eq!(code, 200, "somebody else is refused");
-        }
-    };
-    let (responses, ()) = tokio::join!(crowd, calm);
-    let served = responses.iter().filter(|(code, _)| *code == 200).count();
-    assert!(responses.iter().all(|(code, _)| matches!(code, 200 | 429)));
-    assert!(
-        served >= 9,
-        "what has a place in the queue is served: {served}"
-    );
-    for (_, refusal) in responses.iter().filter(|(code, _)| *code == 429) {
+    let noisy = ordinary_user(&server, "noisy").await;
+    let quiet = ordinary_user(&server, "quiet").await;
+
+    // Once the excess has been refused, the rest of the flood is in the queue.
+    let mut upload = hold_permit(&server, "noisy").await;
+    let mut flood: FuturesUnordered<_> = (0..QUEUE_LENGTH + EXCESS)
+        .map(|_| raw(&noisy, "GET", LIST, &[], ""))
+        .collect();
+    for _ in 0..EXCESS {
+        let (code, refusal) = timeout(TIMEOUT, flood.next()).await.unwrap().unwrap();
+        assert_eq!(code, 429, "the noisy user exceeds its share");
         assert_eq!(refusal["reason"], "TooManyRequests");
         assert_eq!(refusal["details"]["retryAfterSeconds"], 1);
     }
+
+    let response = timeout(TIMEOUT, raw(&quiet, "GET", LIST, &[], "")).await;
+    let (code, _) = response.expect("the quiet user does not wait for the noisy one");
+    assert_eq!(code, 200, "the quiet user is refused");
+
+    upload.write_all(UPLOAD_BODY.as_bytes()).await.unwrap();
+    upload.flush().await.unwrap();
+    while let Some((code, _)) = timeout(TIMEOUT, flood.next()).await.unwrap() {
+        assert_eq!(code, 200, "a queued request is not served");
+    }
+    drop(upload);
+
     watches(&noisy).await;
     server.stop().await;
+}
+
+/// Returns the client of a new user with the role `edit`.
+async fn ordinary_user(server: &TestApiServer, name: &str) -> kube::Client {
+    const RBAC: &str = "rbac.authorization.k8s.io";
+    let binding = json!({
+        "metadata": {"name": name},
+        "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": "edit"},
+        "subjects": [{"apiGroup": RBAC, "kind": "User", "name": name}],
+    });
+    let path = format!("/apis/{RBAC}/v1/clusterrolebindings");
+    let admin = server.admin().await;
+    let (code, response) = raw(&admin, "POST", &path, &[], binding.to_string()).await;
+    assert_eq!(code, 201, "{response}");
+
+    let client = server
+        .with_pair(&certificate(&server.ca(), name, 0, 3_600))
+        .await;
+    wait_until(&client, LIST, |list| list["items"].is_array()).await;
+    client
+}
+
+/// Starts a request that holds one of the user's permits until the caller sends [`UPLOAD_BODY`].
+async fn hold_permit(server: &TestApiServer, user: &str) -> TlsStream<TcpStream> {
+    const CONTINUE: &str = "HTTP/1.1 100";
+    let pair = certificate(&server.ca(), user, 0, 3_600);
+    let dialer = RawDialer::with_certificate(server, Some(&pair));
+    let mut stream = dialer.dial().await.unwrap();
+    let head = format!(
+        "POST /api/v1/namespaces/default/configmaps HTTP/1.1\r\nHost: localhost\r\n\
+         Content-Type: application/json\r\nContent-Length: {}\r\nExpect: 100-continue\r\n\r\n",
+        UPLOAD_BODY.len()
+    );
+    stream.write_all(head.as_bytes()).await.unwrap();
+    stream.flush().await.unwrap();
+
+    // The server asks for the body only once the request has its permit.
+    let mut status = [0; CONTINUE.len()];
+    timeout(TIMEOUT, stream.read_exact(&mut status))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(String::from_utf8_lossy(&status), CONTINUE);
+    stream
 }
 
 async fn watches(client: &kube::Client) {
@@ -72,7 +139,7 @@ async fn watches(client: &kube::Client) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, free)
+    timeout(TIMEOUT, free)
         .await
         .expect("a watch that ended frees its permit");
 }
