@@ -11,9 +11,14 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Toleration;
 use serde::{Deserialize, Serialize};
 
-pub use self::gang::{GangId, GangMember};
+pub use self::gang::GangId;
+#[doc(hidden)]
+pub use self::gang::GangMember;
+#[doc(hidden)]
 pub use self::review::{LaunchRefusal, LaunchReview, LaunchVerdict, OfferLaunch, ReviewedTask};
+#[doc(hidden)]
 pub use self::scores::{AgentScore, CostStep, PlacementScores, ScoredTask};
+#[doc(hidden)]
 pub use self::wait_reasons::WaitReasons;
 use crate::dependency::{WorkKind, applies_to_next_run, first_unmet};
 use crate::duration::Span;
@@ -23,6 +28,7 @@ use crate::lifecycle::{self, TaskState};
 use crate::resources::{CPUS, MEM, ResourceShortfall};
 
 /// The annotation with which a Pod names its pool.
+#[doc(hidden)]
 pub const POOL_ANNOTATION: &str = "stoa.dev/pool";
 
 /// Why an accept is refused. It is the `reason` of a cause in the response's `details`.
@@ -212,6 +218,7 @@ pub fn check_pending(
 ///
 /// # Errors
 /// `AgentUnavailable` for a taint, and otherwise `AgentUnsuitable`.
+#[doc(hidden)]
 pub fn check_agent(
     agent: &AgentProperties<'_>,
     windows: &[Maintenance],
@@ -245,6 +252,7 @@ pub fn check_agent(
 
 /// Returns the refusal of a task whose requirement the agent does not meet.
 #[must_use]
+#[doc(hidden)]
 pub fn unsuitable(agent: &str, unmet: &Infeasibility) -> AcceptRefusal {
     let text = format!("agent {agent} {unmet}");
     match unmet {
@@ -266,6 +274,7 @@ pub fn unsuitable(agent: &str, unmet: &Infeasibility) -> AcceptRefusal {
 ///
 /// # Errors
 /// `AgentUnsuitable`.
+#[doc(hidden)]
 pub fn check_offer(
     offer: &OfferSpec,
     attributes: &BTreeMap<String, String>,
@@ -286,6 +295,7 @@ pub fn check_offer(
 ///
 /// # Errors
 /// `AgentUnsuitable`.
+#[doc(hidden)]
 pub fn check_pool(
     task: &TaskSpec,
     named: Option<&str>,

@@ -26,6 +26,7 @@ pub struct Condition {
 
 /// Sets a condition in place, keeping its transition time unless the status changes.
 /// Returns true when anything changed.
+#[doc(hidden)]
 pub fn set(conditions: &mut Vec<Condition>, mut wanted: Condition) -> bool {
     let Some(present) = conditions.iter_mut().find(|c| c.kind == wanted.kind) else {
         conditions.push(wanted);

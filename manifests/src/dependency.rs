@@ -16,13 +16,16 @@ use crate::lifecycle::{TaskState, is_outdated};
 use crate::names;
 
 /// The maximum number of parents of one object. Each is a condition in its status.
+#[doc(hidden)]
 pub const PARENTS_MAX: usize = 256;
 
 /// The finalizer that keeps a parent until its dependants have recorded its end.
+#[doc(hidden)]
 pub const PARENT_FINALIZER: &str = "stoa.dev/dependants";
 
 /// The annotation of a workload that lists, with commas, the workloads that must roll out first.
 /// `stoa apply` waits for any of them. Among Jobs, the server does too.
+#[doc(hidden)]
 pub const DEPENDS_ON_ANNOTATION: &str = "stoa.dev/depends-on";
 
 /// What must end before an object starts. Each entry is `task/NAME`, `taskgroup/NAME` or `job/NAME`.
@@ -42,6 +45,7 @@ pub struct After {
 
 /// A kind that can be a parent or a dependant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(hidden)]
 pub enum WorkKind {
     /// A Task.
     Task,
@@ -53,6 +57,7 @@ pub enum WorkKind {
 
 /// A Task, TaskGroup or Job of the namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(hidden)]
 pub struct WorkRef {
     /// Its kind.
     pub kind: WorkKind,
@@ -62,6 +67,7 @@ pub struct WorkRef {
 
 /// How a parent must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(hidden)]
 pub enum RequiredEnd {
     /// It succeeds.
     Success,
@@ -73,6 +79,7 @@ pub enum RequiredEnd {
 
 /// One parent of a dependant.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Dependency {
     /// The parent.
     pub parent: WorkRef,
@@ -85,6 +92,7 @@ pub struct Dependency {
 
 /// The state of a dependency. It is the reason of its condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum DependencyState {
     /// The parent has ended as required.
     Met,
@@ -199,12 +207,14 @@ impl After {
 }
 
 /// Returns the entries of an annotation that lists parents.
+#[doc(hidden)]
 pub fn annotation_entries(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|it| !it.is_empty())
 }
 
 /// Returns the dependencies of a Job with these annotations.
 #[must_use]
+#[doc(hidden)]
 pub fn of_job(annotations: Option<&BTreeMap<String, String>>) -> Vec<Dependency> {
     let listed = |key: &str, required| {
         let text = annotations.and_then(|all| all.get(key));
@@ -249,6 +259,7 @@ impl Dependency {
 
 /// Returns the first of the dependencies that the conditions do not record as met.
 #[must_use]
+#[doc(hidden)]
 pub fn first_unmet<'a>(all: &'a [Dependency], conditions: &[Condition]) -> Option<&'a Dependency> {
     all.iter()
         .find(|one| one.recorded(conditions) != Some(DependencyState::Met))
@@ -293,6 +304,7 @@ impl DependencyState {
 /// Whether the task is pending for a run that must wait for its parents. Every run must, except the
 /// restart of an unchanged service: a parent that runs again would otherwise keep it down.
 #[must_use]
+#[doc(hidden)]
 pub fn applies_to_next_run(spec: &TaskSpec, status: &TaskStatus) -> bool {
     status.state == TaskState::Pending
         && (!spec.is_service() || status.process.is_none() || is_outdated(spec, status))
@@ -300,6 +312,7 @@ pub fn applies_to_next_run(spec: &TaskSpec, status: &TaskStatus) -> bool {
 
 /// Whether a group has succeeded with this generation of its spec, once that has ended.
 #[must_use]
+#[doc(hidden)]
 pub fn group_result(status: &TaskGroupStatus, generation: Option<i64>) -> Option<bool> {
     if status.observed_generation.is_some() && status.observed_generation < generation {
         return None;
@@ -316,6 +329,7 @@ pub fn group_result(status: &TaskGroupStatus, generation: Option<i64>) -> Option
 
 /// Returns a Job's conditions in the form of Stoa's kinds.
 #[must_use]
+#[doc(hidden)]
 pub fn job_conditions(status: Option<&JobStatus>) -> Vec<Condition> {
     let all = status.iter().flat_map(|it| it.conditions.iter().flatten());
     all.map(|one| Condition {
@@ -330,6 +344,7 @@ pub fn job_conditions(status: Option<&JobStatus>) -> Vec<Condition> {
 
 /// Whether a Job has started. From then on, its dependencies no longer matter.
 #[must_use]
+#[doc(hidden)]
 pub fn has_job_started(status: Option<&JobStatus>) -> bool {
     status.is_some_and(|status| {
         let counts = [status.active, status.succeeded, status.failed];
@@ -339,6 +354,7 @@ pub fn has_job_started(status: Option<&JobStatus>) -> bool {
 
 /// Whether the Job has a dependency that its conditions do not record as met. It has no Pods then.
 #[must_use]
+#[doc(hidden)]
 pub fn job_awaits_parents(job: &Job) -> bool {
     let status = job.status.as_ref();
     let parents = || of_job(job.metadata.annotations.as_ref());

@@ -12,6 +12,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+#[doc(hidden)]
 pub use self::go::parse_go_duration;
 
 /// A non-negative duration in whole milliseconds, written as `1h30m` or as a number of seconds.
@@ -72,6 +73,7 @@ impl Span {
 /// The error for an invalid duration string.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a duration: {reason}; write for example \"30s\", \"1h30m\" or \"500ms\"")]
+#[doc(hidden)]
 pub struct SpanError {
     text: String,
     reason: &'static str,

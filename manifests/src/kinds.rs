@@ -192,6 +192,7 @@ impl StoaKindInfo {
 
 /// Returns the CRDs of all `stoa.dev` kinds.
 #[must_use]
+#[doc(hidden)]
 pub fn definitions() -> Vec<CustomResourceDefinition> {
     static ALL: LazyLock<Vec<CustomResourceDefinition>> =
         LazyLock::new(|| KINDS.iter().map(full_definition).collect());
@@ -200,6 +201,7 @@ pub fn definitions() -> Vec<CustomResourceDefinition> {
 
 /// Returns the same CRDs as JSON. A server uses this, because the cache of `definitions` takes
 /// far more memory.
+#[doc(hidden)]
 pub fn definition_texts() -> impl Iterator<Item = &'static str> {
     static ALL: LazyLock<Vec<Box<str>>> = LazyLock::new(|| {
         let encode = |row| serde_json::to_string(&full_definition(row)).map(String::into_boxed_str);

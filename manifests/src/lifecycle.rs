@@ -11,18 +11,26 @@ mod transitions;
 
 use std::fmt;
 
+#[doc(hidden)]
 pub use changes::{CHANGES, Effect, SpecChangeRule, restarting_fields};
+#[doc(hidden)]
 pub use end::{
     AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, OOM_KILLED, SPEC_CHANGED, is_success,
     terminal_conditions,
 };
+#[doc(hidden)]
 pub use evicted::{EVICTED, is_evicted};
+#[doc(hidden)]
 pub use lost::{AGENT_LOST, MOST_AGENTS_SILENT, UnreachableTimeout, retry_count_start};
+#[doc(hidden)]
 pub use process::{is_outdated, outdated_process, process_at_bind};
+#[doc(hidden)]
 pub use progress::{
     RECONCILING, RESTARTING, STALLED, is_waiting, progress_condition, task_progress,
 };
+#[doc(hidden)]
 pub use retry::{ended_ms, not_before, overlong_backoff, should_retry};
+#[doc(hidden)]
 pub use transitions::{TaskEvent, next_state};
 
 use schemars::JsonSchema;

@@ -29,9 +29,11 @@ pub enum TransactionOutcome<R = TransactionResult> {
 
 /// A `TransactionResult` of which only the identity of each object is decoded.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct WrittenObjects(Vec<WrittenObject>);
 
 /// What a client takes from the response to a transaction.
+#[doc(hidden)]
 pub trait TransactionResponseBody: Sized {
     /// Decodes the body.
     ///
@@ -65,6 +67,7 @@ impl TransactionResponseBody for WrittenObjects {
 /// delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
+#[doc(hidden)]
 pub struct WrittenObject {
     /// The object's kind.
     pub kind: String,
@@ -75,6 +78,7 @@ pub struct WrittenObject {
 /// The fields of the metadata that identify a version of an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
+#[doc(hidden)]
 pub struct WrittenMetadata {
     /// Namespace.
     pub namespace: String,
@@ -130,6 +134,7 @@ pub struct UnresolvedTransaction {
 
 /// The failed attempts of one transaction.
 #[derive(Debug, Default)]
+#[doc(hidden)]
 pub struct TransactionAttempts {
     may_be_written: bool,
     responses: u32,

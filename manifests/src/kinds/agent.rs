@@ -143,6 +143,7 @@ pub struct AgentSpec {
 
 /// Returns the warning about an attribute or CSI topology key that the server has dropped.
 #[must_use]
+#[doc(hidden)]
 pub fn ignored_label_warning(key: &str) -> String {
     format!("an agent may not set {key}, so it is ignored; set it with kubectl label node")
 }

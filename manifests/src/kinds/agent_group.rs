@@ -326,6 +326,7 @@ impl AgentGroup {
 
 /// Whether these are the taints of an agent that runs in another cluster.
 #[must_use]
+#[doc(hidden)]
 pub fn is_borrowed(taints: &[Taint]) -> bool {
     taints.iter().any(|taint| taint.key == BORROWED)
 }

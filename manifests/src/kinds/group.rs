@@ -130,6 +130,7 @@ pub const SYSTEM_SET_FIELDS: [&str; 8] = [
 pub const MEMBER_SUBRESOURCE: &str = "member";
 
 /// Removes what a task's spec has from its entry. `killed` stays, because a user may have set it.
+#[doc(hidden)]
 pub fn clear_member_spec(task: &mut Value) {
     if let Some(Value::Object(spec)) = task.get_mut("spec") {
         spec.retain(|name, _| name == "killed" || SYSTEM_SET_FIELDS.contains(&name.as_str()));

@@ -15,6 +15,7 @@ pub const UID_RULE: &str = "must be a number from 1000 to 61183, or from 65536 t
 
 /// Returns true if a namespace may have this uid.
 #[must_use]
+#[doc(hidden)]
 pub fn is_assignable(uid: u32) -> bool {
     ASSIGNABLE.iter().any(|range| range.contains(&uid))
 }
@@ -23,6 +24,7 @@ pub fn is_assignable(uid: u32) -> bool {
 ///
 /// # Errors
 /// [`UID_RULE`].
+#[doc(hidden)]
 pub fn parse_uid(text: &str) -> Result<u32, &'static str> {
     let uid = text.parse().ok();
     uid.filter(|uid| is_assignable(*uid)).ok_or(UID_RULE)

@@ -216,6 +216,7 @@ impl RecoveryStatus {
 
 /// Converts a time to Unix milliseconds.
 #[must_use]
+#[doc(hidden)]
 pub fn unix_ms(time: &MicroTime) -> u64 {
     u64::try_from(time.0.as_millisecond()).unwrap_or(0)
 }
