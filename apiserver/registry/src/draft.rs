@@ -1,4 +1,7 @@
 //! An object on its way to the store: its JSON, and its typed form once a step has needed it.
+//!
+//! The spec of a Stoa kind is read as its type, but changed and stored as JSON. Encoding the type
+//! would drop the fields that only a newer release knows.
 
 pub mod pod_template;
 
@@ -29,6 +32,8 @@ impl<T: Resource + Serialize + DeserializeOwned + Any + Send + Sync> TypedObject
 #[derive(Debug)]
 pub struct DraftObject {
     json: Value,
+    /// The spec of a Stoa kind. It is not in `decoded`, which a transaction keeps for each of its objects.
+    spec: OnceLock<Box<dyn Any + Send + Sync>>,
     pub(crate) decoded: DecodedForms,
 }
 
@@ -50,6 +55,7 @@ impl From<Value> for DraftObject {
     fn from(json: Value) -> Self {
         Self {
             json,
+            spec: OnceLock::new(),
             decoded: DecodedForms::default(),
         }
     }
@@ -74,11 +80,30 @@ impl DraftObject {
         Ok(typed.expect("an object has one type"))
     }
 
+    /// Returns the spec of a Stoa kind.
+    ///
+    /// # Errors
+    /// The decoder's message. After `plugins/decodable.rs`, this fails only for a spec that is absent, or
+    /// that an earlier release stored and the write leaves unchanged.
+    pub(crate) fn spec<Spec: DeserializeOwned + Any + Send + Sync>(
+        &self,
+    ) -> serde_json::Result<&Spec> {
+        if self.spec.get().is_none() {
+            #[cfg(test)]
+            crate::testing::count(std::any::type_name::<Spec>());
+            let spec: Spec = codec::from_value_with_path(&self.json["spec"])?;
+            _ = self.spec.set(Box::new(spec));
+        }
+        let spec = self.spec.get().and_then(|spec| spec.downcast_ref());
+        Ok(spec.expect("a spec has one type"))
+    }
+
     /// Changes the typed form, and updates the JSON with [`encode_into`]. Fails as [`decode`] does.
     pub(crate) fn edit<T: TypedObject, R>(
         &mut self,
         change: impl FnOnce(&mut T) -> R,
     ) -> Result<R, StatusError> {
+        self.spec.take();
         let typed = std::mem::take(&mut self.decoded).into_typed();
         let mut typed = typed.map_or_else(|| decode(&self.json).map(Box::new), Ok)?;
         let result = change(&mut typed);
@@ -89,6 +114,7 @@ impl DraftObject {
 
     /// Returns the JSON for a change, and drops what was computed from it.
     pub(crate) fn json_mut(&mut self) -> &mut Value {
+        self.spec.take();
         self.decoded = DecodedForms::default();
         &mut self.json
     }

@@ -1,5 +1,9 @@
 //! The built-in admission plugins: rules that depend on other objects or on the user's permissions.
 //! `verbs/admit.rs` lists them in order, each with the writes that it applies to.
+//!
+//! Plugins share the decoded object: [`DraftObject::typed`] for Kubernetes' kinds, and [`DraftObject::spec`]
+//! for Stoa's. Comparisons with the stored object use JSON, because an earlier release may have stored
+//! one that does not decode.
 
 pub mod agent;
 

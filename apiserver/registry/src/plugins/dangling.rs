@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::codec;
 use manifests::kinds::{Agent, GROUP, ReservationSpec, ResourcePoolSpec};
 use manifests::resources::{PIDS, canonical};
 use manifests::validate::attribute_topology_keys;
@@ -14,9 +13,9 @@ use objects::status::StatusError;
 use objects::{keys, partial};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde_json::Value;
 
 use crate::admission::quota::{QuotaFields, QuotaMeasure};
+use crate::draft::DraftObject;
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
@@ -42,7 +41,7 @@ struct AgentAttributesSpecJson {
 /// Warns about values in a new or changed spec that are valid but probably unintended.
 pub(crate) fn warn(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let resource = &request.write.resource;
-    let object = &*request.object;
+    let object = &request.object;
     if resource.group != GROUP || !request.changes_spec() {
         return Ok(());
     }
@@ -58,8 +57,8 @@ pub(crate) fn warn(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusEr
 
 /// Warns about a new Reservation whose start has passed, as with a wrong year or time zone.
 pub(crate) fn warn_of_past_start(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let spec = codec::from_value::<ReservationSpec>(&request.object["spec"]).ok();
-    if let Some(start) = spec.and_then(|it| it.starts_at)
+    if let Ok(spec) = request.object.spec::<ReservationSpec>()
+        && let Some(start) = &spec.starts_at
         && request.context.now.as_second() - start.0.as_second() > PAST_START_S
     {
         request.warnings.push(format!(
@@ -87,9 +86,13 @@ pub(crate) fn warn_of_quota(request: &mut AdmissionAttributes<'_>) -> Result<(),
 }
 
 /// Returns the path and the resource of each guarantee and limit of a pool.
-fn pool_resources(pool: &Value) -> Vec<(String, String)> {
-    let spec = codec::from_value::<ResourcePoolSpec>(&pool["spec"]).ok();
-    let quota = spec.and_then(|spec| spec.quota).unwrap_or_default();
+fn pool_resources(pool: &DraftObject) -> Vec<(String, String)> {
+    let Ok(ResourcePoolSpec {
+        quota: Some(quota), ..
+    }) = pool.spec()
+    else {
+        return Vec::new();
+    };
     let lists = [("guarantees", &quota.guarantees), ("limits", &quota.limits)];
     let entries = lists.into_iter().flat_map(|(field, list)| {
         let path = move |name: &str| format!("spec.quota.{field}.{name}");
@@ -127,7 +130,7 @@ fn warnings(
     staged: &StagedTxn,
     context: &WriteContext<'_>,
     kind: &str,
-    object: &Value,
+    object: &DraftObject,
 ) -> Vec<String> {
     if kind == "Reservation" {
         return missing_pool(staged, object).into_iter().collect();
@@ -144,8 +147,8 @@ fn warnings(
 }
 
 /// A reservation also serves the descendants of its pool, so one of those is enough.
-fn missing_pool(staged: &StagedTxn, reservation: &Value) -> Option<String> {
-    let pool = reservation["spec"]["pool"].as_str()?;
+fn missing_pool(staged: &StagedTxn, reservation: &DraftObject) -> Option<String> {
+    let pool = &reservation.spec::<ReservationSpec>().ok()?.pool;
     let stored = staged.keys(&keys::resource_prefix(GROUP, "resourcepools"));
     let mut suffixes = stored
         .iter()

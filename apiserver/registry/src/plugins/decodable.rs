@@ -7,32 +7,29 @@ use serde::de::DeserializeOwned;
 
 use crate::plugins::AdmissionAttributes;
 
-/// Checks the spec and the status, each if the write changes it.
+/// Checks the spec and the status, each if the write changes it. Later plugins reuse the decoded spec.
 ///
 /// # Errors
 /// 422 with the field.
-pub(crate) fn check<Spec: DeserializeOwned, Status: DeserializeOwned>(
+pub(crate) fn check<Spec: DeserializeOwned + Send + Sync + 'static, Status: DeserializeOwned>(
     request: &mut AdmissionAttributes<'_>,
 ) -> Result<(), StatusError> {
-    let causes = [
-        problem::<Spec>(request, "spec"),
-        problem::<Status>(request, "status"),
-    ];
-    let causes = causes.into_iter().flatten().collect();
-    request
-        .write
-        .resource
-        .reject_invalid(&request.object, causes)
-}
+    let object = &request.object;
+    let is_written = |field: &str| {
+        let part = &object[field];
+        !part.is_null() && request.old.is_none_or(|old| old[field] != *part)
+    };
 
-fn problem<T: DeserializeOwned>(
-    request: &AdmissionAttributes<'_>,
-    field: &str,
-) -> Option<StatusCause> {
-    let part = &request.object[field];
-    if part.is_null() || request.old.is_some_and(|old| old[field] == *part) {
-        return None;
+    let mut causes = Vec::new();
+    if is_written("spec")
+        && let Err(error) = object.spec::<Spec>()
+    {
+        causes.push(StatusCause::invalid_because("spec", error));
     }
-    let error = codec::from_value_with_path::<T>(part).err()?;
-    Some(StatusCause::invalid_because(field, error))
+    if is_written("status")
+        && let Err(error) = codec::from_value_with_path::<Status>(&object["status"])
+    {
+        causes.push(StatusCause::invalid_because("status", error));
+    }
+    request.write.resource.reject_invalid(object, causes)
 }

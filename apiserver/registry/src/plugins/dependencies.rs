@@ -10,6 +10,7 @@ use bytes::Bytes;
 use manifests::codec;
 use manifests::condition::Condition;
 use manifests::dependency::{self, After, Dependency, DependencyState, WorkKind, WorkRef};
+use manifests::kinds::{TaskGroupSpec, TaskSpec};
 use manifests::lifecycle;
 use manifests::validate::job_dependency_errors;
 use objects::status::{StatusCause, StatusError};
@@ -17,6 +18,7 @@ use objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::draft::DraftObject;
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 
@@ -67,8 +69,7 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
         kind,
         name: metadata::text(object, "name").to_owned(),
     };
-    let parents = codec::from_value::<DependantJson>(object).unwrap_or_default();
-    let parents = parents.dependencies(kind);
+    let parents = written_dependencies(kind, &request.object).unwrap_or_default();
     let mut causes = Vec::new();
     if kind == WorkKind::Job {
         causes.extend(job_causes(object, &parents));
@@ -143,6 +144,18 @@ pub(crate) fn warn_of_cron_jobs(request: &mut AdmissionAttributes<'_>) -> Result
         }
     }
     Ok(())
+}
+
+fn written_dependencies(kind: WorkKind, object: &DraftObject) -> Option<Vec<Dependency>> {
+    let after = match kind {
+        WorkKind::Task => object.spec::<TaskSpec>().ok()?.after.as_deref(),
+        WorkKind::TaskGroup => object.spec::<TaskGroupSpec>().ok()?.after.as_ref(),
+        WorkKind::Job => {
+            let job = codec::from_value::<DependantJson>(object).ok()?;
+            return Some(job.dependencies(kind));
+        }
+    };
+    Some(after?.dependencies(kind))
 }
 
 fn work_key(namespace: Option<&str>, work: &WorkRef) -> Bytes {

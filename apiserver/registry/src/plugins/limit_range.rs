@@ -136,10 +136,10 @@ fn violations_like_pod(request: &AdmissionAttributes<'_>) -> Vec<String> {
     let mut problems = limits::violations(&items(request, Pod::KIND), task);
     let items = items(request, limits::CONTAINER);
     if !items.is_empty()
-        && let Some(spec) = decode_spec(task)
+        && let Ok(spec) = request.object.spec::<TaskSpec>()
     {
-        problems.extend(container_violations(&items, &spec));
-        if process::has_command(&spec) {
+        problems.extend(container_violations(&items, spec));
+        if process::has_command(spec) {
             problems.extend(limits::violations(&items, task));
         }
     }

@@ -126,7 +126,7 @@ fn uid_of_task(request: &mut AdmissionAttributes<'_>, stored: &Value) -> Result<
     let changed = security::changed_specs(&request.write.resource, &request.object, request.old);
     match changed.first() {
         None => Ok(stored.clone()),
-        Some((_, _, spec)) if spec.runs_as_namespace_user() => {
+        Some(task) if task.spec.runs_as_namespace_user() => {
             assigned(request.staged, namespace).map(Value::from)
         }
         Some(_) => Ok(Value::Null),

@@ -9,12 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::codec;
 use manifests::kinds::agent_group::is_borrowed;
-use manifests::kinds::{AgentSpec, GROUP, Quota};
+use manifests::kinds::{AgentSpec, GROUP, Quota, ResourcePoolSpec};
 use manifests::resources::{Milli, ResourceList, Resources, amount_text, canonical};
 use objects::status::{StatusCause, StatusError};
 use objects::{keys, metadata};
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
@@ -60,16 +59,19 @@ type PoolQuotas = BTreeMap<String, Quota>;
 /// # Errors
 /// 422, listing every guarantee that cannot be met.
 pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    if !request.changes_spec() {
+        return Ok(());
+    }
+
     let staged = &*request.staged;
-    let object = &*request.object;
-    let old = request.old;
-    let quota_of = |object: &Value| {
-        codec::from_value::<PoolQuotaJson>(object)
-            .ok()
-            .and_then(|p| p.spec.quota)
-    };
-    let new = quota_of(object);
-    let before = old.and_then(quota_of);
+    let object = &request.object;
+    let new = object
+        .spec::<ResourcePoolSpec>()
+        .ok()
+        .and_then(|spec| spec.quota.clone());
+    let before = request
+        .old
+        .and_then(|old| codec::from_value::<PoolQuotaJson>(old).ok()?.spec.quota);
     if new == before {
         return Ok(());
     }

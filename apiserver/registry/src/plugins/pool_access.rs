@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 
 use manifests::codec;
 use manifests::kinds::pool::POOLS_ANNOTATION;
-use manifests::kinds::{GROUP, ReservationSpec, VERSION};
+use manifests::kinds::{
+    FrameworkSpec, GROUP, ReservationSpec, ResourcePoolSpec, VERSION, VolumeSpec,
+};
 use manifests::names;
 use objects::status::{StatusCause, StatusError};
 use objects::user::RequestAttributes;
@@ -18,20 +20,21 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::authorize::is_superuser;
+use crate::draft::DraftObject;
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 
-/// The pools that a Framework or a Reservation names.
-#[derive(Debug, Default, Deserialize)]
+/// The pools that a stored Framework, Reservation or Volume names.
+#[derive(Debug, Deserialize)]
 struct NamedPools {
     pool: String,
     #[serde(default)]
     pools: Vec<String>,
 }
 
-/// The namespaces that a ResourcePool names.
-#[derive(Debug, Default, PartialEq, Deserialize)]
+/// The namespaces that a stored ResourcePool names.
+#[derive(Debug, Deserialize)]
 struct NamedNamespaces {
     #[serde(default)]
     namespaces: Vec<String>,
@@ -67,9 +70,24 @@ pub(crate) fn check_use(request: &mut AdmissionAttributes<'_>) -> Result<(), Sta
     if request.context.adopted_uid.is_some() {
         return Ok(());
     }
+    if !request.changes_spec() {
+        return Ok(());
+    }
+
+    let mut known = BTreeSet::new();
+    if let Some(before) = request.old.and_then(spec::<NamedPools>) {
+        known.insert(before.pool);
+        known.extend(before.pools);
+    }
+
     let namespace = request.namespace();
-    check_pools(request.staged, namespace, &request.object, request.old)
-        .map_err(|text| request.forbidden(&text))
+    let pools = named_pools(&request.write.resource.kind, &request.object);
+    for pool in pools.unwrap_or_default() {
+        if !known.contains(pool) {
+            check_pool(request.staged, namespace, pool).map_err(|text| request.forbidden(&text))?;
+        }
+    }
+    Ok(())
 }
 
 /// Checks the permissions for what a Reservation takes from others.
@@ -104,9 +122,12 @@ fn annotation_causes(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     cause.into_iter().collect()
 }
 
-fn namespaces_causes(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
-    let new: NamedNamespaces = spec(object).unwrap_or_default();
-    if old.and_then(spec::<NamedNamespaces>).as_ref() == Some(&new) {
+fn namespaces_causes(object: &DraftObject, old: Option<&Value>) -> Vec<StatusCause> {
+    let Ok(new) = object.spec::<ResourcePoolSpec>() else {
+        return Vec::new();
+    };
+    let before = old.and_then(spec::<NamedNamespaces>);
+    if before.is_some_and(|before| before.namespaces == new.namespaces) {
         return Vec::new();
     }
     let causes = new.namespaces.iter().enumerate().filter_map(|(n, name)| {
@@ -147,22 +168,15 @@ pub(super) fn check_cluster_wide_write(
     ))
 }
 
-fn check_pools(
-    staged: &mut StagedTxn,
-    namespace: &str,
-    object: &Value,
-    old: Option<&Value>,
-) -> Result<(), String> {
-    let named = |object: &Value| {
-        let NamedPools { pool, mut pools } = spec(object).unwrap_or_default();
-        pools.insert(0, pool);
-        pools
-    };
-    let known = BTreeSet::from_iter(old.map(named).unwrap_or_default());
-    let mut new = named(object)
-        .into_iter()
-        .filter(|pool| !known.contains(pool));
-    new.try_for_each(|pool| check_pool(staged, namespace, &pool))
+fn named_pools<'a>(kind: &str, object: &'a DraftObject) -> serde_json::Result<Vec<&'a String>> {
+    Ok(match kind {
+        "Framework" => {
+            let spec = object.spec::<FrameworkSpec>()?;
+            std::iter::once(&spec.pool).chain(&spec.pools).collect()
+        }
+        "Reservation" => vec![&object.spec::<ReservationSpec>()?.pool],
+        _volume => vec![&object.spec::<VolumeSpec>()?.pool],
+    })
 }
 
 /// Returns the pool of a Pod that names none: the first to which the namespace is confined.
@@ -214,14 +228,17 @@ fn check_reservation(
     staged: &mut StagedTxn,
     context: &WriteContext<'_>,
     namespace: &str,
-    object: &Value,
+    object: &DraftObject,
     old: Option<&Value>,
 ) -> Result<(), String> {
-    let before = old.and_then(spec::<ReservationSpec>);
-    let Some(new) = spec::<ReservationSpec>(object).filter(|new| before.as_ref() != Some(new))
-    else {
+    let Ok(new) = object.spec::<ReservationSpec>() else {
         return Ok(());
     };
+    let before = old.and_then(spec::<ReservationSpec>);
+    if before.as_ref() == Some(new) {
+        return Ok(());
+    }
+
     // Any change to the spec may select other agents.
     if new.drain && !is_allowed(context, &patch_attributes("agents", "", "")) {
         return Err(format!(

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 use manifests::codec;
 use manifests::duration::Span;
 use manifests::kinds::pool::DEFAULT_POOL;
-use manifests::kinds::{Framework, GROUP, ResourcePool};
+use manifests::kinds::{Framework, GROUP, ResourcePool, TaskGroupSpec, TaskSpec};
 use objects::keys;
 use objects::status::{StatusCause, StatusError};
 use serde_json::Value;
@@ -24,7 +24,15 @@ pub(crate) fn check_task(request: &mut AdmissionAttributes<'_>) -> Result<(), St
     if new.is_empty() {
         return Ok(());
     }
-    let name = request.object["spec"]["framework"].as_str();
+
+    let object = &request.object;
+    let name = if request.write.is_task() {
+        object.spec().map(|task: &TaskSpec| task.framework.as_str())
+    } else {
+        object
+            .spec()
+            .map(|group: &TaskGroupSpec| group.framework.as_str())
+    };
     let key = keys::object(
         GROUP,
         "frameworks",

@@ -4,10 +4,12 @@
 //!
 //! Both skip unchanged processes, so that other users may stop a task or change its priority.
 
+use std::borrow::Cow;
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Pod, SeccompProfile};
-use manifests::kinds::TaskSpec;
+use manifests::kinds::{TaskGroupSpec, TaskSpec};
 use manifests::{codec, lifecycle};
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
@@ -17,9 +19,10 @@ use serde_json::Value;
 use super::host_permissions::{self, AGENT_USERS, CAPABILITIES, HOST_ACCESS, PRIVILEGED};
 use super::{namespace_uid, parent};
 use crate::authorize::is_superuser;
+use crate::draft::DraftObject;
 use crate::kinds::task::pod_security::{self, PodSecurityLevel, PodSecurityLevels};
 use crate::kinds::task::process::{self, namespace_user_conflict};
-use crate::kinds::task::specs::{self, NAMESPACE_USER};
+use crate::kinds::task::specs::{self, EmbeddedTaskSpec, NAMESPACE_USER};
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
@@ -37,34 +40,48 @@ pub(crate) fn confine(request: &mut AdmissionAttributes<'_>) -> Result<(), Statu
     let context = request.context;
     let old = request.old;
     let staged = &mut *request.staged;
-    let object = request.object.json_mut();
+    let object = &mut request.object;
     let namespace = write.namespace.as_deref().unwrap_or_default();
     let is_enforced = levels(staged, namespace).enforce > PodSecurityLevel::Privileged;
     // `spec.mesos` cannot change later. Only the agent knows whether an rlimit exceeds its own.
-    if let Some(Value::Object(own)) = object.pointer_mut("/spec/mesos/container")
-        && old.is_none()
+    if old.is_none()
+        && object["spec"]["mesos"]["container"].is_object()
+        && let Value::Object(container) = &mut object.json_mut()["spec"]["mesos"]["container"]
     {
-        own.remove(MAY_RAISE_RLIMITS);
+        container.remove(MAY_RAISE_RLIMITS);
         let may_raise = || host_permissions::may_use(namespace, context, CAPABILITIES);
-        if own.contains_key("rlimits") && !is_enforced && may_raise() {
-            own.insert(MAY_RAISE_RLIMITS.to_owned(), true.into());
+        if container.contains_key("rlimits") && !is_enforced && may_raise() {
+            container.insert(MAY_RAISE_RLIMITS.to_owned(), true.into());
         }
     }
     if !is_enforced && host_permissions::may_use(namespace, context, AGENT_USERS) {
         return Ok(());
     }
-    for (pointer, _, spec) in changed_specs(&write.resource, object, old) {
-        let Some(fields) = object.pointer_mut(&pointer) else {
+
+    // A change of the JSON drops the decoded spec, so decide first, and change it only if necessary.
+    let mut changes = Vec::new();
+    for ChangedSpec { pointer, spec, .. } in changed_specs(&write.resource, object, old) {
+        let needs_user = spec.has_host_command()
+            && spec.namespace_user.is_none()
+            && namespace_user_conflict(&spec).is_none();
+        let is_unset = spec
+            .network
+            .as_ref()
+            .is_none_or(|network| network.mode.is_empty());
+        let needs_bridge = is_enforced && is_unset && !process::all(&spec).is_empty();
+        if needs_user || needs_bridge {
+            changes.push((pointer, needs_user, needs_bridge));
+        }
+    }
+
+    for (pointer, needs_user, needs_bridge) in changes {
+        let Some(fields) = object.json_mut().pointer_mut(&pointer) else {
             continue;
         };
-        if spec.has_host_command()
-            && spec.namespace_user.is_none()
-            && namespace_user_conflict(&spec).is_none()
-        {
+        if needs_user {
             fields[NAMESPACE_USER] = true.into();
         }
-        let is_unset = spec.network.as_ref().is_none_or(|own| own.mode.is_empty());
-        if is_enforced && is_unset && !process::all(&spec).is_empty() {
+        if needs_bridge {
             fields["network"]["mode"] = "Bridge".into();
         }
     }
@@ -150,9 +167,16 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
     }
     let write = request.write;
     let context = request.context;
-    let object = &*request.object;
+    let object = &request.object;
     let old = request.old;
-    if old.is_none() && write.is_task() {
+    if old.is_none()
+        && write.is_task()
+        && let Ok(spec) = object.spec::<TaskSpec>()
+        && spec
+            .mesos
+            .as_ref()
+            .is_some_and(|mesos| mesos.parent.is_some())
+    {
         parent::check(request.staged, request.namespace(), context, object)?;
     }
     if is_unrestricted(request) {
@@ -161,9 +185,12 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
     let changed = changed_specs(&write.resource, &request.object, old);
     let specs: Vec<_> = changed
         .iter()
-        .map(|(_, path, spec)| (&**path, spec))
+        .map(|changed| (changed.path.as_str(), changed.spec.as_ref()))
         .collect();
-    check_specs(request, &specs)
+    let levels = levels(request.staged, request.namespace());
+    let warning = check_against_levels(request, &levels, &specs)?;
+    request.warnings.extend(warning);
+    Ok(())
 }
 
 /// Returns true if no spec could fail [`check_specs`].
@@ -180,24 +207,30 @@ pub(super) fn check_specs(
     request: &mut AdmissionAttributes<'_>,
     specs: &[(&str, &TaskSpec)],
 ) -> Result<(), StatusError> {
-    let context = request.context;
-    let namespace = request.namespace();
-    let levels = levels(request.staged, namespace);
-    check_permissions(request, &levels, specs)?;
-    if let Some(text) = violations(levels.audit, &levels, specs)
-        && let Some(webhook_calls) = context.admission.webhook_calls
+    let levels = levels(request.staged, request.namespace());
+    let warning = check_against_levels(request, &levels, specs)?;
+    request.warnings.extend(warning);
+    Ok(())
+}
+
+/// Returns the warning for the client, if there is one.
+fn check_against_levels(
+    request: &AdmissionAttributes<'_>,
+    levels: &PodSecurityLevels,
+    specs: &[(&str, &TaskSpec)],
+) -> Result<Option<String>, StatusError> {
+    check_permissions(request, levels, specs)?;
+    if let Some(text) = violations(levels.audit, levels, specs)
+        && let Some(webhook_calls) = request.context.admission.webhook_calls
     {
         let text = format!("would violate {text}");
         webhook_calls
             .with_annotations(|notes| notes.add(pod_security::PREFIX, "audit-violations", &text));
     }
-    if let Some(text) = violations(levels.enforce, &levels, specs) {
+    if let Some(text) = violations(levels.enforce, levels, specs) {
         return Err(request.forbidden(&format!("violates {text}")));
     }
-    let warning =
-        violations(levels.warn, &levels, specs).map(|text| format!("would violate {text}"));
-    request.warnings.extend(warning);
-    Ok(())
+    Ok(violations(levels.warn, levels, specs).map(|text| format!("would violate {text}")))
 }
 
 /// Checks that whoever opens a namespace to the hosts has that access.
@@ -260,31 +293,67 @@ fn violations(
     Some(format!("PodSecurity \"{level}:latest\": {found}"))
 }
 
-/// Returns the pointer, path and content of each spec whose process is new or has changed in more
-/// than its resources. A spec that cannot be decoded is rejected by `decodable.rs`.
-pub(super) fn changed_specs(
+/// The spec of a Task, or of a member of a TaskGroup.
+pub(super) struct ChangedSpec<'a> {
+    pointer: String,
+    /// As messages name it.
+    path: String,
+    pub(super) spec: Cow<'a, TaskSpec>,
+}
+
+/// Returns each spec whose process is new or has changed in more than its resources. A spec that
+/// cannot be decoded is left out, and `decodable.rs` rejects it.
+pub(super) fn changed_specs<'a>(
     resource: &ResourceDescriptor,
-    object: &Value,
+    object: &'a DraftObject,
     old: Option<&Value>,
-) -> Vec<(String, String, TaskSpec)> {
-    let changed = specs::all(resource, object, old)
-        .into_iter()
-        .filter_map(|spec| {
-            let now = spec.now;
-            let mut shaping = lifecycle::restarting_fields()
-                .filter(|name| !matches!(*name, "resources" | "limits"));
-            // Stoa 0.1 stored an undecodable spec unchecked, so its repair counts as a change.
-            let was_checked =
-                |old: &Value| old == now || codec::from_value::<TaskSpec>(old).is_ok();
-            if spec.before.is_some_and(|old| {
-                shaping.all(|name| old.get(name) == now.get(name)) && was_checked(old)
-            }) {
-                return None;
-            }
-            let mut content: TaskSpec = codec::from_value(now).ok()?;
-            // The controllers do not pass this field of a group's entry on to its task.
-            content.executor = content.executor.filter(|_| resource.kind == "Task");
-            Some((spec.pointer, spec.path, content))
-        });
-    changed.collect()
+) -> Vec<ChangedSpec<'a>> {
+    let group = LazyCell::new(|| object.spec::<TaskGroupSpec>().ok());
+    let mut changed = Vec::new();
+    for (index, embedded) in specs::all(resource, object, old).into_iter().enumerate() {
+        if keeps_process(&embedded) {
+            continue;
+        }
+        let spec = if resource.kind == "Task" {
+            object.spec().ok().map(Cow::Borrowed)
+        } else {
+            member_spec(*group, index, embedded.now)
+        };
+        if let Some(spec) = spec {
+            changed.push(ChangedSpec {
+                pointer: embedded.pointer,
+                path: embedded.path,
+                spec,
+            });
+        }
+    }
+    changed
+}
+
+fn keeps_process(spec: &EmbeddedTaskSpec<'_>) -> bool {
+    let Some(old) = spec.before else {
+        return false;
+    };
+    let is_same = lifecycle::restarting_fields()
+        .filter(|name| !matches!(*name, "resources" | "limits"))
+        .all(|name| old.get(name) == spec.now.get(name));
+    // Stoa 0.1 stored an undecodable spec unchecked, so its repair counts as a change.
+    is_same && (old == spec.now || codec::from_value::<TaskSpec>(old).is_ok())
+}
+
+fn member_spec<'a>(
+    group: Option<&'a TaskGroupSpec>,
+    index: usize,
+    json: &Value,
+) -> Option<Cow<'a, TaskSpec>> {
+    let mut spec = match group {
+        Some(group) => Cow::Borrowed(&group.tasks.get(index)?.spec),
+        // Before validation, a member may decode although its group does not.
+        None => Cow::Owned(codec::from_value::<TaskSpec>(json).ok()?),
+    };
+    // The controllers do not pass this field of a group's entry on to its task.
+    if spec.executor.is_some() {
+        spec.to_mut().executor = None;
+    }
+    Some(spec)
 }

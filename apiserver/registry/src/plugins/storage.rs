@@ -4,6 +4,7 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
+use manifests::kinds::VolumeSpec;
 use manifests::resources::Milli;
 use manifests::storage::{self, AWAITS_IMPORT_ANNOTATION};
 use objects::status::StatusError;
@@ -93,7 +94,10 @@ pub(crate) fn check_request(request: &mut AdmissionAttributes<'_>) -> Result<(),
 /// # Errors
 /// 403.
 pub(crate) fn check_volume_size(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let size = volume_size(&request.object);
+    let size = match request.object.spec::<VolumeSpec>() {
+        Ok(spec) => spec.size.parse().unwrap_or_default(),
+        Err(_) => Milli::ZERO,
+    };
     if request.is_enforced() && request.old.map(volume_size) != Some(size) {
         check_size(request, size)
     } else {

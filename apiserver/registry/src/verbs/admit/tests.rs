@@ -1,8 +1,9 @@
-//! Checks the chain's resources and a Pod's status, and counts how often a Pod is decoded on its way through it.
+//! Checks the chain's resources and errors, and counts how often an object is decoded on its way through it.
 
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use manifests::kinds::TaskSpec;
 use objects::body::{BodyMediaType, ParsedBody};
 use objects::keys;
 use objects::managed::field_manager::FieldManager;
@@ -15,6 +16,7 @@ use store::MemoryStore;
 use super::fixture::{AdmissionFixture, object};
 use super::{CHAIN, REINVOKED};
 use crate::authorize::Authorizer;
+use crate::draft::DraftObject;
 use crate::kinds;
 use crate::kinds::pod::pair::task_key;
 use crate::staged_txn::StagedTxn;
@@ -172,4 +174,46 @@ fn a_rule_without_a_field_path_is_reported_at_the_root() {
     for new in [json!({"spec": {"pool": "b"}}), json!({"spec": {}})] {
         assert_eq!(rules.check(&new, Some(&old))[0].field, "<root>");
     }
+}
+
+#[test]
+fn the_plugins_share_one_decoded_spec_of_a_task() {
+    let mut fixture = AdmissionFixture::new();
+    fixture.enforce_baseline("");
+    let spec = json!({
+        "framework": "f", "image": "app", "network": {"mode": "Bridge"}, "maxRunTime": "1h",
+        "resources": {"cpus": 1, "mem": "16Mi"},
+    });
+    testing::take_counted();
+    fixture.create(&object("Task", spec)).unwrap();
+    assert_eq!(testing::take_counted(), [std::any::type_name::<TaskSpec>()]);
+
+    let labels = json!({"kind": "Task", "metadata": {"name": "x", "labels": {"a": "b"}}});
+    fixture.patch("", &labels).unwrap();
+    assert!(testing::take_counted().is_empty());
+}
+
+#[test]
+fn the_decoded_spec_follows_the_json_which_keeps_unknown_fields() {
+    let mut task =
+        DraftObject::from(json!({"spec": {"priority": 1, "resources": {}, "newer": true}}));
+    assert_eq!(task.spec::<TaskSpec>().unwrap().priority, 1);
+    task.json_mut()["spec"]["priority"] = 2.into();
+    assert_eq!(task.spec::<TaskSpec>().unwrap().priority, 2);
+    assert_eq!(task.into_json()["spec"]["newer"], true);
+}
+
+#[test]
+fn a_spec_that_matches_the_schema_but_not_the_type_is_rejected() {
+    let spec = json!({
+        "framework": "f", "command": ["true"], "priority": 2.0,
+        "resources": {"cpus": 1, "mem": "16Mi"},
+    });
+    let error = AdmissionFixture::new()
+        .create(&object("Task", spec))
+        .unwrap_err();
+    assert!(
+        error.contains("spec: Invalid value: invalid type: floating point"),
+        "{error}"
+    );
 }
