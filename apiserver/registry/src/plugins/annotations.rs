@@ -42,7 +42,7 @@ fn kinds_of(key: &str) -> Option<&'static [&'static str]> {
         RAISE_LIMITS_ANNOTATION => &["LimitRange"],
         AWAITS_IMPORT_ANNOTATION => &["PersistentVolumeClaim", "Volume"],
         RESTORED_FROM_ANNOTATION => &["PersistentVolumeClaim", "PersistentVolume"],
-        _ if RequiredEnd::ALL.iter().any(|it| it.annotation() == key) => &["Job"],
+        _ if RequiredEnd::ALL.iter().any(|end| end.annotation() == key) => &["Job"],
         _ => return None,
     })
 }

@@ -47,18 +47,21 @@ pub(crate) fn warn(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusEr
         return Ok(());
     }
     let found = find(value);
-    let fractions = found.iter().filter(|one| one.amount.get() % 1_000 != 0);
-    request.warnings.extend(fractions.map(|one| {
-        let SuspiciousAmount { path, text, .. } = one;
+    let fractions = found
+        .iter()
+        .filter(|finding| finding.amount.get() % 1_000 != 0);
+    request.warnings.extend(fractions.map(|finding| {
+        let SuspiciousAmount { path, text, .. } = finding;
         format!("{field}{path}: fractional byte value {text:?} is invalid, must be an integer")
     }));
     // `manifests::validate::warnings` covers the resource lists of tasks.
     let is_task = request.write.resource.group == GROUP;
-    let small = found.iter().find(|one| {
-        one.amount.ceil() < PLAUSIBLE_BYTES_MIN && (!is_task || one.path.ends_with(SIZE_LIMIT))
+    let small = found.iter().find(|finding| {
+        finding.amount.ceil() < PLAUSIBLE_BYTES_MIN
+            && (!is_task || finding.path.ends_with(SIZE_LIMIT))
     });
-    request.warnings.extend(small.map(|one| {
-        let SuspiciousAmount { path, amount, .. } = one;
+    request.warnings.extend(small.map(|finding| {
+        let SuspiciousAmount { path, amount, .. } = finding;
         format!(
             "{field}{path}: this is {amount} bytes; the suffix for megabytes is Mi, and m means thousandths"
         )
@@ -73,13 +76,15 @@ fn find(value: &Value) -> Vec<SuspiciousAmount<'_>> {
         found.extend(
             find(item)
                 .into_iter()
-                .map(|one| one.below(&format!("[{index}]"))),
+                .map(|finding| finding.below(&format!("[{index}]"))),
         );
     }
     for (field, inner) in value.as_object().into_iter().flatten() {
         if field == "emptyDir" {
-            found.extend(suspicious(&inner["sizeLimit"]).map(|one| one.below(SIZE_LIMIT)));
-        } else if let Some(list) = inner.as_object().filter(|_| LISTS.contains(&&**field)) {
+            found.extend(suspicious(&inner["sizeLimit"]).map(|finding| finding.below(SIZE_LIMIT)));
+        } else if let Some(list) = inner.as_object()
+            && LISTS.contains(&field.as_str())
+        {
             let in_bytes = list.iter();
             let in_bytes =
                 in_bytes.filter(|(name, _)| matches!(canonical(name), MEM | DISK | STORAGE));
@@ -90,7 +95,7 @@ fn find(value: &Value) -> Vec<SuspiciousAmount<'_>> {
             found.extend(
                 find(inner)
                     .into_iter()
-                    .map(|one| one.below(&format!(".{field}"))),
+                    .map(|finding| finding.below(&format!(".{field}"))),
             );
         }
     }

@@ -54,7 +54,7 @@ pub(crate) fn warn_of_rules(request: &mut AdmissionAttributes<'_>) -> Result<(),
     let is_covered = |session: &str| covers("CONNECT", ("", "pods"), session);
     if let Some(session) = ["exec", "attach", "portforward"]
         .into_iter()
-        .find(|one| is_covered(one))
+        .find(|kind| is_covered(kind))
     {
         request.warnings.push(format!(
             "the rules match pods/{session}, but admission does not see the sessions of Tasks that \
@@ -68,7 +68,11 @@ pub(crate) fn warn_of_rules(request: &mut AdmissionAttributes<'_>) -> Result<(),
 pub(crate) fn warn_of_scopes(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let QuotaFields { spec, .. } = partial::read(&request.object);
     let QuotaScopes(scopes) = QuotaScopes::of(&spec);
-    if request.changes_spec() && scopes.iter().any(|one| one.scope_name == PRIORITY_CLASS) {
+    if request.changes_spec()
+        && scopes
+            .iter()
+            .any(|scope| scope.scope_name == PRIORITY_CLASS)
+    {
         request.warnings.push(format!(
             "Tasks have spec.priority instead of a PriorityClass, and count as Pods without one; \
              restrict that field with a ValidatingAdmissionPolicy for tasks of {GROUP}"

@@ -119,8 +119,11 @@ fn unknown_resources(staged: &StagedTxn, mut entries: Vec<(String, String)>) -> 
             entries.retain(|(_, resource)| !list.names(resource));
         }
     }
-    let unknown = entries.into_iter().filter(|_| has_reports);
-    unknown
+    if !has_reports {
+        return Vec::new();
+    }
+    entries
+        .into_iter()
         .map(|(path, name)| format!("{path}: no agent has the resource {name:?}; check its name"))
         .collect()
 }

@@ -56,7 +56,10 @@ struct DependantStatusJson {
 pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let resource = &request.write.resource;
     let kinds = [WorkKind::Task, WorkKind::TaskGroup, WorkKind::Job];
-    let Some(kind) = kinds.into_iter().find(|it| it.resource() == resource.id()) else {
+    let Some(kind) = kinds
+        .into_iter()
+        .find(|kind| kind.resource() == resource.id())
+    else {
         return Ok(());
     };
     let object: &Value = &request.object;
@@ -101,10 +104,14 @@ pub(crate) fn reset_conditions(request: &mut AdmissionAttributes<'_>) -> Result<
     let namespace = request.write.namespace.as_deref();
     let before = codec::from_value::<DependantJson>(old).unwrap_or_default();
     let mut parents = before.dependencies(kind);
-    parents.retain(|it| request.staged.exists(&work_key(namespace, &it.parent)));
+    parents.retain(|dependency| {
+        request
+            .staged
+            .exists(&work_key(namespace, &dependency.parent))
+    });
     let types: Vec<String> = parents.iter().map(Dependency::condition_type).collect();
     if let Some(Value::Array(all)) = request.object.json_mut().pointer_mut("/status/conditions") {
-        all.retain(|one| types.iter().all(|it| one["type"] != *it));
+        all.retain(|condition| types.iter().all(|type_| condition["type"] != *type_));
     }
     Ok(())
 }
@@ -181,8 +188,8 @@ fn job_causes(job: &Value, parents: &[Dependency]) -> Vec<StatusCause> {
     let errors = job_dependency_errors(job).into_iter();
     let mut causes: Vec<StatusCause> = errors.map(StatusCause::from).collect();
     let manager = job["spec"]["managedBy"].as_str();
-    if manager.is_some_and(|it| it != "kubernetes.io/job-controller")
-        && parents.iter().any(|it| !it.is_optional)
+    if manager.is_some_and(|manager| manager != "kubernetes.io/job-controller")
+        && parents.iter().any(|dependency| !dependency.is_optional)
     {
         let text = "another controller would start the Job without waiting for its parents";
         causes.push(StatusCause::forbidden("spec.managedBy", text));
@@ -196,7 +203,9 @@ impl DependantJson {
             WorkKind::Job => dependency::of_job(self.metadata.annotations.as_ref()),
             WorkKind::Task | WorkKind::TaskGroup => {
                 let after = self.spec.after.as_ref();
-                after.map(|it| it.dependencies(kind)).unwrap_or_default()
+                after
+                    .map(|after| after.dependencies(kind))
+                    .unwrap_or_default()
             }
         }
     }
@@ -205,7 +214,7 @@ impl DependantJson {
     fn open_parents(&self, kind: WorkKind, trusts_conditions: bool) -> Vec<Dependency> {
         let conditions = self.status.conditions.as_deref().unwrap_or_default();
         let mut all = self.dependencies(kind);
-        all.retain(|one| match one.recorded(conditions) {
+        all.retain(|dependency| match dependency.recorded(conditions) {
             Some(DependencyState::Met | DependencyState::Waiting) => !trusts_conditions,
             Some(
                 DependencyState::ParentMissing
@@ -229,10 +238,14 @@ fn find_cycle(
     // Others may wait for an object that exists without recording anything.
     let is_new = !staged.exists(&key(own));
     let mut reached_from: BTreeMap<WorkRef, WorkRef> = BTreeMap::new();
-    let mut edges = VecDeque::from_iter(parents.into_iter().map(|it| (own.clone(), it.parent)));
+    let mut edges = VecDeque::from_iter(
+        parents
+            .into_iter()
+            .map(|dependency| (own.clone(), dependency.parent)),
+    );
     while let Some((child, parent)) = edges.pop_front() {
         if parent == *own {
-            let back = std::iter::successors(Some(child), |it| reached_from.get(it).cloned());
+            let back = std::iter::successors(Some(child), |work| reached_from.get(work).cloned());
             let mut path: Vec<WorkRef> = std::iter::once(parent).chain(back).collect();
             path.reverse();
             return Some(path);
@@ -248,7 +261,11 @@ fn find_cycle(
         };
         let trusts_conditions = is_new && reached_from.len() > ANCESTORS_ALWAYS_READ;
         let further = stored.open_parents(parent.kind, trusts_conditions);
-        edges.extend(further.into_iter().map(|it| (parent.clone(), it.parent)));
+        edges.extend(
+            further
+                .into_iter()
+                .map(|dependency| (parent.clone(), dependency.parent)),
+        );
     }
     None
 }

@@ -105,19 +105,21 @@ fn rules_of(
     name: &str,
     context: &WriteContext<'_>,
 ) -> Result<Vec<PolicyRule>, StatusError> {
-    let namespace = write.namespace.as_deref().filter(|_| plural == "roles");
+    let namespace = if plural == "roles" {
+        write.namespace.as_deref()
+    } else {
+        None
+    };
     let key = keys::object(GROUP, plural, namespace, name);
     let role: Option<Arc<Value>> = staged.read(&key);
     let role =
         role.ok_or_else(|| StatusError::not_found(&GroupResource::new(GROUP, plural), name))?;
-    let aggregated = || context.authorizer.cluster_role(name);
-    match (!aggregation_selectors(&role).is_empty())
-        .then(aggregated)
-        .flatten()
+    if !aggregation_selectors(&role).is_empty()
+        && let Some(rules) = context.authorizer.cluster_role(name)
     {
-        Some(rules) => Ok(rules.to_vec()),
-        None => Ok(PolicyRule::from_role(&role)),
+        return Ok(rules.to_vec());
     }
+    Ok(PolicyRule::from_role(&role))
 }
 
 fn may(

@@ -14,10 +14,11 @@ use crate::plugins::AdmissionAttributes;
 pub(crate) fn check_tolerations(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let old = request.old.unwrap_or_default();
     let context = request.context;
-    let [before, now] = [old, &*request.object].map(|own| own["spec"]["tolerations"].as_array());
+    let [before, now] =
+        [old, &*request.object].map(|framework| framework["spec"]["tolerations"].as_array());
     let before: HashSet<_> = before.into_iter().flatten().collect();
     let mut all = now.into_iter().flatten();
-    if all.all(|one| before.contains(one)) {
+    if all.all(|toleration| before.contains(toleration)) {
         return Ok(());
     }
     let tasks = context.registry.by_plural(GROUP, "tasks");

@@ -79,16 +79,18 @@ fn requests_above(own: &ResourceRequirements, defaults: &Amounts) -> Amounts {
 
 /// Returns one message for each limit that a container of this spec violates.
 pub(super) fn container_violations(items: &[LimitItem], spec: &TaskSpec) -> Vec<String> {
+    if items.is_empty() {
+        return Vec::new();
+    }
+
     let amounts = |list: Value| list.as_object().map(limits::amounts).unwrap_or_default();
     let containers = spec.init_containers.iter().chain(&spec.containers);
-    let problems = containers
-        .filter(|_| !items.is_empty())
-        .flat_map(|container| {
-            let own = container.resources.clone().unwrap_or_default();
-            let requests = amounts(json!(own.requests));
-            let limits = amounts(json!(own.limits));
-            limits::violations_of(items, &requests, &limits)
-        });
+    let problems = containers.flat_map(|container| {
+        let own = container.resources.clone().unwrap_or_default();
+        let requests = amounts(json!(own.requests));
+        let limits = amounts(json!(own.limits));
+        limits::violations_of(items, &requests, &limits)
+    });
     problems.collect()
 }
 

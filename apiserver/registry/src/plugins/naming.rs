@@ -112,25 +112,25 @@ fn conflict(
     }
     let check = |reason, taken: &[&String], field: fn(&CrdNames) -> &[String]| {
         let wanted = field(&spec.names).iter();
-        let clashes = wanted.filter(|one| taken.contains(one) && !field(accepted).contains(one));
+        let clashes = wanted.filter(|name| taken.contains(name) && !field(accepted).contains(name));
         let clashes: Vec<_> = clashes
-            .map(|one| format!("{one:?} is already in use"))
+            .map(|name| format!("{name:?} is already in use"))
             .collect();
         (!clashes.is_empty()).then(|| (reason, limits::aggregate(&clashes)))
     };
     let found = [
-        check("PluralConflict", &resources, |own| {
-            slice::from_ref(&own.plural)
+        check("PluralConflict", &resources, |names| {
+            slice::from_ref(&names.plural)
         }),
-        check("SingularConflict", &resources, |own| {
-            slice::from_ref(&own.singular)
+        check("SingularConflict", &resources, |names| {
+            slice::from_ref(&names.singular)
         }),
-        check("ShortNamesConflict", &resources, |own| {
-            own.short_names.as_deref().unwrap_or_default()
+        check("ShortNamesConflict", &resources, |names| {
+            names.short_names.as_deref().unwrap_or_default()
         }),
-        check("KindConflict", &kinds, |own| slice::from_ref(&own.kind)),
-        check("ListKindConflict", &kinds, |own| {
-            slice::from_ref(&own.list_kind)
+        check("KindConflict", &kinds, |names| slice::from_ref(&names.kind)),
+        check("ListKindConflict", &kinds, |names| {
+            slice::from_ref(&names.list_kind)
         }),
     ];
     found.into_iter().flatten().next_back()

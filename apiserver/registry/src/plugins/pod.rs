@@ -195,7 +195,9 @@ fn service_account(
 
 /// A user can write any text as the uid of an owner, and the name must stay valid.
 fn token_volume_name(uid: &str) -> String {
-    let digits = uid.chars().filter(|it| matches!(it, '0'..='9' | 'a'..='z'));
+    let digits = uid
+        .chars()
+        .filter(|character| matches!(character, '0'..='9' | 'a'..='z'));
     let suffix: String = digits.chain(std::iter::repeat('0')).take(5).collect();
     [TOKEN_VOLUME_PREFIX, &suffix].concat()
 }
@@ -243,8 +245,11 @@ fn priority(staged: &StagedTxn, spec: &mut PodSpec) -> Result<(), String> {
             ));
             // The classes that every cluster has are never the default.
             let is_system = |key: &[u8]| {
-                keys::parse(key)
-                    .is_some_and(|it| SYSTEM_PRIORITIES.iter().any(|(name, _)| *name == it.name))
+                keys::parse(key).is_some_and(|class| {
+                    SYSTEM_PRIORITIES
+                        .iter()
+                        .any(|(name, _)| *name == class.name)
+                })
             };
             let all = all.iter().filter(|key| !is_system(key));
             let all = all.filter_map(|key| staged.peek::<PriorityClass>(key));

@@ -29,7 +29,7 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
         .staged
         .read(&keys::object("", "namespaces", None, name));
     // An earlier release may have stored any value.
-    if namespace.is_none_or(|it| matches!(label(&it), None | Some("false"))) {
+    if namespace.is_none_or(|namespace| matches!(label(&namespace), None | Some("false"))) {
         return Ok(());
     }
     // What was there before the label can still be stopped, resized and deleted.

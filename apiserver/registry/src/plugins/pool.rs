@@ -86,7 +86,11 @@ pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
     quotas.extend(new.clone().map(|quota| (name.to_owned(), quota)));
     let totals = GuaranteeTotals::new(&quotas);
     let grows = !known_sum.contains(&totals.children_sum(""));
-    let agents = (grows && !forced).then(|| total_capacity(staged)).flatten();
+    let agents = if grows && !forced {
+        total_capacity(staged)
+    } else {
+        None
+    };
     let mut violations = totals.violations(name, agents.as_ref());
     violations.retain(|violation| match violation.bound {
         GuaranteeBound::Agents => violation.guaranteed > known_sum.get(&violation.resource),
@@ -207,9 +211,13 @@ impl<'a> GuaranteeTotals<'a> {
                 compare(GuaranteeBound::Limit(name.to_owned()), &quota.limits, max);
             }
         }
+
+        let Some(agents) = agents else {
+            return violations;
+        };
         let all = self.children_sum("");
-        for (resource, guaranteed) in all.scalars().filter(|_| agents.is_some()) {
-            let max = agents.map_or(Milli::ZERO, |agents| agents.get(resource));
+        for (resource, guaranteed) in all.scalars() {
+            let max = agents.get(resource);
             if guaranteed > max {
                 violations.push(GuaranteeViolation {
                     bound: GuaranteeBound::Agents,

@@ -200,7 +200,7 @@ pub(crate) fn check_pool(
     if let Some(allowed) = own.as_deref().and_then(annotation)
         && !allowed
             .split(',')
-            .any(|one| lineage(pool).any(|above| above == one.trim()))
+            .any(|name| lineage(pool).any(|above| above == name.trim()))
     {
         return Err(format!(
             "namespace {namespace:?} may not use pool {pool:?}: it is confined to {allowed:?} and \
@@ -214,7 +214,7 @@ pub(crate) fn check_pool(
         (!namespaces.is_empty()).then_some((above, namespaces))
     });
     match nearest {
-        Some((above, namespaces)) if !namespaces.iter().any(|one| one == namespace) => {
+        Some((above, namespaces)) if !namespaces.iter().any(|name| name == namespace) => {
             Err(format!(
                 "namespace {namespace:?} may not use pool {pool:?}: name another pool, or have an \
                  administrator add the namespace to spec.namespaces of pool {above:?}"

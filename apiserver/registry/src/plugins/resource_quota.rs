@@ -64,12 +64,14 @@ pub(crate) fn check_reservation(request: &mut AdmissionAttributes<'_>) -> Result
 
 /// Charges the Task of a Pod that is created or resized, or gets a deadline.
 pub(crate) fn charge_pod_task(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let spec = request.object.decoded.task_spec.as_ref();
-    let namespace = request.namespace();
-    let spec = spec.filter(|_| request.context.adopted_uid.is_none());
-    let Some(spec) = spec.filter(|_| quota::applies_to(request.staged, namespace)) else {
+    let Some(spec) = &request.object.decoded.task_spec else {
         return Ok(());
     };
+    let namespace = request.namespace();
+    if request.context.adopted_uid.is_some() || !quota::applies_to(request.staged, namespace) {
+        return Ok(());
+    }
+
     let before = request.old.and_then(|old| read_task(request.staged, old));
     let new = json!({"spec": spec, "status": before.as_ref().map(|task| &task.status)});
     let old = before.map(|task| json!(task));

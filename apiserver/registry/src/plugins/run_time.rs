@@ -42,13 +42,17 @@ pub(crate) fn check_task(request: &mut AdmissionAttributes<'_>) -> Result<(), St
     let Some(Framework { spec, .. }) = request.staged.peek(&key) else {
         return Ok(());
     };
-    let causes = new.into_iter().filter_map(|(field, limit)| {
-        let mut others = spec.pools.iter();
-        others
-            .all(|pool| exceeded(request.staged, pool, limit).is_some())
-            .then(|| cause(request.staged, &spec.pool, (field, limit)))?
-    });
-    let causes = causes.collect();
+
+    let mut causes = Vec::new();
+    for (field, limit) in new {
+        let fits_other_pool = spec
+            .pools
+            .iter()
+            .any(|pool| exceeded(request.staged, pool, limit).is_none());
+        if !fits_other_pool {
+            causes.extend(cause(request.staged, &spec.pool, (field, limit)));
+        }
+    }
     let resource = &request.write.resource;
     resource.reject_invalid(&request.object, causes)
 }
@@ -103,9 +107,14 @@ fn pod_cause(
 
 /// Warns if the pool's maximum stops the Pods of a workload earlier than its spec suggests.
 pub(crate) fn warn_of_maximum(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    if request.context.user.is_system() {
+        return Ok(());
+    }
+
     let (group, plural) = request.write.resource.id();
-    let path = workload::template_path(group, plural).and_then(|it| it.strip_suffix(".template"));
-    let Some(path) = path.filter(|_| !request.context.user.is_system()) else {
+    let path =
+        workload::template_path(group, plural).and_then(|path| path.strip_suffix(".template"));
+    let Some(path) = path else {
         return Ok(());
     };
     let namespace = request.namespace();
@@ -143,7 +152,7 @@ pub(crate) fn warn_of_pod_deadline(
     let wanted = deadline(&request.object);
     if request.old.is_some_and(|old| deadline(old) < wanted)
         && let Some(own) =
-            deadline(&request.object["spec"]["template"]).filter(|own| Some(*own) < wanted)
+            deadline(&request.object["spec"]["template"]).filter(|limit| Some(*limit) < wanted)
     {
         request.warnings.push(format!(
             "each Pod still stops after its own {own} s; raise spec.template.spec.activeDeadlineSeconds \
@@ -160,10 +169,10 @@ pub(crate) fn warn_of_change(request: &mut AdmissionAttributes<'_>) -> Result<()
     let old = request.old.filter(|old| own(old) != wanted);
     let status = old
         .and_then(decode_status)
-        .filter(|it| it.state.is_active());
+        .filter(|status| status.state.is_active());
     let Some(run) = status
-        .and_then(|it| it.process)
-        .filter(|it| it.max_run_time != wanted)
+        .and_then(|status| status.process)
+        .filter(|process| process.max_run_time != wanted)
     else {
         return Ok(());
     };
@@ -181,7 +190,7 @@ pub(crate) fn warn_of_change(request: &mut AdmissionAttributes<'_>) -> Result<()
 /// Returns each `maxRunTime` of a Task or TaskGroup, with its path.
 fn limits(object: &Value) -> Vec<(String, Span)> {
     let limit = |spec: &Value| codec::from_value::<Span>(spec.get("maxRunTime")?).ok();
-    let own = limit(&object["spec"]).map(|own| ("spec.maxRunTime".to_owned(), own));
+    let own = limit(&object["spec"]).map(|limit| ("spec.maxRunTime".to_owned(), limit));
     let members = object["spec"]["tasks"].as_array().into_iter().flatten();
     let members = members.enumerate().filter_map(|(n, member)| {
         let limit = limit(&member["spec"])?;
@@ -243,7 +252,9 @@ mod tests {
             });
             let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template});
             let warnings = fixture.create(&object("Deployment", spec)).unwrap();
-            let own = warnings.iter().filter(|it| it.contains("stop together"));
+            let own = warnings
+                .iter()
+                .filter(|warning| warning.contains("stop together"));
             assert_eq!(own.count(), count, "{warnings:?}");
         }
     }

@@ -99,7 +99,7 @@ pub(crate) fn confine_pod(
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let is_enforced = levels(staged, namespace).enforce > PodSecurityLevel::Privileged;
     // Elsewhere a `process` Pod is on the host's network without requesting it.
-    if is_enforced && pod.spec.as_ref().and_then(|own| own.host_network) != Some(true) {
+    if is_enforced && pod.spec.as_ref().and_then(|spec| spec.host_network) != Some(true) {
         "Bridge".clone_into(&mut spec.network.get_or_insert_default().mode);
     }
     let lacks = |permission| is_enforced || is_withheld(namespace, context, permission);

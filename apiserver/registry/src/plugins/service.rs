@@ -102,7 +102,7 @@ pub(crate) fn warn_of_annotations(
     let ingress = manifests::codec::from_value::<Ingress>(&request.object).ok();
     let settings = ingress
         .filter(is_builtin_ingress)
-        .map(|it| IngressSettings::new(&it));
+        .map(|ingress| IngressSettings::new(&ingress));
     let problems = settings.into_iter().flat_map(|settings| settings.problems);
     request
         .warnings
@@ -119,7 +119,10 @@ fn set_default_class(staged: &StagedTxn, ingress: &mut Ingress) {
     }
     let defaults = classes(staged).filter_map(|(created, class)| {
         let is_default = class.metadata.annotations?.get(DEFAULT_ANNOTATION)? == "true";
-        let name = class.metadata.name.filter(|_| is_default)?;
+        if !is_default {
+            return None;
+        }
+        let name = class.metadata.name?;
         Some((name != BUILT_IN_CLASS, created, name))
     });
     spec.ingress_class_name = defaults.max().map(|(_, _, name)| name);

@@ -20,9 +20,13 @@ use crate::task_fields::{decode_spec, decode_status};
 /// # Errors
 /// 422 if a task is running and no agent could run its new spec.
 pub(crate) fn apply(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
-    let Some(old) = request.old.filter(|_| request.changes_spec()) else {
+    let Some(old) = request.old else {
         return Ok(());
     };
+    if !request.changes_spec() {
+        return Ok(());
+    }
+
     let resource = &request.write.resource;
     let object = request.object.json_mut();
     let needs = if request.write.is_task() {
@@ -75,8 +79,10 @@ fn on_task_change(staged: &StagedTxn, object: &mut Value, old: &Value) -> Option
     if let Some(process) = process {
         object["status"]["process"] = serde_json::to_value(process).unwrap_or_default();
     }
-    runs.then(|| UpdatedRequest::new("spec", &before, now))
-        .flatten()
+    if !runs {
+        return None;
+    }
+    UpdatedRequest::new("spec", &before, now)
 }
 
 /// Keeps a revocable run revocable. A reservation may have been confirmed because it is.

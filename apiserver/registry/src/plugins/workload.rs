@@ -124,9 +124,13 @@ pub(crate) fn act_for_owner(
 ) -> Result<(), StatusError> {
     context.on_behalf_of = None;
     context.withheld.clear();
+    if !context.user.is_system() {
+        return Ok(());
+    }
+
     let mut owners = object.owner_references.iter().flatten();
-    let owner = owners.find(|one| one.controller == Some(true) && is_workload_owner(one));
-    let Some(owner) = owner.filter(|_| context.user.is_system()) else {
+    let owner = owners.find(|owner| owner.controller == Some(true) && is_workload_owner(owner));
+    let Some(owner) = owner else {
         return Ok(());
     };
     let record = staged.peek::<AuthorRecord>(&keys::workload_author(&owner.uid));
@@ -135,12 +139,14 @@ pub(crate) fn act_for_owner(
         .labels
         .as_ref()
         .and_then(|all| all.get(REVISION_LABEL));
-    if let Some(name) = revision.filter(|_| owner.kind == "StatefulSet") {
+    if owner.kind == "StatefulSet"
+        && let Some(name) = revision
+    {
         // A Pod below the partition is made from a revision, which another user may have written.
         let key = keys::object(REVISIONS.0, REVISIONS.1, Some(namespace), name);
         let found = staged
             .peek::<OwnedObjectJson>(&key)
-            .and_then(|own| own.metadata.uid);
+            .and_then(|revision| revision.metadata.uid);
         let uid = found.ok_or_else(|| missing("ControllerRevision", name))?;
         if let Some(own) = staged.peek::<AuthorRecord>(&keys::workload_author(&uid)) {
             record.author = own.author;
@@ -162,7 +168,7 @@ fn act_for_claim_owner(
     let annotations = claim.annotations.as_ref();
     let set = annotations.and_then(|all| all.get(STATEFUL_SET_ANNOTATION));
     // The Pod comes first, because its author chooses the annotations of its claims.
-    let (kind, uid) = match (owners.find(|one| one.kind == "Pod"), set) {
+    let (kind, uid) = match (owners.find(|owner| owner.kind == "Pod"), set) {
         (Some(pod), _) => ("Pod", &pod.uid),
         (None, Some(uid)) => ("StatefulSet", uid),
         (None, None) => return Ok(()),
@@ -221,12 +227,13 @@ pub(crate) fn admit(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
             new: object,
         };
         old["spec"] == object["spec"]
-            || !is_started(old) && change.is_harmless(record().and_then(|it| it.node_selector))
+            || !is_started(old)
+                && change.is_harmless(record().and_then(|record| record.node_selector))
     };
     // A Job's author has requested one run. Whoever requests another must be allowed to.
     let is_rerun = |old: &Value| {
         let [before, now] =
-            [old, object].map(|it| &it["metadata"]["annotations"][RERUN_ANNOTATION]);
+            [old, object].map(|workload| &workload["metadata"]["annotations"][RERUN_ANNOTATION]);
         object["kind"] == "Job" && before != now
     };
     if old.is_some_and(|old| is_own || is_same(old) && !is_rerun(old)) {
@@ -242,7 +249,7 @@ pub(crate) fn admit(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
 
 /// Removes the author of the object with this key, which is about to be removed.
 pub(crate) fn remove_author(staged: &mut StagedTxn, key: &Bytes) {
-    let Some(resource) = keys::parse(key).map(|own| (own.group, own.plural)) else {
+    let Some(resource) = keys::parse(key).map(|key| (key.group, key.plural)) else {
         return;
     };
     // Most Pods need not be parsed.
@@ -273,9 +280,9 @@ fn record_author(
 ) {
     let key = keys::workload_author(metadata::text(object, "uid"));
     let before = staged.read(&key);
-    let before = before.and_then(|own| codec::from_value::<AuthorRecord>(&own).ok());
+    let before = before.and_then(|record| codec::from_value::<AuthorRecord>(&record).ok());
     let mut withheld = security::withheld_permissions(namespace, context);
-    withheld.extend(before.into_iter().flat_map(|own| own.withheld));
+    withheld.extend(before.into_iter().flat_map(|record| record.withheld));
     let User { name, groups, .. } = context.requester().clone();
     let author = Author {
         username: name,

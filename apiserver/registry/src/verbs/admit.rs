@@ -306,7 +306,9 @@ pub(super) fn has_dynamic(write: &ObjectWrite, context: &WriteContext<'_>) -> bo
 /// Returns true if a mutating webhook or policy may apply to the write.
 pub(super) fn may_mutate_dynamically(write: &ObjectWrite, context: &WriteContext<'_>) -> bool {
     let sources = dynamic::sources_for(write, context);
-    sources.is_some_and(|(it, _)| !it.mutating.is_empty() || !it.mutating_policies.is_empty())
+    sources.is_some_and(|(snapshot, _)| {
+        !snapshot.mutating.is_empty() || !snapshot.mutating_policies.is_empty()
+    })
 }
 
 fn run_steps<'a>(

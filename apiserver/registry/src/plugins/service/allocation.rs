@@ -103,7 +103,7 @@ fn complete(
 pub fn hold_external_ips(staged: &mut StagedTxn, key: &Bytes, now: Timestamp) {
     let Some(mut service) = staged
         .read(key)
-        .and_then(|it| draft::decode::<Service>(&it).ok())
+        .and_then(|stored| draft::decode::<Service>(&stored).ok())
     else {
         return;
     };
@@ -115,7 +115,10 @@ pub fn hold_external_ips(staged: &mut StagedTxn, key: &Bytes, now: Timestamp) {
     }
     let conditions = &mut service.status.get_or_insert_default().conditions;
     let conditions = conditions.get_or_insert_default();
-    if conditions.iter().any(|it| it.type_ == EXTERNAL_IPS_HELD) {
+    if conditions
+        .iter()
+        .any(|condition| condition.type_ == EXTERNAL_IPS_HELD)
+    {
         return;
     }
     conditions.push(Condition {
@@ -180,7 +183,7 @@ impl<'a> ServiceAllocator<'a> {
             &mut spec.health_check_node_port,
         );
         for (path, number) in ports.chain([health]) {
-            if let Some(problem) = number.and_then(|own| self.take(ServiceClaim::NodePort(own))) {
+            if let Some(problem) = number.and_then(|port| self.take(ServiceClaim::NodePort(port))) {
                 causes.push(StatusCause::invalid(path, &json!(number.take()), &problem));
             }
         }

@@ -50,7 +50,7 @@ pub(super) fn check_service(
     for (n, text) in spec.external_ips.iter().flatten().enumerate() {
         let address = text.parse().map(std::net::Ipv4Addr::to_bits);
         if let Some(range) =
-            range.filter(|range| address.is_ok_and(|own| range.usable().contains(&own)))
+            range.filter(|range| address.is_ok_and(|ip| range.usable().contains(&ip)))
         {
             let problem = format!("may not be in the range of cluster IPs, {range}");
             let cause = StatusCause::invalid(
@@ -95,11 +95,11 @@ pub(super) fn check_endpoints(
 ) -> Result<(), StatusError> {
     let resource = &write.resource;
     let name = metadata::text(object, "name");
-    let causes = addresses.iter().filter_map(|one| {
-        let problem = host_local_problem(one.address.parse().ok()?)?;
+    let causes = addresses.iter().filter_map(|endpoint| {
+        let problem = host_local_problem(endpoint.address.parse().ok()?)?;
         Some(StatusCause::invalid(
-            &one.path,
-            &one.address.into(),
+            &endpoint.path,
+            &endpoint.address.into(),
             problem,
         ))
     });
@@ -107,13 +107,13 @@ pub(super) fn check_endpoints(
     let namespace = write.namespace.as_deref();
     let foreign = addresses
         .iter()
-        .filter(|one| !is_own_pod(staged, namespace, one));
+        .filter(|endpoint| !is_own_pod(staged, namespace, endpoint));
     require(
         write,
         context,
         name,
         ENDPOINT_ADDRESSES,
-        foreign.map(|one| one.path.as_str()),
+        foreign.map(|endpoint| endpoint.path.as_str()),
     )
 }
 

@@ -78,7 +78,7 @@ impl WorkloadChange<'_> {
 
     /// `pod_spec` is JSON, in which the downward API may name the annotation or all of them.
     fn is_inert(&self, key: &str, pod_spec: &str) -> bool {
-        let has_prefix = |all: &[&str]| all.iter().any(|it| key.starts_with(it));
+        let has_prefix = |all: &[&str]| all.iter().any(|prefix| key.starts_with(prefix));
         if key == RESTART_ANNOTATION {
             return true;
         }
@@ -94,10 +94,13 @@ impl WorkloadChange<'_> {
     /// A sidecar injector can take an image or a command from any annotation.
     fn are_pods_mutated(&self) -> bool {
         self.context.admission.snapshot.is_some_and(|all| {
-            let hooks = all.mutating.iter().map(|it| &it.matcher);
-            let mut matchers =
-                hooks.chain(all.mutating_policies.iter().map(|it| &it.policy.matcher));
-            matchers.any(|it| it.covers("CREATE", ("", "pods"), ""))
+            let hooks = all.mutating.iter().map(|webhook| &webhook.matcher);
+            let mut matchers = hooks.chain(
+                all.mutating_policies
+                    .iter()
+                    .map(|bound| &bound.policy.matcher),
+            );
+            matchers.any(|matcher| matcher.covers("CREATE", ("", "pods"), ""))
         })
     }
 }
