@@ -229,6 +229,24 @@ mod tests {
         assert_eq!(rules.check(&object(2, "a"), Some(&object(1, "a"))), []);
     }
 
+    /// Users write such rules, and the definitions that releases up to 0.4.0 stored have them.
+    #[test]
+    fn a_rule_without_a_field_path_is_reported_at_the_root() {
+        let schema = json!({
+            "type": "object",
+            "properties": {"spec": {"type": "object", "properties": {"pool": {"type": "string"}}}},
+            "x-kubernetes-validations": [{"rule": "self.spec.pool == oldSelf.spec.pool"}],
+        });
+        let rules = ValidationRules::compile(&schema, "schema")
+            .unwrap()
+            .unwrap();
+        let old = json!({"spec": {"pool": "a"}});
+        // The first violates the rule. For the second, it cannot be evaluated.
+        for new in [json!({"spec": {"pool": "b"}}), json!({"spec": {}})] {
+            assert_eq!(rules.check(&new, Some(&old))[0].field, "<root>");
+        }
+    }
+
     #[test]
     fn invalid_patterns_are_reported_with_their_path() {
         let rule = |pattern: &str| json!([{"rule": format!("self.matches('{pattern}')")}]);

@@ -8,7 +8,6 @@ use objects::body::{BodyMediaType, ParsedBody};
 use objects::keys;
 use objects::managed::field_manager::FieldManager;
 use objects::params::Params;
-use objects::rules::ValidationRules;
 use objects::user::{MASTERS, User};
 use serde_json::{Value, json};
 use store::MemoryStore;
@@ -155,24 +154,6 @@ fn every_rule_on_the_spec_of_a_stoa_kind_has_a_field_path() {
                 );
             }
         }
-    }
-}
-
-/// Users write such rules, and the definitions that releases up to 0.4.0 stored have them.
-#[test]
-fn a_rule_without_a_field_path_is_reported_at_the_root() {
-    let schema = json!({
-        "type": "object",
-        "properties": {"spec": {"type": "object", "properties": {"pool": {"type": "string"}}}},
-        "x-kubernetes-validations": [{"rule": "self.spec.pool == oldSelf.spec.pool"}],
-    });
-    let rules = ValidationRules::compile(&schema, "schema")
-        .unwrap()
-        .unwrap();
-    let old = json!({"spec": {"pool": "a"}});
-    // The first violates the rule. For the second, it cannot be evaluated.
-    for new in [json!({"spec": {"pool": "b"}}), json!({"spec": {}})] {
-        assert_eq!(rules.check(&new, Some(&old))[0].field, "<root>");
     }
 }
 
