@@ -24,10 +24,7 @@ use crate::object::{ApiObject, NamespacedName};
 use crate::ownership::OwnerSelectors;
 use crate::plan::WritePlan;
 use crate::pods;
-use crate::replicas::{self, PodAvailability, PodBatch, nonzero, pending_limit};
-
-/// The type of the condition that reports rejected creations and deletions.
-pub(crate) const REPLICA_FAILURE: &str = "ReplicaFailure";
+use crate::replicas::{self, PodAvailability, PodBatch, REPLICA_FAILURE, nonzero, pending_limit};
 
 /// Creation pauses while more Pods of this age have already ended than the owner has replicas, plus
 /// a few. Pods that their node rejects would otherwise fill the store at the speed of the server.

@@ -26,6 +26,9 @@ use crate::{ownership, pods};
 pub(crate) use backoff::ReplacementBackoff;
 pub(crate) use pod_health::{report_pod_health, set_condition};
 
+/// The type of the condition that reports rejected creations and deletions.
+pub(crate) const REPLICA_FAILURE: &str = "ReplicaFailure";
+
 /// Decides whether Pods are available: ready for at least `minReadySeconds`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PodAvailability {

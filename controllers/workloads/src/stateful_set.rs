@@ -25,9 +25,9 @@ use crate::history::{self, HistoryOwnerSpec, REVISION_LABEL, RevisionHistory};
 use crate::object::{ApiObject, NamespacedName};
 use crate::ownership::OwnerSelectors;
 use crate::plan::WritePlan;
-use crate::replica_set::REPLICA_FAILURE;
 use crate::replicas::{
-    self, PercentRounding, PodAvailability, PodBatch, ReplacementBackoff, nonzero, pending_limit,
+    self, PercentRounding, PodAvailability, PodBatch, REPLICA_FAILURE, ReplacementBackoff, nonzero,
+    pending_limit,
 };
 use crate::{claims, pods};
 

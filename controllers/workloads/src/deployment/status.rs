@@ -11,8 +11,7 @@ use super::DeploymentSync;
 use crate::history::TemplateName;
 use crate::object::ApiObject;
 use crate::plan::WritePlan;
-use crate::replica_set::REPLICA_FAILURE;
-use crate::replicas::{self, nonzero};
+use crate::replicas::{self, REPLICA_FAILURE, nonzero};
 
 const PROGRESSING: &str = "Progressing";
 

@@ -23,8 +23,7 @@ use crate::controller::{BATCH_MAX, SyncContext};
 use crate::object::ApiObject;
 use crate::plan::WritePlan;
 use crate::pods;
-use crate::replica_set::REPLICA_FAILURE;
-use crate::replicas::pending_limit;
+use crate::replicas::{REPLICA_FAILURE, pending_limit};
 
 struct JobSync<'a> {
     job: &'a Job,

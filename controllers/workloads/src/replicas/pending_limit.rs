@@ -9,7 +9,7 @@ use crate::cached_pod::CachedPod;
 use crate::controller::SyncContext;
 use crate::plan::WritePlan;
 use crate::pods;
-use crate::replica_set::REPLICA_FAILURE;
+use crate::replicas::REPLICA_FAILURE;
 
 /// Far above the largest gang, and enough demand for dozens of new hosts.
 pub(crate) const PENDING_MAX: usize = 5_000;
