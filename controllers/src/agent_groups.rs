@@ -318,7 +318,7 @@ impl AgentGroupController {
         let notes = ScalingNotes::new(&views, &plan);
         pass.has_new_notes = std::mem::replace(&mut self.notes, notes) != self.notes;
         drop(views);
-        allocator.ledger.set_removable(removable);
+        allocator.parts().ledger.set_removable(removable);
         self.remove(cache, allocator, &leaving, &mut pass);
         self.remember(requested);
         (self.is_stale, self.timer_ms) = (false, pass.timer_ms);

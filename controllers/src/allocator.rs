@@ -1,122 +1,110 @@
-//! The allocator. It works in rounds: it offers agent resources to external frameworks, and binds
-//! the tasks of built-in frameworks to agents. An offer or binding stays charged until the watch
-//! shows that its tasks are bound to their agent.
+//! The allocator. It works in rounds: it binds the tasks of built-in frameworks to agents, and offers
+//! agent resources to external frameworks. [`Allocator`] passes events to the types that own the state.
 //!
-//! Invariant after every step: on each agent, task charges, offer charges and reservations together
-//! never exceed the agent's capacity, apart from bindings that are not sent before an offer is gone
-//! (`displace.rs`). The simulation's audit verifies this from the objects.
+//! # One task
 //!
-//! Read `round.rs` first, then `pending_bindings.rs` for built-in frameworks, and `lifecycle.rs`
-//! and `launch_check.rs` for external ones.
+//! 1. A pending task of a built-in framework waits in the [`SchedulingQueue`]. It is a *unit*, alone or
+//!    with its gang.
+//! 2. An [`AllocationRound`] serves the framework with the smallest share in [`Accounts`]. It chooses an
+//!    agent that [`AgentAvailability`] has opened, outside what [`SoftHolds`] keeps for other work.
+//! 3. [`PendingBindings`] charges the task at once, so that the next decision sees it, and builds the write.
+//! 4. The watch shows the task as bound. The pending binding ends, and [`Accounts`] charges the task
+//!    itself until it ends. If the write fails for good, the task returns to the queue.
+//!
+//! # One offer
+//!
+//! 1. [`ExternalFrameworks`] enters a framework in the same order, and names the agents worth checking.
+//! 2. The round decides how much to offer. [`OfferTracker`] charges that as a draft, and publishes it as an
+//!    Offer at the end of the round.
+//! 3. The framework accepts. Before that commits, [`LaunchChecker`] applies the placement rules to its
+//!    tasks, and the tracker assumes that they will start.
+//! 4. The watch shows the tasks. The charge passes to them, and the tracker deletes the offer. An offer
+//!    that is declined or expires leaves a decline filter, and [`Demands`] learns from each outcome.
+//!
+//! # One preemption
+//!
+//! 1. A unit fits nowhere. If only idle offers are in a built-in task's way, the round places it anyway,
+//!    and its binding waits until they are rescinded. [`AgentContention`] notices if that keeps happening.
+//! 2. Otherwise the round blocks the unit. The preemptor (`preempt.rs`) runs next, evicts victims, and
+//!    *nominates* their capacity: it holds it for the unit in the ledger.
+//! 3. The victims end, and [`Accounts`] releases their charges, which makes another round due.
+//! 4. That round places the [`ReadyNomination`] before anything else. It becomes a binding or an offer.
+//!
+//! # Invariant
+//!
+//! After every step, on each agent, task charges, offer charges and reservations together never exceed
+//! the agent's capacity, apart from bindings that wait for an offer to be rescinded. The simulation's
+//! audit verifies this from the objects.
 
-mod assumed_launches;
-mod backfill;
-mod binding;
-mod displace;
-mod draft;
-mod dropped;
-
+mod accounts;
+mod agents;
+mod contention;
 mod externals;
-mod filters;
 mod forecast;
-mod gang;
-mod grant;
+mod holds;
 mod launch_check;
-mod lifecycle;
-mod node_ports;
 mod observe;
-mod offer_sizes;
-
+mod offers;
+mod outdated;
 mod pending_bindings;
-
 mod reservations;
-mod retiring;
-mod revocable;
 mod round;
-mod shared;
-mod turn;
-mod unit_offers;
 mod volumes;
-mod write_results;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use manifests::resources::Resources;
-
-pub(crate) use filters::DeclineFilters;
-pub(crate) use forecast::{PlannedStart, StartForecast};
-pub(crate) use launch_check::{CheckedLaunch, LaunchObstacle};
-
-pub(crate) use pending_bindings::PendingBindings;
-
-use self::assumed_launches::AssumedLaunches;
-use self::externals::ExternalOfferState;
+use self::accounts::Accounts;
+use self::agents::AgentAvailability;
+use self::contention::AgentContention;
+use self::externals::ExternalFrameworks;
 use self::forecast::ForecastRecord;
+use self::holds::SoftHolds;
+use self::offers::{OfferContext, OfferTracker};
+use self::round::AllocationRound;
 use crate::demand::Demands;
+use crate::effect::QueuedWrite;
 use crate::fairness::Shares;
-use crate::ledger::{ChargeOwner, ChargeTarget, Ledger, split_by_source};
-use crate::model::{ObjectKey, ObjectName, ReservedParts};
+use crate::ledger::Ledger;
+use crate::model::{CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
-use crate::soft_holds::{DaemonHolds, GuaranteeHolds, StarvationHolds};
-use crate::tracked_offers::{OfferIndex, OfferState, TrackedOffer};
+use crate::preempt::ReadyNomination;
+use crate::queue::SchedulingQueue;
+use crate::soft_holds::StarvationHolds;
+use crate::tracked_offers::OfferIndex;
+
+pub(crate) use forecast::{PlannedStart, StartForecast};
+pub(crate) use launch_check::{CheckedLaunch, LaunchChecker, LaunchObstacle};
+pub(crate) use offers::DeclineFilters;
+pub(crate) use pending_bindings::PendingBindings;
 
 /// The allocator's in-memory state. A new leader rebuilds it from list requests.
 #[derive(Debug, Default)]
 pub struct Allocator {
-    /// Each agent's capacity, charges, reservations and free resources.
-    pub ledger: Ledger,
-    /// The allocation of each framework and pool, and the DRF order.
-    pub shares: Shares,
-    /// The free capacity that is kept for guarantees.
-    guarantee_holds: GuaranteeHolds,
-    /// The capacity that is kept for the daemons of new hosts.
-    daemon_holds: DaemonHolds,
-    /// The capacity that is held for starved tasks.
-    pub(crate) starvation: StarvationHolds,
-    /// All tracked offers, including those of earlier leaders.
-    pub offers: OfferIndex,
-    /// Bindings of built-in frameworks' tasks that the watch has not confirmed yet.
-    pub pending_bindings: PendingBindings,
-    /// The tasks of allowed accepts that the watch has not shown yet.
-    assumed: AssumedLaunches,
-    /// Active decline filters.
-    pub filters: DeclineFilters,
-    /// Frameworks with an external scheduler.
-    pub externals: BTreeSet<ObjectKey>,
-    /// External frameworks that opted in to shared offers.
-    sharers: BTreeSet<ObjectKey>,
-    external_state: ExternalOfferState,
-    /// Frameworks whose offers the server rejected, and when their backoff ends.
-    backoff_until: BTreeMap<ObjectKey, u64>,
-    /// What external frameworks and reservations wait for.
-    pub(crate) demands: Demands,
-    /// Agents that their groups are about to remove. They are closed, like cordoned ones.
-    retiring: BTreeSet<ObjectName>,
-    /// Finished offers whose deletion was rejected, and when to retry it.
-    removal_retries: BTreeMap<ObjectKey, u64>,
-    /// Accepted offers whose tasks have changed since the last step.
-    changed_offers: BTreeSet<ObjectKey>,
-    /// While set, no round runs: until then at most, the offers of an earlier leader are being rescinded.
-    pub(crate) inherited_until_ms: Option<u64>,
-    /// Whether the node ports of Services have changed since the last step.
-    has_stale_node_ports: bool,
-    /// Tasks whose binding failed and that must be requeued.
-    pub to_requeue: Vec<ObjectKey>,
-    /// Set if limits, guarantees or pools changed since the last round, or a charge was released.
-    pub freed: bool,
-    /// The ledger stamp at the end of the last round.
-    last_stamp: u64,
-    /// The cluster's free resources at the end of the last round.
-    free: Resources,
+    accounts: Accounts,
+    agents: AgentAvailability,
+    holds: SoftHolds,
+    pending_bindings: PendingBindings,
+    offers: OfferTracker,
+    externals: ExternalFrameworks,
+    contention: AgentContention,
+    demands: Demands,
     /// Whether another round is needed.
-    pub dirty: bool,
+    dirty: bool,
     /// Set in the copy that a forecast runs. It makes no writes and no offers.
     forecast: Option<ForecastRecord>,
-    offer_name_prefix: String,
-    sequence: u64,
-    offer_timeout_ms: u64,
     /// The time of the current event or step.
     now_ms: u64,
+}
+
+/// The state that the preemptor, the demands and the reconcilers borrow between rounds.
+pub(crate) struct AllocatorParts<'a> {
+    pub ledger: &'a mut Ledger,
+    pub shares: &'a mut Shares,
+    pub starvation: &'a mut StarvationHolds,
+    pub demands: &'a mut Demands,
+    pub offers: &'a mut OfferIndex,
+    pub filters: &'a DeclineFilters,
+    pub pending_bindings: &'a PendingBindings,
 }
 
 impl Allocator {
@@ -126,8 +114,7 @@ impl Allocator {
     pub fn new(epoch: u64, run: u64, offer_timeout_ms: u64) -> Self {
         let offer_name_prefix = format!("offer-{epoch}-{:x}-", run & 0xffff_ffff);
         Self {
-            offer_name_prefix,
-            offer_timeout_ms,
+            offers: OfferTracker::new(offer_name_prefix, offer_timeout_ms),
             ..Self::default()
         }
     }
@@ -135,89 +122,233 @@ impl Allocator {
     /// Sets the time of the changes that follow.
     pub(crate) fn set_time(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
-        self.shares.set_time(now_ms);
+        self.accounts.shares.set_time(now_ms);
     }
 
-    /// Returns the earliest time at which an offer, a decline filter or a backoff expires.
-    #[must_use]
+    /// Runs one round. Returns the writes that bind tasks and create offers, and the indexes of the
+    /// nominations that did not fit.
+    pub(crate) fn run_round(
+        &mut self,
+        cache: &ObjectCache,
+        queue: &mut SchedulingQueue,
+        ready: &[ReadyNomination],
+        now_ms: u64,
+    ) -> (Vec<QueuedWrite>, Vec<usize>) {
+        self.dirty = false;
+        AllocationRound::start(self, cache, queue, now_ms).run(ready)
+    }
+
+    /// Makes a round due.
+    pub(crate) const fn request_round(&mut self) {
+        self.dirty = true;
+    }
+
+    /// Makes a round due that also retries everything that is blocked.
+    pub(crate) const fn mark_freed(&mut self) {
+        self.accounts.mark_freed();
+    }
+
+    /// Checks the timer of the starved units, and returns whether a round is due.
+    pub(crate) fn poll_round_due(&mut self) -> bool {
+        self.dirty |= self.holds.starvation_mut().take_due(self.now_ms);
+        self.dirty || self.accounts.has_freed_capacity()
+    }
+
+    /// Returns the earliest time at which an offer, a filter, a hold or a backoff expires.
     pub fn next_ms(&self) -> Option<u64> {
-        let backoffs = self
-            .backoff_until
-            .values()
-            .chain(self.removal_retries.values());
-        let backoff_end = backoffs.min().copied();
         let times = [
             self.offers.next_ms(),
-            self.filters.next_ms(),
-            self.daemon_holds.next_ms(),
+            self.holds.next_ms(),
             self.pending_bindings.next_ms(),
-            self.starvation.next_ms(),
-            self.external_state.next_ms(),
-            backoff_end,
-            self.inherited_until_ms,
+            self.externals.next_ms(),
+            self.contention.next_ms(),
         ];
         times.into_iter().flatten().min()
     }
 
+    /// Ends the offers, filters and backoffs that have expired.
+    pub(crate) fn expire(&mut self, now_ms: u64) -> Vec<QueuedWrite> {
+        let writes = self.offers.expire(&mut self.demands, now_ms);
+        self.dirty |= self
+            .offers
+            .expire_filters(&mut self.accounts.ledger, now_ms);
+        // An agent that is no longer contended can be offered whole again.
+        for agent in self.contention.expire(now_ms) {
+            self.accounts.ledger.mark_changed(&agent);
+        }
+        self.dirty |= self.externals.expire(&mut self.accounts, now_ms);
+        writes
+    }
+
+    /// Rescinds these offers.
+    pub(crate) fn rescind_all(&mut self, unwanted: Vec<ObjectKey>) -> Vec<QueuedWrite> {
+        self.offers
+            .rescind_all(&mut self.demands, unwanted, self.now_ms)
+    }
+
+    /// Rescinds the offers that are for more tasks than the `maxRunning` of the pool now allows.
+    pub(crate) fn rescind_beyond_cap(&mut self, pool: &str) -> Vec<QueuedWrite> {
+        self.rescind_all(self.offers.beyond_cap(self.shares(), pool))
+    }
+
+    /// Recomputes the charges of accepted offers, and deletes those that have settled.
+    pub(crate) fn recharge_changed(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
+        let (offers, mut context) = self.offers_with_context(cache);
+        offers.recharge_changed(&mut context)
+    }
+
+    /// Returns the writes of the conflicted and deferred bindings that are due.
+    pub(crate) fn resend_bindings(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
+        self.pending_bindings.resend_due(
+            &mut self.accounts,
+            cache,
+            self.offers.index(),
+            self.now_ms,
+        )
+    }
+
+    /// Returns the tasks whose binding or launch has failed.
+    pub(crate) fn take_requeued(&mut self) -> Vec<ObjectKey> {
+        self.accounts.take_requeued()
+    }
+
     /// Releases what was kept for the daemons that have been placed.
     pub(crate) fn update_daemon_holds(&mut self, cache: &ObjectCache) {
-        let binding = |agent: &str| self.pending_bindings.tasks_on(agent).cloned().collect();
-        self.daemon_holds
-            .update(cache, &mut self.ledger, binding, self.now_ms);
+        self.holds.update_daemons(
+            cache,
+            &mut self.accounts.ledger,
+            &self.pending_bindings,
+            self.now_ms,
+        );
+    }
+
+    /// Applies the changed node ports of Services, and rescinds the offers of those ports.
+    pub(crate) fn sync_node_ports(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
+        let outdated =
+            self.agents
+                .sync_node_ports(cache, &mut self.accounts.ledger, self.offers.index());
+        self.rescind_all(outdated)
+    }
+
+    /// Closes the agents that their groups are about to remove, and rescinds their offers.
+    pub(crate) fn set_retiring(
+        &mut self,
+        cache: &ObjectCache,
+        agents: BTreeSet<ObjectName>,
+    ) -> Vec<QueuedWrite> {
+        let outdated = self.agents.set_retiring(
+            cache,
+            &mut self.accounts.ledger,
+            self.offers.index(),
+            agents,
+        );
+        self.rescind_all(outdated)
+    }
+
+    /// Delays a new leader's first round until the offers of the previous one are rescinded.
+    pub(crate) const fn await_inherited_offers(&mut self) {
+        self.offers.await_inherited_offers(self.now_ms);
+    }
+
+    const fn offers_with_context<'a>(
+        &'a mut self,
+        cache: &'a ObjectCache,
+    ) -> (&'a mut OfferTracker, OfferContext<'a>) {
+        let context = OfferContext {
+            cache,
+            accounts: &mut self.accounts,
+            demands: &mut self.demands,
+            bindings: &mut self.pending_bindings,
+            now_ms: self.now_ms,
+        };
+        (&mut self.offers, context)
+    }
+}
+
+/// Access for the other controllers.
+impl Allocator {
+    /// Returns each agent's capacity, charges, reservations and free resources.
+    pub const fn ledger(&self) -> &Ledger {
+        &self.accounts.ledger
+    }
+
+    /// Returns the allocation of each framework and pool.
+    pub const fn shares(&self) -> &Shares {
+        &self.accounts.shares
+    }
+
+    /// Returns all tracked offers.
+    pub const fn offers(&self) -> &OfferIndex {
+        self.offers.index()
+    }
+
+    /// Returns the bindings that the watch has not confirmed yet.
+    pub const fn pending_bindings(&self) -> &PendingBindings {
+        &self.pending_bindings
+    }
+
+    /// Returns the holds of starved units.
+    pub(crate) const fn starvation(&self) -> &StarvationHolds {
+        self.holds.starvation()
+    }
+
+    /// Returns what external frameworks and reservations wait for.
+    pub(crate) const fn demands(&self) -> &Demands {
+        &self.demands
+    }
+
+    /// Returns the frameworks with an external scheduler.
+    pub(crate) const fn externals(&self) -> &BTreeSet<ObjectKey> {
+        self.externals.frameworks()
+    }
+
+    /// Returns the shares, to configure them.
+    pub const fn shares_mut(&mut self) -> &mut Shares {
+        &mut self.accounts.shares
+    }
+
+    /// Returns the demands, to update them.
+    pub(crate) const fn demands_mut(&mut self) -> &mut Demands {
+        &mut self.demands
+    }
+
+    /// Borrows several parts at once.
+    pub(crate) const fn parts(&mut self) -> AllocatorParts<'_> {
+        let (offers, filters) = self.offers.parts();
+        AllocatorParts {
+            ledger: &mut self.accounts.ledger,
+            shares: &mut self.accounts.shares,
+            starvation: self.holds.starvation_mut(),
+            demands: &mut self.demands,
+            offers,
+            filters,
+            pending_bindings: &self.pending_bindings,
+        }
     }
 
     /// Whether capacity may have been freed since the last round.
-    #[must_use]
     pub(crate) fn has_freed_capacity(&self) -> bool {
-        self.freed || self.last_stamp < self.ledger.stamp()
+        self.accounts.has_freed_capacity()
     }
 
-    fn charge(
-        &mut self,
-        target: &ChargeTarget,
-        reserved: &ReservedParts,
-        owner: &ChargeOwner,
-        amount: &Resources,
-    ) {
-        split_by_source(amount, (reserved, &target.source), |source, part| {
-            self.ledger.charge(&target.agent, owner, source, part);
-        });
-        self.shares.add(target, amount);
+    /// Whether rounds wait for the offers of an earlier leader to be rescinded.
+    pub(crate) const fn awaits_inherited_offers(&self) -> bool {
+        self.offers.awaits_inherited_offers()
     }
 
-    fn release(
-        &mut self,
-        target: &ChargeTarget,
-        reserved: &ReservedParts,
-        owner: &ChargeOwner,
-        amount: &Resources,
-    ) {
-        split_by_source(amount, (reserved, &target.source), |source, part| {
-            self.ledger.release(&target.agent, owner, source, part);
-        });
-        self.shares.sub(target, amount);
-
-        self.freed = true;
+    /// Whether an accept of the task may commit.
+    pub(crate) fn is_assumed(&self, task: &CachedTask) -> bool {
+        self.offers.is_assumed(task)
     }
 
-    /// Sets an offer's charge to `due`, replacing the previous charge.
-    fn charge_offer(&mut self, key: &ObjectKey, due: &Resources) {
-        let Some(entry) = self.offers.get_mut(key).filter(|e| e.charged != *due) else {
-            return;
-        };
-        let before = std::mem::replace(&mut entry.charged, due.clone());
-        let reserved = entry.reserved.clone();
-        let reserved_before = std::mem::replace(&mut entry.charged_reserved, reserved.clone());
-        let target = entry.target.clone();
-        let owner = ChargeOwner::Offer(key.clone());
-        let freed = self.freed || !due.contains(&before);
-        // Most offers are charged once and released once, in full.
-        if !before.is_zero() {
-            self.release(&target, &reserved_before, &owner, &before);
-        }
-        if !due.is_zero() {
-            self.charge(&target, &reserved, &owner, due);
-        }
-        self.freed = freed;
+    /// Whether the agent is closed because its group is about to remove it.
+    pub(crate) fn is_retiring(&self, agent: &str) -> bool {
+        self.agents.is_retiring(agent)
+    }
+
+    /// Whether a task that does not fit may have a shorter one in its class that does.
+    #[must_use]
+    pub(crate) fn allows_backfill(&self) -> bool {
+        self.ledger().has_bookings() || !self.starvation().units().is_empty()
     }
 }

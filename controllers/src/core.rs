@@ -158,10 +158,10 @@ impl ControllerCore {
 
     /// Requeues tasks whose binding failed.
     fn requeue_unbound(&mut self, now_ms: u64) {
-        for task in std::mem::take(&mut self.allocator.to_requeue) {
+        for task in self.allocator.take_requeued() {
             self.queue
                 .requeue(&self.cache, &task, now_ms, now_ms + BIND_RETRY_MS);
-            self.allocator.dirty = true;
+            self.allocator.request_round();
         }
     }
 
@@ -182,7 +182,7 @@ impl ControllerCore {
         let writes = self.allocator.sync_node_ports(&self.cache);
         self.push(writes);
         if !std::mem::replace(&mut self.synced, true) {
-            self.allocator.freed = true;
+            self.allocator.mark_freed();
             self.allocator.await_inherited_offers();
             self.spending.load(&self.cache, now_ms);
             self.agent_groups.idle_since_ms = self.recovery.load(&mut self.cache, now_ms);
@@ -200,7 +200,7 @@ impl ControllerCore {
         let wake_ms = [
             step.wake_ms,
             self.wake_ms(),
-            self.allocator.demands.next_ms(now_ms),
+            self.allocator.demands().next_ms(now_ms),
             self.next_round_ms(now_ms),
         ];
         step.wake_ms = wake_ms.into_iter().flatten().min();
@@ -250,7 +250,9 @@ impl ControllerCore {
             .into_iter()
             .flat_map(Explainer::take_owner_explanations)
         {
-            self.allocator.demands.set_explanation(&owner, &explanation);
+            self.allocator
+                .demands_mut()
+                .set_explanation(&owner, &explanation);
         }
     }
 
@@ -258,7 +260,7 @@ impl ControllerCore {
     /// bindings or offers are queued for writing. Work that arrives meanwhile joins the next round.
     fn may_place(&self) -> bool {
         let is_free = |lane| self.outbox.has_capacity(lane);
-        self.allocator.inherited_until_ms.is_none()
+        !self.allocator.awaits_inherited_offers()
             && !self.restore_gate.is_closed()
             && is_free(WriteLane::Offer)
             && is_free(WriteLane::Bind)
@@ -267,19 +269,20 @@ impl ControllerCore {
     /// Runs every reconciler and queues its writes.
     fn run_reconcilers(&mut self, now_ms: u64) -> StepOutput {
         let mut step = StepOutput::default();
-        let changed = self.allocator.demands.take_changed();
+        let changed = self.allocator.demands_mut().take_changed();
         for (index, reconciler) in self.reconcilers.iter_mut().enumerate() {
             for owner in &changed {
                 reconciler.observe_demand(owner, &self.cache);
             }
+            let parts = self.allocator.parts();
             let cluster = ReconcileContext {
                 cache: &self.cache,
-                ledger: &mut self.allocator.ledger,
-                shares: &self.allocator.shares,
-                offers: &self.allocator.offers,
-                filters: &self.allocator.filters,
-                demands: &self.allocator.demands,
-                pending_bindings: &self.allocator.pending_bindings,
+                ledger: parts.ledger,
+                shares: parts.shares,
+                offers: parts.offers,
+                filters: parts.filters,
+                demands: parts.demands,
+                pending_bindings: parts.pending_bindings,
                 queue: &self.queue,
                 spending: &self.spending,
             };

@@ -3,7 +3,7 @@
 //! A framework's pending tasks are in the scheduling queue themselves (`pending.rs`). Every other task that
 //! one of them wants is a *placeholder* there. Capacity is held, reclaimed and explained for both by the code
 //! that does so for built-in tasks. One that fits gets an offer, or a hold that its reservation then takes
-//! (`allocator/unit_offers.rs`).
+//! (`allocator/round/unit_offers.rs`).
 //!
 //! `infer.rs` decides what a framework wants, from its spec and its `history.rs`. `reservation.rs`
 //! does so for a reservation.

@@ -7,7 +7,7 @@
 //! Every write is fenced by the current leader's epoch, and the next leader can rebuild all
 //! in-memory state from list requests.
 //!
-//! Start reading at `core.rs`, then `reconcile.rs`, `allocator/round.rs`, `tracked_offers.rs`,
+//! Start reading at `core.rs`, then `reconcile.rs`, `allocator.rs`, `tracked_offers.rs`,
 //! `placement.rs`. `docs/develop/adding-a-kind.md` shows how to add a controller for a new kind.
 //! Everything outside `edge/` is pure: it takes events and `now`, and returns effects.
 //!

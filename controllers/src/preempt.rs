@@ -60,7 +60,7 @@ const GUESSES_MAX: usize = 6;
 /// A nomination whose victims have terminated, so that the pending scheduling unit can now be
 /// placed.
 #[derive(Clone, Debug)]
-pub struct ReadyNomination {
+pub(crate) struct ReadyNomination {
     /// The framework of the pending unit.
     pub framework: ObjectKey,
     /// The pool that will be charged.

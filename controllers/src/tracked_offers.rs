@@ -1,4 +1,4 @@
-//! The allocator's record of its offers. `allocator.rs` makes and ends them. Preemption and the demands
+//! The allocator's record of its offers. `allocator/offers.rs` makes and ends them. Preemption and the demands
 //! of frameworks only read them.
 
 mod entry;

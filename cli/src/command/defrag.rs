@@ -55,8 +55,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             }
         }
     }
-    let ledger = &core.allocator.ledger;
-    let shares = &core.allocator.shares;
+    let ledger = core.allocator.ledger();
+    let shares = core.allocator.shares();
     let search = DefragSearch::new(&core.cache, ledger, shares, true, now_ms);
     let plans: Vec<DefragPlan> = search.plans().collect();
     output::line(&format_plans(&plans))
@@ -164,8 +164,8 @@ mod tests {
             simulation.execute(command).unwrap();
         }
         let core = &simulation.core;
-        let ledger = &core.allocator.ledger;
-        let shares = &core.allocator.shares;
+        let ledger = core.allocator.ledger();
+        let shares = core.allocator.shares();
         let now_ms = simulation.now_ms();
         let plans = |all| {
             let search = DefragSearch::new(&core.cache, ledger, shares, all, now_ms);

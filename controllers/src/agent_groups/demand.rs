@@ -143,8 +143,8 @@ fn alternatives(
 ) -> Vec<SchedulingUnit> {
     let is_wanted = |unit: &SchedulingUnit| {
         !allocator
-            .demands
-            .has_declined(cache, &allocator.ledger, unit)
+            .demands()
+            .has_declined(cache, allocator.ledger(), unit)
     };
     let Some(task) = unit.tasks.first().filter(|task| task.is_placeholder()) else {
         return Vec::from_iter(Some(unit).filter(is_wanted));
@@ -165,7 +165,7 @@ fn reservation_class<'a>(
 ) -> WaitingClass<'a> {
     let owner: ObjectKey = reservation_owner(&reservation.key);
     let hold = reservation_hold(&owner);
-    let held = allocator.ledger.iter().filter(|(agent, account)| {
+    let held = allocator.ledger().iter().filter(|(agent, account)| {
         account.holds().contains_key(&hold) && !reservation.is_on(agent)
     });
     let booked = reservation.booked_agents();

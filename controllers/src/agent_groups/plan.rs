@@ -131,7 +131,7 @@ impl<'a> CapacityPlanner<'a> {
         let mut templates: Vec<_> = groups
             .map(|(at, group)| {
                 let slot = PlanSlot::expected(
-                    &allocator.ledger,
+                    allocator.ledger(),
                     template::new_agent(cache, group),
                     SlotOrigin::New(at),
                 );
@@ -162,7 +162,7 @@ impl<'a> CapacityPlanner<'a> {
             planned: BTreeMap::new(),
             planned_tasks: BTreeMap::new(),
             released: BTreeMap::new(),
-            free: allocator.ledger.free().clone(),
+            free: allocator.ledger().free().clone(),
             plan: CapacityPlan {
                 groups: vec![GroupOutcome::default(); views.len()],
                 ..CapacityPlan::default()
@@ -217,7 +217,7 @@ impl<'a> CapacityPlanner<'a> {
             .extend(needed.map(|slot| slot.agent.name.clone()));
         // A starved gang keeps its hold on an empty agent. If that were stopped, another would be
         // started for the tasks behind the gang, and would be held in turn.
-        let starved = self.allocator.starvation.units().iter();
+        let starved = self.allocator.starvation().units().iter();
         let held = starved.flat_map(|unit| &unit.agents);
         self.plan.needed.extend(held.cloned());
         self.plan
@@ -227,7 +227,7 @@ impl<'a> CapacityPlanner<'a> {
     fn add_existing_agents(&mut self, displaced: &[SchedulingUnit], replicas: &[&Arc<CachedTask>]) {
         let cache = self.cache;
         let allocator = self.allocator;
-        let ledger = &self.allocator.ledger;
+        let ledger = self.allocator.ledger();
         let mut stopping: BTreeMap<&ObjectName, Vec<&CachedTask>> = BTreeMap::new();
         let displaced = displaced.iter().flat_map(|unit| &unit.tasks);
         // Their successors exist already, and may be unable to run beside them.
@@ -314,7 +314,8 @@ impl<'a> CapacityPlanner<'a> {
     /// Plans the unit in the first of its framework's pools in which that is possible.
     fn plan_unit(&mut self, unit: &SchedulingUnit, progress: &mut ClassProgress) -> bool {
         let cache = self.cache;
-        let Allocator { ledger, shares, .. } = self.allocator;
+        let ledger = self.allocator.ledger();
+        let shares = self.allocator.shares();
         let framework = unit
             .tasks
             .first()

@@ -49,7 +49,7 @@ impl LeavingAgent<'_> {
     /// Whether the agent, which is closed, may be deleted now.
     pub(super) fn may_delete(&self, allocator: &Allocator) -> bool {
         let is_gone = self.agent.has_ended() || self.cause == RemovalCause::Lost;
-        let mut offers = allocator.offers.on_agent(&self.agent.name);
+        let mut offers = allocator.offers().on_agent(&self.agent.name);
         self.cause != RemovalCause::Stopping
             && (is_gone || !self.has_work && offers.next().is_none())
     }
@@ -123,7 +123,7 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
             .attachments
             .iter()
             .map(|attachment| attachment.object.spec.node_name.as_str());
-        let bound = allocator.pending_bindings.agents().map(|agent| &**agent);
+        let bound = allocator.pending_bindings().agents().map(|agent| &**agent);
         Self {
             with_volumes: volumes.map(|spec| spec.agent.as_str()).collect(),
             occupied: attached.chain(bound).collect(),
@@ -207,7 +207,7 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
             .iter()
             .filter(|(_, stage)| matches!(stage, MemberStage::Starting | MemberStage::Registered));
         let staying = staying.map(|(agent, _)| {
-            let mut holds = self.allocator.ledger.account(&agent.name).holds().keys();
+            let mut holds = self.allocator.ledger().account(&agent.name).holds().keys();
             let may_go = !self.has_data(agent) && holds.all(|key| key.namespace.is_empty());
             (may_go, agent.meta.created_ms, &agent.name)
         });
@@ -231,7 +231,7 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
     /// a waiting task holds. If it is unreachable, only stopping its host ends the tasks that should stop.
     fn has_work(&self, agent: &CachedAgent) -> bool {
         let is_lost = agent.phase == AgentPhase::Unreachable;
-        let account = self.allocator.ledger.account(&agent.name);
+        let account = self.allocator.ledger().account(&agent.name);
         let mut holds = account.holds().iter();
         self.has_data(agent)
             || !is_lost && !account.bookings().is_empty()
@@ -262,7 +262,12 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
         let idle_ms = view
             .group
             .map_or(0, |group| group.object.spec.idle_after().ms());
-        let is_offered = self.allocator.offers.on_agent(&agent.name).next().is_some();
+        let is_offered = self
+            .allocator
+            .offers()
+            .on_agent(&agent.name)
+            .next()
+            .is_some();
         let offered_ms = if is_offered {
             agent.since_ms + FIRST_OFFER_MS
         } else {
@@ -278,7 +283,8 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
     /// Whether the other agents cover all guarantees, and have free what is not lent. If so, the agent
     /// counts as removed.
     fn leaves_guarantees(&mut self, agent: &CachedAgent) -> bool {
-        let Allocator { ledger, shares, .. } = self.allocator;
+        let ledger = self.allocator.ledger();
+        let shares = self.allocator.shares();
         if !agent.taints.is_empty()
             || !ledger.account(&agent.name).is_open()
             || !shares.has_unmet_guarantees()

@@ -40,9 +40,9 @@ impl<'a> PlanSlot<'a> {
         agent: &'a CachedAgent,
         stopping: &[&CachedTask],
     ) -> Self {
-        let mut account = Cow::Borrowed(allocator.ledger.account(&agent.name));
+        let mut account = Cow::Borrowed(allocator.ledger().account(&agent.name));
         for offer in allocator
-            .offers
+            .offers()
             .on_agent(&agent.name)
             .filter(|offer| offer.may_be_accepted())
         {

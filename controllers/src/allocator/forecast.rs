@@ -83,8 +83,8 @@ impl StartForecast {
             return None;
         }
         let mut forecast = Self {
-            allocator: allocator.copy_for_forecast(),
-            front: QueueFront::of(queue, cache, &allocator.shares, now_ms),
+            allocator: copy_for_forecast(allocator),
+            front: QueueFront::of(queue, cache, allocator.shares(), now_ms),
             event_count: events.len(),
             events,
             began_ms: now_ms,
@@ -110,7 +110,8 @@ impl StartForecast {
             let now_ms = self.allocator.now_ms;
             self.work += 1;
             if let Some(due) = self.events.first_entry().filter(|it| it.key().0 <= now_ms) {
-                self.allocator.apply_event(cache, &due.remove());
+                let event = due.remove();
+                self.apply_event(cache, &event);
                 continue;
             }
             let has_placed = self.run_round(cache);
@@ -126,11 +127,11 @@ impl StartForecast {
     fn run_round(&mut self, cache: &ObjectCache) -> bool {
         let now_ms = self.allocator.now_ms;
         self.front.queue.unpark_due(cache, now_ms);
-        self.allocator.starvation.work = 0;
+        self.allocator.holds.starvation_mut().work = 0;
         self.allocator
             .run_round(cache, &mut self.front.queue, &[], now_ms);
-        self.work += self.front.task_count() + self.allocator.starvation.work;
-        let placed = std::mem::take(&mut self.allocator.forecast_record().placed);
+        self.work += self.front.task_count() + self.allocator.starvation().work;
+        let placed = std::mem::take(&mut self.forecast_record().placed);
         for task in &placed {
             // What fits at once waits for something that the copy lacks, such as a scheduler.
             let planned = self
@@ -147,7 +148,7 @@ impl StartForecast {
         if has_placed {
             return Some(now_ms);
         }
-        let plan_ms = self.allocator.starvation.next_ms().unwrap_or(u64::MAX);
+        let plan_ms = self.allocator.starvation().next_ms().unwrap_or(u64::MAX);
         let step_ms = if self.work > WORK_MAX / 2 {
             (now_ms - self.began_ms) / COARSE_STEP_DIVISOR
         } else {
@@ -157,13 +158,60 @@ impl StartForecast {
         (next_ms - self.began_ms <= HORIZON_MS).then_some(next_ms)
     }
 
+    fn forecast_record(&mut self) -> &mut ForecastRecord {
+        self.allocator.forecast.get_or_insert_default()
+    }
+
+    fn apply_event(&mut self, cache: &ObjectCache, event: &ForecastEvent) {
+        let allocator = &mut self.allocator;
+        allocator.mark_freed();
+        match event {
+            ForecastEvent::TaskEnds(task) => {
+                let old = Some(Arc::clone(task));
+                allocator.observe_task(cache, &ObjectDelta { old, new: None });
+                allocator.holds.starvation_mut().on_ended(&task.key);
+                self.forecast_record().superseded.insert(task.key.clone());
+            }
+            ForecastEvent::BindingEnds(task) => {
+                if let Some(binding) = allocator
+                    .pending_bindings
+                    .forget(&mut allocator.accounts, task)
+                {
+                    allocator
+                        .accounts
+                        .ledger
+                        .record_task_end(&binding.target.agent, &binding.amount);
+                }
+                allocator.holds.starvation_mut().on_ended(task);
+            }
+            ForecastEvent::ReservationStarts(reservation) => {
+                for agent in reservation.booked_agents().map(ObjectName::from) {
+                    let held = cache.hold_on(reservation, &agent);
+                    allocator
+                        .accounts
+                        .ledger
+                        .set_booking(&agent, &reservation.key, None);
+                    allocator
+                        .accounts
+                        .ledger
+                        .set_hold(&agent, &reservation.key, Some(held));
+                }
+            }
+            ForecastEvent::ReservationEnds(reservation) => {
+                for agent in reservation.all_agents().map(ObjectName::from) {
+                    allocator
+                        .accounts
+                        .ledger
+                        .set_hold(&agent, &reservation.key, None);
+                }
+            }
+        }
+    }
+
     /// Schedules the end of a task that has a pending binding.
     fn start_run(&mut self, cache: &ObjectCache, task: &ObjectKey) -> Option<PlannedStart> {
         let start_ms = self.allocator.now_ms;
-        self.allocator
-            .forecast_record()
-            .superseded
-            .insert(task.clone());
+        self.forecast_record().superseded.insert(task.clone());
         let binding = self.allocator.pending_bindings.get(task)?;
         let end_ms = binding.expected_run(cache, task, start_ms)?.end.known_ms();
         if let Some(end_ms) = end_ms {
@@ -198,62 +246,23 @@ fn known_events(cache: &ObjectCache, now_ms: u64) -> BTreeMap<(u64, usize), Fore
         .collect()
 }
 
-impl Allocator {
-    /// Returns a copy of what placement reads, in which offered resources are free.
-    fn copy_for_forecast(&self) -> Self {
-        let mut copy = Self {
-            ledger: self.ledger.copy(),
-            shares: self.shares.clone(),
-            guarantee_holds: self.guarantee_holds.clone(),
-            starvation: self.starvation.clone(),
-            pending_bindings: self.pending_bindings.clone(),
-            forecast: Some(ForecastRecord::default()),
-            ..Self::default()
-        };
-        for offer in self.offers.iter().filter(|it| !it.charged.is_zero()) {
-            let owner = ChargeOwner::Offer(offer.key.clone());
-            copy.release(
-                &offer.target,
-                &offer.charged_reserved,
-                &owner,
-                &offer.charged,
-            );
-        }
-        copy
+/// Returns a copy of what placement reads, in which offered resources are free.
+fn copy_for_forecast(allocator: &Allocator) -> Allocator {
+    let mut copy = Allocator {
+        accounts: allocator.accounts.copy(),
+        holds: allocator.holds.copy(),
+        pending_bindings: allocator.pending_bindings.clone(),
+        forecast: Some(ForecastRecord::default()),
+        ..Allocator::default()
+    };
+    for offer in allocator.offers().iter().filter(|it| !it.charged.is_zero()) {
+        let owner = ChargeOwner::Offer(offer.key.clone());
+        copy.accounts.release(
+            &offer.target,
+            &offer.charged_reserved,
+            &owner,
+            &offer.charged,
+        );
     }
-
-    fn forecast_record(&mut self) -> &mut ForecastRecord {
-        self.forecast.get_or_insert_default()
-    }
-
-    fn apply_event(&mut self, cache: &ObjectCache, event: &ForecastEvent) {
-        self.freed = true;
-        match event {
-            ForecastEvent::TaskEnds(task) => {
-                let old = Some(Arc::clone(task));
-                self.observe_task(cache, &ObjectDelta { old, new: None });
-                self.starvation.on_ended(&task.key);
-                self.forecast_record().superseded.insert(task.key.clone());
-            }
-            ForecastEvent::BindingEnds(task) => {
-                if let Some(binding) = self.forget_binding(task) {
-                    self.ledger
-                        .record_task_end(&binding.target.agent, &binding.amount);
-                }
-                self.starvation.on_ended(task);
-            }
-            ForecastEvent::ReservationStarts(reservation) => {
-                for agent in reservation.booked_agents().map(ObjectName::from) {
-                    let held = cache.hold_on(reservation, &agent);
-                    self.ledger.set_booking(&agent, &reservation.key, None);
-                    self.ledger.set_hold(&agent, &reservation.key, Some(held));
-                }
-            }
-            ForecastEvent::ReservationEnds(reservation) => {
-                for agent in reservation.all_agents().map(ObjectName::from) {
-                    self.ledger.set_hold(&agent, &reservation.key, None);
-                }
-            }
-        }
-    }
+    copy
 }

@@ -9,8 +9,10 @@ use manifests::lifecycle::TaskState;
 use manifests::resources::{Ranges, ResourceShortfall, Resources};
 
 use super::Allocator;
-use super::assumed_launches::AssumedLaunch;
-use crate::effect::QueuedWrite;
+use super::accounts::Accounts;
+use super::externals::ExternalFrameworks;
+use super::offers::{AssumedLaunch, OfferTracker};
+use super::pending_bindings::PendingBindings;
 use crate::ledger::AgentAccount;
 use crate::model::{CachedAgent, CachedPool, CachedTask, ObjectKey};
 use crate::object_cache::{ObjectCache, meets_price};
@@ -19,10 +21,8 @@ use crate::placement::{
 };
 use crate::preempt::nomination_hold;
 use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit, TaskClass};
-use crate::tracked_offers::TrackedOffer;
-
-/// How long an allowed accept has to commit. Its offer is then rescinded, which settles the outcome.
-const COMMIT_TIMEOUT_MS: u64 = 10_000;
+use crate::soft_holds::StarvationHolds;
+use crate::tracked_offers::{OfferIndex, TrackedOffer};
 
 /// How often the tasks that an affinity refuses are checked, so that a long chain of them cannot stall the allocator.
 const PASSES_MAX: usize = 16;
@@ -63,6 +63,63 @@ fn yields_ports(offer: &TrackedOffer) -> bool {
 }
 
 impl CheckedLaunch {
+    /// Starts the check of an accept of these offers, which leave `resources` for its tasks.
+    ///
+    /// # Errors
+    /// The index of an offer that has ended, or is being rescinded.
+    pub(crate) fn start(
+        index: &OfferIndex,
+        cache: &ObjectCache,
+        keys: Vec<ObjectKey>,
+        resources: Resources,
+    ) -> Result<Self, usize> {
+        let offers = keys.iter().enumerate().map(|(at, key)| {
+            let offer = index.get(key);
+            offer
+                .filter(|it| it.may_be_accepted() && !it.is_withdrawn())
+                .ok_or(at)
+        });
+        let offers: Vec<&TrackedOffer> = offers.collect::<Result<_, _>>()?;
+        let place = offers.first().and_then(|it| {
+            cache
+                .agents
+                .get(&it.target.agent)
+                .zip(cache.pools.get(&it.pool))
+        });
+        let (agent, pool) = place.ok_or(0_usize)?;
+        let held = offers.iter().filter_map(|it| it.held.as_deref());
+        let awaited = offers.iter().filter(|it| !it.fitting.is_empty());
+        let others = index
+            .on_agent(&agent.name)
+            .filter(|it| yields_ports(it) && !keys.contains(&it.key));
+        let other_ports = others.fold(Ranges::default(), |all, it| all.union(it.charged.ports()));
+        Ok(Self {
+            agent: Arc::clone(agent),
+            pool: Arc::clone(pool),
+            needed_ms: held.clone().map(|(_, at_ms)| *at_ms).min(),
+            freed_for_priority: awaited.filter_map(|it| it.freed_for_priority).min(),
+            capacity: OfferedCapacity {
+                offers: keys,
+                left: resources,
+                other_ports,
+                held: held.fold(Resources::default(), |sum, (part, _)| {
+                    sum.saturating_add(part)
+                }),
+            },
+            tasks: Vec::new(),
+        })
+    }
+
+    /// Returns the other offers whose ports the tasks of an allowed accept take.
+    pub(crate) fn offers_losing_ports(&self, offers: &OfferIndex) -> Vec<ObjectKey> {
+        let outdated = offers.on_agent(&self.agent.name).filter(|offer| {
+            let mut taken = self.tasks.iter().map(|(_, ports)| ports);
+            taken.any(|ports| !ports.intersection(offer.charged.ports()).is_empty())
+                && yields_ports(offer)
+        });
+        outdated.map(|offer| offer.key.clone()).collect()
+    }
+
     /// Adds the missing amounts to a lack of resources.
     pub(crate) fn obstacle(
         &self,
@@ -81,53 +138,34 @@ impl CheckedLaunch {
     }
 }
 
-impl Allocator {
-    /// Starts the check of an accept of these offers, which leave `resources` for its tasks.
-    ///
-    /// # Errors
-    /// The index of an offer that has ended, or is being rescinded.
-    pub(crate) fn start_launch(
-        &self,
-        cache: &ObjectCache,
-        keys: Vec<ObjectKey>,
-        resources: Resources,
-    ) -> Result<CheckedLaunch, usize> {
-        let offers = keys.iter().enumerate().map(|(at, key)| {
-            let offer = self.offers.get(key);
-            offer
-                .filter(|it| it.may_be_accepted() && !it.is_withdrawn())
-                .ok_or(at)
-        });
-        let offers: Vec<&TrackedOffer> = offers.collect::<Result<_, _>>()?;
-        let place = offers.first().and_then(|it| {
-            cache
-                .agents
-                .get(&it.target.agent)
-                .zip(cache.pools.get(&it.pool))
-        });
-        let (agent, pool) = place.ok_or(0_usize)?;
-        let held = offers.iter().filter_map(|it| it.held.as_deref());
-        let awaited = offers.iter().filter(|it| !it.fitting.is_empty());
-        let others = self
-            .offers
-            .on_agent(&agent.name)
-            .filter(|it| yields_ports(it) && !keys.contains(&it.key));
-        let other_ports = others.fold(Ranges::default(), |all, it| all.union(it.charged.ports()));
-        Ok(CheckedLaunch {
-            agent: Arc::clone(agent),
-            pool: Arc::clone(pool),
-            needed_ms: held.clone().map(|(_, at_ms)| *at_ms).min(),
-            freed_for_priority: awaited.filter_map(|it| it.freed_for_priority).min(),
-            capacity: OfferedCapacity {
-                offers: keys,
-                left: resources,
-                other_ports,
-                held: held.fold(Resources::default(), |sum, (part, _)| {
-                    sum.saturating_add(part)
-                }),
-            },
-            tasks: Vec::new(),
-        })
+/// Checks the tasks of one request. Each task that passes is assumed, so that the later ones see it.
+pub(crate) struct LaunchChecker<'a> {
+    cache: &'a ObjectCache,
+    queue: &'a SchedulingQueue,
+    accounts: &'a mut Accounts,
+    offers: &'a mut OfferTracker,
+    externals: &'a mut ExternalFrameworks,
+    pending_bindings: &'a PendingBindings,
+    starvation: &'a StarvationHolds,
+    now_ms: u64,
+}
+
+impl<'a> LaunchChecker<'a> {
+    pub(crate) const fn new(
+        allocator: &'a mut Allocator,
+        cache: &'a ObjectCache,
+        queue: &'a SchedulingQueue,
+    ) -> Self {
+        Self {
+            cache,
+            queue,
+            accounts: &mut allocator.accounts,
+            offers: &mut allocator.offers,
+            externals: &mut allocator.externals,
+            pending_bindings: &allocator.pending_bindings,
+            starvation: allocator.holds.starvation(),
+            now_ms: allocator.now_ms,
+        }
     }
 
     /// Returns the terms of the runs that have a price or use held capacity, by uid. Unless this is a dry
@@ -137,26 +175,30 @@ impl Allocator {
     /// The refused tasks. They take nothing from the others.
     pub(crate) fn check_launches(
         &mut self,
-        state: (&ObjectCache, &SchedulingQueue),
+
         launches: &mut [CheckedLaunch],
         dry_run: bool,
     ) -> Result<BTreeMap<String, RunTerms>, BTreeMap<LaunchIndex, LaunchObstacle>> {
         let offers = launches.iter().flat_map(|it| &it.capacity.offers);
         let offers: Vec<ObjectKey> = offers.cloned().collect();
         // Only one accept of an offer can commit, so earlier ones are not in the way of this one.
-        let earlier = Vec::from_iter(offers.iter().flat_map(|key| self.take_launches(key)));
+        let earlier = Vec::from_iter(
+            offers
+                .iter()
+                .flat_map(|key| self.offers.take_launches(self.accounts, key)),
+        );
         let mut terms = BTreeMap::new();
-        let refused = self.assume_all(state, launches, &mut terms);
+        let refused = self.assume_all(launches, &mut terms);
         for key in &offers {
             if refused.is_empty() && !dry_run {
-                self.await_commit(key)
+                self.offers.await_commit(self.externals, key, self.now_ms);
             } else {
-                drop(self.take_launches(key))
+                self.offers.take_launches(self.accounts, key);
             }
         }
         for launch in earlier {
-            if !self.is_assumed(&launch.task) {
-                self.assume_launch(launch);
+            if !self.offers.is_assumed(&launch.task) {
+                self.offers.assume_launch(self.accounts, launch);
             }
         }
         if refused.is_empty() {
@@ -166,28 +208,9 @@ impl Allocator {
         }
     }
 
-    /// Rescinds the other offers whose ports the tasks of an allowed accept take.
-    pub(crate) fn rescind_for_ports(&mut self, launch: &CheckedLaunch) -> Vec<QueuedWrite> {
-        let outdated = self.offers.on_agent(&launch.agent.name).filter(|offer| {
-            let mut taken = launch.tasks.iter().map(|(_, ports)| ports);
-            taken.any(|ports| !ports.intersection(offer.charged.ports()).is_empty())
-                && yields_ports(offer)
-        });
-        self.rescind_all(outdated.map(|offer| offer.key.clone()).collect())
-    }
-
-    fn await_commit(&mut self, key: &ObjectKey) {
-        self.set_task_slots(key, 0);
-        if let Some(offer) = self.offers.get_mut(key).filter(|it| !it.is_reviewed) {
-            offer.is_reviewed = true;
-            self.external_state.record_launch(&offer.target.framework);
-            self.offers.set_expiry(key, self.now_ms + COMMIT_TIMEOUT_MS);
-        }
-    }
-
     fn assume_all(
         &mut self,
-        state: (&ObjectCache, &SchedulingQueue),
+
         launches: &mut [CheckedLaunch],
         terms: &mut BTreeMap<String, RunTerms>,
     ) -> BTreeMap<LaunchIndex, LaunchObstacle> {
@@ -208,9 +231,9 @@ impl Allocator {
         // An affinity or a spread may hold once later tasks are placed.
         for _ in 0..PASSES_MAX {
             let before = left.len();
-            left.retain(|&(at, n)| match self.check_task(state, &launches[at], n) {
+            left.retain(|&(at, n)| match self.check_task(&launches[at], n) {
                 Ok(()) => {
-                    terms.extend(self.assume_checked(state.0, &mut launches[at], n));
+                    terms.extend(self.assume_checked(&mut launches[at], n));
                     refused.remove(&(at, n));
                     false
                 }
@@ -230,30 +253,26 @@ impl Allocator {
         refused
     }
 
-    fn check_task(
-        &self,
-        (cache, queue): (&ObjectCache, &SchedulingQueue),
-        launch: &CheckedLaunch,
-        n: usize,
-    ) -> Result<(), LaunchObstacle> {
+    fn check_task(&self, launch: &CheckedLaunch, n: usize) -> Result<(), LaunchObstacle> {
         let (task, ports) = &launch.tasks[n];
+        let cache = self.cache;
         let known = cache
             .tasks
             .get(&task.key)
             .filter(|it| it.meta.uid == task.meta.uid);
         let is_launched = known
             .is_some_and(|it| it.state != TaskState::Pending || it.attempt > task.attempt)
-            || self.is_assumed(task)
+            || self.offers.is_assumed(task)
             || self.pending_bindings.get(&task.key).is_some();
         let member = ColocatedRequest::new(vec![task], None).filter(|_| !is_launched);
         let member = member.ok_or(LaunchObstacle::NotPending)?;
-        let bypass = self.launch_bypass((cache, queue), launch, task);
+        let bypass = self.launch_bypass(launch, task);
         let mut request = member.placement(cache, &launch.pool, &bypass);
         request.offered = Some(&launch.capacity);
         request.is_in_gang &= cache
             .group_of(task)
             .is_none_or(|it| it.placement != GroupPlacement::SameAgent);
-        let account = self.ledger.account(&launch.agent.name);
+        let account = self.accounts.ledger.account(&launch.agent.name);
         let pool = &launch.pool;
         // Offered ports may have gone to another accept. `check_fit` looks only at the fixed ones.
         let taken = account.ports_of_tasks(&ports.difference(&task.shape.ports.fixed));
@@ -275,7 +294,7 @@ impl Allocator {
             {
                 PlacementObstacle::Reserved(nomination_hold("offer"), "".into())
             }
-            Ok(_) => match self.shares.exceeded_cap(&pool.name, 1) {
+            Ok(_) => match self.accounts.shares.exceeded_cap(&pool.name, 1) {
                 Some((_, cap)) if !task.is_executor() => PlacementObstacle::MaxRunning(cap),
                 Some(_) | None => return Ok(()),
             },
@@ -284,16 +303,11 @@ impl Allocator {
     }
 
     /// Returns the holds that do not keep the task from the held part of its offers.
-    fn launch_bypass(
-        &self,
-        (cache, queue): (&ObjectCache, &SchedulingQueue),
-        launch: &CheckedLaunch,
-        task: &Arc<CachedTask>,
-    ) -> HoldBypass {
+    fn launch_bypass(&self, launch: &CheckedLaunch, task: &Arc<CachedTask>) -> HoldBypass {
         if launch.needed_ms.is_none() {
             return HoldBypass::default();
         }
-        let class = match queue.position(&task.key) {
+        let class = match self.queue.position(&task.key) {
             Some(QueuePosition::Queued { class, .. }) => class,
             Some(QueuePosition::Parked(_)) | None => &TaskClass::Shape((0, 0)),
         };
@@ -301,8 +315,8 @@ impl Allocator {
         HoldBypass {
             guarantees: true,
             daemons: true,
-            ..(self.starvation).bypass(
-                (cache, &self.shares, queue),
+            ..self.starvation.bypass(
+                (self.cache, &self.accounts.shares, self.queue),
                 &launch.pool,
                 &unit,
                 self.now_ms,
@@ -313,7 +327,6 @@ impl Allocator {
     /// Returns the task's uid and terms, unless they are those of every task in the offer.
     fn assume_checked(
         &mut self,
-        cache: &ObjectCache,
         launch: &mut CheckedLaunch,
         n: usize,
     ) -> Option<(String, RunTerms)> {
@@ -329,18 +342,21 @@ impl Allocator {
             .saturating_sub(&task.shape.resources)
             .saturating_sub(&ports);
         launch.freed_for_priority = None;
-        self.assume_launch(AssumedLaunch {
-            task: Arc::clone(task),
-            offer: capacity.offers.first()?.clone(),
-            agent: launch.agent.name.clone(),
-            pool: launch.pool.name.clone(),
-            ports,
-        });
+        self.offers.assume_launch(
+            self.accounts,
+            AssumedLaunch {
+                task: Arc::clone(task),
+                offer: capacity.offers.first()?.clone(),
+                agent: launch.agent.name.clone(),
+                pool: launch.pool.name.clone(),
+                ports,
+            },
+        );
         let has_terms = needed_ms.is_some() || launch.pool.budget.is_some();
         has_terms.then(|| {
             (
                 task.meta.uid.clone(),
-                cache.run_terms(&launch.pool, task, needed_ms),
+                self.cache.run_terms(&launch.pool, task, needed_ms),
             )
         })
     }

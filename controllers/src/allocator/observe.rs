@@ -1,39 +1,19 @@
-//! Updates the ledger when tasks, agents, frameworks or pools change.
+//! Passes each watch event and write result to the parts of the allocator that it concerns. The returned
+//! writes rescind or delete offers.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Toleration;
-use manifests::kinds::Scheduler;
-use manifests::resources::{REVOCABLE_CPUS, Resources};
+use k8s_openapi::api::core::v1::Service;
+use manifests::resources::REVOCABLE_CPUS;
 
-use super::{Allocator, OfferState};
-use crate::effect::QueuedWrite;
-use crate::ledger::{ChargeOwner, ChargeTarget, is_within};
+use super::{Allocator, outdated, reservations, volumes};
+use crate::effect::{QueuedWrite, WriteOutcome};
 use crate::model::{
-    CachedAgent, CachedFramework, CachedPool, CachedTask, ObjectKey, ObjectName, OfferRequirements,
-    ReservationHold,
+    CachedAgent, CachedFramework, CachedOffer, CachedPool, CachedReservation, CachedTask,
+    CachedVolume, ObjectKey, ObjectName, RawObject,
 };
 use crate::object_cache::{ObjectCache, ObjectDelta};
-use crate::placement::may_offer;
-use crate::preempt::is_nomination;
-
-/// Returns the charge target of a task, or `None` if the task is not bound to an agent.
-fn charge_target(task: &CachedTask) -> Option<ChargeTarget> {
-    Some(ChargeTarget {
-        framework: task.framework.clone(),
-        pool: task.pool.clone(),
-        agent: task.agent.clone()?,
-        source: task.reservation.clone(),
-    })
-}
-
-/// Returns a task's charge and its target, or `None` if it holds nothing. A task that restarts
-/// immediately keeps its charge; otherwise it would queue behind later tasks.
-fn task_charge(task: &CachedTask) -> Option<(ChargeTarget, Resources)> {
-    let target = charge_target(task).filter(|_| task.is_active() || task.retries_now)?;
-    Some((target, task.charged_resources().clone()))
-}
+use crate::placement::PlacementObstacle;
 
 impl Allocator {
     /// Handles a change of a task.
@@ -42,102 +22,45 @@ impl Allocator {
         cache: &ObjectCache,
         delta: &ObjectDelta<CachedTask>,
     ) -> Vec<QueuedWrite> {
-        self.resolve_binding(&delta.latest().key, delta.new.as_deref());
-        self.resolve_launch(delta);
-        let uid = |task: &Arc<CachedTask>| task.meta.uid.clone();
-        let replaced = delta.old.as_ref().map(uid) != delta.new.as_ref().map(uid);
-        let before = delta.old.as_deref().and_then(task_charge);
-        let after = delta.new.as_deref().and_then(task_charge);
-        let [left, taken] = [(&before, &delta.old), (&after, &delta.new)].map(|(charge, task)| {
-            let (target, _) = charge.as_ref()?;
-            task.as_ref()?.has_address().then_some(&target.agent)
-        });
-        if left != taken {
-            left.into_iter()
-                .for_each(|agent| self.ledger.release_address(agent));
-            taken
-                .into_iter()
-                .for_each(|agent| self.ledger.charge_address(agent));
-        }
-        let mut presumed = None;
-        let [reserved_before, reserved] =
-            [&delta.old, &delta.new].map(|task| Some(&task.as_ref()?.reserved));
-        if replaced || before != after || reserved_before != reserved {
-            if let (Some((target, amount)), Some(old)) = (&before, &delta.old) {
-                self.count_running(old, old.pool.as_ref(), false);
-                self.ledger.record_task_end(&target.agent, amount);
-                self.release(
-                    target,
-                    &old.reserved,
-                    &ChargeOwner::Task(old.meta.uid.clone()),
-                    amount,
-                );
-                self.ledger.remove_task(&target.agent, &old.meta.uid);
-            }
-            if let (Some((target, amount)), Some(new)) = (&after, &delta.new) {
-                self.count_running(new, new.pool.as_ref(), true);
-                self.charge(
-                    target,
-                    &new.reserved,
-                    &ChargeOwner::Task(new.meta.uid.clone()),
-                    amount,
-                );
-                self.ledger.add_task(&target.agent, new);
-                let unseen = self.offers.launching_offer(&new.meta.uid).is_none();
-                if cache.is_complete() && (replaced || before.is_none()) && unseen {
-                    presumed = self
-                        .offers
-                        .attribute_early_task(target, &new.meta.uid, amount);
-                }
-            }
-        } else if let (Some((target, _)), Some(old), Some(new)) = (&after, &delta.old, &delta.new)
-            && (old.labels != new.labels || old.shape.csi_claims().ne(new.shape.csi_claims()))
-        {
-            self.ledger.remove_task(&target.agent, &old.meta.uid);
-            self.ledger.add_task(&target.agent, new);
-        }
-        if let Some(old) = delta.old.as_ref().filter(|_| replaced) {
-            self.offers
-                .record_deleted_task(charge_target(old).as_ref(), &old.meta.uid);
-        }
-        for task in delta.versions() {
-            self.changed_offers
-                .extend(self.offers.launching_offer(&task.meta.uid).cloned());
-        }
-        let write = presumed.and_then(|offer| self.recharge(cache, &offer));
-        write.into_iter().collect()
+        // Release what was assumed for the task before charging the task itself.
+        self.pending_bindings.resolve(
+            &mut self.accounts,
+            &delta.latest().key,
+            delta.new.as_deref(),
+        );
+        self.offers.resolve_launch(&mut self.accounts, delta);
+        let first_charge = self.accounts.observe_task(delta);
+
+        let (offers, mut context) = self.offers_with_context(cache);
+        Vec::from_iter(offers.observe_task(&mut context, delta, first_charge))
     }
 
-    /// Recomputes the charges of accepted offers whose tasks changed since the last step. This is
-    /// done once per step, because one offer may have launched thousands of tasks. Until it runs,
-    /// both the offer and its tasks are charged.
-    pub(crate) fn recharge_changed(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
-        let changed = std::mem::take(&mut self.changed_offers);
-        let writes = changed.iter().filter_map(|key| self.recharge(cache, key));
-        writes.collect()
+    /// Handles a change of an offer.
+    pub(crate) fn observe_offer(
+        &mut self,
+        cache: &ObjectCache,
+        delta: &ObjectDelta<CachedOffer>,
+    ) -> Vec<QueuedWrite> {
+        let Some(offer) = &delta.new else {
+            let key = &delta.latest().key;
+            if let Some(agent) = self.offers.on_offer_deleted(&mut self.accounts, cache, key) {
+                self.update_agent_open(cache, &agent);
+            }
+            return Vec::new();
+        };
+        if self.offers.is_stale(offer) {
+            return Vec::new();
+        }
+
+        let (offers, mut context) = self.offers_with_context(cache);
+        let writes = offers.on_offer_update(&mut context, offer);
+        self.update_agent_open(cache, &offer.agent);
+        writes
     }
 
-    /// Recomputes an offer's charge. Returns the write that deletes it if it has settled.
-    #[must_use = "the delete is issued only once"]
-    pub(super) fn recharge(&mut self, cache: &ObjectCache, key: &ObjectKey) -> Option<QueuedWrite> {
-        let offer = self.offers.get(key)?;
-        let (due, settled) = offer.due_charge(cache);
-        let is_used =
-            matches!(&offer.phase, OfferState::Accepted(launched) if !launched.is_empty());
-        if settled
-            && is_used
-            && !offer.removing
-            && let Some(history) = self.demands.history(offer.framework())
-        {
-            history.record_remainder(offer, &offer.remainder(cache));
-        }
-        self.charge_offer(key, &due);
-        if settled {
-            self.abandon_launches(key);
-            self.delete_settled(key)
-        } else {
-            None
-        }
+    /// Handles the end of a list of Offers.
+    pub(crate) fn on_offers_listed(&mut self, cache: &ObjectCache) {
+        self.offers.on_offers_listed(cache);
     }
 
     /// Handles a change of an agent.
@@ -146,124 +69,35 @@ impl Allocator {
         cache: &ObjectCache,
         delta: &ObjectDelta<CachedAgent>,
     ) -> Vec<QueuedWrite> {
-        let Some(name) = delta
-            .new
-            .as_ref()
-            .or(delta.old.as_ref())
-            .map(|a| a.name.clone())
-        else {
-            return Vec::new();
-        };
-        let mut total = delta
-            .new
-            .as_ref()
-            .map(|a| a.allocatable.clone())
+        let name = &delta.latest().name;
+        let agent = delta.new.as_deref();
+        let mut total = agent
+            .map(|agent| agent.allocatable.clone())
             .unwrap_or_default();
-        let [revocable_before, revocable] =
-            [&delta.old, &delta.new].map(|a| a.as_ref().map(|a| a.revocable_cpus));
-        total.set(REVOCABLE_CPUS, revocable.unwrap_or_default());
-        // Outstanding offers are outdated if the agent shrank, or its attributes or maintenance
-        // windows changed.
-        let advertised = delta.new.as_ref().map(|a| (&a.attributes, &a.maintenance));
-        let outdated = delta.old.as_ref().is_some_and(|before| {
-            !total.contains(&before.allocatable)
-                || advertised != Some((&before.attributes, &before.maintenance))
-        });
-        self.ledger.set_capacity(&name, total);
-        self.daemon_holds.observe(delta, self.now_ms);
-        self.update_static_reservations(cache, &name);
-        self.update_agent_open(cache, &name);
-        let account = self.ledger.account(&name);
-        let agent = delta
-            .new
-            .as_ref()
-            .filter(|_| account.is_open() && !outdated);
-        let is_alike = delta
+        total.set(
+            REVOCABLE_CPUS,
+            agent.map(|agent| agent.revocable_cpus).unwrap_or_default(),
+        );
+        let has_shrunk = delta
             .old
             .as_ref()
-            .zip(delta.new.as_ref())
-            .is_some_and(|(old, new)| {
-                (&old.taints, old.unschedulable, &old.drain)
-                    == (&new.taints, new.unschedulable, &new.drain)
-            });
-        let is_alike = is_alike && !outdated && (account.is_open() || account.is_only_cordoned);
-        let here = self.offers.on_agent(&name).filter(|entry| {
-            // Pending tasks may tolerate what their framework does not.
-            if is_alike && !entry.fitting.is_empty() {
-                return false;
-            }
-            let framework = cache.frameworks.get(&entry.target.framework);
-            let recipient = framework.zip(cache.pools.get(&entry.pool));
-            let agent =
-                agent.filter(|_| revocable >= revocable_before || !entry.resources.has_revocable());
-            agent.is_none_or(|agent| {
-                recipient.is_some_and(|(framework, pool)| {
-                    !may_offer(cache, framework, pool, agent, self.now_ms)
-                })
-            })
-        });
-        let here = here.map(|entry| entry.key.clone()).collect();
-        self.rescind_all(here)
-    }
+            .is_some_and(|old| !total.contains(&old.allocatable));
 
-    /// Records the agent's static reservations as holds in the ledger, without what Mesos
-    /// reservations for a descendant pool have taken from them.
-    pub(super) fn update_static_reservations(&mut self, cache: &ObjectCache, name: &ObjectName) {
-        let configured = cache
-            .agents
-            .get(name)
-            .into_iter()
-            .flat_map(|agent| &agent.reserved);
-        let mut left: BTreeMap<&ObjectName, Resources> = BTreeMap::new();
-        for (pool, resources) in configured {
-            left.insert(pool, resources.clone());
-        }
-        let holds = self.ledger.account(name).holds().keys();
-        let is_static = |key: &&ObjectKey| key.namespace.is_empty() && !is_nomination(key);
-        let mut stale: BTreeSet<ObjectKey> = holds.clone().filter(is_static).cloned().collect();
-        let dynamic = holds.filter_map(|key| cache.reservations.get(key));
-        for part in dynamic.filter(|part| part.refines_static()) {
-            let mut above = left.iter_mut().rev();
-            let above = above.find(|(pool, _)| ***pool != part.pool && is_within(&part.pool, pool));
-            if let Some((_, resources)) = above {
-                *resources = resources.saturating_sub(&part.resources);
-            }
-        }
-        for (pool, resources) in left {
-            let key = ObjectKey::new("", &format!("{name}/{pool}"));
-            stale.remove(&key);
-            let held = ReservationHold {
-                framework: None,
-                pool: pool.clone(),
-                resources,
-                exclusive: false,
-                nominee_leaves_ms: 0,
-            };
-            self.ledger.set_hold(name, &key, Some(held));
-        }
-        for key in &stale {
-            self.ledger.set_hold(name, key, None);
-        }
-    }
+        self.accounts.ledger.set_capacity(name, total);
+        self.holds.observe_agent(delta, self.now_ms);
+        reservations::update_static_reservations(&mut self.accounts, cache, name);
+        self.update_agent_open(cache, name);
 
-    /// Opens or closes an agent for new offers.
-    pub(super) fn update_agent_open(&mut self, cache: &ObjectCache, agent: &ObjectName) {
-        let fit = cache
-            .agents
-            .get(agent)
-            .filter(|agent| agent.is_ready() && !agent.has_disk_pressure() && !agent.meta.deleting)
-            .filter(|it| !self.retiring.contains(agent) && it.ends_ms().is_none());
-        let inherited = self
-            .offers
-            .on_agent(agent)
-            .any(|entry| !entry.is_current_term && entry.may_be_accepted());
-        // A drain cordons its agent only with its first write.
-        let is_cordoned = fit
-            .filter(|_| !inherited)
-            .map(|agent| agent.unschedulable || agent.drain.is_some());
-        self.ledger.set_open(agent, is_cordoned == Some(false));
-        self.ledger
-            .set_only_cordoned(agent, is_cordoned == Some(true));
+        let account = self.ledger().account(name);
+        let outdated = outdated::by_agent(
+            cache,
+            self.offers(),
+            account,
+            delta,
+            has_shrunk,
+            self.now_ms,
+        );
+        self.rescind_all(outdated)
     }
 
     /// Handles a change of a framework.
@@ -274,125 +108,132 @@ impl Allocator {
         let key = &delta.latest().key;
         let old = delta.old.as_deref();
         let new = delta.new.as_deref();
-        self.shares
+        self.accounts
+            .shares
             .set_default_pool(key, new.map(|framework| &framework.pool));
-        if new.is_some_and(|framework| framework.scheduler == Scheduler::External) {
-            self.externals.insert(key.clone());
-        } else if self.externals.remove(key) {
-            self.external_state.forget(key);
-        }
-        if self.externals.contains(key) && new.is_some_and(|new| new.demand.requirements.shared) {
-            self.sharers.insert(key.clone());
-        } else {
-            self.sharers.remove(key);
-        }
-        // The allocator's own writes to the status free nothing.
-        self.freed |= old
-            .zip(new)
-            .is_none_or(|(old, new)| !new.is_served_like(old));
-        if should_revive(old, new) {
-            self.filters.revive(key);
-            self.external_state.revive(key);
-        }
-        let Some(old) = old else {
-            return Vec::new();
-        };
-        let same =
-            new.is_some_and(|new| !new.meta.deleting && offer_settings(new) == offer_settings(old));
-        let listens_alike = |new: &CachedFramework| {
-            new.can_receive_offers() == old.can_receive_offers()
-                && new.unsuppressed_pools().eq(old.unsuppressed_pools())
-        };
-        if same && new.is_some_and(listens_alike) {
-            return Vec::new();
-        }
-        let unwanted = self.offers.for_framework(key).filter(|entry| {
-            let kept = new.is_some_and(|new| {
-                let open = new.unsuppressed_pools().any(|pool| *pool == entry.pool);
-                // A Mesos framework that suppresses offers may still accept the outstanding ones.
-                // Flink does this.
-                let outstanding = new.is_mesos
-                    && new.can_receive_offers()
-                    && new.all_pools().any(|pool| *pool == entry.pool);
-                same && (open || outstanding)
-            });
-            !kept
-        });
-        let mut unwanted: Vec<ObjectKey> = unwanted.map(|entry| entry.key.clone()).collect();
-        if old.demand.requirements.shared {
-            unwanted.extend(self.shared_with(key));
-        }
-        self.rescind_all(unwanted)
-    }
+        self.externals.observe(key, new);
 
-    /// Handles a change of pool access: rescinds offers in pools that their namespace may no longer
-    /// use.
-    pub(crate) fn observe_pool_access(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
-        self.external_state.revive_all();
-        self.freed = true;
-        let denied = self.offers.iter().filter(|entry| {
-            let denied = cache.pool_denied(&entry.key.namespace, &entry.pool);
-            denied.is_some()
-        });
-        let denied = denied.map(|entry| entry.key.clone()).collect();
-        self.rescind_all(denied)
+        // The controllers write a framework's status often. That unblocks nothing, so it causes no retries.
+        if old
+            .zip(new)
+            .is_none_or(|(old, new)| !new.is_served_like(old))
+        {
+            self.accounts.mark_freed();
+        }
+        if outdated::should_revive(old, new) {
+            self.offers.revive(key);
+            self.externals.revive(key);
+        }
+        self.rescind_all(outdated::by_framework(self.offers(), delta))
     }
 
     /// Handles a change of a pool.
     pub(crate) fn observe_pool(&mut self, delta: &ObjectDelta<CachedPool>) -> Vec<QueuedWrite> {
-        let pool = delta.latest();
-        self.shares.set_pool(&pool.name, delta.new.as_ref());
-        self.external_state.revive_all();
-        self.freed = true;
-        let limits = |p: &Option<Arc<CachedPool>>| {
-            let p = p.as_ref()?;
-            let terms = (p.is_revocable, p.run_time, p.max_running);
-            Some((p.limits.clone(), p.tolerations.clone(), terms))
-        };
-        let limited = limits(&delta.old) != limits(&delta.new);
-        let guarantees_of = |p: &Option<Arc<CachedPool>>| {
-            let guarantees = p.as_ref().map(|p| p.guarantees.clone());
-            guarantees.unwrap_or_default()
-        };
-        let guarantee_raised = !guarantees_of(&delta.old).contains(&guarantees_of(&delta.new));
-        let versions = delta.old.as_ref().zip(delta.new.as_ref());
-        let weight_changed =
-            versions.is_some_and(|(old, new)| old.weight_milli != new.weight_milli);
-        if !limited && !guarantee_raised && !weight_changed {
-            return Vec::new();
-        }
-        let unwanted = self.offers.iter().filter(|entry| {
-            let own = is_within(&entry.pool, &pool.name);
-            // If the guarantee was raised, offers to other pools may hold the resources that it
-            // needs. If the weight changed, every pool's share is affected.
-            entry.phase == OfferState::Open
-                && (limited && own || guarantee_raised && !own || weight_changed)
-        });
-        let unwanted = unwanted.map(|entry| entry.key.clone()).collect();
-        self.rescind_all(unwanted)
+        self.accounts
+            .shares
+            .set_pool(&delta.latest().name, delta.new.as_ref());
+        self.externals.revive_all();
+        self.accounts.mark_freed();
+        self.rescind_all(outdated::by_pool(self.offers(), delta))
     }
-}
 
-/// Returns the settings that an offer depends on. If any changes, the framework's offers are
-/// rescinded.
-fn offer_settings(
-    framework: &CachedFramework,
-) -> (Scheduler, &[Toleration], Option<u64>, &OfferRequirements) {
-    (
-        framework.scheduler,
-        &framework.tolerations,
-        framework.offer_timeout_ms,
-        &framework.demand.requirements,
-    )
-}
+    /// Handles a change of which namespaces may use which pools.
+    pub(crate) fn observe_pool_access(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
+        self.externals.revive_all();
+        self.accounts.mark_freed();
+        self.rescind_all(outdated::by_pool_access(cache, self.offers()))
+    }
 
-/// Whether to clear the framework's filters: it widened its demand, or a new scheduler connected
-/// that has not declined anything yet.
-fn should_revive(old: Option<&CachedFramework>, new: Option<&CachedFramework>) -> bool {
-    let Some((old, new)) = old.zip(new) else {
-        return true;
-    };
-    offer_settings(old) != offer_settings(new)
-        || old.stream_id() != new.stream_id()
-        || new.demand.is_wider_than(&old.demand)
+    /// Handles a change of a reservation.
+    pub(crate) fn observe_reservation(
+        &mut self,
+        cache: &ObjectCache,
+        delta: &ObjectDelta<CachedReservation>,
+    ) -> Vec<QueuedWrite> {
+        let outdated =
+            reservations::observe_reservation(&mut self.accounts, &mut self.offers, cache, delta);
+        self.rescind_all(outdated)
+    }
+
+    /// Handles a change of a volume.
+    pub(crate) fn observe_volume(&mut self, delta: &ObjectDelta<CachedVolume>) -> Vec<QueuedWrite> {
+        let outdated = volumes::observe_volume(&mut self.accounts, &mut self.offers, delta);
+        self.rescind_all(outdated)
+    }
+
+    /// Handles a change of a Service.
+    pub(crate) fn observe_service(&mut self, delta: &ObjectDelta<RawObject<Service>>) {
+        self.agents.observe_service(delta);
+    }
+
+    /// Handles a task of an accept that the launch check has refused.
+    pub(crate) fn record_refusal(
+        &mut self,
+        task: &Arc<CachedTask>,
+        pool: &ObjectName,
+        obstacle: &PlacementObstacle,
+    ) {
+        self.externals
+            .record_refusal(&self.accounts, task, pool, obstacle, self.now_ms);
+    }
+
+    /// Handles the result of binding tasks.
+    pub(crate) fn on_bind_result(
+        &mut self,
+        cache: &ObjectCache,
+        keys: &[ObjectKey],
+        result: &WriteOutcome,
+    ) {
+        self.pending_bindings
+            .on_bind_result(&mut self.accounts, cache, keys, result, self.now_ms);
+        self.dirty |= result.is_err();
+    }
+
+    /// Handles the result of creating an offer.
+    pub(crate) fn on_create_result(
+        &mut self,
+        key: &ObjectKey,
+        result: &WriteOutcome,
+    ) -> Vec<QueuedWrite> {
+        self.dirty = true;
+        self.offers.on_create_result(
+            &mut self.accounts,
+            &mut self.externals,
+            key,
+            result,
+            self.now_ms,
+        )
+    }
+
+    /// Handles the result of rescinding an offer.
+    pub(crate) fn on_rescind_result(
+        &mut self,
+        cache: &ObjectCache,
+        key: &ObjectKey,
+        result: &WriteOutcome,
+    ) {
+        self.dirty = true;
+        if let Some(agent) =
+            self.offers
+                .on_rescind_result(&mut self.accounts, cache, key, result, self.now_ms)
+        {
+            self.update_agent_open(cache, &agent);
+        }
+    }
+
+    /// Handles the result of deleting a finished offer.
+    pub(crate) fn on_delete_result(
+        &mut self,
+        cache: &ObjectCache,
+        key: &ObjectKey,
+        result: &WriteOutcome,
+    ) {
+        self.offers
+            .on_delete_result(&mut self.accounts, cache, key, result, self.now_ms);
+    }
+
+    fn update_agent_open(&mut self, cache: &ObjectCache, agent: &ObjectName) {
+        self.agents
+            .update_open(cache, &mut self.accounts.ledger, self.offers.index(), agent);
+    }
 }

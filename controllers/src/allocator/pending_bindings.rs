@@ -11,16 +11,19 @@ use std::sync::Arc;
 use manifests::kinds::RunTerms;
 use manifests::resources::Resources;
 
-use super::{Allocator, TrackedOffer};
-use crate::effect::{QueuedWrite, WriteLane, WriteTag};
+use super::accounts::Accounts;
+use crate::effect::{QueuedWrite, WriteLane, WriteOutcome, WriteTag};
 use crate::ledger::{ChargeOwner, ChargeTarget};
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
 use crate::soft_holds::{ExpectedRun, StartEstimate};
+use crate::tracked_offers::{OfferIndex, TrackedOffer};
 use crate::write_operation::{BindingBody, WriteOperation};
 
 /// How often a binding is sent again after a conflict, before its capacity goes to other tasks.
 const RESENDS_MAX: u32 = 3;
+
+const HTTP_CONFLICT: u16 = 409;
 
 /// How long a binding that keeps conflicting waits for the watch to show what has changed. A rejection
 /// needs no log entry, so all resends could otherwise fail before that.
@@ -116,6 +119,222 @@ pub struct PendingBindings {
 }
 
 impl PendingBindings {
+    /// Records a pending binding and charges it.
+    pub(super) fn assume(
+        &mut self,
+        accounts: &mut Accounts,
+        task: &CachedTask,
+        target: ChargeTarget,
+        amount: Resources,
+        displaced: Vec<ObjectKey>,
+        now_ms: u64,
+    ) {
+        if let Some(pool) = &target.pool {
+            accounts.shares.count_task(pool, true);
+        }
+        accounts.charge(
+            &target,
+            &ReservedParts::new(),
+            &ChargeOwner::Task(task.meta.uid.clone()),
+            &amount,
+        );
+        accounts.ledger.add_task(&target.agent, task);
+        if task.has_address() {
+            accounts.ledger.charge_address(&target.agent);
+        }
+        let binding = PendingBinding {
+            displaced,
+            placed_ms: now_ms,
+            ..PendingBinding::new(task, target, amount)
+        };
+        self.entries.insert(task.key.clone(), binding);
+    }
+
+    /// Removes a pending binding and releases its charge.
+    pub(super) fn forget(
+        &mut self,
+        accounts: &mut Accounts,
+        task: &ObjectKey,
+    ) -> Option<PendingBinding> {
+        let binding = self.entries.remove(task)?;
+        if let Some(pool) = &binding.target.pool {
+            accounts.shares.count_task(pool, false);
+        }
+        let owner = ChargeOwner::Task(binding.uid.clone());
+        accounts.release(
+            &binding.target,
+            &ReservedParts::new(),
+            &owner,
+            &binding.amount,
+        );
+        accounts
+            .ledger
+            .remove_task(&binding.target.agent, &binding.uid);
+        if binding.has_address {
+            accounts.ledger.release_address(&binding.target.agent);
+        }
+        Some(binding)
+    }
+
+    /// Removes the pending binding if the cached task shows that it took effect or never will. From
+    /// then on, the task itself is charged. If the task is pending again because its run started
+    /// and ended unobserved, requeues it.
+    pub(super) fn resolve(
+        &mut self,
+        accounts: &mut Accounts,
+        key: &ObjectKey,
+        task: Option<&CachedTask>,
+    ) {
+        let is_resolved = self
+            .get(key)
+            .is_some_and(|binding| binding.is_resolved(task));
+        if is_resolved {
+            self.forget(accounts, key);
+            if task.is_some_and(CachedTask::is_pending) {
+                accounts.requeue(key.clone());
+            }
+        }
+    }
+
+    /// Returns the write that binds these tasks, which have pending bindings, in one transaction.
+    pub(super) fn binding_write(&self, tasks: &[Arc<CachedTask>]) -> QueuedWrite {
+        let operations = tasks.iter().filter_map(|task| {
+            let PendingBinding {
+                target,
+                amount,
+                terms,
+                ..
+            } = self.get(&task.key)?;
+            let body = BindingBody {
+                agent: target.agent.clone(),
+                pool: target.pool.clone(),
+                reservation: target.source.as_ref().map(ToString::to_string),
+                revocable: amount.has_revocable(),
+                ports: (!amount.ports().is_empty()).then(|| amount.ports().to_string()),
+                terms: terms.clone(),
+                resource_version: task.meta.version.to_string(),
+            };
+            Some(WriteOperation::bind(&task.key, body))
+        });
+        QueuedWrite {
+            tag: WriteTag::Bind(tasks.iter().map(|task| task.key.clone()).collect()),
+            lane: WriteLane::Bind,
+            operations: operations.collect(),
+        }
+    }
+
+    /// Handles the result of binding tasks.
+    pub(super) fn on_bind_result(
+        &mut self,
+        accounts: &mut Accounts,
+        cache: &ObjectCache,
+        keys: &[ObjectKey],
+        result: &WriteOutcome,
+        now_ms: u64,
+    ) {
+        match result {
+            // The watch will report the outcome of a task that is missing here.
+            Ok(objects) => {
+                for (key, object) in keys.iter().zip(objects) {
+                    self.confirm(key, object.version().unwrap_or(0));
+                    // The watch event may have arrived before the response.
+                    self.resolve(accounts, key, cache.tasks.get(key).map(|task| &**task));
+                }
+            }
+            Err(rejection) => {
+                tracing::debug!(tasks = ?keys, message = rejection.message, "binding rejected");
+                match rejection.code {
+                    // A task changed after it was placed. It probably still fits, so it keeps its capacity.
+                    HTTP_CONFLICT => self.record_conflict(keys, now_ms),
+                    _ => self.abandon(accounts, keys),
+                }
+            }
+        }
+    }
+
+    /// Returns the conflicted and deferred writes that are due, and gives up those that cannot be repeated.
+    pub(super) fn resend_due(
+        &mut self,
+        accounts: &mut Accounts,
+        cache: &ObjectCache,
+        offers: &OfferIndex,
+        now_ms: u64,
+    ) -> Vec<QueuedWrite> {
+        let Self {
+            entries,
+            conflicts,
+            deferred,
+        } = self;
+        let has_changed = |key: &ObjectKey| {
+            let known = entries.get(key).zip(cache.tasks.get(key));
+            known.is_none_or(|(binding, task)| binding.sent_version != task.meta.version)
+        };
+        let due = conflicts.extract_if(.., |(keys, due_ms)| {
+            *due_ms <= now_ms || keys.iter().any(has_changed)
+        });
+        let is_open = |key: &ObjectKey| offers.get(key).is_some_and(TrackedOffer::may_be_accepted);
+        let freed = deferred.extract_if(.., |keys| !displaced_by(entries, &*keys).any(is_open));
+        let mut writes = Vec::new();
+        for keys in Vec::from_iter(due.map(|(keys, _)| keys).chain(freed)) {
+            match self.resend(accounts, cache, &keys) {
+                Some(write) => writes.push(write),
+                None => self.abandon(accounts, &keys),
+            }
+        }
+        writes
+    }
+
+    /// Gives up the bindings that would have displaced an offer, because it was accepted after all.
+    pub(super) fn abandon_displacing(&mut self, accounts: &mut Accounts, offer: &ObjectKey) {
+        let Self {
+            entries, deferred, ..
+        } = self;
+        let lost = deferred.extract_if(.., |keys| {
+            displaced_by(entries, &*keys).any(|it| it == offer)
+        });
+        let keys: Vec<ObjectKey> = lost.flatten().collect();
+        self.abandon(accounts, &keys);
+    }
+
+    /// Releases the capacity of rejected bindings, and requeues their tasks.
+    fn abandon(&mut self, accounts: &mut Accounts, keys: &[ObjectKey]) {
+        for key in keys {
+            if self.forget(accounts, key).is_some() {
+                accounts.requeue(key.clone());
+            }
+        }
+    }
+
+    /// Returns the write that repeats a binding after a conflict, if the tasks still request the
+    /// same. The usual conflict is with a write of `status.waiting`. Giving up the capacity for
+    /// that would let a later task start first.
+    fn resend(
+        &mut self,
+        accounts: &Accounts,
+        cache: &ObjectCache,
+        keys: &[ObjectKey],
+    ) -> Option<QueuedWrite> {
+        let unchanged = keys.iter().map(|key| {
+            let pending = self.entries.get_mut(key)?;
+            let task = cache.tasks.get(key)?;
+            pending.resends += 1;
+            pending.sent_version = task.meta.version;
+            let is_valid = task.is_pending()
+                && task.shape.id == pending.shape_id
+                && accounts.ledger.account(&pending.target.agent).is_open();
+            (is_valid && pending.resends <= RESENDS_MAX).then(|| Arc::clone(task))
+        });
+        let tasks: Vec<Arc<CachedTask>> = unchanged.collect::<Option<_>>()?;
+        Some(self.binding_write(&tasks))
+    }
+
+    /// Records the resourceVersion at which the server bound the task.
+    fn confirm(&mut self, key: &ObjectKey, version: u64) {
+        if let Some(binding) = self.entries.get_mut(key) {
+            binding.version = Some(version);
+        }
+    }
+
     /// Returns the task's pending binding.
     #[must_use]
     pub fn get(&self, task: &ObjectKey) -> Option<&PendingBinding> {
@@ -156,8 +375,8 @@ impl PendingBindings {
         self.entries.values().map(|binding| &binding.target.agent)
     }
 
-    /// Keeps the capacity of a write that has conflicted, until [`Allocator::resend_bindings`] decides.
-    pub(super) fn record_conflict(&mut self, keys: &[ObjectKey], now_ms: u64) {
+    /// Keeps the capacity of a write that has conflicted, until [`Self::resend_due`] decides.
+    fn record_conflict(&mut self, keys: &[ObjectKey], now_ms: u64) {
         let first = keys.first().and_then(|key| self.get(key));
         let waits = first.is_some_and(|it| (1..RESENDS_MAX).contains(&it.resends));
         let wait_ms = if waits { CONFLICT_WAIT_MS } else { 0 };
@@ -198,182 +417,6 @@ fn displaced_by<'a>(
 ) -> impl Iterator<Item = &'a ObjectKey> {
     let bindings = tasks.into_iter().filter_map(|task| entries.get(task));
     bindings.flat_map(|binding| &binding.displaced)
-}
-
-impl Allocator {
-    /// Records a pending binding and charges it.
-    pub(super) fn assume_binding(
-        &mut self,
-        task: &CachedTask,
-        target: ChargeTarget,
-        amount: Resources,
-        displaced: Vec<ObjectKey>,
-    ) {
-        target
-            .pool
-            .iter()
-            .for_each(|pool| self.shares.count_task(pool, true));
-        self.charge(
-            &target,
-            &ReservedParts::new(),
-            &ChargeOwner::Task(task.meta.uid.clone()),
-            &amount,
-        );
-        self.ledger.add_task(&target.agent, task);
-        if task.has_address() {
-            self.ledger.charge_address(&target.agent);
-        }
-        let pending_binding = PendingBinding {
-            displaced,
-            placed_ms: self.now_ms,
-            ..PendingBinding::new(task, target, amount)
-        };
-        self.pending_bindings
-            .entries
-            .insert(task.key.clone(), pending_binding);
-    }
-
-    /// Removes a pending binding and releases its charge.
-    pub(super) fn forget_binding(&mut self, task: &ObjectKey) -> Option<PendingBinding> {
-        let pending_binding = self.pending_bindings.entries.remove(task)?;
-        pending_binding
-            .target
-            .pool
-            .iter()
-            .for_each(|pool| self.shares.count_task(pool, false));
-        let owner = ChargeOwner::Task(pending_binding.uid.clone());
-        self.release(
-            &pending_binding.target,
-            &ReservedParts::new(),
-            &owner,
-            &pending_binding.amount,
-        );
-        self.ledger
-            .remove_task(&pending_binding.target.agent, &pending_binding.uid);
-        if pending_binding.has_address {
-            self.ledger.release_address(&pending_binding.target.agent);
-        }
-        Some(pending_binding)
-    }
-
-    /// Removes the pending binding if the cached task shows that it took effect or never will. From
-    /// then on, the task itself is charged. If the task is pending again because its run started
-    /// and ended unobserved, requeues it.
-    pub(super) fn resolve_binding(&mut self, key: &ObjectKey, task: Option<&CachedTask>) {
-        let over = self
-            .pending_bindings
-            .get(key)
-            .is_some_and(|f| f.is_resolved(task));
-        if over {
-            self.forget_binding(key);
-            if task.is_some_and(CachedTask::is_pending) {
-                self.to_requeue.push(key.clone());
-            }
-        }
-    }
-
-    /// Returns the write that binds these tasks, which have pending bindings, in one transaction.
-    pub(super) fn binding_write(&self, tasks: &[Arc<CachedTask>]) -> QueuedWrite {
-        let operations = tasks.iter().filter_map(|task| {
-            let PendingBinding {
-                target,
-                amount,
-                terms,
-                ..
-            } = self.pending_bindings.get(&task.key)?;
-            let body = BindingBody {
-                agent: target.agent.clone(),
-                pool: target.pool.clone(),
-                reservation: target.source.as_ref().map(ToString::to_string),
-                revocable: amount.has_revocable(),
-                ports: (!amount.ports().is_empty()).then(|| amount.ports().to_string()),
-                terms: terms.clone(),
-                resource_version: task.meta.version.to_string(),
-            };
-            Some(WriteOperation::bind(&task.key, body))
-        });
-        QueuedWrite {
-            tag: WriteTag::Bind(tasks.iter().map(|task| task.key.clone()).collect()),
-            lane: WriteLane::Bind,
-            operations: operations.collect(),
-        }
-    }
-
-    /// Returns the conflicted and deferred writes that are due, and gives up those that cannot be repeated.
-    pub(crate) fn resend_bindings(&mut self, cache: &ObjectCache) -> Vec<QueuedWrite> {
-        let PendingBindings {
-            entries,
-            conflicts,
-            deferred,
-        } = &mut self.pending_bindings;
-        let has_changed = |key: &ObjectKey| {
-            let known = entries.get(key).zip(cache.tasks.get(key));
-            known.is_none_or(|(binding, task)| binding.sent_version != task.meta.version)
-        };
-        let due = conflicts.extract_if(.., |(keys, due_ms)| {
-            *due_ms <= self.now_ms || keys.iter().any(has_changed)
-        });
-        let is_open = |key: &ObjectKey| {
-            self.offers
-                .get(key)
-                .is_some_and(TrackedOffer::may_be_accepted)
-        };
-        let freed = deferred.extract_if(.., |keys| !displaced_by(entries, &*keys).any(is_open));
-        let mut writes = Vec::new();
-        for keys in Vec::from_iter(due.map(|(keys, _)| keys).chain(freed)) {
-            match self.resend_binding(cache, &keys) {
-                Some(write) => writes.push(write),
-                None => self.abandon_bindings(&keys),
-            }
-        }
-        writes
-    }
-
-    /// Gives up the bindings that would have displaced an offer, because it was accepted after all.
-    pub(super) fn abandon_displacing(&mut self, offer: &ObjectKey) {
-        let PendingBindings {
-            entries, deferred, ..
-        } = &mut self.pending_bindings;
-        let lost = deferred.extract_if(.., |keys| {
-            displaced_by(entries, &*keys).any(|it| it == offer)
-        });
-        let keys: Vec<ObjectKey> = lost.flatten().collect();
-        self.abandon_bindings(&keys);
-    }
-
-    /// Releases the capacity of rejected bindings, and requeues their tasks.
-    pub(super) fn abandon_bindings(&mut self, keys: &[ObjectKey]) {
-        for key in keys {
-            if self.forget_binding(key).is_some() {
-                self.to_requeue.push(key.clone());
-            }
-        }
-    }
-
-    /// Returns the write that repeats a binding after a conflict, if the tasks still request the
-    /// same. The usual conflict is with a write of `status.waiting`. Giving up the capacity for
-    /// that would let a later task start first.
-    fn resend_binding(&mut self, cache: &ObjectCache, keys: &[ObjectKey]) -> Option<QueuedWrite> {
-        let unchanged = keys.iter().map(|key| {
-            let pending = self.pending_bindings.entries.get_mut(key)?;
-            let task = cache.tasks.get(key)?;
-            pending.resends += 1;
-            pending.sent_version = task.meta.version;
-            let is_valid = task.is_pending()
-                && task.shape.id == pending.shape_id
-                && self.ledger.account(&pending.target.agent).is_open();
-            (is_valid && pending.resends <= RESENDS_MAX).then(|| Arc::clone(task))
-        });
-        let tasks: Vec<Arc<CachedTask>> = unchanged.collect::<Option<_>>()?;
-        Some(self.binding_write(&tasks))
-    }
-
-    /// Records the resourceVersion at which the server bound the task.
-    pub(super) fn confirm_binding(&mut self, key: &ObjectKey, version: u64) {
-        if let Some(pending_binding) = self.pending_bindings.entries.get_mut(key) {
-            pending_binding.version = Some(version);
-        }
-    }
 }
 
 #[cfg(test)]

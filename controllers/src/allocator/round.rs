@@ -6,17 +6,30 @@
 //! class for which nothing was found is skipped until capacity is freed. It is then checked only
 //! against the agents that freed capacity.
 
+mod backfill;
+mod binding;
+mod displace;
+mod gang;
+mod grant;
+mod offer_sizes;
+mod revocable;
+mod turn;
+mod unit_offers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use foldhash::HashMap;
 use manifests::kinds::Scheduler;
+use manifests::resources::Resources;
 
+use self::binding::BindFailure;
 use super::Allocator;
-use super::binding::BindFailure;
+use super::externals::{FreedByStamp, OfferRecipient};
+use super::offers::OfferContext;
 use crate::effect::QueuedWrite;
-use crate::ledger::{ChargeTarget, ResourceSource};
-use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName};
+use crate::ledger::ChargeTarget;
+use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
 use crate::preempt::ReadyNomination;
 use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit, TaskClass};
@@ -30,79 +43,74 @@ const PENDING_BINDINGS_MAX: usize = 4_096;
 
 /// The state and results of one allocation round.
 pub(super) struct AllocationRound<'a> {
-    pub(super) cache: &'a ObjectCache,
-    pub(super) queue: &'a mut SchedulingQueue,
-    pub(super) allocator: &'a mut Allocator,
-    pub(super) now_ms: u64,
+    cache: &'a ObjectCache,
+    queue: &'a mut SchedulingQueue,
+    allocator: &'a mut Allocator,
+    now_ms: u64,
     /// Number of tasks that may still be placed.
     budget: usize,
     /// All offers of the round, in creation order.
-    pub(super) created_offers: Vec<ObjectKey>,
+    created_offers: Vec<ObjectKey>,
     /// The writes that bind the tasks of built-in frameworks to agents.
-    pub(super) writes: Vec<QueuedWrite>,
+    writes: Vec<QueuedWrite>,
     /// For each (external framework, pool) pair, the agent whose resources were last added to an
     /// offer.
-    pub(super) last_granted: HashMap<(ObjectKey, ObjectName), ObjectName>,
+    last_granted: HashMap<(ObjectKey, ObjectName), ObjectName>,
     /// The (external framework, pool) pairs whose next placeholder did not fit in this round.
-    pub(super) unplaced: BTreeSet<(ObjectKey, ObjectName)>,
+    unplaced: BTreeSet<(ObjectKey, ObjectName)>,
     /// The frameworks that were overtaken in this round, with the class of their unit (`turn.rs`).
-    pub(super) overtaken: BTreeSet<(ObjectKey, TaskClass)>,
+    overtaken: BTreeSet<(ObjectKey, TaskClass)>,
     /// The offers that were made for placeholders whose size is a guess.
-    pub(super) guessed: Vec<(ObjectKey, OfferRecipient)>,
+    guessed: Vec<(ObjectKey, OfferRecipient)>,
     /// Whether the last grant was smaller than the agent allows (`offer_sizes.rs`).
-    pub(super) is_last_grant_partial: bool,
+    is_last_grant_partial: bool,
     /// Whether several frameworks or reservations wait.
-    pub(super) is_contested: bool,
+    is_contested: bool,
     /// Whether any external framework takes part in the round.
-    pub(super) has_externals: bool,
-    /// Cache of `Ledger::freed_since` by stamp. `None` if the journal overflowed.
-    pub(super) freed_by_stamp: BTreeMap<u64, Option<BTreeSet<ObjectName>>>,
+    has_externals: bool,
+    freed_by_stamp: FreedByStamp,
 }
 
-/// An external framework that wants offers for one of its pools.
-#[derive(Clone, Debug)]
-pub(super) struct OfferRecipient {
-    pub(super) framework: Arc<CachedFramework>,
-    pub(super) pool: ObjectName,
-}
-
-impl OfferRecipient {
-    /// Returns the charge target for resources from this agent and source.
-    pub(super) fn charge_target(&self, agent: &ObjectName, source: ResourceSource) -> ChargeTarget {
-        ChargeTarget {
-            framework: self.framework.key.clone(),
-            pool: Some(self.pool.clone()),
-            agent: agent.clone(),
-            source,
-        }
-    }
-
-    /// Returns the framework's key and the pool.
-    pub(super) fn client_key(&self) -> (ObjectKey, ObjectName) {
-        (self.framework.key.clone(), self.pool.clone())
-    }
-}
-
-impl Allocator {
-    /// Runs one round. Returns the writes that bind tasks and create offers, and the indexes of the
-    /// nominations that did not fit.
-    pub fn run_round(
-        &mut self,
-        cache: &ObjectCache,
-        queue: &mut SchedulingQueue,
-        ready: &[ReadyNomination],
+impl<'a> AllocationRound<'a> {
+    /// Updates shares and holds, and unblocks what may fit now.
+    pub(super) fn start(
+        allocator: &'a mut Allocator,
+        cache: &'a ObjectCache,
+        queue: &'a mut SchedulingQueue,
         now_ms: u64,
-    ) -> (Vec<QueuedWrite>, Vec<usize>) {
-        self.prepare_round(cache, queue, now_ms);
-        self.dirty = false;
+    ) -> Self {
+        let accounts = &mut allocator.accounts;
+        let bindings = &allocator.pending_bindings;
+        accounts.start_round(cache, queue);
+        queue.set_total(accounts.ledger.total());
+        let superseded = allocator
+            .forecast
+            .as_ref()
+            .map(|forecast| &forecast.superseded);
+        allocator
+            .holds
+            .start_round(cache, queue, accounts, bindings, superseded, now_ms);
+
+        // A nomination holds a part of its pool's limit. No agent changes when that is released.
+        if accounts.shares.take_released_nomination() {
+            accounts.mark_freed();
+        }
+        // Freed quota may help any blocked class. A changed agent helps only those that lacked capacity.
+        if accounts.has_freed_quota() {
+            queue.unblock(false);
+            allocator.externals.retry_withheld();
+        }
+        if accounts.has_changed_agents() {
+            queue.unblock(true);
+        }
+
         let is_contested =
             queue.frameworks().nth(1).is_some() || !cache.placeholders.frameworks.is_empty();
-        let budget =
-            TASKS_MAX.min(PENDING_BINDINGS_MAX.saturating_sub(self.pending_bindings.len()));
-        let mut round = AllocationRound {
+        let budget = TASKS_MAX.min(PENDING_BINDINGS_MAX.saturating_sub(bindings.len()));
+        Self {
             cache,
             queue,
-            allocator: self,
+            allocator,
             now_ms,
             budget,
             created_offers: Vec::new(),
@@ -115,65 +123,54 @@ impl Allocator {
             is_contested,
             has_externals: false,
             freed_by_stamp: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the round's writes, and the indexes of the nominations that did not fit.
+    pub(super) fn run(mut self, ready: &[ReadyNomination]) -> (Vec<QueuedWrite>, Vec<usize>) {
+        // Nominations go first. Otherwise the DRF order could give away what was freed for them.
+        let mut unplaced = Vec::new();
+        for (index, nomination) in ready.iter().enumerate() {
+            if self.place_nominated(nomination).is_err() {
+                unplaced.push(index);
+            }
+        }
+
+        self.fill();
+        self.complete_guessed_offers();
+        if self.has_externals && self.created_offers.is_empty() {
+            self.allocator.externals.back_off(self.now_ms);
+        }
+        self.allocator.accounts.finish_round();
+
+        let allocator = self.allocator;
+        let mut context = OfferContext {
+            cache: self.cache,
+            accounts: &mut allocator.accounts,
+            demands: &mut allocator.demands,
+            bindings: &mut allocator.pending_bindings,
+            now_ms: self.now_ms,
         };
-        let unplaced = (0..ready.len()).filter(|at| round.place_nominated(&ready[*at]).is_err());
-        let unplaced = unplaced.collect();
-        round.fill();
-        round.complete_guessed_offers();
-        round.back_off_if_no_offers();
-        let AllocationRound {
-            created_offers,
-            mut writes,
-            ..
-        } = round;
-        // Charges that were tried and rolled back during the round free no capacity.
-        self.freed = false;
-        self.last_stamp = self.ledger.stamp();
-        self.free.clone_from(self.ledger.free());
-        writes.extend(
-            created_offers
-                .iter()
-                .filter_map(|key| self.publish(cache, key, is_contested, now_ms)),
-        );
-        (writes, unplaced)
+        for key in &self.created_offers {
+            self.writes.extend(allocator.offers.publish(
+                &mut context,
+                &allocator.externals,
+                key,
+                self.is_contested,
+            ));
+        }
+        (self.writes, unplaced)
     }
 
-    /// Updates shares and holds, and unblocks what may fit now.
-    fn prepare_round(&mut self, cache: &ObjectCache, queue: &mut SchedulingQueue, now_ms: u64) {
-        self.shares.set_total(self.ledger.total());
-        self.shares.update_reserved(&self.ledger);
-        self.shares.update_weights(|| {
-            let waiting = queue.frameworks();
-            let waiting = waiting.filter_map(|key| cache.queued_framework(key));
-            waiting.map(|framework| &framework.pool)
-        });
-        queue.set_total(self.ledger.total());
-        self.guarantee_holds
-            .update(cache, &self.shares, &mut self.ledger, now_ms);
-        // A starved task also holds a part of its pool's limit, which no agent's journal reflects.
-        if self.starvation.needs_plan(queue, now_ms) {
-            self.freed |= self.plan_holds(cache, queue, now_ms);
-        }
-        // So does a nomination.
-        self.freed |= self.shares.take_released_nomination();
-        // More free capacity on any agent may satisfy the guarantees that blocked other pools.
-        if self.freed
-            || self.shares.has_unmet_guarantees() && !self.free.contains(self.ledger.free())
-        {
-            queue.unblock(false);
-            self.external_state.retry_withheld();
-        }
-        if self.last_stamp < self.ledger.stamp() {
-            queue.unblock(true);
-        }
-    }
-}
-
-impl AllocationRound<'_> {
     /// Allocates in DRF order until nothing more fits.
     fn fill(&mut self) {
         let waiting: Vec<ObjectKey> = self.queue.active_frameworks().cloned().collect();
-        self.activate_externals();
+        self.has_externals = self.allocator.externals.activate(
+            self.cache,
+            &mut self.allocator.accounts,
+            &self.allocator.demands,
+            self.now_ms,
+        );
         let mut placing = self.activate_queues(&waiting);
         let mut hoarders = Vec::new();
         while let Some((key, pool)) =
@@ -186,7 +183,7 @@ impl AllocationRound<'_> {
             let framework = framework.filter(|of| self.cache.usable_pool(of, &pool).is_some());
             // The framework may also still be active from an earlier round, although it is now in
             // backoff or terminating.
-            let framework = framework.filter(|of| self.is_eligible(of));
+            let framework = framework.filter(|of| self.allocator.externals.is_eligible(of));
             let framework = framework.cloned();
             let is_placing = placing.get(&key) == Some(&pool);
             let given = match framework {
@@ -207,7 +204,7 @@ impl AllocationRound<'_> {
                 }
                 Some(framework) if !self.gets_offers(&framework) => false,
                 Some(_)
-                    if placing.is_empty() && self.allocator.external_state.offerable.is_empty() =>
+                    if placing.is_empty() && !self.allocator.externals.has_offerable_agents() =>
                 {
                     break;
                 }
@@ -230,12 +227,12 @@ impl AllocationRound<'_> {
                 None => false,
             };
             if !given {
-                self.allocator.shares.deactivate(&key, &pool);
+                self.allocator.accounts.shares.deactivate(&key, &pool);
             }
         }
         if self.budget == 0 {
             for (key, pool) in &placing {
-                self.allocator.shares.deactivate(key, pool);
+                self.allocator.accounts.shares.deactivate(key, pool);
             }
             return;
         }
@@ -244,19 +241,43 @@ impl AllocationRound<'_> {
         }
     }
 
+    fn ensure_draft(&mut self, to: &OfferRecipient, target: &ChargeTarget) -> ObjectKey {
+        self.allocator
+            .offers
+            .ensure_draft(to, target, &mut self.created_offers, self.now_ms)
+    }
+
+    fn extend_draft(&mut self, key: &ObjectKey, more: &Resources, reserved: &ReservedParts) {
+        let (offers, mut context) = self.allocator.offers_with_context(self.cache);
+        offers.extend_draft(&mut context, key, more, reserved);
+    }
+
+    fn free_task_slots(&self, framework: &CachedFramework, pool: &str) -> Option<usize> {
+        self.allocator
+            .offers
+            .free_task_slots(self.allocator.shares(), framework, pool)
+    }
+
+    fn would_refuse_again(&self, to: &OfferRecipient, agent: &ObjectName) -> bool {
+        self.allocator.externals.would_refuse_again(
+            self.cache,
+            &self.allocator.accounts,
+            to,
+            agent,
+            self.now_ms,
+        )
+    }
+
     /// A forecast assumes that a scheduler launches what it waits for, and nothing else.
-    pub(super) fn gets_offers(&self, framework: &CachedFramework) -> bool {
+    fn gets_offers(&self, framework: &CachedFramework) -> bool {
         framework.scheduler == Scheduler::External && self.allocator.forecast.is_none()
     }
 
     /// Whether the external framework gets only what nothing else waits for. With their empty
     /// shares, frameworks that let offers expire would pass the free capacity around forever.
     fn is_served_last(&self, key: &ObjectKey) -> bool {
-        let Allocator {
-            demands,
-            starvation,
-            ..
-        } = &*self.allocator;
+        let demands = &self.allocator.demands;
+        let starvation = self.allocator.holds.starvation();
         demands.is_hoarding(key)
             && self.queue.frameworks().next().is_some()
             && starvation.unit_of(key).is_none()
@@ -284,25 +305,11 @@ impl AllocationRound<'_> {
         let Some(unit) = self.next_unit_of(key) else {
             return false;
         };
-        let next = self.queue.next_request(&self.allocator.shares, &unit);
-        self.allocator.shares.activate(key, pool, next);
+        let next = self
+            .queue
+            .next_request(&self.allocator.accounts.shares, &unit);
+        self.allocator.accounts.shares.activate(key, pool, next);
         true
-    }
-
-    /// Releases what was kept free for a pool that has just been given resources.
-    pub(super) fn shrink_guarantee_holds(&mut self, pool: &str) {
-        let Allocator {
-            guarantee_holds,
-            shares,
-            ledger,
-            ..
-        } = &mut *self.allocator;
-        guarantee_holds.shrink(self.cache, shares, ledger, pool);
-    }
-
-    /// False if the framework is terminating, or in backoff after a rejected offer.
-    fn is_eligible(&self, framework: &CachedFramework) -> bool {
-        !framework.meta.deleting && !self.allocator.backoff_until.contains_key(&framework.key)
     }
 
     /// Returns the pool in whose DRF order the framework's queued tasks are placed, if they can be now.
@@ -310,7 +317,7 @@ impl AllocationRound<'_> {
         let framework = self
             .cache
             .queued_framework(key)
-            .filter(|it| self.is_eligible(it))?;
+            .filter(|it| self.allocator.externals.is_eligible(it))?;
         let mut pools = framework.unsuppressed_pools();
         pools
             .find(|pool| self.cache.usable_pool(framework, pool).is_some())
@@ -334,7 +341,7 @@ impl AllocationRound<'_> {
     fn place_nominated(&mut self, nomination: &ReadyNomination) -> Result<(), BindFailure> {
         let framework = self.cache.queued_framework(&nomination.framework);
         let framework = framework
-            .filter(|own| self.is_eligible(own))
+            .filter(|own| self.allocator.externals.is_eligible(own))
             .ok_or(BindFailure::Quota)?;
         let waits = |task: &Arc<CachedTask>| {
             let is_queued = matches!(
@@ -366,7 +373,7 @@ impl AllocationRound<'_> {
         };
         let mut suspended = Vec::new();
         for (agent, hold) in &nomination.later_holds {
-            let ledger = &mut self.allocator.ledger;
+            let ledger = &mut self.allocator.accounts.ledger;
             suspended.push((
                 agent,
                 hold,
@@ -376,7 +383,7 @@ impl AllocationRound<'_> {
         }
         let placed = self.place_assigned(framework, &unit, nomination);
         for (agent, hold, held) in suspended {
-            self.allocator.ledger.set_hold(agent, hold, held);
+            self.allocator.accounts.ledger.set_hold(agent, hold, held);
         }
         placed
     }

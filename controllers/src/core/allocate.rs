@@ -1,7 +1,7 @@
 //! The hot path of a step: demands, nominations, an allocation round, and preemption.
 
 use super::ControllerCore;
-use crate::allocator::Allocator;
+use crate::allocator::AllocatorParts;
 use crate::demand::DemandContext;
 use crate::model::CachedTask;
 use crate::object_cache::{CacheChange, ObjectDelta};
@@ -12,7 +12,7 @@ impl ControllerCore {
     pub(super) fn allocate(&mut self, now_ms: u64) {
         for pool in self.spending.update(&mut self.cache, now_ms) {
             self.reorder_pool(&pool, now_ms);
-            self.allocator.freed = true;
+            self.allocator.mark_freed();
             self.explainer.invalidate();
         }
         let writes = self.allocator.resend_bindings(&self.cache);
@@ -23,10 +23,7 @@ impl ControllerCore {
         self.push(writes);
         self.allocator.update_daemon_holds(&self.cache);
         self.update_demands(now_ms);
-        self.allocator.dirty |= self.allocator.starvation.take_due(now_ms);
-        let has_changes = self.allocator.dirty
-            || self.allocator.has_freed_capacity()
-            || self.preemptor.is_due(now_ms);
+        let has_changes = self.allocator.poll_round_due() || self.preemptor.is_due(now_ms);
         let due = has_changes || self.queue.active_frameworks().next().is_some();
         if due && self.may_place() {
             self.run_round(now_ms);
@@ -63,7 +60,7 @@ impl ControllerCore {
         self.push(writes.into_iter().chain(pass.writes));
         self.record_events(pass.records, now_ms);
         // Holds and failed searches are not in the cache.
-        if self.preemptor.take_new_failure() || self.allocator.starvation.take_changed() {
+        if self.preemptor.take_new_failure() || self.allocator.parts().starvation.take_changed() {
             self.explainer.invalidate();
             self.placeholder_explainer.invalidate();
             self.agent_groups.invalidate();
@@ -72,21 +69,21 @@ impl ControllerCore {
 
     /// Keeps the capacity of a deleted Pod for its successor, if anything else could take it.
     pub(super) fn hold_for_successor(&mut self, delta: &ObjectDelta<CachedTask>, now_ms: u64) {
-        if !self.queue.is_empty() || !self.allocator.externals.is_empty() {
+        if !self.queue.is_empty() || !self.allocator.externals().is_empty() {
             let (preemptor, mut context) = self.preemption(now_ms);
             preemptor.hold_for_successor(&mut context, delta);
         }
     }
 
     fn preemption(&mut self, now_ms: u64) -> (&mut Preemptor, PreemptionContext<'_>) {
-        let Allocator {
+        let AllocatorParts {
             ledger,
             shares,
             starvation,
             offers,
             demands,
             ..
-        } = &mut self.allocator;
+        } = self.allocator.parts();
         let context = PreemptionContext {
             outdated: demands.outdated(),
             cache: &self.cache,
@@ -101,14 +98,13 @@ impl ControllerCore {
     }
 
     fn update_demands(&mut self, now_ms: u64) {
-        let Allocator {
+        let AllocatorParts {
             demands,
             ledger,
             shares,
             offers,
-            dirty,
             ..
-        } = &mut self.allocator;
+        } = self.allocator.parts();
         shares.set_total(ledger.total());
         let mut context = DemandContext {
             cache: &mut self.cache,
@@ -119,14 +115,17 @@ impl ControllerCore {
             preemptor: &mut self.preemptor,
             now_ms,
         };
-        for delta in demands.update(&mut context) {
-            *dirty = true;
+        let changes = demands.update(&mut context);
+        let has_changed_queue = std::mem::take(&mut demands.has_changed_queue);
+
+        for delta in changes {
+            self.allocator.request_round();
             self.agent_groups.invalidate();
             self.placeholder_explainer
                 .observe(&CacheChange::Task(delta), now_ms);
         }
-        if std::mem::take(&mut demands.has_changed_queue) {
-            *dirty = true;
+        if has_changed_queue {
+            self.allocator.request_round();
             self.agent_groups.invalidate();
             self.explainer.invalidate();
         }

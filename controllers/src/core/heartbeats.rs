@@ -42,7 +42,7 @@ impl ControllerCore {
             .recovery
             .update(&mut self.cache, report.as_ref(), now_ms)
         {
-            self.allocator.dirty = true;
+            self.allocator.request_round();
             self.agent_groups.invalidate();
             self.explainer.invalidate();
             for reconciler in &mut self.reconcilers {

@@ -12,7 +12,7 @@ impl ControllerCore {
     pub(super) fn apply_watched(&mut self, watched: WatchedEvent, now_ms: u64) {
         let offers_listed = matches!(watched, WatchedEvent::Offer(ListWatchEvent::Synced(_)));
         if matches!(watched, WatchedEvent::Task(ListWatchEvent::Synced(_))) {
-            self.allocator.ledger.finish_loading();
+            self.allocator.parts().ledger.finish_loading();
         }
         for change in self.cache.apply(watched, now_ms) {
             self.observe(&change, now_ms);
@@ -25,7 +25,7 @@ impl ControllerCore {
     pub(super) fn apply_listed_task(&mut self, task: CachedTask, now_ms: u64) {
         // Nothing is placed before the first list is complete. During a later list, placement goes on.
         if !self.cache.tasks.synced() {
-            self.allocator.ledger.start_loading();
+            self.allocator.parts().ledger.start_loading();
         }
         for change in self.cache.apply_task(task, now_ms) {
             self.observe(&change, now_ms);
@@ -36,12 +36,16 @@ impl ControllerCore {
         let writes = self.update_scheduler(change, now_ms);
         self.push(writes);
         // A task that an affinity or spread rule blocks may fit now, although nothing was freed.
-        self.allocator.freed |= change.alters_topology();
+        if change.alters_topology() {
+            self.allocator.mark_freed();
+        }
         if change.alters_pool_access() {
             let writes = self.allocator.observe_pool_access(&self.cache);
             self.push(writes);
         }
-        self.allocator.demands.observe(change, &self.cache, now_ms);
+        self.allocator
+            .demands_mut()
+            .observe(change, &self.cache, now_ms);
         self.recovery.observe(change, &self.cache);
         self.spending.observe(change, &self.cache, now_ms);
         self.preemptor.observe(change);
@@ -86,7 +90,7 @@ impl ControllerCore {
             CacheChange::Task(delta) => self.observe_task(delta, now_ms),
             CacheChange::Group(delta) => {
                 self.queue.regroup(&self.cache, delta.latest(), now_ms);
-                self.allocator.dirty = true;
+                self.allocator.request_round();
                 Vec::new()
             }
             CacheChange::Reservation(delta) => {
@@ -94,8 +98,8 @@ impl ControllerCore {
             }
             CacheChange::Volume(delta) => self.allocator.observe_volume(delta),
             CacheChange::Offer(delta) => {
-                self.allocator.dirty = true;
-                self.allocator.observe_offer(&self.cache, delta, now_ms)
+                self.allocator.request_round();
+                self.allocator.observe_offer(&self.cache, delta)
             }
             CacheChange::Agent(delta) => self.allocator.observe_agent(&self.cache, delta),
             CacheChange::Service(delta) => {
@@ -110,7 +114,7 @@ impl ControllerCore {
         self.queue.observe(&self.cache, delta, now_ms);
         self.queue.regroup_pods(&self.cache, delta, now_ms);
         self.queue.regroup_evicted(&self.cache, delta, now_ms);
-        self.allocator.dirty = true;
+        self.allocator.request_round();
         let mut writes = self.allocator.observe_task(&self.cache, delta);
         self.hold_for_successor(delta, now_ms);
         let task = delta.latest();
@@ -127,7 +131,7 @@ impl ControllerCore {
         }
         if let Some(pool) = task.pool.as_ref().filter(|_| task.is_active())
             && !old.is_some_and(CachedTask::is_active)
-            && !self.allocator.offers.is_empty()
+            && !self.allocator.offers().is_empty()
         {
             writes.extend(self.allocator.rescind_beyond_cap(pool));
         }

@@ -6,7 +6,7 @@ use manifests::accept::{
 };
 
 use super::ControllerCore;
-use crate::allocator::{CheckedLaunch, LaunchObstacle};
+use crate::allocator::{CheckedLaunch, LaunchChecker, LaunchObstacle};
 use crate::explain::describe_obstacle;
 use crate::model::{CachedAgent, ObjectKey};
 use crate::placement::PlacementObstacle;
@@ -20,14 +20,15 @@ impl ControllerCore {
             Ok(launches) => launches,
             Err(verdict) => return verdict,
         };
-        let state = (&self.cache, &self.queue);
-        let refused = match self.allocator.check_launches(state, &mut launches, dry_run) {
+        let mut checker = LaunchChecker::new(&mut self.allocator, &self.cache, &self.queue);
+        let refused = match checker.check_launches(&mut launches, dry_run) {
             Ok(terms) => {
                 for (task, _) in launches.iter().flat_map(|it| &it.tasks) {
                     self.dequeue_if_assumed(&task.key);
                 }
                 for launch in launches.iter().filter(|_| !dry_run) {
-                    let writes = self.allocator.rescind_for_ports(launch);
+                    let outdated = launch.offers_losing_ports(self.allocator.offers());
+                    let writes = self.allocator.rescind_all(outdated);
                     self.push(writes);
                 }
                 return LaunchVerdict::Allowed {
@@ -59,7 +60,7 @@ impl ControllerCore {
             && self.allocator.is_assumed(task)
         {
             self.queue.claim(task);
-            self.allocator.demands.invalidate(&task.framework);
+            self.allocator.demands_mut().invalidate(&task.framework);
         }
     }
 
@@ -105,10 +106,12 @@ impl ControllerCore {
             .iter()
             .map(|name| ObjectKey::new(&launch.namespace, name));
         let resources = launch.resources.exact().unwrap_or_default();
-        let ended = match self
-            .allocator
-            .start_launch(&self.cache, keys.collect(), resources)
-        {
+        let ended = match CheckedLaunch::start(
+            self.allocator.offers(),
+            &self.cache,
+            keys.collect(),
+            resources,
+        ) {
             Ok(checked) if checked.agent.meta.version < launch.agent_version => {
                 return Err(LaunchVerdict::Unavailable);
             }

@@ -115,7 +115,7 @@ impl ControllerCore {
     /// Returns the open offers of each agent and pool, as one accept would combine them.
     fn offers_by_agent(&self, framework: &ObjectKey) -> Vec<CheckedLaunch> {
         let mut combined = BTreeMap::<_, (Vec<ObjectKey>, Resources)>::new();
-        let own = self.allocator.offers.for_framework(framework);
+        let own = self.allocator.offers().for_framework(framework);
         for offer in own.filter(|it| it.may_be_accepted() && !it.is_withdrawn()) {
             let (keys, sum) = combined
                 .entry((&offer.target.agent, &offer.pool))
@@ -124,7 +124,8 @@ impl ControllerCore {
             *sum = sum.saturating_add(&offer.resources.clone().into_regular());
         }
         let launches = combined.into_values().filter_map(|(keys, sum)| {
-            let mut launch = self.allocator.start_launch(&self.cache, keys, sum).ok()?;
+            let mut launch =
+                CheckedLaunch::start(self.allocator.offers(), &self.cache, keys, sum).ok()?;
             // Holds depend on a task's duration, which differs within a class. The accept checks them.
             launch.capacity.held = Resources::default();
             Some(launch)
@@ -164,7 +165,7 @@ impl OfferScorer<'_> {
             cache, allocator, ..
         } = self.core;
         let agent = &launch.agent;
-        let account = allocator.ledger.account(&agent.name);
+        let account = allocator.ledger().account(&agent.name);
         let member = ColocatedRequest::new(vec![task], unit.pinned_agent.as_ref())?;
         let mut request = member.placement(cache, &launch.pool, HoldBypass::NONE);
         request.offered = Some(&launch.capacity);
@@ -186,7 +187,7 @@ impl OfferScorer<'_> {
                 );
             }
         }
-        let (cost, load) = agent_cost((cache, &allocator.ledger), agent, &request, self.now_ms);
+        let (cost, load) = agent_cost((cache, allocator.ledger()), agent, &request, self.now_ms);
         score.cost += cost;
         score.steps.push(CostStep {
             counter: self.counter(None, agent.name.to_string()),
@@ -203,7 +204,7 @@ impl OfferScorer<'_> {
             cache, allocator, ..
         } = self.core;
         allocator
-            .ledger
+            .ledger()
             .with_topology_counts(cache, &task.shape, |counts| {
                 for (selector, domain, effect) in counts.peer_effects(agent) {
                     let (penalty, exclusive) = match effect {

@@ -105,13 +105,13 @@ impl CoreFixture {
     /// Returns the agent that the next step chooses for a task.
     fn placement(&mut self, task: &str) -> Option<String> {
         self.core.step(1_000);
-        let bindings = &self.core.allocator.pending_bindings;
+        let bindings = self.core.allocator.pending_bindings();
         let binding = bindings.get(&ObjectKey::new("n", task))?;
         Some(binding.target.agent.to_string())
     }
 
     fn free_gib(&self, agent: &str) -> u64 {
-        let account = self.core.allocator.ledger.account(&agent.into());
+        let account = self.core.allocator.ledger().account(&agent.into());
         account.uncharged().get(DISK).floor() >> 30
     }
 }
@@ -153,7 +153,7 @@ fn a_binding_that_conflicts_again_waits_for_the_watch() {
     fixture.core.handle(Event::Tick, 2_000);
     assert_eq!(resends(&mut fixture.core), 1);
     assert_eq!(reject(&mut fixture.core), 0);
-    assert!(fixture.core.allocator.pending_bindings.is_empty());
+    assert!(fixture.core.allocator.pending_bindings().is_empty());
 }
 
 #[test]
@@ -274,7 +274,7 @@ fn a_node_port_is_no_host_port_until_its_service_frees_it() {
         fixture.placement(name).is_some()
     });
     assert_eq!((placed, fixture.placement("fixed")), ([true, false], None));
-    let account = fixture.core.allocator.ledger.account(&"a1".into());
+    let account = fixture.core.allocator.ledger().account(&"a1".into());
     assert_eq!(account.total_charged().ports().to_string(), "31001");
     fixture.observe("services", "other/web", json!({"spec": {}}));
     assert!(fixture.placement("fixed").is_some() && fixture.placement("second").is_some());
@@ -322,7 +322,7 @@ fn a_new_leader_gives_what_listed_tasks_leave_to_the_oldest_pending_one() {
     }
     fixture.deliver("tasks", ListWatchEvent::Synced(1));
     fixture.core.step(1_000);
-    let bindings = &fixture.core.allocator.pending_bindings;
+    let bindings = fixture.core.allocator.pending_bindings();
     assert_eq!(
         ["a1", "a2"].map(|agent| bindings.on_agent(agent).count()),
         [0, 1]

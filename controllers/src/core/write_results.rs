@@ -11,22 +11,17 @@ impl ControllerCore {
         let CompletedWrite { tag, result } = completed;
         match &tag {
             WriteTag::CreateOffer(key) => {
-                let writes = self.allocator.on_create_result(key, &result, now_ms);
+                let writes = self.allocator.on_create_result(key, &result);
                 self.push(writes);
-                self.allocator.dirty = true;
             }
             WriteTag::Bind(keys) => {
                 self.allocator.on_bind_result(&self.cache, keys, &result);
-                self.allocator.dirty |= result.is_err();
             }
             WriteTag::Rescind(key) => {
-                self.allocator
-                    .on_rescind_result(&self.cache, key, &result, now_ms);
-                self.allocator.dirty = true;
+                self.allocator.on_rescind_result(&self.cache, key, &result);
             }
             WriteTag::DeleteOffer(key) => {
-                self.allocator
-                    .on_delete_result(&self.cache, key, &result, now_ms)
+                self.allocator.on_delete_result(&self.cache, key, &result)
             }
             WriteTag::Explain(key) => self.explainer.on_write_result(key),
             WriteTag::Event(uid, reason) => {

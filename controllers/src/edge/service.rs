@@ -217,7 +217,7 @@ impl ControllerLoop {
         });
         core.require_heartbeat_reports();
         let unshared = options.unshared.clone();
-        core.allocator.shares.exclude(unshared);
+        core.allocator.shares_mut().exclude(unshared);
         let deposed = CancellationToken::new();
         Self {
             reviews: options.reviews.open(),

@@ -250,10 +250,10 @@ impl AgentScan {
                 return false;
             }
             *budget -= 1;
-            let account = allocator.ledger.account(&agent.name);
+            let account = allocator.ledger().account(&agent.name);
             // Offers are not the cause if the task would not fit without them either.
             let without =
-                TrackedOffer::account_without(account, allocator.offers.on_agent(&agent.name));
+                TrackedOffer::account_without(account, allocator.offers().on_agent(&agent.name));
             let without = without.filter(|account| {
                 !request.is_placeholder
                     && check_fit(cache, agent, account, &request, now_ms).is_err()

@@ -411,7 +411,7 @@ impl Explainer {
         self.classes
             .update(class_key, explanation, self.changes, view.now_ms, next_ms);
         let (framework, class) = &**class_key;
-        if (self.for_placeholders || view.allocator.externals.contains(framework))
+        if (self.for_placeholders || view.allocator.externals().contains(framework))
             && let Some(unit) = view.queue.first_unit(view.cache, framework)
             && unit.class == *class
             && let Some(task) = unit.tasks.first()

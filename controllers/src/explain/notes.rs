@@ -13,7 +13,6 @@ use manifests::resources::{Resources, amount_text};
 use super::agent_scan::ScanRequest;
 use super::explainer::ExplainContext;
 use super::obstacle_text::describe_pool;
-use crate::allocator::Allocator;
 use crate::fairness::Precedence;
 use crate::ledger::{is_within, self_and_ancestors};
 use crate::model::ObjectKey;
@@ -59,7 +58,7 @@ pub(super) fn list(mut names: Vec<String>) -> String {
 /// Says who borrowed the guarantee within which the unit fits, or that it fits within none.
 fn guarantee(view: ExplainContext<'_>, request: &ScanRequest, total: &Resources) -> Option<String> {
     let cache = view.cache;
-    let shares = &view.allocator.shares;
+    let shares = view.allocator.shares();
     let pool = &request.pool.name;
     let covering = shares.covering_pools(pool, total);
     let levels = self_and_ancestors(pool).filter_map(|level| cache.pools.get(level));
@@ -114,7 +113,7 @@ fn served_first(
     work: &mut usize,
 ) -> Option<String> {
     let ExplainContext { cache, queue, .. } = view;
-    let shares = &view.allocator.shares;
+    let shares = view.allocator.shares();
     let namespace = request.namespace();
     let own = queue.contender(shares, framework, &request.pool.name, &request.unit);
     let others = queue
@@ -211,7 +210,7 @@ fn never_preempts(
         .tasks
         .iter()
         .filter_map(|task| view.cache.tasks.get(&task.key));
-    match view.allocator.demands.source(framework) {
+    match view.allocator.demands().source(framework) {
         _ if stored.any(|task| task.never_preempts) => "it has `preemptionPolicy: Never`",
         Some(DemandSource::Agent) => {
             "the size of its tasks is unknown; declare it in `spec.demand.tasks`"
@@ -232,7 +231,7 @@ pub(super) fn add_offers(
         .first()
         .into_iter()
         .flat_map(|refused| &refused.examples);
-    let offers = agents.flat_map(|agent| view.allocator.offers.on_agent(agent));
+    let offers = agents.flat_map(|agent| view.allocator.offers().on_agent(agent));
     let described = offers.filter(|offer| offer.may_be_accepted()).map(|offer| {
         let framework = offer
             .target
@@ -270,7 +269,7 @@ fn add_own_hold(
     (framework, class): &(ObjectKey, TaskClass),
     explanation: &mut Explanation,
 ) {
-    let starved = view.allocator.starvation.unit_in(framework, class);
+    let starved = view.allocator.starvation().unit_in(framework, class);
     let Some((starved, task)) = starved.and_then(|starved| Some((starved, starved.task()?))) else {
         return;
     };
@@ -297,12 +296,9 @@ fn add_unknown_start(
     explanation: &mut Explanation,
     work: &mut usize,
 ) {
-    let Allocator {
-        ledger,
-        shares,
-        starvation,
-        ..
-    } = view.allocator;
+    let ledger = view.allocator.ledger();
+    let shares = view.allocator.shares();
+    let starvation = view.allocator.starvation();
     let Some(members) = request.unit.members(ledger.total()) else {
         return;
     };

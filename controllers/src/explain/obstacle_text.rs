@@ -65,7 +65,7 @@ pub(crate) fn describe_obstacle(
             "holds capacity for the Pods of DaemonSets".to_owned(),
         ),
         PlacementObstacle::Held(SoftHoldOwner::Starved(id)) => {
-            let mut units = allocator.starvation.units().iter();
+            let mut units = allocator.starvation().units().iter();
             let starved = describe_starved(units.find(|starved| starved.id() == *id), namespace);
             (Cause::FairShare, format!("holds capacity {starved}"))
         }

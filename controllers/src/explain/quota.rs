@@ -9,7 +9,6 @@ use super::agent_scan::ScanRequest;
 use super::explainer::ExplainContext;
 use super::obstacle_text::describe_starved;
 use super::summary::{never, single_cause};
-use crate::allocator::Allocator;
 use crate::ledger::{is_within, self_and_ancestors};
 use crate::model::{CachedPool, sum_scalars};
 use crate::object_cache::ObjectCache;
@@ -61,7 +60,7 @@ pub(super) fn exceeds_cluster(
     request: &ScanRequest,
     total: &Resources,
 ) -> Option<Explanation> {
-    let ledger = &view.allocator.ledger;
+    let ledger = view.allocator.ledger();
     let count = request.unit.tasks.len();
     let text = match total
         .scalars()
@@ -104,7 +103,7 @@ pub(super) fn exceeds_unguaranteed(
     let levels = || self_and_ancestors(&pool.name).filter_map(|level| cache.pools.get(level));
     let has_reservation = self_and_ancestors(&pool.name).any(|level| {
         view.allocator
-            .ledger
+            .ledger()
             .reserved_agents(level, true)
             .next()
             .is_some()
@@ -120,7 +119,7 @@ pub(super) fn exceeds_unguaranteed(
     }
     let kept = sum_scalars(&kept_by_others(cache, pool));
     total.scalars().find_map(|(resource, need)| {
-        let all = view.allocator.ledger.total().get(resource);
+        let all = view.allocator.ledger().total().get(resource);
         let left = all.saturating_sub(kept.get(resource));
         (need > left && left < all).then(|| {
             let need = amount_text(resource, need);
@@ -166,7 +165,7 @@ pub(super) fn guarantees_may_block(
     all_end: bool,
 ) -> bool {
     let cache = view.cache;
-    let ledger = &view.allocator.ledger;
+    let ledger = view.allocator.ledger();
     let kept = kept_by_others(cache, &request.pool);
     if Resources::min(&sum_scalars(&kept), total).is_zero() {
         return false;
@@ -217,12 +216,9 @@ pub(super) fn explain_limit(
     total: &Resources,
     fits: bool,
 ) -> Option<Explanation> {
-    let Allocator {
-        shares,
-        ledger,
-        starvation,
-        ..
-    } = view.allocator;
+    let shares = view.allocator.shares();
+    let ledger = view.allocator.ledger();
+    let starvation = view.allocator.starvation();
     let pool = &request.pool.name;
     let count = request.unit.running_count();
     if count > 0

@@ -15,7 +15,6 @@ use super::quota::{
 };
 use super::summary::{never, single_cause, summarise};
 use super::volumes::{explain_volumes, volume_notes};
-use crate::allocator::Allocator;
 use crate::model::{CachedFramework, ObjectKey};
 use crate::object_cache::ObjectCache;
 use crate::placement::{ColocatedRequest, HoldBypass, check_suitability};
@@ -160,12 +159,9 @@ fn prepare_scan(
     framework: &CachedFramework,
     unit: SchedulingUnit,
 ) -> Precheck {
-    let Allocator {
-        ledger,
-        shares,
-        starvation,
-        ..
-    } = view.allocator;
+    let ledger = view.allocator.ledger();
+    let shares = view.allocator.shares();
+    let starvation = view.allocator.starvation();
     let cache = view.cache;
     let total = unit.total();
     let pools = SchedulingQueue::candidate_pools(cache, shares, ledger.total(), framework, &unit);
@@ -392,7 +388,8 @@ fn explain_agents(
         }
         return explanation;
     }
-    let Allocator { shares, ledger, .. } = view.allocator;
+    let shares = view.allocator.shares();
+    let ledger = view.allocator.ledger();
     let (cause, detail) = match shares.withholder(&request.pool.name, ledger.free(), total) {
         Some(owed) => (
             Cause::Guaranteed,

@@ -12,7 +12,7 @@ pub(super) fn note(
     request: &ScanRequest,
     work: &mut usize,
 ) -> Option<String> {
-    let ledger = &view.allocator.ledger;
+    let ledger = view.allocator.ledger();
     let task = request.unit.tasks.get(request.task)?;
     let wanted = task.shape.resources.get(CPUS);
     let has_opted_in = request.pool.is_revocable || !VictimRank::from_task(task).non_revocable;

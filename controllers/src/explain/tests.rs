@@ -100,7 +100,7 @@ impl ExplainerFixture {
             self.allocator
                 .observe_task(&self.cache, &ObjectDelta { old: None, new });
         }
-        let shares = &mut self.allocator.shares;
+        let shares = self.allocator.shares_mut();
         shares.set_pool(&"p".into(), self.cache.pools.get("p"));
         shares.set_default_pool(&ObjectKey::new("default", "f"), Some(&"p".into()));
     }
@@ -198,6 +198,6 @@ fn each_task_is_updated_once_and_again_when_the_reason_changes() {
     let mut agent = manifest("Agent", &json!({ "unschedulable": true }));
     agent["status"] = json!({ "phase": "Registering", "allocatable": { "cpus": "4" } });
     fixture.observe("agents", "n1", agent);
-    assert!(!fixture.allocator.ledger.account(&"n1".into()).is_open());
+    assert!(!fixture.allocator.ledger().account(&"n1".into()).is_open());
     assert_eq!(fixture.run_until_idle(), 300);
 }

@@ -238,7 +238,7 @@ impl<'a> ReplayDriver<'a> {
     /// Advances the clock to `at_ms`. It never goes backwards.
     fn advance_to(&mut self, at_ms: u64) {
         let passed_ms = at_ms.saturating_sub(self.now_ms);
-        let total = self.core.allocator.ledger.total();
+        let total = self.core.allocator.ledger().total();
         self.agents
             .meter
             .advance(passed_ms, &self.core.cache, total);

@@ -112,7 +112,7 @@ impl<'a> CapacityPlanner<'a> {
             )
         };
         let found = own.find(|slot| {
-            let mut bound = self.allocator.pending_bindings.tasks_on(&slot.agent.name);
+            let mut bound = self.allocator.pending_bindings().tasks_on(&slot.agent.name);
             bound.all(|task| {
                 self.cache
                     .tasks
@@ -120,7 +120,7 @@ impl<'a> CapacityPlanner<'a> {
                     .is_some_and(|task| task.is_daemon())
             }) && self
                 .allocator
-                .offers
+                .offers()
                 .on_agent(&slot.agent.name)
                 .all(|offer| offer.may_be_accepted() || offer.charged.is_zero())
                 && slot

@@ -155,7 +155,7 @@ impl<'a> CapacityPlanner<'a> {
                         .is_ok()
             });
             let possible = possible.map(|(_, new)| &*new.agent);
-            let state = (self.cache, &self.allocator.ledger);
+            let state = (self.cache, self.allocator.ledger());
             let applied = counts.prepare(state, shape, |at| &*self.slots[at].agent, possible);
             self.plan.checks += applied as u64;
         }
@@ -184,7 +184,10 @@ impl<'a> CapacityPlanner<'a> {
         undo: &mut PlanUndo<'a>,
     ) -> Option<Vec<usize>> {
         let run_time = self.cache.run_time_of(&pool.name);
-        let mut bypass = (self.allocator.starvation).own_bypass(unit, run_time, self.now_ms);
+        let mut bypass = self
+            .allocator
+            .starvation()
+            .own_bypass(unit, run_time, self.now_ms);
         // What is kept free for a guarantee can move to a new agent.
         bypass.guarantees = true;
         let mut used = Vec::new();
@@ -214,7 +217,7 @@ impl<'a> CapacityPlanner<'a> {
             }
             used.push(at);
         }
-        let shares = &self.allocator.shares;
+        let shares = self.allocator.shares();
         let total = unit.total();
         while shares.has_unmet_guarantees() && !unit.is_critical() {
             let excess = shares.withheld_excess(&pool.name, &self.free, &total);

@@ -46,7 +46,7 @@ impl CapacityPlanner<'_> {
         let cache = self.cache;
         let pool = cache.pools.get(gang.running.first()?.pool.as_ref()?)?;
         let unit = gang_unit(gang.waiting.iter());
-        let members = unit.members(self.allocator.ledger.total())?;
+        let members = unit.members(self.allocator.ledger().total())?;
         let mut progress = ClassProgress::new(Sharing::Any);
         let mut undo = self.checkpoint();
         let used = self.place_all(&unit, &members, pool, &mut progress, &mut undo);

@@ -222,7 +222,7 @@ impl<'a> AccountingAuditor<'a> {
     /// it is already marked for rescinding, which happens when its agent or pool changed while the
     /// offer was queued.
     fn check_offer(&mut self, offer: &'a ResourceClaim) {
-        let entry = self.core.allocator.offers.get(&offer.key);
+        let entry = self.core.allocator.offers().get(&offer.key);
         if entry.is_some_and(|entry| entry.must_rescind) {
             return;
         }
@@ -350,7 +350,7 @@ impl<'a> AccountingAuditor<'a> {
     /// Checks that the charges on each agent match the claims, in total and per reservation (rules
     /// 2 and 3).
     fn check_agents(&mut self) {
-        let ledger = &self.core.allocator.ledger;
+        let ledger = self.core.allocator.ledger();
         let known = ledger.iter().map(|(agent, _)| agent);
         let names: BTreeSet<&ObjectName> = self.agents.keys().copied().chain(known).collect();
         for name in names {
@@ -362,7 +362,7 @@ impl<'a> AccountingAuditor<'a> {
                 .flat_map(|claim| claim.by_source().map(move |part| (claim, part)));
             for (claim, (source, mut part)) in parts {
                 // No accept of a withdrawn offer is allowed, so a task may have one of its ports.
-                let offer = self.core.allocator.offers.get(&claim.key);
+                let offer = self.core.allocator.offers().get(&claim.key);
                 if !self.quiescent && offer.is_some_and(|it| it.must_rescind) {
                     part = part.without_ports();
                 }
@@ -390,7 +390,7 @@ impl<'a> AccountingAuditor<'a> {
 
     /// Checks that the charges of each framework and pool match the claims (rules 2 and 3).
     fn check_frameworks_and_pools(&mut self) {
-        let (cache, usage) = (&self.core.cache, &self.core.allocator.shares);
+        let (cache, usage) = (&self.core.cache, self.core.allocator.shares());
         let known = cache.frameworks.iter().map(|framework| &framework.key);
         let keys: BTreeSet<&ObjectKey> = self.frameworks.keys().copied().chain(known).collect();
         for key in keys {

@@ -44,7 +44,7 @@ fn remove(sim: &mut ControllerSimulation, task: &str) {
 }
 
 fn free(sim: &ControllerSimulation) -> String {
-    let account = sim.core.allocator.ledger.get("n1");
+    let account = sim.core.allocator.ledger().get("n1");
     account.expect("an account").clone().free(&None).to_string()
 }
 
@@ -64,7 +64,7 @@ fn the_offer_is_seen_first() {
     sim.step().unwrap();
     assert_eq!(free(&sim), "cpus 3");
     sim.run_until_idle().unwrap();
-    assert_eq!(sim.core.allocator.offers.iter().count(), 0);
+    assert_eq!(sim.core.allocator.offers().iter().count(), 0);
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn the_task_is_seen_first() {
     sim.step().unwrap();
     assert_eq!(free(&sim), "cpus 3");
     sim.run_until_idle().unwrap();
-    assert_eq!(sim.core.allocator.offers.iter().count(), 0);
+    assert_eq!(sim.core.allocator.offers().iter().count(), 0);
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn the_task_is_created_and_deleted_before_the_offer_is_seen() {
     // The task's resources were offered again before the acceptance was observed. The rest is
     // filtered.
     assert_eq!(free(&sim), "cpus 3");
-    let standing = sim.core.allocator.offers.iter();
+    let standing = sim.core.allocator.offers().iter();
     let standing: Vec<_> = standing.map(|e| e.charged.to_string()).collect();
     assert_eq!(standing, ["cpus 1"]);
 }
@@ -171,7 +171,7 @@ fn an_accepted_offer_is_deleted_after_its_rescind_was_rejected() {
     while sim.deliver_response() {}
     sim.run_until_idle().unwrap();
     assert_eq!(sim.server.all("offers").count(), 0);
-    assert_eq!(sim.core.allocator.offers.iter().count(), 0);
+    assert_eq!(sim.core.allocator.offers().iter().count(), 0);
 }
 
 #[test]
@@ -184,9 +184,9 @@ fn the_tasks_of_an_offer_that_is_gone_are_forgotten() {
         .unwrap();
     let uid = task["metadata"]["uid"].as_str().unwrap().to_owned();
     while sim.deliver("offers") {}
-    assert!(sim.core.allocator.offers.launching_offer(&uid).is_some());
+    assert!(sim.core.allocator.offers().launching_offer(&uid).is_some());
     sim.run_until_idle().unwrap();
-    assert!(sim.core.allocator.offers.launching_offer(&uid).is_none());
+    assert!(sim.core.allocator.offers().launching_offer(&uid).is_none());
 }
 
 #[test]

@@ -238,7 +238,7 @@ fn an_ended_task_runs_again_if_the_table_says_so() {
 fn a_run_is_charged_what_it_was_bound_with() {
     let mut stage = SpecChangeFixture::new("task t framework=f cpus=1 constraint=agent:n1\nrun t");
     let free = |stage: &SpecChangeFixture| {
-        let account = stage.sim.core.allocator.ledger.get("n1");
+        let account = stage.sim.core.allocator.ledger().get("n1");
         account.unwrap().clone().free(&None).get("cpus").to_string()
     };
     assert_eq!(free(&stage), "3");

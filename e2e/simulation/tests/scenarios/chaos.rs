@@ -294,7 +294,7 @@ impl ChaosFixture {
         let offers = self.sim.server.all("offers").count();
         assert_eq!(offers, 0, "offers are left over");
         let core = &self.sim.core;
-        let entries = core.allocator.offers.iter().count();
+        let entries = core.allocator.offers().iter().count();
         assert_eq!(entries, 0, "entries are left in the book");
         assert_eq!(core.queue.claimed(), 0, "claims are left");
     }

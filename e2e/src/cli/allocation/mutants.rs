@@ -27,7 +27,7 @@ const MUTANTS: [AllocatorMutant; 10] = [
     ),
     (
         "shares are released twice",
-        "allocator.rs",
+        "allocator/accounts.rs",
         "self.shares.sub(target, amount);",
         "self.shares.sub(target, amount); self.shares.sub(target, amount);",
     ),
@@ -39,13 +39,13 @@ const MUTANTS: [AllocatorMutant; 10] = [
     ),
     (
         "declined resources are offered again immediately",
-        "allocator/filters.rs",
+        "allocator/offers/filters.rs",
         ".filter(|(until, _)| *until > now_ms)",
         ".filter(|(until, _)| *until < now_ms)",
     ),
     (
         "a gang that does not fit keeps its partial placement",
-        "allocator/binding.rs",
+        "allocator/round/binding.rs",
         "for placed in &context.unit.tasks {",
         "for placed in context.unit.tasks.iter().skip(1) {",
     ),
@@ -57,9 +57,9 @@ const MUTANTS: [AllocatorMutant; 10] = [
     ),
     (
         "cordoned agents are used",
-        "allocator/observe.rs",
-        "set_open(agent, is_cordoned == Some(false))",
-        "set_open(agent, is_cordoned.is_some())",
+        "allocator/agents.rs",
+        "set_open(name, usable.is_some() && !is_cordoned)",
+        "set_open(name, usable.is_some())",
     ),
     (
         "reserved resources are available to any pool",

@@ -237,7 +237,11 @@ impl AllocatorSnapshot {
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<WhatIfRun, ReplayError> {
         let mut driver = ReplayDriver::new(self.now_ms, is_cancelled);
-        driver.core.allocator.shares.exclude(self.unshared.clone());
+        driver
+            .core
+            .allocator
+            .shares_mut()
+            .exclude(self.unshared.clone());
         for (resource, text) in &self.objects {
             driver.check_cancelled()?;
             driver.write(resource, codec::from_str(text).unwrap_or_default())?;
@@ -270,7 +274,7 @@ impl AllocatorSnapshot {
 
 impl ReplayDriver<'_> {
     fn sample(&self) -> ReportSample {
-        let total = self.core.allocator.ledger.total();
+        let total = self.core.allocator.ledger().total();
         self.agents.meter.recompute(&self.core.cache, total).0
     }
 

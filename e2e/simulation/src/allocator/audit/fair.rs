@@ -26,11 +26,11 @@ const BISECTION_STEPS: usize = 60;
 
 /// Returns the tasks with a pending binding.
 pub(crate) fn pending_bindings(core: &ControllerCore) -> BTreeSet<ObjectKey> {
-    if core.allocator.pending_bindings.is_empty() {
+    if core.allocator.pending_bindings().is_empty() {
         return BTreeSet::new();
     }
     let keys = core.cache.tasks.iter().map(|task| &task.key);
-    let in_flight = keys.filter(|key| core.allocator.pending_bindings.get(key).is_some());
+    let in_flight = keys.filter(|key| core.allocator.pending_bindings().get(key).is_some());
     in_flight.cloned().collect()
 }
 

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use manifests::kinds::{RunTime, Scheduler};
 use manifests::resources::{Ranges, Resources};
 
-use super::Allocator;
+use super::AllocationRound;
 use super::displace::ChosenAgent;
-use super::round::AllocationRound;
 use crate::ledger::{ChargeTarget, ResourceSource, is_within};
 use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectKey, ObjectName};
 use crate::placement::{ColocatedRequest, HoldBypass, PlacementRequest, choose};
@@ -72,7 +71,7 @@ impl AllocationRound<'_> {
             return Some(1);
         }
         // Read the stamp after the unit's partial placements were rolled back.
-        let stamp = self.allocator.ledger.stamp();
+        let stamp = self.allocator.accounts.ledger.stamp();
         self.queue.block(
             &framework.key,
             &unit.class,
@@ -91,7 +90,14 @@ impl AllocationRound<'_> {
         let tried = self.queue.failed_at_stamp(framework, &unit.class);
         // Capacity freed on one agent may let a whole gang fit, using other agents too.
         let tried = tried.filter(|_| unit.tasks.len() == 1 || unit.colocated)?;
-        Some(self.allocator.ledger.freed_since(tried)?.cloned().collect())
+        Some(
+            self.allocator
+                .accounts
+                .ledger
+                .freed_since(tried)?
+                .cloned()
+                .collect(),
+        )
     }
 
     /// Places a unit in the best of its framework's pools in which it fits, or else on revocable CPUs.
@@ -101,8 +107,8 @@ impl AllocationRound<'_> {
         unit: &SchedulingUnit,
         among: Option<&BTreeSet<ObjectName>>,
     ) -> Result<(), BindFailure> {
-        let shares = &self.allocator.shares;
-        let total = self.allocator.ledger.total();
+        let shares = self.allocator.shares();
+        let total = self.allocator.accounts.ledger.total();
         let pools = SchedulingQueue::candidate_pools(self.cache, shares, total, framework, unit);
         let mut failure = BindFailure::Quota;
         let revocable = pools
@@ -147,7 +153,7 @@ impl AllocationRound<'_> {
             return Ok(());
         }
         let place = |round: &mut Self, context: &mut BindContext<'_>| {
-            let starvation = &round.allocator.starvation;
+            let starvation = round.allocator.holds.starvation();
             context.bypass = starvation.full_bypass(unit, context.run_time, round.now_ms);
             context.bypass.guarantees = true;
             context.cause = if nomination.has_victims {
@@ -171,8 +177,8 @@ impl AllocationRound<'_> {
         candidates: Option<&BTreeSet<ObjectName>>,
         place: impl FnOnce(&mut Self, &mut BindContext<'_>) -> Result<(), BindFailure>,
     ) -> Result<(), BindFailure> {
-        let shares = &self.allocator.shares;
-        let ledger = &self.allocator.ledger;
+        let shares = self.allocator.shares();
+        let ledger = self.allocator.ledger();
         let total = unit.total();
         // Check limits first, which is cheaper than scanning agents.
         shares
@@ -196,7 +202,11 @@ impl AllocationRound<'_> {
             candidates,
             run_time,
             limit_needed_ms: None,
-            bypass: (self.allocator.starvation).own_bypass(unit, run_time, self.now_ms),
+            bypass: self
+                .allocator
+                .holds
+                .starvation()
+                .own_bypass(unit, run_time, self.now_ms),
             cause: PlacementCause::Order,
             has_headroom: !shares.has_unmet_guarantees()
                 || unit.is_critical()
@@ -220,10 +230,9 @@ impl AllocationRound<'_> {
         } else {
             unit.tasks.iter().for_each(|task| self.queue.claim(task));
         }
-        self.shrink_guarantee_holds(pool);
         self.allocator
-            .starvation
-            .on_placed(&mut self.allocator.ledger, unit);
+            .holds
+            .on_placed(self.cache, &mut self.allocator.accounts, pool, unit);
         Ok(())
     }
 
@@ -233,10 +242,11 @@ impl AllocationRound<'_> {
     fn place_around_holds(&mut self, context: &mut BindContext<'_>) -> Result<(), BindFailure> {
         let mut placed = self.place_unit(context);
         let allocator = &self.allocator;
-        let has_holds = !allocator.starvation.units().is_empty() || allocator.ledger.has_bookings();
+        let has_holds = !allocator.holds.starvation().units().is_empty()
+            || allocator.accounts.ledger.has_bookings();
         if placed.is_err() && (has_holds || context.unit.is_critical()) {
-            let bypass = allocator.starvation.bypass(
-                (self.cache, &allocator.shares, self.queue),
+            let bypass = allocator.holds.starvation().bypass(
+                (self.cache, &allocator.accounts.shares, self.queue),
                 context.pool,
                 context.unit,
                 self.now_ms,
@@ -247,7 +257,7 @@ impl AllocationRound<'_> {
         }
         if placed != Err(BindFailure::Capacity)
             || !context.has_headroom
-            || self.allocator.guarantee_holds.is_empty()
+            || !self.allocator.holds.has_guarantees()
         {
             return placed;
         }
@@ -262,9 +272,9 @@ impl AllocationRound<'_> {
         let agents: Vec<ObjectName> = bindings
             .map(|binding| binding.target.agent.clone())
             .collect();
-        if allocator.guarantee_holds.relocate(
+        if allocator.holds.relocate_guarantees(
             self.cache,
-            &mut allocator.ledger,
+            &mut allocator.accounts.ledger,
             &context.pool.name,
             &agents,
         ) {
@@ -275,9 +285,8 @@ impl AllocationRound<'_> {
     }
 
     fn place_unit(&mut self, context: &mut BindContext<'_>) -> Result<(), BindFailure> {
-        let Allocator {
-            starvation, shares, ..
-        } = &*self.allocator;
+        let starvation = self.allocator.holds.starvation();
+        let shares = self.allocator.shares();
         let request = (context.total, context.unit.running_count());
         let holder = |bypass| starvation.limit_holder(shares, &context.pool.name, request, bypass);
         if holder(&context.bypass).is_some() {
@@ -336,7 +345,9 @@ impl AllocationRound<'_> {
 
     pub(super) fn roll_back(&mut self, context: &BindContext<'_>) {
         for placed in &context.unit.tasks {
-            self.allocator.forget_binding(&placed.key);
+            self.allocator
+                .pending_bindings
+                .forget(&mut self.allocator.accounts, &placed.key);
         }
     }
 
@@ -366,8 +377,8 @@ impl AllocationRound<'_> {
         agent: &ObjectName,
         source: &ResourceSource,
     ) -> bool {
-        let ledger = &self.allocator.ledger;
-        let shares = &self.allocator.shares;
+        let ledger = self.allocator.ledger();
+        let shares = self.allocator.shares();
         source.as_ref().is_none_or(|reservation| {
             let beyond = (ledger.account(agent)).beyond_reservation(reservation, request.resources);
             let excess = shares.withheld_excess(request.pool, ledger.free(), &beyond);
@@ -381,8 +392,8 @@ impl AllocationRound<'_> {
         request: &PlacementRequest<'_>,
         ChosenAgent { agent, source, .. }: &ChosenAgent,
     ) -> bool {
-        let ledger = &self.allocator.ledger;
-        let shares = &self.allocator.shares;
+        let ledger = self.allocator.ledger();
+        let shares = self.allocator.shares();
         let reserved_for = ledger.account(agent).reserved_for(source);
         let within = shares.within_limits_with_reserved(
             ledger,
@@ -402,7 +413,7 @@ impl AllocationRound<'_> {
         let agents: BTreeSet<ObjectName> = agents.map(|agent| agent.as_str().into()).collect();
         let found = choose(
             self.cache,
-            &self.allocator.ledger,
+            &self.allocator.accounts.ledger,
             request,
             Some(&agents),
             self.now_ms,
@@ -421,7 +432,7 @@ impl AllocationRound<'_> {
         chosen: &ChosenAgent,
         gang_ports: &Ranges,
     ) {
-        let account = self.allocator.ledger.account(&chosen.agent);
+        let account = self.allocator.accounts.ledger.account(&chosen.agent);
         let offers = chosen
             .displaced
             .iter()
@@ -435,8 +446,14 @@ impl AllocationRound<'_> {
             agent: chosen.agent.clone(),
             source: chosen.source.clone(),
         };
-        self.allocator
-            .assume_binding(task, target, amount, chosen.displaced.clone());
+        self.allocator.pending_bindings.assume(
+            &mut self.allocator.accounts,
+            task,
+            target,
+            amount,
+            chosen.displaced.clone(),
+            self.now_ms,
+        );
     }
 }
 

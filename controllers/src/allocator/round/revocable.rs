@@ -5,8 +5,9 @@
 
 use manifests::resources::{CPUS, MEM, Milli, REVOCABLE_CPUS, Resources};
 
+use super::AllocationRound;
 use super::grant::slice_ports;
-use super::round::{AllocationRound, OfferRecipient};
+use crate::allocator::externals::OfferRecipient;
 use crate::model::{CachedAgent, ObjectName, ReservedParts, is_offerable};
 use crate::object_cache::VictimRank;
 use crate::placement::HoldBypass;
@@ -21,14 +22,18 @@ impl AllocationRound<'_> {
         unit: &SchedulingUnit,
         pool: &ObjectName,
     ) -> Option<SchedulingUnit> {
-        if !self.allocator.ledger.has_revocable() || unit.total().get(CPUS).is_zero() {
+        if !self.allocator.accounts.ledger.has_revocable() || unit.total().get(CPUS).is_zero() {
             return None;
         }
         let is_open = self.cache.pools.get(pool)?.is_revocable;
         let tasks = unit.tasks.iter().map(|task| {
             let has_opted_in = is_open || !VictimRank::from_task(task).non_revocable;
             let is_task = !task.is_placeholder()
-                && !self.allocator.externals.contains(&task.framework)
+                && !self
+                    .allocator
+                    .externals
+                    .frameworks()
+                    .contains(&task.framework)
                 && !task.shape.is_critical();
             (has_opted_in && is_task)
                 .then(|| task.with_request(task.shape.resources.clone().into_revocable()))
@@ -47,7 +52,12 @@ impl AllocationRound<'_> {
         agent: &CachedAgent,
         regular: impl FnOnce(&mut Self) -> bool,
     ) -> bool {
-        let free = self.allocator.ledger.account(&agent.name).free(&None);
+        let free = self
+            .allocator
+            .accounts
+            .ledger
+            .account(&agent.name)
+            .free(&None);
         let prefers_revocable = free.get(REVOCABLE_CPUS) > free.get(CPUS);
         let is_own = |offer: &&TrackedOffer| {
             offer.may_be_accepted() && offer.target.framework == to.framework.key
@@ -62,8 +72,8 @@ impl AllocationRound<'_> {
     }
 
     fn grant_revocable(&mut self, to: &OfferRecipient, agent: &CachedAgent) -> bool {
-        let ledger = &self.allocator.ledger;
-        let shares = &self.allocator.shares;
+        let ledger = self.allocator.ledger();
+        let shares = self.allocator.shares();
         let account = ledger.account(&agent.name);
         let requirements = &to.framework.demand.requirements;
         let has_opted_in = || {
@@ -87,17 +97,14 @@ impl AllocationRound<'_> {
         let amount = shares.clamp_to_limits(ledger, &to.pool, None, &amount);
         let amount = shares.clamp_to_guarantees(&to.pool, ledger.free(), &amount);
         let shown = cap_to_total(
-            &self.allocator.offers,
+            self.allocator.offers(),
             &to.framework,
             &amount.into_regular(),
         );
         if [CPUS, MEM].iter().any(|name| shown.get(name).is_zero())
             || !is_offerable(&shown, requirements.minimums(&to.pool))
         {
-            self.allocator
-                .external_state
-                .withheld
-                .insert(to.client_key());
+            self.allocator.externals.mark_withheld(to);
             return false;
         }
         let amount = shown.into_revocable();

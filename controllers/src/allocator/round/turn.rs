@@ -3,8 +3,8 @@
 //! Less past usage lets a framework go ahead of another by up to the size of that one's next unit. A
 //! unit that does not fit is no such bound: it may be larger than the cluster.
 
+use super::AllocationRound;
 use super::binding::{BindContext, BindFailure};
-use super::round::AllocationRound;
 use crate::model::{ObjectKey, ObjectName};
 
 impl AllocationRound<'_> {
@@ -14,8 +14,13 @@ impl AllocationRound<'_> {
         &mut self,
         is_placing: impl Fn(&ObjectKey, &ObjectName) -> bool,
     ) -> Option<(ObjectKey, ObjectName)> {
-        let next = self.allocator.shares.next()?;
-        let mut overtaken = self.allocator.shares.overtaken_by(&next).into_iter();
+        let next = self.allocator.accounts.shares.next()?;
+        let mut overtaken = self
+            .allocator
+            .accounts
+            .shares
+            .overtaken_by(&next)
+            .into_iter();
         let unfit = overtaken.find(|(key, pool)| is_placing(key, pool) && self.is_unfit(key, pool));
         Some(unfit.unwrap_or(next))
     }
@@ -31,7 +36,7 @@ impl AllocationRound<'_> {
         }
         let mut fits = false;
         let dry_run = |round: &mut Self, context: &mut BindContext<'_>| {
-            let starvation = &round.allocator.starvation;
+            let starvation = round.allocator.holds.starvation();
             context.bypass = starvation.full_bypass(&unit, context.run_time, round.now_ms);
             context.bypass.guarantees = true;
             round.place_gang(context)?;

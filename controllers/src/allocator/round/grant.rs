@@ -6,13 +6,12 @@ use std::ops::Bound;
 
 use manifests::resources::{Milli, Ranges, Resources};
 
-use super::Allocator;
-use super::round::{AllocationRound, OfferRecipient};
-use crate::fairness::{Contender, Shares};
+use super::AllocationRound;
+use crate::allocator::externals::OfferRecipient;
 use crate::ledger::{ChargeTarget, ResourceSource, self_and_ancestors};
 use crate::model::{
-    CachedAgent, CachedFramework, ObjectKey, ObjectName, ReservedParts, is_offerable,
-    offer_limit_ms, offer_stay_ms,
+    CachedAgent, CachedFramework, ObjectName, ReservedParts, is_offerable, offer_limit_ms,
+    offer_stay_ms,
 };
 use crate::placement::may_offer;
 use crate::tracked_offers::size::{cap_to_demand, remaining_demand};
@@ -24,20 +23,31 @@ const SLICES_PER_AGENT: u32 = 8;
 /// Minimum number of ports in a slice: what one Flink worker needs.
 const PORTS_MIN: u32 = 2;
 
-impl Allocator {
-    /// Describes an external framework for a comparison in DRF order.
-    pub(super) fn offer_contender(&self, framework: &ObjectKey, pool: &ObjectName) -> Contender {
-        Contender {
-            framework: framework.clone(),
-            pool: pool.clone(),
-            next: Shares::offer_request(self.ledger.free()),
+impl AllocationRound<'_> {
+    /// Adds the next eligible agent, or a slice of one, to the framework's offers. Returns false if
+    /// there is none.
+    pub(super) fn grant(&mut self, to: &OfferRecipient, slice: bool) -> bool {
+        let is_barred = self.is_out_of_quota(&to.framework, &to.pool);
+        let wanted = remaining_demand(self.allocator.offers(), &to.framework);
+        let wants = wanted.as_ref().is_none_or(|wanted| !wanted.is_zero());
+        let given = !is_barred && wants && self.grant_next(to, wanted.as_ref(), slice);
+        if !given {
+            // What has dropped a launch may end with a task on another agent.
+            let was_dropped = self.allocator.externals.has_refusal(&to.framework.key);
+            if is_barred || was_dropped || wanted.is_some() {
+                self.allocator.externals.mark_withheld(to);
+            }
+            self.allocator
+                .externals
+                .mark_exhausted(to, &self.allocator.accounts.ledger);
         }
+        given
     }
 
     /// Whether limits, caps and guarantees leave the framework no usable resources in this pool, on any
     /// agent. This check avoids a scan of all agents.
-    pub(super) fn is_out_of_quota(&self, framework: &CachedFramework, pool: &str) -> bool {
-        let free = self.ledger.free();
+    fn is_out_of_quota(&self, framework: &CachedFramework, pool: &str) -> bool {
+        let free = self.allocator.accounts.ledger.free();
         let minimums = framework.demand.requirements.minimums(pool);
         let is_short = |minimum: &Resources, (name, all): (&str, Milli)| {
             // No task can run with only CPU or only memory.
@@ -45,42 +55,35 @@ impl Allocator {
                 .get(name)
                 .get()
                 .max(i64::from(name == "cpus" || name == "mem"));
-            min > 0 && min <= all.get() && self.shares.headroom(pool, name, all).get() < min
+            min > 0
+                && min <= all.get()
+                && self
+                    .allocator
+                    .accounts
+                    .shares
+                    .headroom(pool, name, all)
+                    .get()
+                    < min
         };
-        let has_reserved = |pool| self.ledger.reserved_agents(pool, true).next().is_some();
+        let has_reserved = |pool| {
+            self.allocator
+                .accounts
+                .ledger
+                .reserved_agents(pool, true)
+                .next()
+                .is_some()
+        };
         let is_limited = minimums
             .iter()
             .all(|minimum| free.scalars().any(|all| is_short(minimum, all)));
         is_limited && !self_and_ancestors(pool).any(has_reserved)
-            || self.shares.exceeded_cap(pool, 1).is_some()
-            || self.free_task_slots(framework, pool) == Some(0)
-    }
-}
-
-impl AllocationRound<'_> {
-    /// Adds the next eligible agent, or a slice of one, to the framework's offers. Returns false if
-    /// there is none.
-    pub(super) fn grant(&mut self, to: &OfferRecipient, slice: bool) -> bool {
-        let is_barred = self.allocator.is_out_of_quota(&to.framework, &to.pool);
-        let wanted = remaining_demand(&self.allocator.offers, &to.framework);
-        let wants = wanted.as_ref().is_none_or(|wanted| !wanted.is_zero());
-        let given = !is_barred && wants && self.grant_next(to, wanted.as_ref(), slice);
-        if !given {
-            // What has dropped a launch may end with a task on another agent.
-            let was_dropped = self
+            || self
                 .allocator
-                .external_state
-                .refused
-                .contains_key(&to.framework.key);
-            if is_barred || was_dropped || wanted.is_some() {
-                self.allocator
-                    .external_state
-                    .withheld
-                    .insert(to.client_key());
-            }
-            self.mark_exhausted(to);
-        }
-        given
+                .accounts
+                .shares
+                .exceeded_cap(pool, 1)
+                .is_some()
+            || self.free_task_slots(framework, pool) == Some(0)
     }
 
     /// Continues where the last grant was made, and wraps around. Otherwise a framework that may not have the
@@ -91,7 +94,10 @@ impl AllocationRound<'_> {
             return false;
         };
         let last = self.last_granted.get(&client).cloned();
-        let resumed = self.allocator.first_agent_for(to);
+        let resumed = self
+            .allocator
+            .externals
+            .first_agent_for(self.allocator.offers(), to);
         let mut from = last
             .clone()
             .map(Bound::Included)
@@ -99,7 +105,12 @@ impl AllocationRound<'_> {
             .unwrap_or(Bound::Unbounded);
         let mut may_wrap = from != Bound::Unbounded;
         loop {
-            let Some(name) = self.next_candidate_agent(&client, from.as_ref()) else {
+            let Some(name) = self.allocator.externals.next_candidate_agent(
+                &self.allocator.accounts.ledger,
+                &mut self.freed_by_stamp,
+                &client,
+                from.as_ref(),
+            ) else {
                 if !std::mem::take(&mut may_wrap) {
                     return false;
                 }
@@ -113,7 +124,11 @@ impl AllocationRound<'_> {
             if agent.is_some_and(|it| {
                 self.grant_either(to, it, |round| round.grant_on(to, it, wanted, slice))
             }) {
-                self.shrink_guarantee_holds(&to.pool);
+                self.allocator.holds.on_allocated(
+                    self.cache,
+                    &mut self.allocator.accounts,
+                    &to.pool,
+                );
                 // The last of several agents may have got only the rest of a limit, so it goes first next time.
                 let is_partial = self.is_last_grant_partial || last.is_some_and(|it| it != name);
                 let next = if is_partial {
@@ -122,9 +137,8 @@ impl AllocationRound<'_> {
                     Bound::Excluded
                 };
                 self.allocator
-                    .external_state
-                    .next_agent
-                    .insert(client.clone(), next(name.clone()));
+                    .externals
+                    .resume_at(client.clone(), next(name.clone()));
                 self.last_granted.insert(client, name);
                 return true;
             }
@@ -147,8 +161,8 @@ impl AllocationRound<'_> {
         let mut sources = self.sources(&agent.name, to);
         let mut reserved = ReservedParts::new();
         if to.framework.is_mesos {
-            let ledger = &self.allocator.ledger;
-            let shares = &self.allocator.shares;
+            let ledger = self.allocator.ledger();
+            let shares = self.allocator.shares();
             let account = ledger.account(&agent.name);
             for source in sources.extract_if(.., |source| source.is_some()) {
                 let owner = account.reserved_for(&source);
@@ -207,15 +221,12 @@ impl AllocationRound<'_> {
         slice: bool,
     ) -> bool {
         if amount.ports().is_empty() {
-            let account = self.allocator.ledger.account(&target.agent);
+            let account = self.allocator.accounts.ledger.account(&target.agent);
             amount.set_ports(slice_ports(account.total(), &account.free(&None)));
         }
         // A reserved offer can be accepted together with an unreserved one.
         if target.source.is_none() && self.lacks_for_next_task(to, &amount.saturating_add(base)) {
-            self.allocator
-                .external_state
-                .withheld
-                .insert(to.client_key());
+            self.allocator.externals.mark_withheld(to);
             return false;
         }
         let Some(amount) = self.undeclined_size(to, target, amount, base, !slice && base.is_zero())
@@ -223,7 +234,9 @@ impl AllocationRound<'_> {
             return false;
         };
         let key = self.ensure_draft(to, target);
-        self.mark_booked(&key, target, &amount);
+        self.allocator
+            .offers
+            .mark_booked(&self.allocator.accounts.ledger, &key, target, &amount);
         self.extend_draft(&key, &amount.saturating_add(base), reserved);
         true
     }
@@ -241,7 +254,7 @@ impl AllocationRound<'_> {
     /// then unreserved resources. If the agent is full, removes it from `offerable`.
     fn sources(&mut self, agent: &ObjectName, to: &OfferRecipient) -> Vec<ResourceSource> {
         let pool = &to.pool;
-        let account = self.allocator.ledger.account(agent);
+        let account = self.allocator.accounts.ledger.account(agent);
         let mut sources = Vec::new();
         if account.is_open() {
             let has = |source: &ResourceSource| is_offerable(&account.free(source), &[]);
@@ -256,7 +269,7 @@ impl AllocationRound<'_> {
                 return sources;
             }
         }
-        self.allocator.external_state.offerable.remove(agent);
+        self.allocator.externals.skip_agent(agent);
         sources
     }
 
@@ -269,8 +282,8 @@ impl AllocationRound<'_> {
         base: &Resources,
     ) -> Option<Resources> {
         let minimums = to.framework.demand.requirements.minimums(&to.pool);
-        let ledger = &self.allocator.ledger;
-        let shares = &self.allocator.shares;
+        let ledger = self.allocator.ledger();
+        let shares = self.allocator.shares();
         let free = ledger
             .account(&target.agent)
             .free(&target.source)
@@ -290,12 +303,15 @@ impl AllocationRound<'_> {
         let has_holds = !account.soft_holds().is_empty() || !account.bookings().is_empty();
         if target.source.is_none() && (shares.has_unmet_guarantees() || has_holds) {
             let unheld = has_holds.then(|| {
-                let contender = self.allocator.offer_contender(&to.framework.key, &to.pool);
-                let starvation = &self.allocator.starvation;
+                let contender = self
+                    .allocator
+                    .accounts
+                    .offer_contender(&to.framework.key, &to.pool);
+                let starvation = self.allocator.holds.starvation();
                 let is_unlimited = to.framework.is_mesos
                     || self
                         .allocator
-                        .external_state
+                        .externals
                         .overruns_bookings(&to.framework.key);
                 let stay_ms = offer_stay_ms(is_unlimited, self.cache.run_time_of(&to.pool));
                 let leaves_ms = Some(self.now_ms.saturating_add(stay_ms));
@@ -313,20 +329,14 @@ impl AllocationRound<'_> {
             // the withheld amount of the other unusable.
             let kept = |name| spare.get(name).is_zero() && !amount.get(name).is_zero();
             if kept("cpus") || kept("mem") {
-                self.allocator
-                    .external_state
-                    .withheld
-                    .insert(to.client_key());
+                self.allocator.externals.mark_withheld(to);
                 return None;
             }
             amount = spare;
         }
         let allowed = is_enough(&amount);
         if !allowed {
-            self.allocator
-                .external_state
-                .withheld
-                .insert(to.client_key());
+            self.allocator.externals.mark_withheld(to);
         }
         allowed.then_some(amount)
     }
@@ -342,7 +352,7 @@ impl AllocationRound<'_> {
             to.pool.clone(),
             target.agent.clone(),
         );
-        let filters = &self.allocator.filters;
+        let filters = self.allocator.offers.filters();
         filters.blocks_from(&filter_key, &target.source, amount, self.now_ms)
     }
 }

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use manifests::kinds::Preemption;
 use manifests::resources::Resources;
 
+use super::AllocationRound;
 use super::binding::{BindContext, BindFailure, PlacementCause};
 use super::grant::slice_ports;
-use super::round::{AllocationRound, OfferRecipient};
+use crate::allocator::externals::OfferRecipient;
 use crate::ledger::ChargeTarget;
 use crate::model::{ObjectKey, ReservedParts, is_offerable};
 use crate::tracked_offers::size::{cap_to_total, is_within_demand};
@@ -23,7 +24,7 @@ impl AllocationRound<'_> {
         is_contested: bool,
     ) -> bool {
         let key = &to.framework.key;
-        let unit = match self.allocator.starvation.unit_of(key) {
+        let unit = match self.allocator.holds.starvation().unit_of(key) {
             Some(starved) => Some(starved.unit.clone()),
             None if is_contested && self.allocator.demands.known_size(key).is_some() => {
                 self.queue.first_unit(self.cache, key)
@@ -47,7 +48,7 @@ impl AllocationRound<'_> {
             let allocator = &mut *self.allocator;
             allocator.demands.hold_for(
                 &target.framework,
-                &mut allocator.ledger,
+                &mut allocator.accounts.ledger,
                 &target.agent,
                 amount,
             );
@@ -58,7 +59,11 @@ impl AllocationRound<'_> {
     fn take_bindings(&mut self, context: &BindContext<'_>) -> BTreeMap<ChargeTarget, Resources> {
         let mut parts = BTreeMap::<ChargeTarget, Resources>::new();
         let tasks = context.unit.tasks.iter();
-        for binding in tasks.filter_map(|task| self.allocator.forget_binding(&task.key)) {
+        for binding in tasks.filter_map(|task| {
+            self.allocator
+                .pending_bindings
+                .forget(&mut self.allocator.accounts, &task.key)
+        }) {
             let sum = parts.entry(binding.target).or_default();
             *sum = sum.saturating_add(&binding.amount);
         }
@@ -84,8 +89,8 @@ impl AllocationRound<'_> {
                 || self.would_refuse_again(&to, &target.agent)
         };
         // Under a cap, an offer of a guessed size may fit more Mesos tasks than can start.
-        let slots = self.allocator.free_task_slots(&to.framework, &to.pool);
-        if !is_within_demand(&self.allocator.offers, &to.framework, context.total)
+        let slots = self.free_task_slots(&to.framework, &to.pool);
+        if !is_within_demand(self.allocator.offers(), &to.framework, context.total)
             || slots.is_some_and(|slots| is_in_order && (slots == 0 || is_guessed))
             || parts.iter().any(is_unwanted)
         {
@@ -94,7 +99,7 @@ impl AllocationRound<'_> {
         for (target, amount) in parts {
             let key = self.offer_part(&to, target, &amount);
             self.mark_for_unit(&key, context);
-            self.mark_held(&key, &amount, needed_ms);
+            self.allocator.offers.mark_held(&key, &amount, needed_ms);
             self.guessed.extend(is_guessed.then(|| (key, to.clone())));
         }
         Ok(())
@@ -102,7 +107,7 @@ impl AllocationRound<'_> {
 
     /// Adds some free ports, because the scheduler may launch other tasks than expected.
     fn with_ports(&self, target: &ChargeTarget, amount: &Resources) -> Resources {
-        let account = self.allocator.ledger.account(&target.agent);
+        let account = self.allocator.accounts.ledger.account(&target.agent);
         let mut amount = amount.clone();
         amount.set_ports(
             amount
@@ -120,7 +125,7 @@ impl AllocationRound<'_> {
     ) -> ObjectKey {
         // A Mesos framework gets its reservations in one offer with the unreserved resources.
         let source = target.source.take_if(|_| to.framework.is_mesos);
-        let account = self.allocator.ledger.account(&target.agent);
+        let account = self.allocator.accounts.ledger.account(&target.agent);
         let reserved = source.map(|key| {
             let part = Resources::min(amount, &account.free(&Some(key.clone())));
             (key, part)
@@ -143,19 +148,20 @@ impl AllocationRound<'_> {
     fn mark_for_unit(&mut self, key: &ObjectKey, context: &BindContext<'_>) {
         let BindContext { unit, cause, .. } = context;
         let allocator = &mut *self.allocator;
-        let Some(offer) = allocator.offers.get_mut(key) else {
+        let Some(offer) = allocator.offers.draft_mut(key) else {
             return;
         };
         let is_preempting = *cause == PlacementCause::Preemption;
         offer.was_freed |= is_preempting
             || allocator
-                .starvation
+                .holds
+                .starvation()
                 .unit_of(&context.framework.key)
                 .is_some();
         offer.is_protected |= offer.was_freed
             || unit.is_placeholder()
             || self.is_contested
-            || allocator.external_state.is_contended(&offer.target.agent);
+            || allocator.contention.is_contended(&offer.target.agent);
         if unit.is_placeholder() {
             return;
         }
@@ -177,8 +183,13 @@ impl AllocationRound<'_> {
                 continue;
             };
             let more: Resources = self.allowed_amount(&to, &target, &base).unwrap_or_default();
-            let more = cap_to_total(&self.allocator.offers, &to.framework, &more);
-            self.mark_booked(&key, &target, &more);
+            let more = cap_to_total(self.allocator.offers(), &to.framework, &more);
+            self.allocator.offers.mark_booked(
+                &self.allocator.accounts.ledger,
+                &key,
+                &target,
+                &more,
+            );
             self.extend_draft(&key, &more, &ReservedParts::new());
         }
     }

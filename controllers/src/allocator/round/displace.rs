@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 
 use manifests::kinds::Scheduler;
 
+use super::AllocationRound;
 use super::binding::{BindContext, PlacementCause};
-use super::round::AllocationRound;
 use crate::ledger::{AgentAccount, ResourceSource};
 use crate::model::{ObjectKey, ObjectName};
 use crate::placement::{PlacementRequest, ScoredAgent, choose, choose_without_offers};
@@ -55,7 +55,7 @@ impl AllocationRound<'_> {
         request: &PlacementRequest<'_>,
         among: Option<&BTreeSet<ObjectName>>,
     ) -> Option<ChosenAgent> {
-        let ledger = &self.allocator.ledger;
+        let ledger = self.allocator.ledger();
         if !self.may_displace(context) {
             return choose(self.cache, ledger, request, among, self.now_ms).map(Into::into);
         }
@@ -121,11 +121,14 @@ impl AllocationRound<'_> {
             .may_displace(context)
             .then(|| self.costed_offers(context, agent))?;
         let free = costed.filter(|(cost, _)| *cost == DisplacementCost::Nothing);
-        TrackedOffer::account_without(self.allocator.ledger.account(agent), free.map(|(_, it)| it))
+        TrackedOffer::account_without(
+            self.allocator.accounts.ledger.account(agent),
+            free.map(|(_, it)| it),
+        )
     }
 
     fn may_displace(&self, context: &BindContext<'_>) -> bool {
-        !self.allocator.offers.is_empty()
+        !self.allocator.offers().is_empty()
             && context.cause == PlacementCause::Order
             && context.framework.scheduler == Scheduler::Builtin
             && !context.framework.is_reservation()
@@ -134,7 +137,7 @@ impl AllocationRound<'_> {
     /// Whether the framework's queue could take more than half of what no task uses. An offer that gave way
     /// would then not be made up for.
     fn is_scarce(&self, context: &BindContext<'_>) -> bool {
-        let ledger = &self.allocator.ledger;
+        let ledger = self.allocator.ledger();
         let units = self
             .queue
             .task_count(&context.framework.key)
@@ -160,22 +163,25 @@ impl AllocationRound<'_> {
         } = context;
         let own = LazyCell::new(|| {
             self.queue
-                .contender(&allocator.shares, &framework.key, &pool.name, unit)
+                .contender(&allocator.accounts.shares, &framework.key, &pool.name, unit)
         });
         let offers = allocator.offers.on_agent(agent);
         let open = offers.filter(|it| it.may_be_accepted() && !it.is_reviewed);
         open.filter_map(move |offer| {
             let theirs = &offer.target.framework;
             let is_served_later = || {
-                let theirs = allocator.offer_contender(theirs, &offer.pool);
-                allocator.shares.precedence(&own, &theirs).is_some()
+                let theirs = allocator.accounts.offer_contender(theirs, &offer.pool);
+                allocator
+                    .accounts
+                    .shares
+                    .precedence(&own, &theirs)
+                    .is_some()
             };
             let cost = if offer.is_withdrawn() {
                 DisplacementCost::Nothing
             } else if offer.is_protected_at(self.now_ms) {
                 // A slow scheduler does not lose the offer for its pending tasks again and again.
-                let is_kept =
-                    !offer.fitting.is_empty() && allocator.external_state.is_contended(agent);
+                let is_kept = !offer.fitting.is_empty() && allocator.contention.is_contended(agent);
                 (!is_kept && !offer.was_freed).then_some(DisplacementCost::Preference)?
             } else if offer.unused_ms() <= self.now_ms {
                 DisplacementCost::Nothing
@@ -201,10 +207,12 @@ impl AllocationRound<'_> {
                 .filter_map(|it| allocator.pending_bindings.get(&it.key))
             {
                 allocator
-                    .external_state
+                    .contention
                     .record_binding(&binding.target.agent, self.now_ms);
             }
-            return self.writes.push(allocator.binding_write(tasks));
+            return self
+                .writes
+                .push(allocator.pending_bindings.binding_write(tasks));
         }
         let offers = displaced.iter().filter_map(|key| allocator.offers.get(key));
         for agent in BTreeSet::from_iter(
@@ -212,9 +220,7 @@ impl AllocationRound<'_> {
                 .filter(|it| !it.is_withdrawn())
                 .map(|it| &it.target.agent),
         ) {
-            allocator
-                .external_state
-                .record_displacement(agent, self.now_ms);
+            allocator.contention.record_displacement(agent, self.now_ms);
         }
         self.writes.extend(allocator.rescind_all(displaced));
     }

@@ -3,56 +3,22 @@
 
 use std::collections::BTreeSet;
 
-use super::Allocator;
+use super::AllocationRound;
 use super::binding::{BindContext, PlacementCause};
-use super::round::AllocationRound;
 use crate::ledger::{SoftHold, SoftHoldOwner};
 use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, sum_scalars};
-use crate::object_cache::ObjectCache;
 use crate::placement::HoldBypass;
-use crate::queue::{SchedulingQueue, SchedulingUnit};
-use crate::soft_holds::ExpectedRuns;
+use crate::queue::SchedulingUnit;
 
 /// The number of tasks behind the first of a class that are considered for backfill.
 const DEPTH_MAX: usize = 100;
-
-impl Allocator {
-    /// Whether a task that does not fit may have a shorter one in its class that does.
-    #[must_use]
-    pub(crate) fn allows_backfill(&self) -> bool {
-        self.ledger.has_bookings() || !self.starvation.units().is_empty()
-    }
-
-    /// Plans the holds of starved units. Returns whether earlier holds were replaced.
-    pub(super) fn plan_holds(
-        &mut self,
-        cache: &ObjectCache,
-        queue: &SchedulingQueue,
-        now_ms: u64,
-    ) -> bool {
-        for framework in queue
-            .frameworks()
-            .filter_map(|key| cache.queued_framework(key))
-        {
-            self.shares.accrue_usage(&framework.key, &framework.pool);
-        }
-        let mut runs = ExpectedRuns::cached(cache, now_ms);
-        runs.superseded = self.forecast.as_ref().map(|it| &it.superseded);
-        for (task, binding) in self.pending_bindings.iter() {
-            let on_agent = runs.bound.entry(&binding.target.agent).or_default();
-            on_agent.extend(binding.expected_run(cache, task, now_ms));
-        }
-        self.starvation
-            .plan(&runs, &self.shares, queue, &mut self.ledger)
-    }
-}
 
 impl AllocationRound<'_> {
     /// Returns the framework's next unit. Behind a unit with a known start, the shortest goes first
     /// (Tsafrir, Etsion and Feitelson, 2007). A unit that has waited very long keeps its turn.
     pub(super) fn next_unit_of(&mut self, framework: &ObjectKey) -> Option<SchedulingUnit> {
         let next = self.queue.next_unit(self.cache, framework)?;
-        let holder = self.allocator.starvation.unit_of(framework);
+        let holder = self.allocator.holds.starvation().unit_of(framework);
         let ahead = holder.filter(|it| {
             it.start_ms.is_some()
                 && self.now_ms.saturating_sub(next.wait_start_ms()) < it.long_wait_ms
@@ -95,9 +61,8 @@ impl AllocationRound<'_> {
 
     /// Returns when the capacity that the placed unit has taken is needed, or `None` if it could stay.
     pub(super) fn backfill_until_ms(&self, context: &BindContext<'_>) -> Option<u64> {
-        let Allocator {
-            starvation, shares, ..
-        } = &*self.allocator;
+        let starvation = self.allocator.holds.starvation();
+        let shares = self.allocator.shares();
         if !self.allocator.allows_backfill() {
             return None;
         }
@@ -122,7 +87,11 @@ impl AllocationRound<'_> {
     /// Returns the first time at which a hold or booking lacks what the placed task has taken.
     fn needed_on_agent_ms(&self, task: &CachedTask, bypass: &HoldBypass) -> Option<u64> {
         let binding = self.allocator.pending_bindings.get(&task.key)?;
-        let account = self.allocator.ledger.account(&binding.target.agent);
+        let account = self
+            .allocator
+            .accounts
+            .ledger
+            .account(&binding.target.agent);
         let holds = account.soft_holds().iter().filter(|hold| {
             matches!(&hold.owner, SoftHoldOwner::Starved(of) if !bypass.starved.contains(of))
         });

@@ -1,9 +1,8 @@
 //! Finds agents for a gang whose tasks cannot simply be placed one after another: they need one
 //! domain, or are unequal.
 
+use super::AllocationRound;
 use super::binding::{BindContext, BindFailure};
-use super::round::AllocationRound;
-
 use crate::model::sum_scalars;
 use crate::placement::{GangTopology, PackingResult, PackingSlot, check_fit, pack_anywhere};
 
@@ -55,7 +54,7 @@ impl<'a> AllocationRound<'a> {
     /// Returns the `count` least loaded agents on which some member fits.
     fn free_slots(&self, context: &BindContext<'_>, count: usize) -> Vec<PackingSlot<'a>> {
         let members = context.members;
-        let ledger = &self.allocator.ledger;
+        let ledger = self.allocator.ledger();
         let pool = &context.pool.name;
         let buckets = ledger.load_buckets();
         let buckets = buckets.filter(|bucket| {

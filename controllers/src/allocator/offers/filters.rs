@@ -15,7 +15,7 @@ type DeclineFilter = (u64, (ResourceSource, Resources));
 
 /// The active decline filters.
 #[derive(Debug, Default)]
-pub struct DeclineFilters {
+pub(crate) struct DeclineFilters {
     entries: BTreeMap<FilterKey, Vec<DeclineFilter>>,
     /// Number of consecutive declines, by framework and pool.
     decline_counts: BTreeMap<(ObjectKey, ObjectName), u32>,
@@ -96,7 +96,7 @@ impl DeclineFilters {
     }
 
     /// A decline says nothing about the resources of another source, except for the ports, which all sources share.
-    pub(super) fn blocks_from(
+    pub(crate) fn blocks_from(
         &self,
         to: &FilterKey,
         source: &ResourceSource,

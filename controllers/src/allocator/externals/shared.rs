@@ -4,18 +4,23 @@
 //! framework accepts. The offer is charged once, to the framework it was made to, until its tasks
 //! are observed.
 
-use super::{Allocator, TrackedOffer};
+use super::ExternalFrameworks;
+use crate::allocator::offers::DeclineFilters;
+use crate::ledger::Ledger;
 use crate::model::{CachedFramework, ObjectKey};
 use crate::object_cache::ObjectCache;
 use crate::placement::may_offer;
+use crate::tracked_offers::TrackedOffer;
 
 /// Maximum number of other frameworks per offer. More competitors cause more failed acceptances.
 const SHARERS_MAX: usize = 16;
 
-impl Allocator {
+impl ExternalFrameworks {
     /// Returns the other frameworks that may accept an offer that is about to be published.
-    pub(super) fn sharers_of(
+    pub(crate) fn sharers_of(
         &self,
+        ledger: &Ledger,
+        filters: &DeclineFilters,
         cache: &ObjectCache,
         offer: &TrackedOffer,
         now_ms: u64,
@@ -28,7 +33,7 @@ impl Allocator {
         let source = &offer.target.source;
         let held = source
             .as_ref()
-            .and_then(|key| self.ledger.account(&agent.name).holds().get(key));
+            .and_then(|key| ledger.account(&agent.name).holds().get(key));
         let wants = |other: &CachedFramework| {
             let filter_key = (other.key.clone(), offer.pool.clone(), agent.name.clone());
             !other.meta.deleting
@@ -44,9 +49,7 @@ impl Allocator {
                     .minimums(&offer.pool)
                     .iter()
                     .any(|minimum| offer.resources.contains(minimum))
-                && !self
-                    .filters
-                    .blocks_from(&filter_key, source, &offer.resources, now_ms)
+                && !filters.blocks_from(&filter_key, source, &offer.resources, now_ms)
         };
         // Start after the name of the framework that the offer is made to, and wrap around. The
         // list is capped, so this gives every framework a chance to be included.
@@ -57,12 +60,5 @@ impl Allocator {
         let others =
             others.filter(|other| cache.frameworks.get(*other).is_some_and(|of| wants(of)));
         others.take(SHARERS_MAX).cloned().collect()
-    }
-
-    /// Returns the offers that were made to other frameworks and are shared with `framework`.
-    pub(super) fn shared_with(&self, framework: &ObjectKey) -> Vec<ObjectKey> {
-        let offers = self.offers.iter();
-        let shared = offers.filter(|offer| offer.shared_with.contains(framework));
-        shared.map(|offer| offer.key.clone()).collect()
     }
 }

@@ -1,0 +1,71 @@
+//! `AgentContention`: the agents on which built-in tasks keep displacing offers.
+//!
+//! A slow scheduler would lose every offer there before it could accept it. So offers on a contended agent
+//! are smaller (`round/offer_sizes.rs`), and those for pending tasks stay (`round/displace.rs`).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::model::ObjectName;
+
+/// An agent is *contended* for this long after built-in tasks have displaced its offers twice within it.
+const CONTENDED_MS: u64 = 30_000;
+
+/// The recent displacements of offers.
+#[derive(Debug, Default)]
+pub(super) struct AgentContention {
+    /// When each recent displacement of offers stops counting, and its agent; oldest first.
+    displacements: VecDeque<(u64, ObjectName)>,
+    /// For each of those agents, the end of its last one, and whether it is contended.
+    displaced_on: BTreeMap<ObjectName, (u64, bool)>,
+}
+
+impl AgentContention {
+    /// Records that a built-in task has displaced offers on the agent.
+    pub(super) fn record_displacement(&mut self, agent: &ObjectName, now_ms: u64) {
+        let until_ms = now_ms + CONTENDED_MS;
+        let is_repeated = self.displaced_on.contains_key(agent);
+        self.displaced_on
+            .insert(agent.clone(), (until_ms, is_repeated));
+        self.displacements.push_back((until_ms, agent.clone()));
+    }
+
+    /// Keeps an agent contended while built-in tasks arrive on it. They would displace a whole offer again.
+    pub(super) fn record_binding(&mut self, agent: &ObjectName, now_ms: u64) {
+        if let Some((until_ms, true)) = self.displaced_on.get(agent)
+            && *until_ms < now_ms + CONTENDED_MS / 2
+        {
+            self.record_displacement(agent, now_ms);
+        }
+    }
+
+    /// Whether built-in tasks keep displacing the agent's offers.
+    pub(super) fn is_contended(&self, agent: &ObjectName) -> bool {
+        self.displaced_on
+            .get(agent)
+            .is_some_and(|(_, is_contended)| *is_contended)
+    }
+
+    /// Returns the agents that are no longer contended.
+    pub(super) fn expire(&mut self, now_ms: u64) -> Vec<ObjectName> {
+        let mut ended = Vec::new();
+        while let Some((_, agent)) = self
+            .displacements
+            .pop_front_if(|(until_ms, _)| *until_ms <= now_ms)
+        {
+            if self
+                .displaced_on
+                .get(&agent)
+                .is_some_and(|(until_ms, _)| *until_ms <= now_ms)
+            {
+                ended.extend(self.is_contended(&agent).then(|| agent.clone()));
+                self.displaced_on.remove(&agent);
+            }
+        }
+        ended
+    }
+
+    /// Returns when the oldest displacement stops counting.
+    pub(super) fn next_ms(&self) -> Option<u64> {
+        self.displacements.front().map(|(until_ms, _)| *until_ms)
+    }
+}

@@ -1,0 +1,121 @@
+//! Withholds the offers on which a Mesos framework's last dropped launch would be dropped again. The framework
+//! cannot learn from the reason, and would repeat the launch until its retries are used up.
+
+use std::sync::Arc;
+
+use super::{ExternalFrameworks, OfferRecipient};
+use crate::allocator::accounts::Accounts;
+use crate::model::{CachedTask, ObjectKey, ObjectName};
+use crate::object_cache::ObjectCache;
+use crate::placement::{
+    ColocatedRequest, HoldBypass, OfferedCapacity, PlacementObstacle, check_fit,
+};
+
+/// After this long, the framework may have other tasks to launch.
+const REFUSAL_MS: u64 = 600_000;
+
+#[derive(Debug)]
+pub(super) enum DroppedLaunch {
+    /// A task, for something that its offer does not show.
+    Task(Arc<CachedTask>),
+    /// A group, although this pool had that many tasks left below its cap.
+    BeyondCap(ObjectName, Option<usize>),
+    /// A task of any external framework, because it would not end before a reservation starts.
+    Booked,
+}
+
+const fn is_hidden(obstacle: &PlacementObstacle) -> bool {
+    matches!(
+        obstacle,
+        PlacementObstacle::InterTaskAffinity(_) | PlacementObstacle::NoAddress(_)
+    )
+}
+
+impl ExternalFrameworks {
+    /// Remembers a refused task, if its framework would launch it again on a like offer.
+    pub(crate) fn record_refusal(
+        &mut self,
+        accounts: &Accounts,
+        task: &Arc<CachedTask>,
+        pool: &ObjectName,
+        obstacle: &PlacementObstacle,
+        now_ms: u64,
+    ) {
+        let is_mesos = task.mesos.is_some();
+        let dropped = if let PlacementObstacle::Booked(..) = obstacle {
+            DroppedLaunch::Booked
+        } else if is_mesos && let PlacementObstacle::MaxRunning(_) = obstacle {
+            DroppedLaunch::BeyondCap(pool.clone(), accounts.shares.tasks_below_cap(pool, |_| 0))
+        } else if is_mesos && is_hidden(obstacle) {
+            DroppedLaunch::Task(Arc::clone(task))
+        } else {
+            return;
+        };
+        let refusal = (dropped, now_ms + REFUSAL_MS);
+        self.refused.insert(task.framework.clone(), refusal);
+    }
+
+    /// Whether the framework's last dropped launch would be dropped on this agent too.
+    pub(crate) fn would_refuse_again(
+        &self,
+        cache: &ObjectCache,
+        accounts: &Accounts,
+        to: &OfferRecipient,
+        agent: &ObjectName,
+        now_ms: u64,
+    ) -> bool {
+        match self.refused.get(&to.framework.key) {
+            None | Some((DroppedLaunch::Booked, _)) => false,
+            Some((DroppedLaunch::Task(task), _)) => {
+                obstacle_on(cache, accounts, agent, &to.pool, task, now_ms)
+                    .as_ref()
+                    .is_some_and(is_hidden)
+            }
+            Some((DroppedLaunch::BeyondCap(pool, before), _)) => {
+                let left = accounts.shares.tasks_below_cap(pool, |_| 0);
+                *pool == to.pool && left.is_some() && left <= *before
+            }
+        }
+    }
+
+    /// Whether a launch of the framework was dropped lately.
+    pub(crate) fn has_refusal(&self, framework: &ObjectKey) -> bool {
+        self.refused.contains_key(framework)
+    }
+
+    /// Whether the framework has lately tried to use booked capacity for a task that runs too long.
+    pub(crate) fn overruns_bookings(&self, framework: &ObjectKey) -> bool {
+        matches!(
+            self.refused.get(framework),
+            Some((DroppedLaunch::Booked, _))
+        )
+    }
+
+    /// A launch shows that the framework can use what the cap leaves.
+    pub(crate) fn record_launch(&mut self, framework: &ObjectKey) {
+        if let Some((DroppedLaunch::BeyondCap(..), _)) = self.refused.get(framework) {
+            self.refused.remove(framework);
+            self.revive(framework);
+        }
+    }
+}
+
+/// Returns what keeps the task from an agent that is offered whole.
+fn obstacle_on(
+    cache: &ObjectCache,
+    accounts: &Accounts,
+    agent: &ObjectName,
+    pool: &ObjectName,
+    task: &Arc<CachedTask>,
+    now_ms: u64,
+) -> Option<PlacementObstacle> {
+    let member = ColocatedRequest::new(vec![task], None)?;
+    let account = accounts.ledger.account(agent);
+    let offered = OfferedCapacity {
+        left: account.total().clone(),
+        ..OfferedCapacity::default()
+    };
+    let mut request = member.placement(cache, cache.pools.get(pool)?, HoldBypass::NONE);
+    request.offered = Some(&offered);
+    check_fit(cache, cache.agents.get(agent)?, account, &request, now_ms).err()
+}

@@ -1,0 +1,145 @@
+//! Assumed launches: the tasks of accepts that the allocator has allowed, and that may commit at any moment.
+//!
+//! Their offer stays charged for their resources. Here they count for everything else: affinity, ports, Pod
+//! addresses and `maxRunning`. An accept commits only while its offer is open, so they count until the watch
+//! shows them, or the offer has ended without them.
+
+use std::sync::Arc;
+
+use manifests::resources::Resources;
+
+use super::OfferTracker;
+use crate::allocator::accounts::Accounts;
+use crate::allocator::externals::ExternalFrameworks;
+use crate::ledger::ChargeOwner;
+use crate::model::{CachedTask, ObjectKey, ObjectName};
+use crate::object_cache::ObjectDelta;
+
+/// How long an allowed accept has to commit. Its offer is then rescinded, which settles the outcome.
+const COMMIT_TIMEOUT_MS: u64 = 10_000;
+
+#[derive(Debug)]
+pub(crate) struct AssumedLaunch {
+    pub task: Arc<CachedTask>,
+    pub offer: ObjectKey,
+    pub agent: ObjectName,
+    pub pool: ObjectName,
+    /// Only its host ports.
+    pub ports: Resources,
+}
+
+impl OfferTracker {
+    /// Whether an accept of the task may commit.
+    pub(crate) fn is_assumed(&self, task: &CachedTask) -> bool {
+        self.assumed.contains_key(&task.meta.uid)
+    }
+
+    /// Counts a task as running on its agent, apart from the resources that its offer is charged.
+    pub(crate) fn assume_launch(&mut self, accounts: &mut Accounts, launch: AssumedLaunch) {
+        let AssumedLaunch { task, agent, .. } = &launch;
+        let uid = task.meta.uid.clone();
+        accounts.ledger.add_task(agent, task);
+        if task.has_address() {
+            accounts.ledger.charge_address(agent);
+        }
+        if !launch.ports.is_zero() {
+            accounts
+                .ledger
+                .charge(agent, &ChargeOwner::Task(uid.clone()), &None, &launch.ports);
+        }
+        accounts.count_running(task, Some(&launch.pool), true);
+        if let Some(offer) = self.index.get_mut(&launch.offer) {
+            offer.assumed.insert(uid.clone());
+        }
+        self.assumed.insert(uid, launch);
+    }
+
+    /// Marks an offer whose accept was allowed, and limits how long that may take to commit.
+    pub(crate) fn await_commit(
+        &mut self,
+        externals: &mut ExternalFrameworks,
+        key: &ObjectKey,
+        now_ms: u64,
+    ) {
+        self.set_task_slots(key, 0);
+        if let Some(offer) = self.index.get_mut(key).filter(|it| !it.is_reviewed) {
+            offer.is_reviewed = true;
+            externals.record_launch(&offer.target.framework);
+            self.index.set_expiry(key, now_ms + COMMIT_TIMEOUT_MS);
+        }
+    }
+
+    fn forget_launch(&mut self, accounts: &mut Accounts, uid: &str) -> Option<AssumedLaunch> {
+        let launch = self.assumed.remove(uid)?;
+        let AssumedLaunch { task, agent, .. } = &launch;
+        accounts.ledger.remove_task(agent, uid);
+        if task.has_address() {
+            accounts.ledger.release_address(agent);
+        }
+        if !launch.ports.is_zero() {
+            accounts.ledger.release(
+                agent,
+                &ChargeOwner::Task(uid.to_owned()),
+                &None,
+                &launch.ports,
+            );
+        }
+        accounts.count_running(task, Some(&launch.pool), false);
+        if let Some(offer) = self.index.get_mut(&launch.offer) {
+            offer.assumed.remove(uid);
+        }
+        Some(launch)
+    }
+
+    /// Forgets the launches of an offer, and returns them.
+    pub(crate) fn take_launches(
+        &mut self,
+        accounts: &mut Accounts,
+        offer: &ObjectKey,
+    ) -> Vec<AssumedLaunch> {
+        let uids = self
+            .index
+            .get_mut(offer)
+            .map(|it| std::mem::take(&mut it.assumed));
+        uids.iter()
+            .flatten()
+            .filter_map(|uid| self.forget_launch(accounts, uid))
+            .collect()
+    }
+
+    /// Requeues the tasks that an offer has ended without.
+    pub(super) fn abandon_launches(&mut self, accounts: &mut Accounts, offer: &ObjectKey) {
+        self.set_task_slots(offer, 0);
+        for launch in self.take_launches(accounts, offer) {
+            accounts.requeue(launch.task.key.clone());
+            accounts.mark_freed();
+        }
+    }
+
+    /// Forgets the task's launch if it has taken effect, or never will.
+    pub(crate) fn resolve_launch(
+        &mut self,
+        accounts: &mut Accounts,
+        delta: &ObjectDelta<CachedTask>,
+    ) {
+        for version in delta.versions() {
+            let uid = &version.meta.uid;
+            let Some(launch) = self.assumed.get(uid) else {
+                continue;
+            };
+            let task = delta.new.as_ref().filter(|it| it.meta.uid == *uid);
+            if task.is_none_or(|it| it.agent.is_some() || it.attempt > launch.task.attempt) {
+                self.forget_launch(accounts, uid);
+                if task.is_none_or(|task| !task.is_active()) {
+                    accounts.mark_freed();
+                }
+                // The run started and ended before the watch showed it, and the task waits for another.
+                if let Some(task) = task
+                    && task.is_pending()
+                {
+                    accounts.requeue(task.key.clone());
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Takes offers back: on request, when they expire, and when an earlier leader made them.
+//!
+//! To rescind an offer is to delete its object. The framework's accept may commit first, so the offer
+//! stays charged until the outcome is known.
+
+use manifests::kinds::OfferOutcome;
+
+use super::OfferTracker;
+use super::lifecycle::MIN_FILTER_MS;
+use crate::demand::Demands;
+use crate::effect::{QueuedWrite, WriteTag};
+use crate::model::ObjectKey;
+use crate::tracked_offers::{OfferState, TrackedOffer};
+use crate::txn;
+
+/// How long a new leader waits for the offers of the previous one to be rescinded.
+const INHERITED_WAIT_MS: u64 = 1_000;
+
+impl OfferTracker {
+    /// Rescinds these offers. One that is still being created is rescinded as soon as it is open.
+    pub(crate) fn rescind_all(
+        &mut self,
+        demands: &mut Demands,
+        unwanted: Vec<ObjectKey>,
+        now_ms: u64,
+    ) -> Vec<QueuedWrite> {
+        let mut writes = Vec::new();
+        for key in unwanted {
+            let Some(offer) = self.index.get_mut(&key) else {
+                continue;
+            };
+            if !offer.may_be_accepted() {
+                continue;
+            }
+
+            let is_first_request = !offer.must_rescind && offer.phase != OfferState::Rescinding;
+            offer.must_rescind = true;
+            if is_first_request {
+                self.record_outcome(demands, &key, OfferOutcome::Rescinded, 0, now_ms);
+            }
+            writes.extend(self.rescind(&key));
+        }
+        writes
+    }
+
+    /// Open → Rescinding. Deletes the object on condition that it is unchanged.
+    pub(super) fn rescind(&mut self, key: &ObjectKey) -> Option<QueuedWrite> {
+        let entry = self
+            .index
+            .get_mut(key)
+            .filter(|entry| entry.phase == OfferState::Open)?;
+        entry.phase = OfferState::Rescinding;
+        let version = Some(entry.version).filter(|version| *version > 0);
+        let operation = txn::delete("offers", key, &entry.uid, version);
+        Some(QueuedWrite::background(
+            WriteTag::Rescind(key.clone()),
+            vec![operation],
+        ))
+    }
+
+    /// Delays a new leader's first round. Agents with inherited offers are closed, so tasks would crowd on the others.
+    pub(crate) const fn await_inherited_offers(&mut self, now_ms: u64) {
+        self.inherited_until_ms = Some(now_ms + INHERITED_WAIT_MS);
+    }
+
+    /// Whether rounds still wait for the offers of an earlier leader to be rescinded.
+    pub(crate) const fn awaits_inherited_offers(&self) -> bool {
+        self.inherited_until_ms.is_some()
+    }
+
+    /// Rescinds expired offers and those of earlier leaders, and retries failed deletions.
+    pub(crate) fn expire(&mut self, demands: &mut Demands, now_ms: u64) -> Vec<QueuedWrite> {
+        if let Some(until_ms) = self.inherited_until_ms
+            && (until_ms <= now_ms || !self.index.iter().any(TrackedOffer::may_be_accepted))
+        {
+            self.inherited_until_ms = None;
+        }
+
+        let mut expired = Vec::new();
+        for key in self.index.pop_expired(now_ms) {
+            let Some(offer) = self.index.get_mut(&key) else {
+                continue;
+            };
+            match offer.phase {
+                OfferState::Open => {
+                    // The framework has ignored the offer. Treat that as a short decline, so that other
+                    // frameworks get the resources first.
+                    if offer.is_current_term && !offer.must_rescind {
+                        let until_ms = now_ms + MIN_FILTER_MS;
+                        self.filters.add(
+                            offer.filter_key(),
+                            &offer.target.source,
+                            offer.resources.clone(),
+                            until_ms,
+                        );
+                        self.record_outcome(demands, &key, OfferOutcome::Expired, until_ms, now_ms);
+                    }
+                    expired.push(key);
+                }
+                // The create request is still in flight, so there is nothing to delete yet.
+                OfferState::Proposed => self.index.set_expiry(&key, now_ms + MIN_FILTER_MS),
+                // A Reservation or Volume of the accept may have been deleted before the accept was observed.
+                // Stop waiting for it, or the offer would never settle.
+                OfferState::Accepted(_) => {
+                    offer.conversions.clear();
+                    self.changed_offers.insert(key);
+                }
+                OfferState::Rescinding | OfferState::Closed => {}
+            }
+        }
+
+        let mut writes = self.retry_removals(now_ms);
+        writes.extend(expired.iter().filter_map(|key| self.rescind(key)));
+        writes
+    }
+}

@@ -1,0 +1,90 @@
+//! Makes an offer smaller than the free capacity where a whole one would do harm. A framework that declines
+//! it gets a larger one at once, because a decline filter covers only what was declined.
+//!
+//! - Under a `maxRunning`, a Mesos framework is offered CPUs for only as many tasks as can start. It cannot
+//!   see the cap, and each further task would be dropped.
+//! - On an agent on which built-in tasks keep displacing offers, half of the idle capacity stays free for
+//!   them. A slow scheduler then has the time to use the other half.
+
+use manifests::resources::{CPUS, MEM, Milli, Resources};
+
+use super::AllocationRound;
+use crate::allocator::externals::OfferRecipient;
+use crate::allocator::offers::{cpus_of, task_cpus};
+use crate::ledger::ChargeTarget;
+use crate::model::is_offerable;
+use crate::tracked_offers::TrackedOffer;
+
+impl AllocationRound<'_> {
+    /// Returns the smallest part of `amount` to offer that the framework has not declined. `base` is offered
+    /// with it in any case.
+    pub(super) fn undeclined_size(
+        &mut self,
+        to: &OfferRecipient,
+        target: &ChargeTarget,
+        amount: Resources,
+        base: &Resources,
+        may_halve: bool,
+    ) -> Option<Resources> {
+        let minimums = to.framework.demand.requirements.minimums(&to.pool);
+        let mut smaller = self.sizes_under_cap(to, &amount);
+        let is_contended =
+            target.source.is_none() && self.allocator.contention.is_contended(&target.agent);
+        let mut offers = self.allocator.offers.on_agent(&target.agent);
+        if is_contended
+            && offers.any(|it| it.may_be_accepted() && (may_halve || is_for_tasks(it, target)))
+        {
+            return None;
+        }
+        drop(offers);
+        if is_contended && may_halve {
+            let task = self
+                .allocator
+                .demands
+                .likely_size(self.cache, &to.framework.key);
+            smaller.push(half(&amount, &task.unwrap_or_default()));
+        }
+        let is_wanted =
+            |size: &Resources| !self.is_declined(to, target, &size.saturating_add(base));
+        let found = smaller
+            .into_iter()
+            .find(|it| is_offerable(&it.saturating_add(base), minimums) && is_wanted(it));
+        let whole = Some(amount).filter(|it| found.is_none() && is_wanted(it));
+        self.is_last_grant_partial = found.is_some();
+        found.or(whole)
+    }
+
+    /// Returns `amount` with ever twice the CPUs. The first that fits a task does not fit too many.
+    fn sizes_under_cap(&self, to: &OfferRecipient, amount: &Resources) -> Vec<Resources> {
+        let slots = self.free_task_slots(&to.framework, &to.pool);
+        let slots = slots.and_then(|it| i64::try_from(it.max(1)).ok());
+        let first = slots
+            .and_then(|it| it.checked_mul(task_cpus(&self.allocator.demands, &to.framework.key)));
+        let name = cpus_of(amount);
+        let all = std::iter::successors(first, |cpus| cpus.checked_mul(2)).map_while(Milli::new);
+        let sizes = all.take_while(|cpus| *cpus < amount.get(name)).map(|cpus| {
+            let mut size = amount.clone();
+            size.set(name, cpus);
+            size
+        });
+        sizes.collect()
+    }
+}
+
+/// Whether the offer is for the framework's pending tasks. It then gives way to nothing, so it must not grow.
+fn is_for_tasks(offer: &TrackedOffer, target: &ChargeTarget) -> bool {
+    offer.target == *target && !offer.fitting.is_empty()
+}
+
+/// Returns half of the CPUs, of the memory in whole MiB, and of the ports, with all other resources. If the
+/// task needs more than half, it gets that.
+fn half(amount: &Resources, task: &Resources) -> Resources {
+    let mut half = amount.clone();
+    for (name, unit) in [(CPUS, 1), (MEM, 1_000 << 20)] {
+        let all = amount.get(name);
+        let part = Milli::new(all.get() / 2 / unit * unit).unwrap_or_default();
+        half.set(name, task.get(name).clamp(part, all));
+    }
+    half.set_ports(amount.ports().lowest(amount.ports().count().div_ceil(2)));
+    half
+}
