@@ -94,11 +94,15 @@ impl AgentAvailability {
         if !std::mem::take(&mut self.has_stale_node_ports) {
             return Vec::new();
         }
-        let ports = cache.services.iter().flat_map(|it| node_ports(it));
+        let ports = cache
+            .services
+            .iter()
+            .flat_map(|service| node_ports(service));
         let ports = Ranges::new(ports.map(|port| (port, port)));
         let agents = ledger.iter();
         let offers = agents.flat_map(|(agent, _)| offers.on_agent(agent));
-        let outdated = offers.filter(|it| !it.resources.ports().intersection(&ports).is_empty());
+        let outdated =
+            offers.filter(|offer| !offer.resources.ports().intersection(&ports).is_empty());
         let outdated = outdated.map(|offer| offer.key.clone()).collect();
         ledger.set_node_ports(ports);
         outdated
@@ -109,7 +113,11 @@ fn node_ports(service: &RawObject<Service>) -> Vec<u16> {
     let Some(spec) = &service.object.spec else {
         return Vec::new();
     };
-    let ports = spec.ports.iter().flatten().filter_map(|it| it.node_port);
+    let ports = spec
+        .ports
+        .iter()
+        .flatten()
+        .filter_map(|port| port.node_port);
     let ports = ports.chain(spec.health_check_node_port);
     ports.filter_map(|port| port.try_into().ok()).collect()
 }

@@ -174,7 +174,7 @@ impl ExternalFrameworks {
         if let Bound::Excluded(agent) = next
             && offers
                 .on_agent(agent)
-                .any(|it| it.may_be_accepted() && it.is_for(&to.framework.key))
+                .any(|offer| offer.may_be_accepted() && offer.is_for(&to.framework.key))
         {
             return Some(Bound::Included(agent.clone()));
         }
@@ -309,7 +309,7 @@ impl ExternalFrameworks {
             .range((framework.clone(), ObjectName::from(""))..);
         let own = entries
             .map(|(client, _)| client)
-            .take_while(|(of, _)| of == framework);
+            .take_while(|(owner, _)| owner == framework);
         for client in own.cloned().collect::<Vec<_>>() {
             self.exhausted_at.remove(&client);
         }

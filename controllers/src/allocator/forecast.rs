@@ -109,7 +109,11 @@ impl StartForecast {
         while self.work < pause_at {
             let now_ms = self.allocator.now_ms;
             self.work += 1;
-            if let Some(due) = self.events.first_entry().filter(|it| it.key().0 <= now_ms) {
+            if let Some(due) = self
+                .events
+                .first_entry()
+                .filter(|event| event.key().0 <= now_ms)
+            {
                 let event = due.remove();
                 self.apply_event(cache, &event);
                 continue;
@@ -137,7 +141,8 @@ impl StartForecast {
             let planned = self
                 .start_run(cache, &task.key)
                 .filter(|_| now_ms > self.began_ms);
-            self.starts.extend(planned.map(|it| (task.key.clone(), it)));
+            self.starts
+                .extend(planned.map(|start| (task.key.clone(), start)));
         }
         !placed.is_empty()
     }
@@ -233,12 +238,20 @@ fn known_events(cache: &ObjectCache, now_ms: u64) -> BTreeMap<(u64, usize), Fore
         let end_ms = StartEstimate::of(task, now_ms).known_ms()?;
         Some((end_ms, ForecastEvent::TaskEnds(Arc::clone(task))))
     });
-    let reservations = cache.reservations.iter().flat_map(|it| {
-        let start_ms = it.booked_agents().next().and(it.starts_ms);
-        let start = start_ms.map(|ms| (ms, ForecastEvent::ReservationStarts(Arc::clone(it))));
-        let end = it
+    let reservations = cache.reservations.iter().flat_map(|reservation| {
+        let start_ms = reservation
+            .booked_agents()
+            .next()
+            .and(reservation.starts_ms);
+        let start = start_ms.map(|ms| {
+            (
+                ms,
+                ForecastEvent::ReservationStarts(Arc::clone(reservation)),
+            )
+        });
+        let end = reservation
             .expires_ms
-            .map(|ms| (ms, ForecastEvent::ReservationEnds(Arc::clone(it))));
+            .map(|ms| (ms, ForecastEvent::ReservationEnds(Arc::clone(reservation))));
         start.into_iter().chain(end)
     });
     let all = ends.chain(reservations).enumerate();
@@ -255,7 +268,11 @@ fn copy_for_forecast(allocator: &Allocator) -> Allocator {
         forecast: Some(ForecastRecord::default()),
         ..Allocator::default()
     };
-    for offer in allocator.offers().iter().filter(|it| !it.charged.is_zero()) {
+    for offer in allocator
+        .offers()
+        .iter()
+        .filter(|offer| !offer.charged.is_zero())
+    {
         let owner = ChargeOwner::Offer(offer.key.clone());
         copy.accounts.release(
             &offer.target,

@@ -57,8 +57,8 @@ type LaunchIndex = (usize, usize);
 /// Whether the offer gives way to a task that needs one of its ports. Ports that no task uses are free, and
 /// most of them are in some offer.
 fn yields_ports(offer: &TrackedOffer) -> bool {
-    let is_reserved =
-        offer.target.source.is_some() || offer.reserved.values().any(|it| !it.ports().is_empty());
+    let is_reserved = offer.target.source.is_some()
+        || offer.reserved.values().any(|part| !part.ports().is_empty());
     offer.may_be_accepted() && !offer.is_reviewed && !offer.was_freed && !is_reserved
 }
 
@@ -76,28 +76,30 @@ impl CheckedLaunch {
         let offers = keys.iter().enumerate().map(|(at, key)| {
             let offer = index.get(key);
             offer
-                .filter(|it| it.may_be_accepted() && !it.is_withdrawn())
+                .filter(|offer| offer.may_be_accepted() && !offer.is_withdrawn())
                 .ok_or(at)
         });
         let offers: Vec<&TrackedOffer> = offers.collect::<Result<_, _>>()?;
-        let place = offers.first().and_then(|it| {
+        let place = offers.first().and_then(|offer| {
             cache
                 .agents
-                .get(&it.target.agent)
-                .zip(cache.pools.get(&it.pool))
+                .get(&offer.target.agent)
+                .zip(cache.pools.get(&offer.pool))
         });
         let (agent, pool) = place.ok_or(0_usize)?;
-        let held = offers.iter().filter_map(|it| it.held.as_deref());
-        let awaited = offers.iter().filter(|it| !it.fitting.is_empty());
+        let held = offers.iter().filter_map(|offer| offer.held.as_deref());
+        let awaited = offers.iter().filter(|offer| !offer.fitting.is_empty());
         let others = index
             .on_agent(&agent.name)
-            .filter(|it| yields_ports(it) && !keys.contains(&it.key));
-        let other_ports = others.fold(Ranges::default(), |all, it| all.union(it.charged.ports()));
+            .filter(|offer| yields_ports(offer) && !keys.contains(&offer.key));
+        let other_ports = others.fold(Ranges::default(), |all, offer| {
+            all.union(offer.charged.ports())
+        });
         Ok(Self {
             agent: Arc::clone(agent),
             pool: Arc::clone(pool),
             needed_ms: held.clone().map(|(_, at_ms)| *at_ms).min(),
-            freed_for_priority: awaited.filter_map(|it| it.freed_for_priority).min(),
+            freed_for_priority: awaited.filter_map(|offer| offer.freed_for_priority).min(),
             capacity: OfferedCapacity {
                 offers: keys,
                 left: resources,
@@ -179,7 +181,7 @@ impl<'a> LaunchChecker<'a> {
         launches: &mut [CheckedLaunch],
         dry_run: bool,
     ) -> Result<BTreeMap<String, RunTerms>, BTreeMap<LaunchIndex, LaunchObstacle>> {
-        let offers = launches.iter().flat_map(|it| &it.capacity.offers);
+        let offers = launches.iter().flat_map(|launch| &launch.capacity.offers);
         let offers: Vec<ObjectKey> = offers.cloned().collect();
         // Only one accept of an offer can commit, so earlier ones are not in the way of this one.
         let earlier = Vec::from_iter(
@@ -215,15 +217,16 @@ impl<'a> LaunchChecker<'a> {
         terms: &mut BTreeMap<String, RunTerms>,
     ) -> BTreeMap<LaunchIndex, LaunchObstacle> {
         let all = launches.iter().enumerate();
-        let mut left =
-            Vec::from_iter(all.flat_map(|(at, it)| (0..it.tasks.len()).map(move |n| (at, n))));
+        let mut left = Vec::from_iter(
+            all.flat_map(|(at, launch)| (0..launch.tasks.len()).map(move |n| (at, n))),
+        );
         // Tasks need their executor, and freed capacity goes first to the task that it was freed for.
         // The accepts take turns, as a spread requires.
         left.sort_by_key(|&(at, n)| {
             let (task, _) = &launches[at].tasks[n];
             let is_awaited = launches[at]
                 .freed_for_priority
-                .is_some_and(|it| it <= task.priority);
+                .is_some_and(|priority| priority <= task.priority);
             (!task.is_executor(), !is_awaited, n)
         });
         let mut refused = BTreeMap::new();
@@ -259,10 +262,10 @@ impl<'a> LaunchChecker<'a> {
         let known = cache
             .tasks
             .get(&task.key)
-            .filter(|it| it.meta.uid == task.meta.uid);
-        let is_launched = known
-            .is_some_and(|it| it.state != TaskState::Pending || it.attempt > task.attempt)
-            || self.offers.is_assumed(task)
+            .filter(|cached| cached.meta.uid == task.meta.uid);
+        let is_launched = known.is_some_and(|cached| {
+            cached.state != TaskState::Pending || cached.attempt > task.attempt
+        }) || self.offers.is_assumed(task)
             || self.pending_bindings.get(&task.key).is_some();
         let member = ColocatedRequest::new(vec![task], None).filter(|_| !is_launched);
         let member = member.ok_or(LaunchObstacle::NotPending)?;
@@ -271,7 +274,7 @@ impl<'a> LaunchChecker<'a> {
         request.offered = Some(&launch.capacity);
         request.is_in_gang &= cache
             .group_of(task)
-            .is_none_or(|it| it.placement != GroupPlacement::SameAgent);
+            .is_none_or(|group| group.placement != GroupPlacement::SameAgent);
         let account = self.accounts.ledger.account(&launch.agent.name);
         let pool = &launch.pool;
         // Offered ports may have gone to another accept. `check_fit` looks only at the fixed ones.
@@ -282,7 +285,7 @@ impl<'a> LaunchChecker<'a> {
             Ok(_)
                 if request
                     .framework
-                    .is_some_and(|it| !meets_price(it, pool, task)) =>
+                    .is_some_and(|framework| !meets_price(framework, pool, task)) =>
             {
                 PlacementObstacle::BidTooLow(pool.name.clone())
             }
@@ -290,7 +293,7 @@ impl<'a> LaunchChecker<'a> {
             Ok(_)
                 if launch
                     .freed_for_priority
-                    .is_some_and(|it| task.priority < it) =>
+                    .is_some_and(|priority| task.priority < priority) =>
             {
                 PlacementObstacle::Reserved(nomination_hold("offer"), "".into())
             }

@@ -219,7 +219,11 @@ impl OfferTracker {
     ) {
         let held = cache.hold_on(reservation, agent);
         self.filters.clear_agent(agent, |(key, pool, _)| {
-            held.serves(pool, Some(key)) && cache.frameworks.get(key).is_some_and(|it| it.is_mesos)
+            held.serves(pool, Some(key))
+                && cache
+                    .frameworks
+                    .get(key)
+                    .is_some_and(|framework| framework.is_mesos)
         });
     }
 

@@ -89,7 +89,7 @@ impl PendingBinding {
         let until = self
             .terms
             .as_ref()
-            .and_then(|it| it.backfill_until.as_ref());
+            .and_then(|terms| terms.backfill_until.as_ref());
         // It can be evicted at once.
         if until.is_some_and(|at| at.0.as_millisecond().unsigned_abs() <= self.placed_ms) {
             run.end = StartEstimate::At(now_ms);
@@ -290,7 +290,7 @@ impl PendingBindings {
             entries, deferred, ..
         } = self;
         let lost = deferred.extract_if(.., |keys| {
-            displaced_by(entries, &*keys).any(|it| it == offer)
+            displaced_by(entries, &*keys).any(|displaced| displaced == offer)
         });
         let keys: Vec<ObjectKey> = lost.flatten().collect();
         self.abandon(accounts, &keys);
@@ -378,7 +378,7 @@ impl PendingBindings {
     /// Keeps the capacity of a write that has conflicted, until [`Self::resend_due`] decides.
     fn record_conflict(&mut self, keys: &[ObjectKey], now_ms: u64) {
         let first = keys.first().and_then(|key| self.get(key));
-        let waits = first.is_some_and(|it| (1..RESENDS_MAX).contains(&it.resends));
+        let waits = first.is_some_and(|binding| (1..RESENDS_MAX).contains(&binding.resends));
         let wait_ms = if waits { CONFLICT_WAIT_MS } else { 0 };
         self.conflicts.push((keys.to_vec(), now_ms + wait_ms));
     }

@@ -24,8 +24,8 @@ pub(super) fn observe_reservation(
     let key = delta.latest().key.clone();
     let agents = |r: &Option<Arc<CachedReservation>>| -> BTreeSet<ObjectName> {
         r.iter()
-            .flat_map(|r| &r.status.agents)
-            .map(|a| a.as_str().into())
+            .flat_map(|reservation| &reservation.status.agents)
+            .map(|agent| agent.as_str().into())
             .collect()
     };
     let before = agents(&delta.old);
@@ -50,7 +50,10 @@ pub(super) fn observe_reservation(
     accounts.mark_freed();
     let versions = delta.new.as_ref().zip(delta.old.as_ref());
     let shrank = versions.is_some_and(|(new, old)| !new.resources.contains(&old.resources));
-    let exclusive = delta.new.as_ref().filter(|r| r.exclusive);
+    let exclusive = delta
+        .new
+        .as_ref()
+        .filter(|reservation| reservation.exclusive);
     let is_mesos = !delta.latest().mesos.is_empty();
     let is_changed =
         before != after || versions.is_none_or(|(new, old)| new.generation != old.generation);
@@ -62,14 +65,14 @@ pub(super) fn observe_reservation(
     let touched = before.union(&after);
     let unwanted = touched
         .flat_map(|agent| offers.on_agent(agent))
-        .filter(|entry| {
-            let here = after.contains(&entry.target.agent);
-            if entry.target.source.as_ref() == Some(&key) || entry.reserved.contains_key(&key) {
+        .filter(|offer| {
+            let here = after.contains(&offer.target.agent);
+            if offer.target.source.as_ref() == Some(&key) || offer.reserved.contains_key(&key) {
                 return shrank || !here;
             }
-            here && exclusive.is_some_and(|r| !is_within(&entry.pool, &r.pool))
+            here && exclusive.is_some_and(|reservation| !is_within(&offer.pool, &reservation.pool))
         });
-    outdated.extend(unwanted.map(|entry| entry.key.clone()));
+    outdated.extend(unwanted.map(|offer| offer.key.clone()));
     for agent in after.difference(&before) {
         offers.clear_mesos_filters(cache, delta.latest(), agent);
     }
@@ -108,7 +111,9 @@ fn update_bookings(
     delta: &ObjectDelta<CachedReservation>,
 ) -> Vec<ObjectKey> {
     let [before, after] = [&delta.old, &delta.new].map(|version| {
-        let agents = version.iter().flat_map(|it| it.booked_agents());
+        let agents = version
+            .iter()
+            .flat_map(|reservation| reservation.booked_agents());
         agents.map(ObjectName::from).collect::<BTreeSet<_>>()
     });
     let key = &delta.latest().key;

@@ -178,12 +178,14 @@ impl<'a> AllocationRound<'a> {
         {
             let framework = self.cache.queued_framework(&key);
             // The framework may have left the pool since it was activated.
+            let framework = framework
+                .filter(|framework| framework.unsuppressed_pools().any(|open| *open == pool));
             let framework =
-                framework.filter(|of| of.unsuppressed_pools().any(|open| *open == pool));
-            let framework = framework.filter(|of| self.cache.usable_pool(of, &pool).is_some());
+                framework.filter(|framework| self.cache.usable_pool(framework, &pool).is_some());
             // The framework may also still be active from an earlier round, although it is now in
             // backoff or terminating.
-            let framework = framework.filter(|of| self.allocator.externals.is_eligible(of));
+            let framework =
+                framework.filter(|framework| self.allocator.externals.is_eligible(framework));
             let framework = framework.cloned();
             let is_placing = placing.get(&key) == Some(&pool);
             let given = match framework {
@@ -317,7 +319,7 @@ impl<'a> AllocationRound<'a> {
         let framework = self
             .cache
             .queued_framework(key)
-            .filter(|it| self.allocator.externals.is_eligible(it))?;
+            .filter(|framework| self.allocator.externals.is_eligible(framework))?;
         let mut pools = framework.unsuppressed_pools();
         pools
             .find(|pool| self.cache.usable_pool(framework, pool).is_some())
@@ -341,7 +343,7 @@ impl<'a> AllocationRound<'a> {
     fn place_nominated(&mut self, nomination: &ReadyNomination) -> Result<(), BindFailure> {
         let framework = self.cache.queued_framework(&nomination.framework);
         let framework = framework
-            .filter(|own| self.allocator.externals.is_eligible(own))
+            .filter(|framework| self.allocator.externals.is_eligible(framework))
             .ok_or(BindFailure::Quota)?;
         let waits = |task: &Arc<CachedTask>| {
             let is_queued = matches!(

@@ -15,9 +15,9 @@ pub(super) fn observe_volume(
     delta: &ObjectDelta<CachedVolume>,
 ) -> Vec<ObjectKey> {
     let volume = delta.latest();
-    let [before, after] = [&delta.old, &delta.new].map(|one| volume_charge(one.as_ref()?));
+    let [before, after] = [&delta.old, &delta.new].map(|volume| volume_charge(volume.as_ref()?));
     let [old_size, size] =
-        [&delta.old, &delta.new].map(|one| one.as_ref()?.object.allocated_size());
+        [&delta.old, &delta.new].map(|volume| volume.as_ref()?.object.allocated_size());
     if before == after && old_size == size {
         return Vec::new();
     }

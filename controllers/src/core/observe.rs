@@ -143,8 +143,8 @@ impl ControllerCore {
             .cache
             .frameworks
             .iter()
-            .filter(|f| f.all_pools().any(|own| own == pool));
-        let keys: Vec<ObjectKey> = frameworks.map(|f| f.key.clone()).collect();
+            .filter(|framework| framework.all_pools().any(|name| name == pool));
+        let keys: Vec<ObjectKey> = frameworks.map(|framework| framework.key.clone()).collect();
         for key in keys {
             self.queue.reorder(&self.cache, &key, now_ms);
         }

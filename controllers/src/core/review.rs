@@ -23,7 +23,7 @@ impl ControllerCore {
         let mut checker = LaunchChecker::new(&mut self.allocator, &self.cache, &self.queue);
         let refused = match checker.check_launches(&mut launches, dry_run) {
             Ok(terms) => {
-                for (task, _) in launches.iter().flat_map(|it| &it.tasks) {
+                for (task, _) in launches.iter().flat_map(|launch| &launch.tasks) {
                     self.dequeue_if_assumed(&task.key);
                 }
                 for launch in launches.iter().filter(|_| !dry_run) {
@@ -84,8 +84,9 @@ impl ControllerCore {
                     now_ms,
                 );
                 let known = self.cache.tasks.get(&task.key);
-                if known.is_some_and(|it| it.meta.uid == task.meta.uid && it.attempt < task.attempt)
-                {
+                if known.is_some_and(|cached| {
+                    cached.meta.uid == task.meta.uid && cached.attempt < task.attempt
+                }) {
                     return Err(LaunchVerdict::Unavailable);
                 }
                 let ports = reviewed.ports.and_then(|text| text.parse().ok());

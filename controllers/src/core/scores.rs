@@ -54,7 +54,7 @@ impl ControllerCore {
             let tasks = unit
                 .tasks
                 .iter()
-                .filter_map(|it| self.cache.tasks.get(&it.key));
+                .filter_map(|task| self.cache.tasks.get(&task.key));
             let scored = tasks.map(|task| {
                 let failures = self.cache.failures_of(task).map(std::ptr::from_ref);
                 let gang = (
@@ -86,7 +86,7 @@ impl ControllerCore {
     /// The classes take turns, so that many tasks that cannot start hide no others.
     fn first_units(&self, framework: &ObjectKey) -> Vec<SchedulingUnit> {
         let known = self.cache.frameworks.get(framework);
-        if known.is_none_or(|it| it.scheduler != Scheduler::External) {
+        if known.is_none_or(|framework| framework.scheduler != Scheduler::External) {
             return Vec::new();
         }
         let classes = self
@@ -94,8 +94,9 @@ impl ControllerCore {
             .pending_classes(framework)
             .into_iter()
             .take(TASKS_MAX);
-        let mut classes =
-            Vec::from_iter(classes.map(|it| self.queue.all_units(&self.cache, framework, it)));
+        let mut classes = Vec::from_iter(
+            classes.map(|class| self.queue.all_units(&self.cache, framework, class)),
+        );
         let mut units = Vec::new();
         let mut count = 0;
         while !classes.is_empty() {
@@ -108,7 +109,7 @@ impl ControllerCore {
                 true
             });
         }
-        units.sort_by_key(|unit| unit.tasks.first().map(|it| it.queued_us));
+        units.sort_by_key(|unit| unit.tasks.first().map(|task| task.queued_us));
         units
     }
 
@@ -116,7 +117,7 @@ impl ControllerCore {
     fn offers_by_agent(&self, framework: &ObjectKey) -> Vec<CheckedLaunch> {
         let mut combined = BTreeMap::<_, (Vec<ObjectKey>, Resources)>::new();
         let own = self.allocator.offers().for_framework(framework);
-        for offer in own.filter(|it| it.may_be_accepted() && !it.is_withdrawn()) {
+        for offer in own.filter(|offer| offer.may_be_accepted() && !offer.is_withdrawn()) {
             let (keys, sum) = combined
                 .entry((&offer.target.agent, &offer.pool))
                 .or_default();
@@ -145,10 +146,13 @@ impl OfferScorer<'_> {
         for launch in offers {
             let agent = &*launch.agent.name;
             // An agent may suit the task in only one of the framework's pools.
-            if by_agent.get(agent).is_none_or(|it| it.refusal.is_some()) {
+            if by_agent
+                .get(agent)
+                .is_none_or(|score| score.refusal.is_some())
+            {
                 by_agent.extend(
                     self.score(launch, unit, task)
-                        .map(|it| (agent.to_owned(), it)),
+                        .map(|score| (agent.to_owned(), score)),
                 );
             }
         }
@@ -228,7 +232,9 @@ impl OfferScorer<'_> {
         let index = selector.map(|selector| {
             // Tasks with equal selectors are close together in the queue.
             let mut recent = self.selectors.iter().enumerate().rev().take(64);
-            let known = recent.find(|(_, it)| *it == selector).map(|(at, _)| at);
+            let known = recent
+                .find(|(_, known)| *known == selector)
+                .map(|(at, _)| at);
             known.unwrap_or_else(|| {
                 self.selectors.push(selector.clone());
                 self.selectors.len() - 1

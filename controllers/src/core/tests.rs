@@ -29,7 +29,10 @@ impl CoreFixture {
             offer_timeout_ms: 60_000,
         });
         let mut fixture = Self { core, version: 0 };
-        for resource in RESOURCE_TYPES.iter().filter(|it| it.plural != "tasks") {
+        for resource in RESOURCE_TYPES
+            .iter()
+            .filter(|resource| resource.plural != "tasks")
+        {
             fixture.deliver(&resource.plural, ListWatchEvent::Synced(0));
         }
         fixture.observe("resourcepools", "/p", json!({"spec": {}}));

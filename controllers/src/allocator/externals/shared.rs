@@ -57,8 +57,12 @@ impl ExternalFrameworks {
         let later = self.sharers.range(own..).skip(1).take_while(is_neighbour);
         let earlier = self.sharers.range(&own.sibling("")..own);
         let others = later.chain(earlier);
-        let others =
-            others.filter(|other| cache.frameworks.get(*other).is_some_and(|of| wants(of)));
+        let others = others.filter(|other| {
+            cache
+                .frameworks
+                .get(*other)
+                .is_some_and(|framework| wants(framework))
+        });
         others.take(SHARERS_MAX).cloned().collect()
     }
 }

@@ -62,7 +62,7 @@ impl OfferTracker {
         now_ms: u64,
     ) {
         self.set_task_slots(key, 0);
-        if let Some(offer) = self.index.get_mut(key).filter(|it| !it.is_reviewed) {
+        if let Some(offer) = self.index.get_mut(key).filter(|offer| !offer.is_reviewed) {
             offer.is_reviewed = true;
             externals.record_launch(&offer.target.framework);
             self.index.set_expiry(key, now_ms + COMMIT_TIMEOUT_MS);
@@ -100,7 +100,7 @@ impl OfferTracker {
         let uids = self
             .index
             .get_mut(offer)
-            .map(|it| std::mem::take(&mut it.assumed));
+            .map(|offer| std::mem::take(&mut offer.assumed));
         uids.iter()
             .flatten()
             .filter_map(|uid| self.forget_launch(accounts, uid))
@@ -127,8 +127,8 @@ impl OfferTracker {
             let Some(launch) = self.assumed.get(uid) else {
                 continue;
             };
-            let task = delta.new.as_ref().filter(|it| it.meta.uid == *uid);
-            if task.is_none_or(|it| it.agent.is_some() || it.attempt > launch.task.attempt) {
+            let task = delta.new.as_ref().filter(|task| task.meta.uid == *uid);
+            if task.is_none_or(|task| task.agent.is_some() || task.attempt > launch.task.attempt) {
                 self.forget_launch(accounts, uid);
                 if task.is_none_or(|task| !task.is_active()) {
                     accounts.mark_freed();

@@ -64,12 +64,12 @@ impl OfferTracker {
         more: &Resources,
         reserved: &ReservedParts,
     ) {
-        let Some(entry) = self.index.get_mut(key) else {
+        let Some(offer) = self.index.get_mut(key) else {
             return;
         };
-        entry.resources = entry.resources.saturating_add(more);
-        entry.add_reserved(reserved);
-        let due = entry.resources.clone();
+        offer.resources = offer.resources.saturating_add(more);
+        offer.add_reserved(reserved);
+        let due = offer.resources.clone();
         self.charge_offer(context.accounts, key, &due);
         self.add_task_slots(context, key, more);
     }
@@ -135,7 +135,7 @@ impl OfferTracker {
         let sharers = externals.sharers_of(ledger, &self.filters, cache, offer, now_ms);
         let framework = cache.frameworks.get(&target.framework);
         let agent = cache.agents.get(&target.agent);
-        let described = agent.filter(|_| framework.is_some_and(|it| !it.is_mesos));
+        let described = agent.filter(|_| framework.is_some_and(|framework| !framework.is_mesos));
         let labels = described.map(|agent| {
             let mut all = agent.attributes.clone();
             all.retain(|key, _| !agent.offered_attributes.contains_key(key));
@@ -143,14 +143,18 @@ impl OfferTracker {
         });
         let spec = OfferSpec {
             framework: target.framework.name.to_string(),
-            shared_with: sharers.iter().map(|of| of.name.to_string()).collect(),
+            shared_with: sharers
+                .iter()
+                .map(|sharer| sharer.name.to_string())
+                .collect(),
             pool: offer.pool.to_string(),
             agent: target.agent.to_string(),
             resources: offer.resources.clone().into_regular().to_list(),
             revocable: offer.resources.has_revocable(),
-            attributes: agent.map_or_else(BTreeMap::new, |of| of.offered_attributes.clone()),
+            attributes: agent.map_or_else(BTreeMap::new, |agent| agent.offered_attributes.clone()),
             labels: labels.unwrap_or_default(),
-            missing_abilities: described.map_or_else(Vec::new, |of| of.abilities.missing_names()),
+            missing_abilities: described
+                .map_or_else(Vec::new, |agent| agent.abilities.missing_names()),
             reservation: target.source.as_ref().map(ToString::to_string),
             reserved: offered_reservations(ledger, cache, offer),
             volumes: if framework.is_some_and(|framework| framework.is_mesos) {
@@ -158,16 +162,16 @@ impl OfferTracker {
             } else {
                 Vec::new()
             },
-            maintenance: agent.and_then(|of| next_unavailability(ledger, of, now_ms)),
-            run_time: Some(cache.run_time_of(&offer.pool)).filter(|it| it.sets_terms()),
+            maintenance: agent.and_then(|agent| next_unavailability(ledger, agent, now_ms)),
+            run_time: Some(cache.run_time_of(&offer.pool)).filter(|run_time| run_time.sets_terms()),
             expires_at: Some(MicroTime(txn::timestamp(offer.expires_ms))),
         };
-        let entry = self.index.get_mut(key)?;
+        let offer = self.index.get_mut(key)?;
         let volumes = spec.volumes.iter();
-        entry.volumes = volumes.map(|one| key.sibling(&one.name)).collect();
-        entry.shared_with = sharers;
-        entry.is_draft = false;
-        entry.is_protected |= context.demands.on_offer(entry) && is_contested;
+        offer.volumes = volumes.map(|volume| key.sibling(&volume.name)).collect();
+        offer.shared_with = sharers;
+        offer.is_draft = false;
+        offer.is_protected |= context.demands.on_offer(offer) && is_contested;
         Some(QueuedWrite {
             tag: WriteTag::CreateOffer(key.clone()),
             lane: WriteLane::Offer,
@@ -188,7 +192,9 @@ fn offered_reservations(
             reservation: key.to_string(),
             pool: held.map_or(&offer.pool, |held| &held.pool).to_string(),
             resources: part.to_list(),
-            mesos: object.map(|own| own.mesos.clone()).unwrap_or_default(),
+            mesos: object
+                .map(|reservation| reservation.mesos.clone())
+                .unwrap_or_default(),
         }
     });
     parts.collect()

@@ -124,7 +124,7 @@ impl DeclineFilters {
             ObjectName::from(""),
         );
         let entries = self.entries.range(first..);
-        let mut own = entries.take_while(|((of, ..), _)| of == framework);
+        let mut own = entries.take_while(|((owner, ..), _)| owner == framework);
         own.any(|(_, declined)| declined.iter().any(|(until, _)| *until > then_ms))
     }
 
@@ -133,13 +133,13 @@ impl DeclineFilters {
         let nobody = || ObjectName::from("");
         let first = (framework.clone(), nobody(), nobody());
         let entries = self.entries.range(first..);
-        let own = entries.take_while(|((of, ..), _)| of == framework);
+        let own = entries.take_while(|((owner, ..), _)| owner == framework);
         let own: Vec<FilterKey> = own.map(|(to, _)| to.clone()).collect();
         for to in &own {
             self.take(to);
         }
         let streaks = self.decline_counts.range((framework.clone(), nobody())..);
-        let own = streaks.take_while(|((of, _), _)| of == framework);
+        let own = streaks.take_while(|((owner, _), _)| owner == framework);
         let own: Vec<(ObjectKey, ObjectName)> = own.map(|(to, _)| to.clone()).collect();
         for to in &own {
             self.decline_counts.remove(to);

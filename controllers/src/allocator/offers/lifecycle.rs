@@ -35,19 +35,19 @@ impl OfferTracker {
         if !offer.key.name.starts_with(&self.name_prefix) && self.index.get(&offer.key).is_none() {
             self.adopt(offer);
         }
-        let Some(entry) = self.index.get_mut(&offer.key) else {
+        let Some(tracked) = self.index.get_mut(&offer.key) else {
             return Vec::new();
         };
-        entry.uid.clone_from(&offer.meta.uid);
-        entry.version = entry.version.max(offer.meta.version);
-        let mut writes = match (offer.phase, entry.may_be_accepted()) {
+        tracked.uid.clone_from(&offer.meta.uid);
+        tracked.version = tracked.version.max(offer.meta.version);
+        let mut writes = match (offer.phase, tracked.may_be_accepted()) {
             (OfferPhase::Open, true) => self.on_opened(&offer.key),
             (OfferPhase::Accepted, true) => match &offer.accepted_with {
                 Some(whole) => self.on_merged(context, offer, whole),
                 None => {
-                    entry.resources.clone_from(&offer.resources);
-                    entry.conversions.clone_from(&offer.conversions);
-                    entry.accepted_by.clone_from(&offer.accepted_by);
+                    tracked.resources.clone_from(&offer.resources);
+                    tracked.conversions.clone_from(&offer.conversions);
+                    tracked.accepted_by.clone_from(&offer.accepted_by);
                     self.on_accepted(context, offer)
                 }
             },
@@ -85,13 +85,13 @@ impl OfferTracker {
 
     /// Proposed → Open. Rescinds the offer if that was requested in the meantime.
     pub(super) fn on_opened(&mut self, key: &ObjectKey) -> Vec<QueuedWrite> {
-        let Some(entry) = self.index.get_mut(key) else {
+        let Some(tracked) = self.index.get_mut(key) else {
             return Vec::new();
         };
-        if entry.phase == OfferState::Proposed {
-            entry.phase = OfferState::Open;
+        if tracked.phase == OfferState::Proposed {
+            tracked.phase = OfferState::Open;
         }
-        if !entry.must_rescind {
+        if !tracked.must_rescind {
             return Vec::new();
         }
         self.rescind(key).into_iter().collect()
@@ -106,21 +106,21 @@ impl OfferTracker {
         let CachedOffer { key, launched, .. } = offer;
         context.bindings.abandon_displacing(context.accounts, key);
         let touched = self.index.accept(key, offer.meta.version, launched);
-        if let Some(entry) = self.index.get_mut(key) {
-            let is_unused = launched.is_empty() && entry.conversions.is_empty();
+        if let Some(tracked) = self.index.get_mut(key) {
+            let is_unused = launched.is_empty() && tracked.conversions.is_empty();
             let min_ms = if is_unused { MIN_FILTER_MS } else { 0 };
             let until = context.now_ms.saturating_add(offer.refuse_ms.max(min_ms));
-            let filter_key = entry.filter_key();
+            let filter_key = tracked.filter_key();
             if !is_unused {
-                self.filters.record_accept(&filter_key.0, &entry.pool);
+                self.filters.record_accept(&filter_key.0, &tracked.pool);
             }
             self.filters.add(
                 filter_key,
-                &entry.target.source,
-                entry.remainder(context.cache),
+                &tracked.target.source,
+                tracked.remainder(context.cache),
                 until,
             );
-            entry.filter_until_ms = until;
+            tracked.filter_until_ms = until;
             let outcome = if is_unused {
                 OfferOutcome::Declined
             } else {
@@ -145,7 +145,7 @@ impl OfferTracker {
         context
             .bindings
             .abandon_displacing(context.accounts, &offer.key);
-        let source = |key| self.index.get(key).map(|it| &it.target.source);
+        let source = |key| self.index.get(key).map(|offer| &offer.target.source);
         if source(&offer.key) != source(main) {
             self.make_source_a_part(context.accounts, &offer.key);
             self.make_source_a_part(context.accounts, main);
@@ -164,15 +164,15 @@ impl OfferTracker {
         context: &mut OfferContext<'_>,
         offer: &CachedOffer,
     ) -> Vec<QueuedWrite> {
-        if let Some(entry) = self.index.get(&offer.key) {
+        if let Some(tracked) = self.index.get(&offer.key) {
             let refuse_ms = offer.refuse_ms.max(MIN_FILTER_MS);
             let refuse_ms =
                 self.filters
-                    .record_decline(&entry.target.framework, &entry.pool, refuse_ms);
+                    .record_decline(&tracked.target.framework, &tracked.pool, refuse_ms);
             let until = context.now_ms.saturating_add(refuse_ms);
             self.filters.add(
-                entry.filter_key(),
-                &entry.target.source,
+                tracked.filter_key(),
+                &tracked.target.source,
                 offer.resources.clone(),
                 until,
             );
@@ -232,9 +232,12 @@ impl OfferTracker {
     /// Returns the write that deletes a settled offer, or `None` if the deletion was already
     /// requested.
     pub(super) fn delete_settled(&mut self, key: &ObjectKey) -> Option<QueuedWrite> {
-        let entry = self.index.get_mut(key).filter(|entry| !entry.removing)?;
-        entry.removing = true;
-        Some(delete_write(entry))
+        let tracked = self
+            .index
+            .get_mut(key)
+            .filter(|tracked| !tracked.removing)?;
+        tracked.removing = true;
+        Some(delete_write(tracked))
     }
 
     /// Retries the rejected deletions whose backoff has expired.
@@ -253,16 +256,16 @@ impl OfferTracker {
         cache: &ObjectCache,
         key: &ObjectKey,
     ) -> Option<ObjectName> {
-        let entry = self.index.get_mut(key)?;
+        let tracked = self.index.get_mut(key)?;
         let unsettled =
-            matches!(entry.phase, OfferState::Accepted(_)) && !entry.due_charge(cache).1;
+            matches!(tracked.phase, OfferState::Accepted(_)) && !tracked.due_charge(cache).1;
         if unsettled {
             // Another client deleted the offer. The offer stays charged until its launched tasks
             // are observed.
-            entry.uid = String::new();
+            tracked.uid = String::new();
             return None;
         }
-        let agent = entry.target.agent.clone();
+        let agent = tracked.target.agent.clone();
         self.close_offer(accounts, key);
         self.index.remove(key);
         Some(agent)
@@ -285,7 +288,7 @@ impl OfferTracker {
     }
 }
 
-fn delete_write(entry: &TrackedOffer) -> QueuedWrite {
-    let operation = txn::delete("offers", &entry.key, &entry.uid, None);
-    QueuedWrite::background(WriteTag::DeleteOffer(entry.key.clone()), vec![operation])
+fn delete_write(tracked: &TrackedOffer) -> QueuedWrite {
+    let operation = txn::delete("offers", &tracked.key, &tracked.uid, None);
+    QueuedWrite::background(WriteTag::DeleteOffer(tracked.key.clone()), vec![operation])
 }

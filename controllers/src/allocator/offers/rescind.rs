@@ -45,13 +45,13 @@ impl OfferTracker {
 
     /// Open → Rescinding. Deletes the object on condition that it is unchanged.
     pub(super) fn rescind(&mut self, key: &ObjectKey) -> Option<QueuedWrite> {
-        let entry = self
+        let offer = self
             .index
             .get_mut(key)
-            .filter(|entry| entry.phase == OfferState::Open)?;
-        entry.phase = OfferState::Rescinding;
-        let version = Some(entry.version).filter(|version| *version > 0);
-        let operation = txn::delete("offers", key, &entry.uid, version);
+            .filter(|offer| offer.phase == OfferState::Open)?;
+        offer.phase = OfferState::Rescinding;
+        let version = Some(offer.version).filter(|version| *version > 0);
+        let operation = txn::delete("offers", key, &offer.uid, version);
         Some(QueuedWrite::background(
             WriteTag::Rescind(key.clone()),
             vec![operation],

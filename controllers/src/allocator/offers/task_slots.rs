@@ -44,9 +44,9 @@ impl OfferTracker {
             return;
         };
         let framework = context.cache.frameworks.get(&offer.target.framework);
-        if let Some(free) =
-            framework.and_then(|it| self.free_task_slots(&context.accounts.shares, it, &offer.pool))
-        {
+        if let Some(free) = framework.and_then(|framework| {
+            self.free_task_slots(&context.accounts.shares, framework, &offer.pool)
+        }) {
             let tasks =
                 more.get(cpus_of(more)).get() / task_cpus(context.demands, &offer.target.framework);
             let tasks = usize::try_from(tasks).unwrap_or(usize::MAX);
@@ -55,7 +55,11 @@ impl OfferTracker {
     }
 
     pub(super) fn set_task_slots(&mut self, key: &ObjectKey, slots: usize) {
-        let Some(offer) = self.index.get_mut(key).filter(|it| it.task_slots != slots) else {
+        let Some(offer) = self
+            .index
+            .get_mut(key)
+            .filter(|offer| offer.task_slots != slots)
+        else {
             return;
         };
         let before = std::mem::replace(&mut offer.task_slots, slots);
@@ -75,11 +79,11 @@ impl OfferTracker {
         let Some((level, _)) = full.or_else(short) else {
             return Vec::new();
         };
-        let beyond = self.index.iter().filter(|it| {
-            matches!(it.phase, OfferState::Proposed | OfferState::Open)
-                && !it.is_reviewed
-                && (full.is_some() || it.task_slots > 0)
-                && is_within(&it.pool, level)
+        let beyond = self.index.iter().filter(|offer| {
+            matches!(offer.phase, OfferState::Proposed | OfferState::Open)
+                && !offer.is_reviewed
+                && (full.is_some() || offer.task_slots > 0)
+                && is_within(&offer.pool, level)
         });
         beyond.map(|offer| offer.key.clone()).collect()
     }

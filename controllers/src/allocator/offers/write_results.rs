@@ -24,18 +24,18 @@ impl OfferTracker {
         match result {
             Ok(objects) => {
                 let newest = objects.last();
-                if let (Some(entry), Some(object)) = (self.index.get_mut(key), newest) {
-                    entry.uid.clone_from(&object.metadata.uid);
-                    entry.version = entry.version.max(object.version().unwrap_or(0));
+                if let (Some(offer), Some(object)) = (self.index.get_mut(key), newest) {
+                    offer.uid.clone_from(&object.metadata.uid);
+                    offer.version = offer.version.max(object.version().unwrap_or(0));
                 }
                 self.on_opened(key)
             }
             Err(rejection) => {
                 tracing::debug!(offer = %key, code = rejection.code, message = rejection.message, "offer creation rejected");
-                let Some(entry) = self.index.get(key) else {
+                let Some(offer) = self.index.get(key) else {
                     return Vec::new();
                 };
-                externals.on_offer_rejected(&entry.target.framework, now_ms);
+                externals.on_offer_rejected(&offer.target.framework, now_ms);
                 self.close_offer(accounts, key);
                 self.index.remove(key);
                 Vec::new()
@@ -53,20 +53,20 @@ impl OfferTracker {
         result: &WriteOutcome,
         now_ms: u64,
     ) -> Option<ObjectName> {
-        let entry = self.index.get_mut(key)?;
-        if entry.phase != OfferState::Rescinding {
+        let offer = self.index.get_mut(key)?;
+        if offer.phase != OfferState::Rescinding {
             return None;
         }
 
-        let agent = entry.target.agent.clone();
+        let agent = offer.target.agent.clone();
         if is_deleted(result) {
             self.close_offer(accounts, key);
             self.drop_if_deleted(cache, key);
         } else {
             // The offer was probably accepted or declined, which the watch will report. If not, the
             // rescind is retried.
-            entry.phase = OfferState::Open;
-            entry.must_rescind = false;
+            offer.phase = OfferState::Open;
+            offer.must_rescind = false;
             self.index.set_expiry(key, now_ms + MIN_FILTER_MS);
         }
         Some(agent)

@@ -19,10 +19,12 @@ impl AllocationRound<'_> {
     pub(super) fn next_unit_of(&mut self, framework: &ObjectKey) -> Option<SchedulingUnit> {
         let next = self.queue.next_unit(self.cache, framework)?;
         let holder = self.allocator.holds.starvation().unit_of(framework);
-        let ahead = holder.filter(|it| {
-            it.start_ms.is_some()
-                && self.now_ms.saturating_sub(next.wait_start_ms()) < it.long_wait_ms
-                && self.queue.is_ahead(framework, &it.unit.class, &next.class)
+        let ahead = holder.filter(|starved| {
+            starved.start_ms.is_some()
+                && self.now_ms.saturating_sub(next.wait_start_ms()) < starved.long_wait_ms
+                && self
+                    .queue
+                    .is_ahead(framework, &starved.unit.class, &next.class)
         });
         let shortest = ahead.and_then(|_| self.queue.shortest_unit(self.cache, framework));
         Some(shortest.unwrap_or(next))

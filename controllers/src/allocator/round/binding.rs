@@ -298,8 +298,12 @@ impl AllocationRound<'_> {
                 delays_ms: None,
                 ..context.bypass.clone()
             };
-            context.limit_needed_ms = holder(&for_ever).and_then(|it| {
-                (context.bypass).may_stay_until_ms(it.start_ms, it.backfill_run_ms, self.now_ms)
+            context.limit_needed_ms = holder(&for_ever).and_then(|starved| {
+                (context.bypass).may_stay_until_ms(
+                    starved.start_ms,
+                    starved.backfill_run_ms,
+                    self.now_ms,
+                )
             });
         }
         self.place_gang(context)
@@ -408,8 +412,10 @@ impl AllocationRound<'_> {
     /// an agent already counts against the pool's limits.
     fn find_exclusive(&self, request: &PlacementRequest<'_>) -> Option<ChosenAgent> {
         let reservations = self.cache.reservations.iter();
-        let own = reservations.filter(|of| of.exclusive && is_within(request.pool, &of.pool));
-        let agents = own.flat_map(|of| &of.status.agents);
+        let own = reservations.filter(|reservation| {
+            reservation.exclusive && is_within(request.pool, &reservation.pool)
+        });
+        let agents = own.flat_map(|reservation| &reservation.status.agents);
         let agents: BTreeSet<ObjectName> = agents.map(|agent| agent.as_str().into()).collect();
         let found = choose(
             self.cache,

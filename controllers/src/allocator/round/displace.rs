@@ -83,7 +83,7 @@ impl AllocationRound<'_> {
             best = search(DisplacementCost::Load, None).unwrap_or(best);
             let preferred = search(DisplacementCost::Preference, None);
             best = preferred
-                .filter(|(_, it)| it.penalty < best.1.penalty)
+                .filter(|(_, scored)| scored.penalty < best.1.penalty)
                 .unwrap_or(best);
         }
         let (
@@ -123,7 +123,7 @@ impl AllocationRound<'_> {
         let free = costed.filter(|(cost, _)| *cost == DisplacementCost::Nothing);
         TrackedOffer::account_without(
             self.allocator.accounts.ledger.account(agent),
-            free.map(|(_, it)| it),
+            free.map(|(_, offer)| offer),
         )
     }
 
@@ -166,7 +166,7 @@ impl AllocationRound<'_> {
                 .contender(&allocator.accounts.shares, &framework.key, &pool.name, unit)
         });
         let offers = allocator.offers.on_agent(agent);
-        let open = offers.filter(|it| it.may_be_accepted() && !it.is_reviewed);
+        let open = offers.filter(|offer| offer.may_be_accepted() && !offer.is_reviewed);
         open.filter_map(move |offer| {
             let theirs = &offer.target.framework;
             let is_served_later = || {
@@ -204,7 +204,7 @@ impl AllocationRound<'_> {
         if displaced.is_empty() {
             for binding in tasks
                 .iter()
-                .filter_map(|it| allocator.pending_bindings.get(&it.key))
+                .filter_map(|task| allocator.pending_bindings.get(&task.key))
             {
                 allocator
                     .contention
@@ -217,8 +217,8 @@ impl AllocationRound<'_> {
         let offers = displaced.iter().filter_map(|key| allocator.offers.get(key));
         for agent in BTreeSet::from_iter(
             offers
-                .filter(|it| !it.is_withdrawn())
-                .map(|it| &it.target.agent),
+                .filter(|offer| !offer.is_withdrawn())
+                .map(|offer| &offer.target.agent),
         ) {
             allocator.contention.record_displacement(agent, self.now_ms);
         }

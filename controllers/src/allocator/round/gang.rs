@@ -32,7 +32,8 @@ impl<'a> AllocationRound<'a> {
         }
         let placed = self.place_members(context, members, &[]);
         // The order makes no difference to members that are all alike.
-        if placed != Err(BindFailure::Capacity) || members.iter().all(|it| it.is_like(&members[0]))
+        if placed != Err(BindFailure::Capacity)
+            || members.iter().all(|member| member.is_like(&members[0]))
         {
             return placed;
         }

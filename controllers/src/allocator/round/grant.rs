@@ -121,8 +121,8 @@ impl AllocationRound<'_> {
                 may_offer(self.cache, &to.framework, pool, agent, self.now_ms)
                     && !self.would_refuse_again(to, &name)
             });
-            if agent.is_some_and(|it| {
-                self.grant_either(to, it, |round| round.grant_on(to, it, wanted, slice))
+            if agent.is_some_and(|agent| {
+                self.grant_either(to, agent, |round| round.grant_on(to, agent, wanted, slice))
             }) {
                 self.allocator.holds.on_allocated(
                     self.cache,
@@ -130,7 +130,8 @@ impl AllocationRound<'_> {
                     &to.pool,
                 );
                 // The last of several agents may have got only the rest of a limit, so it goes first next time.
-                let is_partial = self.is_last_grant_partial || last.is_some_and(|it| it != name);
+                let is_partial =
+                    self.is_last_grant_partial || last.is_some_and(|last| last != name);
                 let next = if is_partial {
                     Bound::Included
                 } else {

@@ -32,7 +32,8 @@ impl AllocationRound<'_> {
             target.source.is_none() && self.allocator.contention.is_contended(&target.agent);
         let mut offers = self.allocator.offers.on_agent(&target.agent);
         if is_contended
-            && offers.any(|it| it.may_be_accepted() && (may_halve || is_for_tasks(it, target)))
+            && offers
+                .any(|offer| offer.may_be_accepted() && (may_halve || is_for_tasks(offer, target)))
         {
             return None;
         }
@@ -48,8 +49,8 @@ impl AllocationRound<'_> {
             |size: &Resources| !self.is_declined(to, target, &size.saturating_add(base));
         let found = smaller
             .into_iter()
-            .find(|it| is_offerable(&it.saturating_add(base), minimums) && is_wanted(it));
-        let whole = Some(amount).filter(|it| found.is_none() && is_wanted(it));
+            .find(|size| is_offerable(&size.saturating_add(base), minimums) && is_wanted(size));
+        let whole = Some(amount).filter(|size| found.is_none() && is_wanted(size));
         self.is_last_grant_partial = found.is_some();
         found.or(whole)
     }
@@ -57,9 +58,10 @@ impl AllocationRound<'_> {
     /// Returns `amount` with ever twice the CPUs. The first that fits a task does not fit too many.
     fn sizes_under_cap(&self, to: &OfferRecipient, amount: &Resources) -> Vec<Resources> {
         let slots = self.free_task_slots(&to.framework, &to.pool);
-        let slots = slots.and_then(|it| i64::try_from(it.max(1)).ok());
-        let first = slots
-            .and_then(|it| it.checked_mul(task_cpus(&self.allocator.demands, &to.framework.key)));
+        let slots = slots.and_then(|slots| i64::try_from(slots.max(1)).ok());
+        let first = slots.and_then(|slots| {
+            slots.checked_mul(task_cpus(&self.allocator.demands, &to.framework.key))
+        });
         let name = cpus_of(amount);
         let all = std::iter::successors(first, |cpus| cpus.checked_mul(2)).map_while(Milli::new);
         let sizes = all.take_while(|cpus| *cpus < amount.get(name)).map(|cpus| {

@@ -32,7 +32,7 @@ impl AllocationRound<'_> {
             None => None,
         };
         let unit =
-            unit.filter(|it| it.is_placeholder() && !self.unplaced.contains(&to.client_key()));
+            unit.filter(|unit| unit.is_placeholder() && !self.unplaced.contains(&to.client_key()));
         unit.is_some_and(|unit| {
             let is_placed = self
                 .place_in_order(&to.framework, &to.pool, &unit, None)
@@ -135,7 +135,7 @@ impl AllocationRound<'_> {
             .allocator
             .offers
             .get(&key)
-            .is_some_and(|it| !it.resources.ports().is_empty());
+            .is_some_and(|offer| !offer.resources.ports().is_empty());
         let amount = if has_ports && !to.framework.is_mesos {
             amount.clone()
         } else {
