@@ -181,7 +181,10 @@ impl ControllerCore {
         }
         let writes = self.allocator.sync_node_ports(&self.cache);
         self.push(writes);
-        if !std::mem::replace(&mut self.synced, true) {
+
+        // This is the first step of a new leader.
+        if !self.synced {
+            self.synced = true;
             self.allocator.mark_freed();
             self.allocator.await_inherited_offers();
             self.spending.load(&self.cache, now_ms);
@@ -310,6 +313,12 @@ impl ControllerCore {
     /// Returns the earliest time at which the hot path, the explainer or the event recorder needs a
     /// step.
     fn wake_ms(&self) -> Option<u64> {
+        // Groups are not scaled while the gate is closed, so their expired timer would make the core spin.
+        let groups_ms = if self.restore_gate.is_closed() {
+            None
+        } else {
+            self.agent_groups.next_ms()
+        };
         let times = [
             self.queue.next_ms(),
             self.spending.next_ms(),
@@ -320,9 +329,7 @@ impl ControllerCore {
             self.recorder.next_ms(),
             RecoveryTracker::next_ms(&self.cache),
             self.restore_gate.until_ms(),
-            self.agent_groups
-                .next_ms()
-                .filter(|_| !self.restore_gate.is_closed()),
+            groups_ms,
         ];
         times.into_iter().flatten().min()
     }

@@ -31,6 +31,8 @@ impl AgentContention {
 
     /// Keeps an agent contended while built-in tasks arrive on it. They would displace a whole offer again.
     pub(super) fn record_binding(&mut self, agent: &ObjectName, now_ms: u64) {
+        // Renew only after half of the period, so that a burst of bindings adds one entry to the
+        // queue.
         if let Some((until_ms, true)) = self.displaced_on.get(agent)
             && *until_ms < now_ms + CONTENDED_MS / 2
         {
@@ -52,12 +54,16 @@ impl AgentContention {
             .displacements
             .pop_front_if(|(until_ms, _)| *until_ms <= now_ms)
         {
+            // A later displacement may have extended the agent's period. That one has its own
+            // entry.
             if self
                 .displaced_on
                 .get(&agent)
                 .is_some_and(|(until_ms, _)| *until_ms <= now_ms)
             {
-                ended.extend(self.is_contended(&agent).then(|| agent.clone()));
+                if self.is_contended(&agent) {
+                    ended.push(agent.clone());
+                }
                 self.displaced_on.remove(&agent);
             }
         }

@@ -128,17 +128,24 @@ impl ExternalFrameworks {
         if self.offerable.is_empty() {
             return false;
         }
+
         let stamp = accounts.ledger.stamp();
         let unknown = Shares::offer_request(accounts.ledger.free());
         let mut requests = demands.requests().peekable();
         let mut is_any_active = false;
         for key in &self.frameworks {
+            // A framework's place in the order depends on its next request. If the size of that is
+            // only a guess, just its age counts. Both lists are sorted by key, so they are walked
+            // together.
             while requests.next_if(|(owner, ..)| *owner < key).is_some() {}
             let next = match requests.next_if(|(owner, ..)| *owner == key) {
-                Some((_, request, true)) => Cow::Owned(Arc::new(unknown.as_old_as(request))),
-                Some((_, request, false)) => Cow::Borrowed(request),
+                Some((_, request, is_guess)) if is_guess => {
+                    Cow::Owned(Arc::new(unknown.as_old_as(request)))
+                }
+                Some((_, request, _)) => Cow::Borrowed(request),
                 None => Cow::Borrowed(&unknown),
             };
+
             let Some(framework) = cache.frameworks.get(key) else {
                 continue;
             };
@@ -151,6 +158,9 @@ impl ExternalFrameworks {
                     is_any_active = true;
                     continue;
                 }
+
+                // If its last search found nothing and no agent has changed since, another would
+                // find nothing either.
                 let checked_stamp = self.exhausted_at.get(&(key.clone(), pool.clone()));
                 if cache.usable_pool(framework, pool).is_some()
                     && checked_stamp.is_none_or(|checked_stamp| *checked_stamp < stamp)
@@ -291,6 +301,8 @@ impl ExternalFrameworks {
         }
         match self.stamp.and_then(|stamp| ledger.freed_since(stamp)) {
             Some(agents) => self.offerable.extend(agents.cloned()),
+            // This is the first round, or the ledger's journal has overflowed. Any agent may have
+            // changed.
             None => {
                 self.offerable = cache
                     .agents

@@ -137,16 +137,20 @@ impl StartForecast {
         self.work += self.front.task_count() + self.allocator.starvation().work;
         let placed = std::mem::take(&mut self.forecast_record().placed);
         for task in &placed {
-            // What fits at once waits for something that the copy lacks, such as a scheduler.
-            let planned = self
-                .start_run(cache, &task.key)
-                .filter(|_| now_ms > self.began_ms);
-            self.starts
-                .extend(planned.map(|start| (task.key.clone(), start)));
+            let planned = self.start_run(cache, &task.key);
+            // A task that fits at once must be waiting for something that the copy lacks, such as its
+            // scheduler. It takes its capacity, but no start is predicted for it.
+            if now_ms > self.began_ms
+                && let Some(start) = planned
+            {
+                self.starts.insert(task.key.clone(), start);
+            }
         }
         !placed.is_empty()
     }
 
+    /// Returns the virtual time of the next round, or `None` if nothing more happens within the
+    /// horizon.
     fn next_round_ms(&self, has_placed: bool) -> Option<u64> {
         let now_ms = self.allocator.now_ms;
         // In the cluster, too, a round follows when the bindings are confirmed.
@@ -232,6 +236,7 @@ impl StartForecast {
     }
 }
 
+/// Returns the known ends of running tasks, and the starts and ends of reservations.
 fn known_events(cache: &ObjectCache, now_ms: u64) -> BTreeMap<(u64, usize), ForecastEvent> {
     let running = cache.tasks.iter().filter(|task| task.is_active());
     let ends = running.filter_map(|task| {

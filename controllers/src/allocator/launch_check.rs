@@ -87,6 +87,7 @@ impl CheckedLaunch {
                 .zip(cache.pools.get(&offer.pool))
         });
         let (agent, pool) = place.ok_or(0_usize)?;
+
         let held = offers.iter().filter_map(|offer| offer.held.as_deref());
         let awaited = offers.iter().filter(|offer| !offer.fitting.is_empty());
         let others = index
@@ -191,6 +192,9 @@ impl<'a> LaunchChecker<'a> {
         );
         let mut terms = BTreeMap::new();
         let refused = self.assume_all(launches, &mut terms);
+
+        // A request commits as a whole. After a refusal or a dry run, none of its tasks stays
+        // assumed.
         for key in &offers {
             if refused.is_empty() && !dry_run {
                 self.offers.await_commit(self.externals, key, self.now_ms);
@@ -198,11 +202,14 @@ impl<'a> LaunchChecker<'a> {
                 self.offers.take_launches(self.accounts, key);
             }
         }
+
+        // An earlier accept may still be the one that commits, so its tasks count again.
         for launch in earlier {
             if !self.offers.is_assumed(&launch.task) {
                 self.offers.assume_launch(self.accounts, launch);
             }
         }
+
         if refused.is_empty() {
             Ok(terms)
         } else {
@@ -210,6 +217,7 @@ impl<'a> LaunchChecker<'a> {
         }
     }
 
+    /// Checks every task, and assumes those that pass. Returns the others.
     fn assume_all(
         &mut self,
 
@@ -217,38 +225,40 @@ impl<'a> LaunchChecker<'a> {
         terms: &mut BTreeMap<String, RunTerms>,
     ) -> BTreeMap<LaunchIndex, LaunchObstacle> {
         let all = launches.iter().enumerate();
-        let mut left = Vec::from_iter(
-            all.flat_map(|(at, launch)| (0..launch.tasks.len()).map(move |n| (at, n))),
-        );
+        let mut left = Vec::from_iter(all.flat_map(|(accept, launch)| {
+            (0..launch.tasks.len()).map(move |position| (accept, position))
+        }));
         // Tasks need their executor, and freed capacity goes first to the task that it was freed for.
         // The accepts take turns, as a spread requires.
-        left.sort_by_key(|&(at, n)| {
-            let (task, _) = &launches[at].tasks[n];
-            let is_awaited = launches[at]
+        left.sort_by_key(|&(accept, position)| {
+            let (task, _) = &launches[accept].tasks[position];
+            let is_awaited = launches[accept]
                 .freed_for_priority
                 .is_some_and(|priority| priority <= task.priority);
-            (!task.is_executor(), !is_awaited, n)
+            (!task.is_executor(), !is_awaited, position)
         });
         let mut refused = BTreeMap::new();
 
         // An affinity or a spread may hold once later tasks are placed.
         for _ in 0..PASSES_MAX {
             let before = left.len();
-            left.retain(|&(at, n)| match self.check_task(&launches[at], n) {
-                Ok(()) => {
-                    terms.extend(self.assume_checked(&mut launches[at], n));
-                    refused.remove(&(at, n));
-                    false
-                }
-                Err(obstacle) => {
-                    let may_pass = matches!(
-                        obstacle,
-                        LaunchObstacle::Placement(PlacementObstacle::InterTaskAffinity(_))
-                    );
-                    refused.insert((at, n), obstacle);
-                    may_pass
-                }
-            });
+            left.retain(
+                |&(accept, position)| match self.check_task(&launches[accept], position) {
+                    Ok(()) => {
+                        terms.extend(self.assume_checked(&mut launches[accept], position));
+                        refused.remove(&(accept, position));
+                        false
+                    }
+                    Err(obstacle) => {
+                        let may_pass = matches!(
+                            obstacle,
+                            LaunchObstacle::Placement(PlacementObstacle::InterTaskAffinity(_))
+                        );
+                        refused.insert((accept, position), obstacle);
+                        may_pass
+                    }
+                },
+            );
             if left.len() == before {
                 break;
             }
@@ -256,8 +266,9 @@ impl<'a> LaunchChecker<'a> {
         refused
     }
 
-    fn check_task(&self, launch: &CheckedLaunch, n: usize) -> Result<(), LaunchObstacle> {
-        let (task, ports) = &launch.tasks[n];
+    /// Checks one task of an accept against what the tasks before it have left.
+    fn check_task(&self, launch: &CheckedLaunch, position: usize) -> Result<(), LaunchObstacle> {
+        let (task, ports) = &launch.tasks[position];
         let cache = self.cache;
         let known = cache
             .tasks
@@ -267,8 +278,11 @@ impl<'a> LaunchChecker<'a> {
             cached.state != TaskState::Pending || cached.attempt > task.attempt
         }) || self.offers.is_assumed(task)
             || self.pending_bindings.get(&task.key).is_some();
-        let member = ColocatedRequest::new(vec![task], None).filter(|_| !is_launched);
-        let member = member.ok_or(LaunchObstacle::NotPending)?;
+        if is_launched {
+            return Err(LaunchObstacle::NotPending);
+        }
+
+        let member = ColocatedRequest::new(vec![task], None).ok_or(LaunchObstacle::NotPending)?;
         let bypass = self.launch_bypass(launch, task);
         let mut request = member.placement(cache, &launch.pool, &bypass);
         request.offered = Some(&launch.capacity);
@@ -277,32 +291,40 @@ impl<'a> LaunchChecker<'a> {
             .is_none_or(|group| group.placement != GroupPlacement::SameAgent);
         let account = self.accounts.ledger.account(&launch.agent.name);
         let pool = &launch.pool;
+        if let Err(obstacle) = check_fit(cache, &launch.agent, account, &request, self.now_ms) {
+            return Err(launch.obstacle(account, &request, obstacle));
+        }
+
         // Offered ports may have gone to another accept. `check_fit` looks only at the fixed ones.
+        let refuse = |obstacle| Err(LaunchObstacle::Placement(obstacle));
         let taken = account.ports_of_tasks(&ports.difference(&task.shape.ports.fixed));
-        let obstacle = match check_fit(cache, &launch.agent, account, &request, self.now_ms) {
-            Err(obstacle) => return Err(launch.obstacle(account, &request, obstacle)),
-            Ok(_) if !taken.is_empty() => PlacementObstacle::PortTaken(taken),
-            Ok(_)
-                if request
-                    .framework
-                    .is_some_and(|framework| !meets_price(framework, pool, task)) =>
-            {
-                PlacementObstacle::BidTooLow(pool.name.clone())
-            }
-            // Otherwise the victim of a preemption could return, and be evicted again.
-            Ok(_)
-                if launch
-                    .freed_for_priority
-                    .is_some_and(|priority| task.priority < priority) =>
-            {
-                PlacementObstacle::Reserved(nomination_hold("offer"), "".into())
-            }
-            Ok(_) => match self.accounts.shares.exceeded_cap(&pool.name, 1) {
-                Some((_, cap)) if !task.is_executor() => PlacementObstacle::MaxRunning(cap),
-                Some(_) | None => return Ok(()),
-            },
-        };
-        Err(LaunchObstacle::Placement(obstacle))
+        if !taken.is_empty() {
+            return refuse(PlacementObstacle::PortTaken(taken));
+        }
+        if let Some(framework) = request.framework
+            && !meets_price(framework, pool, task)
+        {
+            return refuse(PlacementObstacle::BidTooLow(pool.name.clone()));
+        }
+
+        // Tasks were evicted for one of a higher priority, which must launch first. Otherwise a victim
+        // could return, and be evicted again.
+        if let Some(priority) = launch.freed_for_priority
+            && task.priority < priority
+        {
+            return refuse(PlacementObstacle::Reserved(
+                nomination_hold("offer"),
+                "".into(),
+            ));
+        }
+
+        // Executors do not count against `maxRunning`.
+        if !task.is_executor()
+            && let Some((_, cap)) = self.accounts.shares.exceeded_cap(&pool.name, 1)
+        {
+            return refuse(PlacementObstacle::MaxRunning(cap));
+        }
+        Ok(())
     }
 
     /// Returns the holds that do not keep the task from the held part of its offers.
@@ -327,17 +349,22 @@ impl<'a> LaunchChecker<'a> {
         }
     }
 
+    /// Assumes a task that has passed, and takes its resources off the accept.
+    ///
     /// Returns the task's uid and terms, unless they are those of every task in the offer.
     fn assume_checked(
         &mut self,
         launch: &mut CheckedLaunch,
-        n: usize,
+        position: usize,
     ) -> Option<(String, RunTerms)> {
-        let (task, numbers) = &launch.tasks[n];
+        let (task, numbers) = &launch.tasks[position];
         let capacity = &mut launch.capacity;
-        let needed_ms = launch
-            .needed_ms
-            .filter(|_| !capacity.held_part(&task.shape.resources).is_zero());
+
+        // A task that uses held capacity is backfill. Its terms say when that capacity is needed.
+        let uses_held =
+            launch.needed_ms.is_some() && !capacity.held_part(&task.shape.resources).is_zero();
+        let needed_ms = if uses_held { launch.needed_ms } else { None };
+
         let mut ports = Resources::default();
         ports.set_ports(numbers.clone());
         capacity.left = capacity
@@ -355,6 +382,7 @@ impl<'a> LaunchChecker<'a> {
                 ports,
             },
         );
+
         let has_terms = needed_ms.is_some() || launch.pool.budget.is_some();
         has_terms.then(|| {
             (

@@ -160,6 +160,9 @@ impl OfferTracker {
         let (due, settled) = offer.due_charge(context.cache);
         let is_used =
             matches!(&offer.phase, OfferState::Accepted(launched) if !launched.is_empty());
+
+        // Only now is it known what the framework left unused. Its history records that once, to
+        // infer the size of its tasks.
         if settled
             && is_used
             && !offer.removing
@@ -167,6 +170,7 @@ impl OfferTracker {
         {
             history.record_remainder(offer, &offer.remainder(context.cache));
         }
+
         self.charge_offer(context.accounts, key, &due);
         if settled {
             self.abandon_launches(context.accounts, key);
@@ -200,7 +204,13 @@ impl OfferTracker {
         if !overrides_offers {
             return Vec::new();
         }
+
+        // The agent's offers now differ in more than their amounts, so earlier declines say
+        // nothing about them.
         self.filters.clear_agent(agent, |_| true);
+
+        // Until an accepted offer is recharged, both it and what it created are charged. The agent
+        // then only seems overcommitted, so its offers stay.
         if is_charged_twice || !ledger.account(agent).is_overcommitted() {
             return Vec::new();
         }

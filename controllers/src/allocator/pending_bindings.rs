@@ -265,6 +265,9 @@ impl PendingBindings {
             conflicts,
             deferred,
         } = self;
+
+        // A conflicted write is due when the cache has a new version of one of its tasks, or its
+        // wait is over.
         let has_changed = |key: &ObjectKey| {
             let known = entries.get(key).zip(cache.tasks.get(key));
             known.is_none_or(|(binding, task)| binding.sent_version != task.meta.version)
@@ -272,8 +275,11 @@ impl PendingBindings {
         let due = conflicts.extract_if(.., |(keys, due_ms)| {
             *due_ms <= now_ms || keys.iter().any(has_changed)
         });
+
+        // A deferred write is due when none of the offers in its way can be accepted any more.
         let is_open = |key: &ObjectKey| offers.get(key).is_some_and(TrackedOffer::may_be_accepted);
         let freed = deferred.extract_if(.., |keys| !displaced_by(entries, &*keys).any(is_open));
+
         let mut writes = Vec::new();
         for keys in Vec::from_iter(due.map(|(keys, _)| keys).chain(freed)) {
             match self.resend(accounts, cache, &keys) {
@@ -378,6 +384,9 @@ impl PendingBindings {
     /// Keeps the capacity of a write that has conflicted, until [`Self::resend_due`] decides.
     fn record_conflict(&mut self, keys: &[ObjectKey], now_ms: u64) {
         let first = keys.first().and_then(|key| self.get(key));
+
+        // The first conflict is retried at once, and the last is given up at once. Those between
+        // wait for the watch to show the task's new version.
         let waits = first.is_some_and(|binding| (1..RESENDS_MAX).contains(&binding.resends));
         let wait_ms = if waits { CONFLICT_WAIT_MS } else { 0 };
         self.conflicts.push((keys.to_vec(), now_ms + wait_ms));

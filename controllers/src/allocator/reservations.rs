@@ -22,8 +22,9 @@ pub(super) fn observe_reservation(
     delta: &ObjectDelta<CachedReservation>,
 ) -> Vec<ObjectKey> {
     let key = delta.latest().key.clone();
-    let agents = |r: &Option<Arc<CachedReservation>>| -> BTreeSet<ObjectName> {
-        r.iter()
+    let agents = |version: &Option<Arc<CachedReservation>>| -> BTreeSet<ObjectName> {
+        version
+            .iter()
             .flat_map(|reservation| &reservation.status.agents)
             .map(|agent| agent.as_str().into())
             .collect()
@@ -48,6 +49,7 @@ pub(super) fn observe_reservation(
         }
     }
     accounts.mark_freed();
+
     let versions = delta.new.as_ref().zip(delta.old.as_ref());
     let shrank = versions.is_some_and(|(new, old)| !new.resources.contains(&old.resources));
     let exclusive = delta
@@ -58,10 +60,15 @@ pub(super) fn observe_reservation(
     let is_changed =
         before != after || versions.is_none_or(|(new, old)| new.generation != old.generation);
     let mut outdated = update_bookings(accounts, offers, delta);
-    for agent in before.union(&after).filter(|_| is_changed) {
-        update_static_reservations(accounts, cache, agent);
-        outdated.extend(offers.on_conversion(&accounts.ledger, agent, is_mesos));
+    if is_changed {
+        for agent in before.union(&after) {
+            update_static_reservations(accounts, cache, agent);
+            outdated.extend(offers.on_conversion(&accounts.ledger, agent, is_mesos));
+        }
     }
+
+    // An offer from this reservation is wrong once that shrinks or leaves the agent. Any other
+    // offer is wrong if the agent now belongs exclusively to another pool.
     let touched = before.union(&after);
     let unwanted = touched
         .flat_map(|agent| offers.on_agent(agent))
@@ -73,9 +80,13 @@ pub(super) fn observe_reservation(
             here && exclusive.is_some_and(|reservation| !is_within(&offer.pool, &reservation.pool))
         });
     outdated.extend(unwanted.map(|offer| offer.key.clone()));
+
     for agent in after.difference(&before) {
         offers.clear_mesos_filters(cache, delta.latest(), agent);
     }
+
+    // The reservation has gained an agent, which counts against its pool's limit. Earlier
+    // offers may now exceed that.
     if !after.is_subset(&before) {
         outdated.extend(offers_beyond_limits(accounts, offers));
     }
@@ -118,7 +129,11 @@ fn update_bookings(
     });
     let key = &delta.latest().key;
     for agent in before.union(&after) {
-        let booked = delta.new.as_deref().filter(|_| after.contains(agent));
+        let booked = if after.contains(agent) {
+            delta.new.as_deref()
+        } else {
+            None
+        };
         accounts
             .ledger
             .set_booking(agent, key, booked.map(Booking::of));
@@ -145,9 +160,15 @@ pub(super) fn update_static_reservations(
         left.insert(pool, resources.clone());
     }
     let holds = accounts.ledger.account(name).holds().keys();
+
+    // A static reservation comes from the agent's configuration. It has no object, so its key
+    // has no namespace.
     let is_static = |key: &&ObjectKey| key.namespace.is_empty() && !is_nomination(key);
     let mut stale: BTreeSet<ObjectKey> = holds.clone().filter(is_static).cloned().collect();
     let dynamic = holds.filter_map(|key| cache.reservations.get(key));
+
+    // A refinement takes its resources from the nearest ancestor pool, which sorts last.
+    // Otherwise they would be held twice.
     for part in dynamic.filter(|part| part.refines_static()) {
         let mut above = left.iter_mut().rev();
         let above = above.find(|(pool, _)| ***pool != part.pool && is_within(&part.pool, pool));
@@ -155,6 +176,7 @@ pub(super) fn update_static_reservations(
             *resources = resources.saturating_sub(&part.resources);
         }
     }
+
     for (pool, resources) in left {
         let key = ObjectKey::new("", &format!("{name}/{pool}"));
         stale.remove(&key);

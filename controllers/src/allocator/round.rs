@@ -2,6 +2,9 @@
 //! share gets one unit (a task, a gang or a slice of an agent). This repeats until nothing more can
 //! be allocated.
 //!
+//! A framework is *placing* while it has queued units that are not blocked (`binding.rs`). An external
+//! framework that is not placing gets *grants*: free resources for tasks that are not known (`grant.rs`).
+//!
 //! The cost of a round depends on what it allocates, not on the cluster size. A framework or task
 //! class for which nothing was found is skipped until capacity is freed. It is then checked only
 //! against the agents that freed capacity.
@@ -29,7 +32,7 @@ use super::externals::{FreedByStamp, OfferRecipient};
 use super::offers::OfferContext;
 use crate::effect::QueuedWrite;
 use crate::ledger::ChargeTarget;
-use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, ReservedParts};
+use crate::model::{CachedFramework, ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
 use crate::preempt::ReadyNomination;
 use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit, TaskClass};
@@ -172,23 +175,14 @@ impl<'a> AllocationRound<'a> {
             self.now_ms,
         );
         let mut placing = self.activate_queues(&waiting);
-        let mut hoarders = Vec::new();
+        let mut served_last = Vec::new();
+
         while let Some((key, pool)) =
             self.next_framework(|key, pool| placing.get(key) == Some(pool))
         {
-            let framework = self.cache.queued_framework(&key);
-            // The framework may have left the pool since it was activated.
-            let framework = framework
-                .filter(|framework| framework.unsuppressed_pools().any(|open| *open == pool));
-            let framework =
-                framework.filter(|framework| self.cache.usable_pool(framework, &pool).is_some());
-            // The framework may also still be active from an earlier round, although it is now in
-            // backoff or terminating.
-            let framework =
-                framework.filter(|framework| self.allocator.externals.is_eligible(framework));
-            let framework = framework.cloned();
+            let framework = self.servable_framework(&key, &pool);
             let is_placing = placing.get(&key) == Some(&pool);
-            let given = match framework {
+            let stays_active = match framework {
                 // The round's task budget is used up. Stop the round, or later frameworks would
                 // take the resources that this framework needs.
                 Some(_) if is_placing && self.budget == 0 => {
@@ -205,14 +199,16 @@ impl<'a> AllocationRound<'a> {
                     wants_more || self.gets_offers(&framework)
                 }
                 Some(framework) if !self.gets_offers(&framework) => false,
+                // No unit is left to place and every agent is full, so the other frameworks need
+                // not be visited.
                 Some(_)
                     if placing.is_empty() && !self.allocator.externals.has_offerable_agents() =>
                 {
                     break;
                 }
-
+                // It has let an offer expire while others wait, so it gets only what they leave.
                 Some(framework) if self.is_served_last(&key) => {
-                    hoarders.push(OfferRecipient {
+                    served_last.push(OfferRecipient {
                         framework,
                         pool: pool.clone(),
                     });
@@ -223,24 +219,46 @@ impl<'a> AllocationRound<'a> {
                         framework,
                         pool: pool.clone(),
                     };
-                    self.offer_for_placeholder(&to, !placing.is_empty())
-                        || self.grant(&to, !placing.is_empty())
+
+                    // While queued units compete, an offer grows in small steps. A whole agent in
+                    // one turn would take the framework far beyond its share.
+                    let others_are_placing = !placing.is_empty();
+                    self.offer_for_placeholder(&to, others_are_placing)
+                        || self.grant(&to, others_are_placing)
                 }
                 None => false,
             };
-            if !given {
+            if !stays_active {
                 self.allocator.accounts.shares.deactivate(&key, &pool);
             }
         }
+
+        // The round was cut short, so the free capacity is not left over. The next round continues
+        // with the waiting units.
         if self.budget == 0 {
             for (key, pool) in &placing {
                 self.allocator.accounts.shares.deactivate(key, pool);
             }
             return;
         }
-        while !hoarders.is_empty() {
-            hoarders.retain(|to| self.grant(to, false));
+
+        while !served_last.is_empty() {
+            served_last.retain(|to| self.grant(to, false));
         }
+    }
+
+    /// Returns the framework if it can still be served in this pool. It may have been activated in an
+    /// earlier round, and since have left the pool, entered a backoff or begun to terminate.
+    fn servable_framework(
+        &self,
+        key: &ObjectKey,
+        pool: &ObjectName,
+    ) -> Option<Arc<CachedFramework>> {
+        let framework = self.cache.queued_framework(key)?;
+        let is_servable = framework.unsuppressed_pools().any(|open| open == pool)
+            && self.cache.usable_pool(framework, pool).is_some()
+            && self.allocator.externals.is_eligible(framework);
+        is_servable.then(|| Arc::clone(framework))
     }
 
     fn ensure_draft(&mut self, to: &OfferRecipient, target: &ChargeTarget) -> ObjectKey {
@@ -291,7 +309,7 @@ impl<'a> AllocationRound<'a> {
         for key in waiting {
             match self.placing_pool(key) {
                 Some(pool) if self.activate_queue(key, &pool) => {
-                    _ = placing.insert(key.clone(), pool)
+                    placing.insert(key.clone(), pool);
                 }
                 Some(_) => {}
                 // It cannot be served now. A framework or pool change requeues it.
@@ -345,34 +363,36 @@ impl<'a> AllocationRound<'a> {
         let framework = framework
             .filter(|framework| self.allocator.externals.is_eligible(framework))
             .ok_or(BindFailure::Quota)?;
-        let waits = |task: &Arc<CachedTask>| {
-            let is_queued = matches!(
-                self.queue.position(&task.key),
-                Some(QueuePosition::Queued { .. })
-            );
-            // An offer may have been nominated with another size than its task has.
-            let current = self
-                .cache
-                .tasks
-                .get(&task.key)
-                .filter(|_| framework.scheduler == Scheduler::Builtin);
-            is_queued.then(|| Arc::clone(current.unwrap_or(task)))
-        };
-        // All tasks must still be pending, or the freed capacity no longer matches the request.
-        let tasks: Option<Vec<Arc<CachedTask>>> = nomination.unit.tasks.iter().map(waits).collect();
-        let is_wanted = self
-            .queue
-            .demand(&framework.key, &nomination.unit.class)
-            .count()
-            > 0
-            || framework.scheduler == Scheduler::Builtin;
-        let Some(tasks) = tasks.filter(|_| is_wanted) else {
+        let is_builtin = framework.scheduler == Scheduler::Builtin;
+
+        let mut tasks = Vec::new();
+        for nominated in &nomination.unit.tasks {
+            // All tasks must still be pending, or the freed capacity no longer matches the request.
+            let position = self.queue.position(&nominated.key);
+            if !matches!(position, Some(QueuePosition::Queued { .. })) {
+                return Ok(());
+            }
+            // A binding needs the task's current version. An offer keeps the nominated size, which may
+            // differ from the task's.
+            if is_builtin && let Some(current) = self.cache.tasks.get(&nominated.key) {
+                tasks.push(Arc::clone(current));
+            } else {
+                tasks.push(Arc::clone(nominated));
+            }
+        }
+
+        // An external framework may need no further offer for this class by now.
+        let class = &nomination.unit.class;
+        if !is_builtin && self.queue.demand(&framework.key, class).count() == 0 {
             return Ok(());
-        };
+        }
         let unit = SchedulingUnit {
             tasks,
             ..nomination.unit.clone()
         };
+
+        // Later nominations hold capacity on the same agents, and their victims may still run.
+        // Lift their holds during the placement, or they would block this earlier one.
         let mut suspended = Vec::new();
         for (agent, hold) in &nomination.later_holds {
             let ledger = &mut self.allocator.accounts.ledger;

@@ -15,12 +15,16 @@ pub(super) fn observe_volume(
     delta: &ObjectDelta<CachedVolume>,
 ) -> Vec<ObjectKey> {
     let volume = delta.latest();
-    let [before, after] = [&delta.old, &delta.new].map(|volume| volume_charge(volume.as_ref()?));
-    let [old_size, size] =
-        [&delta.old, &delta.new].map(|volume| volume.as_ref()?.object.allocated_size());
+    let old = delta.old.as_deref();
+    let new = delta.new.as_deref();
+    let before = old.and_then(volume_charge);
+    let after = new.and_then(volume_charge);
+    let old_size = old.and_then(|volume| volume.object.allocated_size());
+    let size = new.and_then(|volume| volume.object.allocated_size());
     if before == after && old_size == size {
         return Vec::new();
     }
+
     if let Some((target, charge)) = before {
         accounts.shares.sub(&target, &charge.amount);
         accounts.ledger.set_volume(&target.agent, &volume.key, None);
@@ -33,6 +37,9 @@ pub(super) fn observe_volume(
             .set_volume(&target.agent, &volume.key, Some(charge));
     }
     accounts.mark_freed();
+
+    // Rescind the offers whose disk space the volume has taken, and those that list it
+    // although it is gone or resized.
     let agent = volume.object.spec.agent.as_str().into();
     let mut outdated = offers.on_conversion(&accounts.ledger, &agent, true);
     let offers = offers.on_agent(&agent);

@@ -15,6 +15,7 @@ impl ControllerCore {
             self.allocator.mark_freed();
             self.explainer.invalidate();
         }
+
         let writes = self.allocator.resend_bindings(&self.cache);
         self.push(writes);
         self.requeue_unbound(now_ms);
@@ -23,6 +24,7 @@ impl ControllerCore {
         self.push(writes);
         self.allocator.update_daemon_holds(&self.cache);
         self.update_demands(now_ms);
+
         let has_changes = self.allocator.poll_round_due() || self.preemptor.is_due(now_ms);
         let due = has_changes || self.queue.active_frameworks().next().is_some();
         if due && self.may_place() {
@@ -44,6 +46,9 @@ impl ControllerCore {
             self.allocator
                 .run_round(&self.cache, &mut self.queue, &ready, now_ms);
         self.push(writes);
+
+        // `ready` ends with the successors of deleted Pods. Only the nominations before them count
+        // as failed.
         for at in unplaced.into_iter().filter(|at| *at < nominated) {
             self.preemptor.record_failed_nomination(&ready[at], now_ms);
         }
@@ -51,6 +56,8 @@ impl ControllerCore {
 
     fn preempt(&mut self, now_ms: u64) {
         let (preemptor, mut context) = self.preemption(now_ms);
+
+        // Rescinding an offer loses no work, so try that before evicting tasks.
         let offers = preemptor.rescind_for_blocked(&mut context);
         let writes = self.allocator.rescind_all(offers);
         self.push(writes);

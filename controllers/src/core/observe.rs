@@ -129,7 +129,11 @@ impl ControllerCore {
         {
             self.queue.unblock_class_of(&task.key);
         }
-        if let Some(pool) = task.pool.as_ref().filter(|_| task.is_active())
+
+        // The task has just started, and may have brought its pool to `maxRunning`. Take back the
+        // offers on which launches would now be refused.
+        if let Some(pool) = &task.pool
+            && task.is_active()
             && !old.is_some_and(CachedTask::is_active)
             && !self.allocator.offers().is_empty()
         {

@@ -26,10 +26,12 @@ impl ControllerCore {
                 for (task, _) in launches.iter().flat_map(|launch| &launch.tasks) {
                     self.dequeue_if_assumed(&task.key);
                 }
-                for launch in launches.iter().filter(|_| !dry_run) {
-                    let outdated = launch.offers_losing_ports(self.allocator.offers());
-                    let writes = self.allocator.rescind_all(outdated);
-                    self.push(writes);
+                if !dry_run {
+                    for launch in &launches {
+                        let outdated = launch.offers_losing_ports(self.allocator.offers());
+                        let writes = self.allocator.rescind_all(outdated);
+                        self.push(writes);
+                    }
                 }
                 return LaunchVerdict::Allowed {
                     epoch: self.epoch,
@@ -38,12 +40,13 @@ impl ControllerCore {
             }
             Err(refused) => refused,
         };
+
         let refusals = refused.into_iter().map(|((at, n), obstacle)| {
             let CheckedLaunch {
                 agent, pool, tasks, ..
             } = &launches[at];
             let (task, _) = &tasks[n];
-            if let (LaunchObstacle::Placement(obstacle), false) = (&obstacle, dry_run) {
+            if !dry_run && let LaunchObstacle::Placement(obstacle) = &obstacle {
                 self.allocator.record_refusal(task, &pool.name, obstacle);
             }
             let subject = format!("task {}", task.key.name);
@@ -84,6 +87,9 @@ impl ControllerCore {
                     now_ms,
                 );
                 let known = self.cache.tasks.get(&task.key);
+
+                // The server has seen a later attempt than the cache. Give no verdict until the
+                // watch has caught up.
                 if known.is_some_and(|cached| {
                     cached.meta.uid == task.meta.uid && cached.attempt < task.attempt
                 }) {
@@ -113,6 +119,7 @@ impl ControllerCore {
             keys.collect(),
             resources,
         ) {
+            // The cache is behind the server's version of the agent, so a verdict could be wrong.
             Ok(checked) if checked.agent.meta.version < launch.agent_version => {
                 return Err(LaunchVerdict::Unavailable);
             }

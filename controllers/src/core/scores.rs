@@ -101,7 +101,10 @@ impl ControllerCore {
         let mut count = 0;
         while !classes.is_empty() {
             classes.retain_mut(|class| {
-                let Some(unit) = (count < TASKS_MAX).then(|| class.next()).flatten() else {
+                if count >= TASKS_MAX {
+                    return false;
+                }
+                let Some(unit) = class.next() else {
                     return false;
                 };
                 count += unit.tasks.len();

@@ -24,6 +24,7 @@ pub(super) enum DroppedLaunch {
     Booked,
 }
 
+/// Whether a framework cannot see this obstacle in an offer.
 const fn is_hidden(obstacle: &PlacementObstacle) -> bool {
     matches!(
         obstacle,
@@ -65,6 +66,8 @@ impl ExternalFrameworks {
         now_ms: u64,
     ) -> bool {
         match self.refused.get(&to.framework.key) {
+            // After an overrun booking, the agent is still offered. `round/grant.rs` reduces the
+            // amount instead.
             None | Some((DroppedLaunch::Booked, _)) => false,
             Some((DroppedLaunch::Task(task), _)) => {
                 obstacle_on(cache, accounts, agent, &to.pool, task, now_ms)
@@ -72,6 +75,8 @@ impl ExternalFrameworks {
                     .is_some_and(is_hidden)
             }
             Some((DroppedLaunch::BeyondCap(pool, before), _)) => {
+                // The group was too large for what the cap left. Withhold the pool's offers until
+                // it leaves more.
                 let left = accounts.shares.tasks_below_cap(pool, |_| 0);
                 *pool == to.pool && left.is_some() && left <= *before
             }

@@ -25,15 +25,19 @@ impl ExternalFrameworks {
         offer: &TrackedOffer,
         now_ms: u64,
     ) -> Vec<ObjectKey> {
-        let own = &offer.target.framework;
-        let agent = cache.agents.get(&offer.target.agent);
-        let Some(agent) = agent.filter(|_| self.sharers.contains(own)) else {
+        let recipient = &offer.target.framework;
+        if !self.sharers.contains(recipient) {
+            return Vec::new();
+        }
+        let Some(agent) = cache.agents.get(&offer.target.agent) else {
             return Vec::new();
         };
         let source = &offer.target.source;
         let held = source
             .as_ref()
             .and_then(|key| ledger.account(&agent.name).holds().get(key));
+
+        // Share the offer only with a framework that could have been made the same offer itself.
         let wants = |other: &CachedFramework| {
             let filter_key = (other.key.clone(), offer.pool.clone(), agent.name.clone());
             !other.meta.deleting
@@ -53,9 +57,13 @@ impl ExternalFrameworks {
         };
         // Start after the name of the framework that the offer is made to, and wrap around. The
         // list is capped, so this gives every framework a chance to be included.
-        let is_neighbour = |other: &&ObjectKey| other.namespace == own.namespace;
-        let later = self.sharers.range(own..).skip(1).take_while(is_neighbour);
-        let earlier = self.sharers.range(&own.sibling("")..own);
+        let is_neighbour = |other: &&ObjectKey| other.namespace == recipient.namespace;
+        let later = self
+            .sharers
+            .range(recipient..)
+            .skip(1)
+            .take_while(is_neighbour);
+        let earlier = self.sharers.range(&recipient.sibling("")..recipient);
         let others = later.chain(earlier);
         let others = others.filter(|other| {
             cache

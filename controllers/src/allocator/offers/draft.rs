@@ -38,6 +38,7 @@ impl OfferTracker {
         if let Some(draft) = self.index.on_agent(&target.agent).find(is_own) {
             return draft.key.clone();
         }
+
         let key = self.next_offer_key(&target.framework.namespace);
         let timeout_ms = recipient.framework.offer_timeout_ms;
         let timeout_ms = timeout_ms.unwrap_or(self.default_timeout_ms);
@@ -135,12 +136,16 @@ impl OfferTracker {
         let sharers = externals.sharers_of(ledger, &self.filters, cache, offer, now_ms);
         let framework = cache.frameworks.get(&target.framework);
         let agent = cache.agents.get(&target.agent);
-        let described = agent.filter(|_| framework.is_some_and(|framework| !framework.is_mesos));
+
+        // Only offers to native frameworks carry the agent's labels and missing abilities.
+        let is_native = framework.is_some_and(|framework| !framework.is_mesos);
+        let described = if is_native { agent } else { None };
         let labels = described.map(|agent| {
             let mut all = agent.attributes.clone();
             all.retain(|key, _| !agent.offered_attributes.contains_key(key));
             all
         });
+
         let spec = OfferSpec {
             framework: target.framework.name.to_string(),
             shared_with: sharers
@@ -166,12 +171,17 @@ impl OfferTracker {
             run_time: Some(cache.run_time_of(&offer.pool)).filter(|run_time| run_time.sets_terms()),
             expires_at: Some(MicroTime(txn::timestamp(offer.expires_ms))),
         };
+
         let offer = self.index.get_mut(key)?;
         let volumes = spec.volumes.iter();
         offer.volumes = volumes.map(|volume| key.sibling(&volume.name)).collect();
         offer.shared_with = sharers;
         offer.is_draft = false;
-        offer.is_protected |= context.demands.on_offer(offer) && is_contested;
+
+        // The framework has waited for this offer while others wait too. Protect it, or they would
+        // displace it before the scheduler can respond.
+        let is_its_turn = context.demands.on_offer(offer);
+        offer.is_protected |= is_its_turn && is_contested;
         Some(QueuedWrite {
             tag: WriteTag::CreateOffer(key.clone()),
             lane: WriteLane::Offer,
@@ -180,6 +190,7 @@ impl OfferTracker {
     }
 }
 
+/// Describes the reserved parts of an offer to a Mesos framework.
 fn offered_reservations(
     ledger: &Ledger,
     cache: &ObjectCache,

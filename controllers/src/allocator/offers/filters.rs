@@ -66,6 +66,9 @@ impl DeclineFilters {
             return;
         }
         let mut entries = self.take(&key);
+
+        // Drop the filters that the new one makes redundant: same source, no more resources, no
+        // later expiry.
         entries.retain(|(until, (from, old))| {
             *until > until_ms || from != source || !covers(&resources, 0, old)
         });
@@ -95,7 +98,8 @@ impl DeclineFilters {
         self.blocks_from(to, &None, resources, now_ms)
     }
 
-    /// A decline says nothing about the resources of another source, except for the ports, which all sources share.
+    /// Whether a filter blocks an offer of these resources from `source`. A decline says nothing about the
+    /// resources of another source, except for the ports, which all sources share.
     pub(crate) fn blocks_from(
         &self,
         to: &FilterKey,

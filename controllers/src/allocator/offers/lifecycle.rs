@@ -32,6 +32,7 @@ impl OfferTracker {
         context: &mut OfferContext<'_>,
         offer: &CachedOffer,
     ) -> Vec<QueuedWrite> {
+        // An offer that this run has not made is from an earlier leader.
         if !offer.key.name.starts_with(&self.name_prefix) && self.index.get(&offer.key).is_none() {
             self.adopt(offer);
         }
@@ -40,6 +41,7 @@ impl OfferTracker {
         };
         tracked.uid.clone_from(&offer.meta.uid);
         tracked.version = tracked.version.max(offer.meta.version);
+
         let mut writes = match (offer.phase, tracked.may_be_accepted()) {
             (OfferPhase::Open, true) => self.on_opened(&offer.key),
             (OfferPhase::Accepted, true) => match &offer.accepted_with {
@@ -107,6 +109,8 @@ impl OfferTracker {
         context.bindings.abandon_displacing(context.accounts, key);
         let touched = self.index.accept(key, offer.meta.version, launched);
         if let Some(tracked) = self.index.get_mut(key) {
+            // An accept that uses nothing is a decline, and gets the minimum filter. Otherwise the
+            // rest of the offer is filtered only for as long as the framework asks.
             let is_unused = launched.is_empty() && tracked.conversions.is_empty();
             let min_ms = if is_unused { MIN_FILTER_MS } else { 0 };
             let until = context.now_ms.saturating_add(offer.refuse_ms.max(min_ms));
@@ -121,6 +125,7 @@ impl OfferTracker {
                 until,
             );
             tracked.filter_until_ms = until;
+
             let outcome = if is_unused {
                 OfferOutcome::Declined
             } else {
@@ -145,6 +150,9 @@ impl OfferTracker {
         context
             .bindings
             .abandon_displacing(context.accounts, &offer.key);
+
+        // An offer has one source. To merge offers of different ones, each reservation becomes a
+        // reserved part.
         let source = |key| self.index.get(key).map(|offer| &offer.target.source);
         if source(&offer.key) != source(main) {
             self.make_source_a_part(context.accounts, &offer.key);

@@ -54,6 +54,7 @@ impl OfferTracker {
         }
     }
 
+    /// Sets the slots of an offer, and updates the sums of its pool and the ancestors.
     pub(super) fn set_task_slots(&mut self, key: &ObjectKey, slots: usize) {
         let Some(offer) = self
             .index
@@ -79,6 +80,10 @@ impl OfferTracker {
         let Some((level, _)) = full.or_else(short) else {
             return Vec::new();
         };
+
+        // At the cap, no offer in the pool can start a task, so all go. If the cap is only too low
+        // for the offered slots, the offers with slots go. An offer with an allowed accept stays:
+        // its tasks are already counted.
         let beyond = self.index.iter().filter(|offer| {
             matches!(offer.phase, OfferState::Proposed | OfferState::Open)
                 && !offer.is_reviewed

@@ -18,16 +18,19 @@ impl AllocationRound<'_> {
     /// (Tsafrir, Etsion and Feitelson, 2007). A unit that has waited very long keeps its turn.
     pub(super) fn next_unit_of(&mut self, framework: &ObjectKey) -> Option<SchedulingUnit> {
         let next = self.queue.next_unit(self.cache, framework)?;
-        let holder = self.allocator.holds.starvation().unit_of(framework);
-        let ahead = holder.filter(|starved| {
-            starved.start_ms.is_some()
-                && self.now_ms.saturating_sub(next.wait_start_ms()) < starved.long_wait_ms
-                && self
-                    .queue
-                    .is_ahead(framework, &starved.unit.class, &next.class)
-        });
-        let shortest = ahead.and_then(|_| self.queue.shortest_unit(self.cache, framework));
-        Some(shortest.unwrap_or(next))
+        let Some(starved) = self.allocator.holds.starvation().unit_of(framework) else {
+            return Some(next);
+        };
+
+        let is_backfilling = starved.start_ms.is_some()
+            && self.now_ms.saturating_sub(next.wait_start_ms()) < starved.long_wait_ms
+            && self
+                .queue
+                .is_ahead(framework, &starved.unit.class, &next.class);
+        if is_backfilling && let Some(shortest) = self.queue.shortest_unit(self.cache, framework) {
+            return Some(shortest);
+        }
+        Some(next)
     }
 
     /// Tries the tasks of the same class that would be gone sooner than `first`, which did not fit.
@@ -38,18 +41,31 @@ impl AllocationRound<'_> {
         first: &SchedulingUnit,
         among: Option<&BTreeSet<ObjectName>>,
     ) -> bool {
+        if !self.allocator.allows_backfill() {
+            return false;
+        }
         let length = |unit: &SchedulingUnit| unit.tasks.first()?.run_ms();
-        let Some(mut shortest_ms) = length(first).filter(|_| self.allocator.allows_backfill())
-        else {
+        let Some(mut shortest_ms) = length(first) else {
             return false;
         };
-        let later = (self.queue).peek_units(self.cache, &framework.key, &first.class);
-        let shorter = later.skip(1).take(DEPTH_MAX).filter(|unit| {
-            let own_ms = length(unit).filter(|ms| *ms < shortest_ms);
-            own_ms.inspect(|ms| shortest_ms = *ms).is_some()
-        });
-        let shorter: Vec<SchedulingUnit> = shorter.collect();
-        (shorter.iter()).any(|unit| self.place_in_any_pool(framework, unit, among).is_ok())
+
+        // Tasks of a class request the same, so one can fit only if it is shorter than all that
+        // failed before it.
+        let later = self
+            .queue
+            .peek_units(self.cache, &framework.key, &first.class);
+        let mut shorter = Vec::new();
+        for unit in later.skip(1).take(DEPTH_MAX) {
+            if let Some(run_ms) = length(&unit)
+                && run_ms < shortest_ms
+            {
+                shortest_ms = run_ms;
+                shorter.push(unit);
+            }
+        }
+        shorter
+            .iter()
+            .any(|unit| self.place_in_any_pool(framework, unit, among).is_ok())
     }
 
     /// Records the terms in the pending bindings of a unit that has just been placed.
@@ -70,6 +86,9 @@ impl AllocationRound<'_> {
         }
         let pool = context.pool;
         let unit = context.unit;
+
+        // The unit may go before some starved units anyway. Using their holds is not backfill, and
+        // sets no deadline.
         let by_right = match context.cause {
             PlacementCause::Order => {
                 starvation.bypass((self.cache, shares, self.queue), pool, unit, self.now_ms)
@@ -95,20 +114,33 @@ impl AllocationRound<'_> {
             .ledger
             .account(&binding.target.agent);
         let holds = account.soft_holds().iter().filter(|hold| {
-            matches!(&hold.owner, SoftHoldOwner::Starved(of) if !bypass.starved.contains(of))
+            matches!(&hold.owner, SoftHoldOwner::Starved(unit) if !bypass.starved.contains(unit))
         });
-        let bookings = account.bookings().iter();
-        let bookings = bookings.filter(|_| binding.target.source.is_none());
-        let booked = bookings.clone().next().map(|_| account.booked(None));
+
+        // Bookings are for unreserved capacity, so a task inside a reservation takes nothing from
+        // them.
+        let bookings: &[_] = if binding.target.source.is_none() {
+            account.bookings()
+        } else {
+            &[]
+        };
+        let booked = (!bookings.is_empty()).then(|| account.booked(None));
         let held = Vec::from_iter(holds.clone().map(SoftHold::needed_now));
         let needed = sum_scalars(held.iter().chain(&booked));
+
+        // The task is already charged. If the rest still covers the holds and bookings in every
+        // resource that it uses, it may stay.
         let lacking = needed.saturating_sub(&account.free(&binding.target.source));
         let mut taken = binding.amount.scalars();
         let is_in_the_way = taken.any(|(name, _)| !lacking.get(name).is_zero());
+        if !is_in_the_way {
+            return None;
+        }
+
         let times = holds.filter_map(|hold| {
             bypass.may_stay_until_ms(hold.backfill_until_ms, hold.backfill_run_ms, self.now_ms)
         });
-        let times = times.chain(bookings.map(|booking| booking.period.start_ms));
-        times.min().filter(|_| is_in_the_way)
+        let times = times.chain(bookings.iter().map(|booking| booking.period.start_ms));
+        times.min()
     }
 }

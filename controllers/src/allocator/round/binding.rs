@@ -70,7 +70,9 @@ impl AllocationRound<'_> {
         if self.place_shorter(framework, &unit, among.as_ref()) {
             return Some(1);
         }
-        // Read the stamp after the unit's partial placements were rolled back.
+
+        // The rest of the class has the same requirements, so skip it until something is freed.
+        // The stamp is read after the rollback, which must not count as freed capacity.
         let stamp = self.allocator.accounts.ledger.stamp();
         self.queue.block(
             &framework.key,
@@ -87,9 +89,11 @@ impl AllocationRound<'_> {
         framework: &ObjectKey,
         unit: &SchedulingUnit,
     ) -> Option<BTreeSet<ObjectName>> {
-        let tried = self.queue.failed_at_stamp(framework, &unit.class);
         // Capacity freed on one agent may let a whole gang fit, using other agents too.
-        let tried = tried.filter(|_| unit.tasks.len() == 1 || unit.colocated)?;
+        if unit.tasks.len() != 1 && !unit.colocated {
+            return None;
+        }
+        let tried = self.queue.failed_at_stamp(framework, &unit.class)?;
         Some(
             self.allocator
                 .accounts
@@ -115,6 +119,8 @@ impl AllocationRound<'_> {
             .iter()
             .filter_map(|pool| Some((pool, self.on_revocable_cpus(unit, pool)?)));
         let revocable: Vec<_> = revocable.collect();
+
+        // Revocable CPUs can be taken back at any time, so try ordinary CPUs in every pool first.
         let regular = pools.iter().map(|pool| (pool, unit));
         for (pool, unit) in regular.chain(revocable.iter().map(|(pool, unit)| (*pool, unit))) {
             match self.place_in_order(framework, pool, unit, among) {
@@ -145,13 +151,18 @@ impl AllocationRound<'_> {
         nomination: &ReadyNomination,
     ) -> Result<(), BindFailure> {
         let ReadyNomination { pool, agents, .. } = nomination;
-        // The search for offers does not score agents.
+
+        // Only offers were rescinded for the unit, and the search for those does not score agents.
+        // Try an ordinary placement first, which may find a better agent.
         if nomination.only_offers
             && framework.scheduler == Scheduler::Builtin
             && self.place_in_order(framework, pool, unit, None).is_ok()
         {
             return Ok(());
         }
+
+        // The capacity was freed for this unit, so holds for starved units and guarantees do not
+        // keep it out.
         let place = |round: &mut Self, context: &mut BindContext<'_>| {
             let starvation = round.allocator.holds.starvation();
             context.bypass = starvation.full_bypass(unit, context.run_time, round.now_ms);
@@ -188,6 +199,7 @@ impl AllocationRound<'_> {
         if count > 0 && shares.exceeded_cap(pool, count).is_some() {
             return Err(BindFailure::Quota);
         }
+
         let run_time = self.cache.run_time_of(pool);
         let members = unit.members(ledger.total()).ok_or(BindFailure::Quota)?;
         let mut context = BindContext {
@@ -214,7 +226,10 @@ impl AllocationRound<'_> {
                     .withheld_excess(pool, ledger.free(), &total)
                     .is_zero(),
         };
+
         place(self, &mut context)?;
+
+        // Every task now has a pending binding. What becomes of that depends on whose unit it is.
         if let Some(forecast) = &mut self.allocator.forecast {
             forecast.placed.extend(unit.tasks.iter().cloned());
         } else if framework.is_reservation() {
@@ -225,6 +240,9 @@ impl AllocationRound<'_> {
             self.record_terms(&context);
             self.send_bindings(&context);
         }
+
+        // An offer does not start a task, so the task stays queued until its scheduler launches
+        // it. Everything else leaves the queue now.
         if self.gets_offers(framework) && !unit.is_placeholder() {
             self.queue.record_offer(&framework.key, &unit.class);
         } else {
@@ -241,6 +259,9 @@ impl AllocationRound<'_> {
     /// then what can be kept free on other agents instead.
     fn place_around_holds(&mut self, context: &mut BindContext<'_>) -> Result<(), BindFailure> {
         let mut placed = self.place_unit(context);
+
+        // Second attempt: also use the holds and bookings that this unit may bypass. Trying
+        // without them first leaves them intact whenever there is other capacity.
         let allocator = &self.allocator;
         let has_holds = !allocator.holds.starvation().units().is_empty()
             || allocator.accounts.ledger.has_bookings();
@@ -251,17 +272,24 @@ impl AllocationRound<'_> {
                 context.unit,
                 self.now_ms,
             );
-            if std::mem::replace(&mut context.bypass, bypass) != context.bypass {
+            if bypass != context.bypass {
+                context.bypass = bypass;
                 placed = self.place_unit(context);
             }
         }
+
         if placed != Err(BindFailure::Capacity)
             || !context.has_headroom
             || !self.allocator.holds.has_guarantees()
         {
             return placed;
         }
-        (context.bypass.guarantees, context.candidates) = (true, None);
+
+        // Third attempt: the cluster has enough for all guarantees, but their holds may be on the
+        // only agents that suit the unit. Take that capacity, and keep it only if the holds can
+        // move to other agents.
+        context.bypass.guarantees = true;
+        context.candidates = None;
         self.place_unit(context)?;
         let allocator = &mut *self.allocator;
         let bindings = context
@@ -284,21 +312,28 @@ impl AllocationRound<'_> {
         placed
     }
 
+    /// Makes one attempt to place the unit, with the context's current bypass.
     fn place_unit(&mut self, context: &mut BindContext<'_>) -> Result<(), BindFailure> {
         let starvation = self.allocator.holds.starvation();
         let shares = self.allocator.shares();
         let request = (context.total, context.unit.running_count());
         let holder = |bypass| starvation.limit_holder(shares, &context.pool.name, request, bypass);
+
+        // A starved unit also holds a part of its pool's limit. Otherwise smaller tasks would keep
+        // the pool at its limit, and the held agents would be of no use.
         if holder(&context.bypass).is_some() {
             return Err(BindFailure::Quota);
         }
+
+        // The unit may have passed only because it ends in time. Check again as if it never ended,
+        // to learn by when it must be gone.
         if !starvation.units().is_empty() {
-            let for_ever = HoldBypass {
+            let never_ending = HoldBypass {
                 ends_ms: None,
                 delays_ms: None,
                 ..context.bypass.clone()
             };
-            context.limit_needed_ms = holder(&for_ever).and_then(|starved| {
+            context.limit_needed_ms = holder(&never_ending).and_then(|starved| {
                 (context.bypass).may_stay_until_ms(
                     starved.start_ms,
                     starved.backfill_run_ms,
@@ -321,7 +356,7 @@ impl AllocationRound<'_> {
         let mut left: Vec<usize> = (0..members.len()).collect();
         while !left.is_empty() {
             let mut postponed = Vec::new();
-            let mut failure = BindFailure::Capacity;
+
             for (at, member) in left.iter().filter_map(|at| Some((*at, members.get(*at)?))) {
                 let mut request = member.placement(self.cache, context.pool, &context.bypass);
                 request.pinned_agent = assigned.get(at).copied().or(request.pinned_agent);
@@ -333,20 +368,23 @@ impl AllocationRound<'_> {
                     // Its affinity may be to a member that is placed after it.
                     Err(BindFailure::Capacity) if request.has_task_affinity() => postponed.push(at),
                     Err(reason) => {
-                        (postponed, failure) = (left.clone(), reason);
-                        break;
+                        self.roll_back(context);
+                        return Err(reason);
                     }
                 }
             }
+
+            // A whole pass has placed nothing, so no further pass will.
             if postponed == left {
                 self.roll_back(context);
-                return Err(failure);
+                return Err(BindFailure::Capacity);
             }
             left = postponed;
         }
         Ok(())
     }
 
+    /// Undoes the placement of all tasks of the unit.
     pub(super) fn roll_back(&mut self, context: &BindContext<'_>) {
         for placed in &context.unit.tasks {
             self.allocator
@@ -362,12 +400,20 @@ impl AllocationRound<'_> {
         context: &BindContext<'_>,
         request: &PlacementRequest<'_>,
     ) -> Result<ChosenAgent, BindFailure> {
-        let found = self.choose_agent(context, request, context.candidates);
-        let found = Some(found.ok_or(BindFailure::Capacity)?)
-            .filter(|found| self.is_within_limits(request, found));
-        let found = found
-            .or_else(|| self.find_exclusive(request))
-            .ok_or(BindFailure::Quota)?;
+        let best = self
+            .choose_agent(context, request, context.candidates)
+            .ok_or(BindFailure::Capacity)?;
+
+        // A pool's unused reservations count against its limit, so the best agent may exceed it.
+        // An agent that the pool has reserved exclusively adds nothing, so fall back to one.
+        let found = if self.is_within_limits(request, &best) {
+            best
+        } else {
+            self.find_exclusive(request).ok_or(BindFailure::Quota)?
+        };
+
+        // The unreserved capacity is owed to other pools' guarantees, so the unit must make do
+        // with a reservation.
         if !context.has_headroom && self.takes_guarantees(request, &found.agent, &found.source) {
             return Err(BindFailure::Quota);
         }
@@ -412,10 +458,10 @@ impl AllocationRound<'_> {
     /// an agent already counts against the pool's limits.
     fn find_exclusive(&self, request: &PlacementRequest<'_>) -> Option<ChosenAgent> {
         let reservations = self.cache.reservations.iter();
-        let own = reservations.filter(|reservation| {
+        let exclusive = reservations.filter(|reservation| {
             reservation.exclusive && is_within(request.pool, &reservation.pool)
         });
-        let agents = own.flat_map(|reservation| &reservation.status.agents);
+        let agents = exclusive.flat_map(|reservation| &reservation.status.agents);
         let agents: BTreeSet<ObjectName> = agents.map(|agent| agent.as_str().into()).collect();
         let found = choose(
             self.cache,

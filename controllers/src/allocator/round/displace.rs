@@ -24,8 +24,11 @@ use crate::tracked_offers::TrackedOffer;
 /// What a task must gain for an offer to give way: the rows of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DisplacementCost {
+    /// The offer counts as free capacity.
     Nothing,
+    /// It gives way if the task gets a less loaded agent.
     Load,
+    /// It gives way only if the task gets an agent that it prefers.
     Preference,
 }
 
@@ -59,12 +62,14 @@ impl AllocationRound<'_> {
         if !self.may_displace(context) {
             return choose(self.cache, ledger, request, among, self.now_ms).map(Into::into);
         }
-        let highest_met = Cell::new(DisplacementCost::Nothing);
+
+        // `search` finds the best agent as if all offers up to a cost were free.
+        let highest_cost_seen = Cell::new(DisplacementCost::Nothing);
         let search = |max: DisplacementCost, among| {
             let without = |agent: &ObjectName| {
                 let costed = self.costed_offers(context, agent);
-                let costed =
-                    costed.inspect(|(cost, _)| highest_met.set(highest_met.get().max(*cost)));
+                let costed = costed
+                    .inspect(|(cost, _)| highest_cost_seen.set(highest_cost_seen.get().max(*cost)));
                 let offers = costed
                     .filter(|(cost, _)| *cost <= max)
                     .map(|(_, offer)| offer);
@@ -74,18 +79,29 @@ impl AllocationRound<'_> {
                 choose_without_offers(self.cache, ledger, request, among, &without, self.now_ms);
             Some((max, found?))
         };
+
+        // The task must fit without any offer that has a cost. Those give way only to improve a
+        // placement.
         let mut best = search(DisplacementCost::Nothing, among)?;
+
+        // `among` was only a quick test of whether the task fits now. The best agent may be
+        // another one.
         if among.is_some() {
             best = search(DisplacementCost::Nothing, None)?;
         }
+
+        // With plenty of capacity, a framework that loses an offer soon gets another. So let
+        // costlier offers give way too, the costliest only if the task then misses fewer
+        // preferences.
         let is_scarce = self.is_scarce(context);
-        if highest_met.get() > DisplacementCost::Nothing && !is_scarce {
+        if highest_cost_seen.get() > DisplacementCost::Nothing && !is_scarce {
             best = search(DisplacementCost::Load, None).unwrap_or(best);
             let preferred = search(DisplacementCost::Preference, None);
             best = preferred
                 .filter(|(_, scored)| scored.penalty < best.1.penalty)
                 .unwrap_or(best);
         }
+
         let (
             max,
             ScoredAgent {
@@ -117,9 +133,10 @@ impl AllocationRound<'_> {
         context: &BindContext<'_>,
         agent: &ObjectName,
     ) -> Option<AgentAccount> {
-        let costed = self
-            .may_displace(context)
-            .then(|| self.costed_offers(context, agent))?;
+        if !self.may_displace(context) {
+            return None;
+        }
+        let costed = self.costed_offers(context, agent);
         let free = costed.filter(|(cost, _)| *cost == DisplacementCost::Nothing);
         TrackedOffer::account_without(
             self.allocator.accounts.ledger.account(agent),
@@ -127,6 +144,8 @@ impl AllocationRound<'_> {
         )
     }
 
+    /// Whether the unit consists of built-in tasks that are placed in DRF order. Only those
+    /// displace offers.
     fn may_displace(&self, context: &BindContext<'_>) -> bool {
         !self.allocator.offers().is_empty()
             && context.cause == PlacementCause::Order
@@ -161,11 +180,13 @@ impl AllocationRound<'_> {
             unit,
             ..
         } = context;
-        let own = LazyCell::new(|| {
+        let contender = LazyCell::new(|| {
             self.queue
                 .contender(&allocator.accounts.shares, &framework.key, &pool.name, unit)
         });
         let offers = allocator.offers.on_agent(agent);
+
+        // An offer with an allowed accept may commit at any moment, so it never gives way.
         let open = offers.filter(|offer| offer.may_be_accepted() && !offer.is_reviewed);
         open.filter_map(move |offer| {
             let theirs = &offer.target.framework;
@@ -174,20 +195,28 @@ impl AllocationRound<'_> {
                 allocator
                     .accounts
                     .shares
-                    .precedence(&own, &theirs)
+                    .precedence(&contender, &theirs)
                     .is_some()
             };
             let cost = if offer.is_withdrawn() {
                 DisplacementCost::Nothing
             } else if offer.is_protected_at(self.now_ms) {
-                // A slow scheduler does not lose the offer for its pending tasks again and again.
+                // The offer was made for a waiting task. It stays if capacity was freed for it, or
+                // if the agent is contended. Otherwise a slow scheduler would lose it again and
+                // again.
                 let is_kept = !offer.fitting.is_empty() && allocator.contention.is_contended(agent);
-                (!is_kept && !offer.was_freed).then_some(DisplacementCost::Preference)?
+                if is_kept || offer.was_freed {
+                    return None;
+                }
+                DisplacementCost::Preference
             } else if offer.unused_ms() <= self.now_ms {
+                // The framework has not responded for seconds, and probably has no use for it.
                 DisplacementCost::Nothing
             } else if allocator.demands.has_launched(theirs) {
+                // The framework does launch tasks, so a fresh offer is likely to be accepted.
                 DisplacementCost::Preference
             } else if !offer.is_draft && is_served_later() {
+                // In DRF order, the task would have got these resources first.
                 DisplacementCost::Nothing
             } else {
                 DisplacementCost::Load
@@ -210,10 +239,11 @@ impl AllocationRound<'_> {
                     .contention
                     .record_binding(&binding.target.agent, self.now_ms);
             }
-            return self
-                .writes
+            self.writes
                 .push(allocator.pending_bindings.binding_write(tasks));
+            return;
         }
+
         let offers = displaced.iter().filter_map(|key| allocator.offers.get(key));
         for agent in BTreeSet::from_iter(
             offers

@@ -14,6 +14,9 @@ impl<'a> AllocationRound<'a> {
     /// Places all members or none.
     pub(super) fn place_gang(&mut self, context: &BindContext<'_>) -> Result<(), BindFailure> {
         let members = context.members;
+
+        // The gang must share one domain, such as a rack. Its first task could pick one that is
+        // too small for the rest, so try each domain for the whole gang.
         if let Some(topology) = GangTopology::of(members) {
             let slots = self.free_slots(context, usize::MAX);
             for (domain, slots) in topology.domains(members, &slots) {
@@ -30,6 +33,7 @@ impl<'a> AllocationRound<'a> {
                 }
             }
         }
+
         let placed = self.place_members(context, members, &[]);
         // The order makes no difference to members that are all alike.
         if placed != Err(BindFailure::Capacity)
@@ -37,10 +41,14 @@ impl<'a> AllocationRound<'a> {
         {
             return placed;
         }
+
+        // A small member may have taken the only agent that fits a large one. Search for an
+        // assignment of all members together.
         let slots = self.free_slots(context, AGENTS_MAX + members.len());
         self.place_packed(context, &pack_anywhere(members, &slots))
     }
 
+    /// Places the members on the agents that the search has assigned, if it found any.
     fn place_packed(
         &mut self,
         context: &BindContext<'_>,
@@ -70,6 +78,9 @@ impl<'a> AllocationRound<'a> {
                 let account = ledger.account(name);
                 let without_offers = self.account_for(context, name);
                 let account = without_offers.as_ref().unwrap_or(account);
+
+                // The gang can use its pool's reservations, and the unreserved resources that are
+                // not held against it.
                 let own = account
                     .holds()
                     .iter()

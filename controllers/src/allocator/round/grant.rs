@@ -32,7 +32,9 @@ impl AllocationRound<'_> {
         let wants = wanted.as_ref().is_none_or(|wanted| !wanted.is_zero());
         let given = !is_barred && wants && self.grant_next(to, wanted.as_ref(), slice);
         if !given {
-            // What has dropped a launch may end with a task on another agent.
+            // An exhausted framework is normally rechecked only on agents that free capacity. But
+            // a quota, its own demand or the cause of a dropped launch can change through any
+            // other agent. Mark it as withheld, so that all agents are rechecked then.
             let was_dropped = self.allocator.externals.has_refusal(&to.framework.key);
             if is_barred || was_dropped || wanted.is_some() {
                 self.allocator.externals.mark_withheld(to);
@@ -76,6 +78,9 @@ impl AllocationRound<'_> {
         let is_limited = minimums
             .iter()
             .all(|minimum| free.scalars().any(|all| is_short(minimum, all)));
+
+        // Reserved resources already count against the limit, so a pool at its limit may still be
+        // offered those.
         is_limited && !self_and_ancestors(pool).any(has_reserved)
             || self
                 .allocator
@@ -93,6 +98,7 @@ impl AllocationRound<'_> {
         let Some(pool) = self.cache.pools.get(&to.pool) else {
             return false;
         };
+
         let last = self.last_granted.get(&client).cloned();
         let resumed = self
             .allocator
@@ -104,6 +110,7 @@ impl AllocationRound<'_> {
             .or(resumed)
             .unwrap_or(Bound::Unbounded);
         let mut may_wrap = from != Bound::Unbounded;
+
         loop {
             let Some(name) = self.allocator.externals.next_candidate_agent(
                 &self.allocator.accounts.ledger,
@@ -111,9 +118,10 @@ impl AllocationRound<'_> {
                 &client,
                 from.as_ref(),
             ) else {
-                if !std::mem::take(&mut may_wrap) {
+                if !may_wrap {
                     return false;
                 }
+                may_wrap = false;
                 from = Bound::Unbounded;
                 continue;
             };
@@ -160,6 +168,7 @@ impl AllocationRound<'_> {
         let minimums = requirements.minimums(&to.pool);
         let total = &requirements.total;
         let mut sources = self.sources(&agent.name, to);
+
         let mut reserved = ReservedParts::new();
         if to.framework.is_mesos {
             let ledger = self.allocator.ledger();
@@ -169,9 +178,16 @@ impl AllocationRound<'_> {
                 let owner = account.reserved_for(&source);
                 let free = account.free(&source);
                 let part = shares.clamp_to_limits(ledger, &to.pool, owner, &free);
-                reserved.extend(source.filter(|_| !part.is_zero()).map(|key| (key, part)));
+                if let Some(reservation) = source
+                    && !part.is_zero()
+                {
+                    reserved.insert(reservation, part);
+                }
             }
         }
+
+        // `base` is the reserved part of a Mesos offer. It counts towards the framework's minimum,
+        // and is offered even if no unreserved resources are.
         let base = reserved
             .values()
             .fold(Resources::default(), |sum, part| sum.saturating_add(part));
@@ -184,6 +200,9 @@ impl AllocationRound<'_> {
             else {
                 continue;
             };
+
+            // The framework has bounded the sum of its offers. If the rest of that is below its
+            // minimum, it could not use the offer.
             if let Some((total, wanted)) = total.as_ref().zip(wanted) {
                 amount = cap_to_demand(total, wanted, &amount);
                 let has_minimum = |minimum| amount.saturating_add(&base).contains(minimum);
@@ -191,6 +210,7 @@ impl AllocationRound<'_> {
                     continue;
                 }
             }
+
             if slice {
                 let minimum = minimums
                     .iter()
@@ -221,15 +241,19 @@ impl AllocationRound<'_> {
         (base, reserved): (&Resources, &ReservedParts),
         slice: bool,
     ) -> bool {
+        // Many tasks need a port, so an offer that has none gets some of the unreserved ones.
         if amount.ports().is_empty() {
             let account = self.allocator.accounts.ledger.account(&target.agent);
             amount.set_ports(slice_ports(account.total(), &account.free(&None)));
         }
-        // A reserved offer can be accepted together with an unreserved one.
+
+        // Withhold an unreserved offer that the next task cannot use. A reserved one is still
+        // made, because it can be accepted together with an unreserved one.
         if target.source.is_none() && self.lacks_for_next_task(to, &amount.saturating_add(base)) {
             self.allocator.externals.mark_withheld(to);
             return false;
         }
+
         let Some(amount) = self.undeclined_size(to, target, amount, base, !slice && base.is_zero())
         else {
             return false;
@@ -252,26 +276,34 @@ impl AllocationRound<'_> {
     }
 
     /// Returns the resource sources that the pool may use on the agent: the pool's reservations,
-    /// then unreserved resources. If the agent is full, removes it from `offerable`.
+    /// then unreserved resources. If the agent is full, later searches skip it.
     fn sources(&mut self, agent: &ObjectName, to: &OfferRecipient) -> Vec<ResourceSource> {
         let pool = &to.pool;
         let account = self.allocator.accounts.ledger.account(agent);
-        let mut sources = Vec::new();
-        if account.is_open() {
-            let has = |source: &ResourceSource| is_offerable(&account.free(source), &[]);
-            let any = has(&None) || account.holds().keys().any(|key| has(&Some(key.clone())));
-            if any {
-                if account.excluding_reservation(pool).is_none() {
-                    let holds = account.holds().iter();
-                    let own = holds.filter(|(_, held)| held.serves(pool, Some(&to.framework.key)));
-                    sources.extend(own.map(|(key, _)| Some(key.clone())));
-                    sources.push(None);
-                }
-                return sources;
-            }
+        let has_free = |source: &ResourceSource| is_offerable(&account.free(source), &[]);
+        let is_worth_offering = account.is_open()
+            && (has_free(&None)
+                || account
+                    .holds()
+                    .keys()
+                    .any(|key| has_free(&Some(key.clone()))));
+        if !is_worth_offering {
+            self.allocator.externals.skip_agent(agent);
+            return Vec::new();
         }
-        self.allocator.externals.skip_agent(agent);
-        sources
+        // The agent is reserved exclusively for another pool, whose frameworks must still find it.
+        if account.excluding_reservation(pool).is_some() {
+            return Vec::new();
+        }
+
+        let usable = account
+            .holds()
+            .iter()
+            .filter(|(_, held)| held.serves(pool, Some(&to.framework.key)));
+        usable
+            .map(|(key, _)| Some(key.clone()))
+            .chain([None])
+            .collect()
     }
 
     /// Returns the free resources of the target, capped by limits and other pools' guarantees, or
@@ -298,10 +330,13 @@ impl AllocationRound<'_> {
         if !is_enough(&free) {
             return None;
         }
+
         let reserved_for = ledger.account(&target.agent).reserved_for(&target.source);
         let mut amount = shares.clamp_to_limits(ledger, &to.pool, reserved_for, &free);
         let account = ledger.account(&target.agent);
         let has_holds = !account.soft_holds().is_empty() || !account.bookings().is_empty();
+
+        // Unreserved resources may be held, booked or owed to a guarantee. Offer only the rest.
         if target.source.is_none() && (shares.has_unmet_guarantees() || has_holds) {
             let unheld = has_holds.then(|| {
                 let contender = self
@@ -309,6 +344,10 @@ impl AllocationRound<'_> {
                     .accounts
                     .offer_contender(&to.framework.key, &to.pool);
                 let starvation = self.allocator.holds.starvation();
+
+                // Held capacity may be offered for tasks that end in time. A Mesos task declares
+                // no duration, and a framework that has just overrun a booking may do so again. Do
+                // not assume that their tasks are short.
                 let is_unlimited = to.framework.is_mesos
                     || self
                         .allocator
@@ -335,6 +374,7 @@ impl AllocationRound<'_> {
             }
             amount = spare;
         }
+
         let allowed = is_enough(&amount);
         if !allowed {
             self.allocator.externals.mark_withheld(to);
@@ -342,6 +382,7 @@ impl AllocationRound<'_> {
         allowed.then_some(amount)
     }
 
+    /// Whether a decline filter of the framework covers this amount.
     pub(super) fn is_declined(
         &self,
         to: &OfferRecipient,

@@ -17,7 +17,7 @@ use crate::tracked_offers::TrackedOffer;
 
 impl AllocationRound<'_> {
     /// Returns the smallest part of `amount` to offer that the framework has not declined. `base` is offered
-    /// with it in any case.
+    /// with it in any case. `may_halve` is false if `amount` is a slice, is revocable, or comes with a `base`.
     pub(super) fn undeclined_size(
         &mut self,
         to: &OfferRecipient,
@@ -28,6 +28,9 @@ impl AllocationRound<'_> {
     ) -> Option<Resources> {
         let minimums = to.framework.demand.requirements.minimums(&to.pool);
         let mut smaller = self.sizes_under_cap(to, &amount);
+
+        // A contended agent that already has an offer gets no further half. Halving again and
+        // again would leave nothing for the built-in tasks.
         let is_contended =
             target.source.is_none() && self.allocator.contention.is_contended(&target.agent);
         let mut offers = self.allocator.offers.on_agent(&target.agent);
@@ -45,17 +48,20 @@ impl AllocationRound<'_> {
                 .likely_size(self.cache, &to.framework.key);
             smaller.push(half(&amount, &task.unwrap_or_default()));
         }
+
         let is_wanted =
             |size: &Resources| !self.is_declined(to, target, &size.saturating_add(base));
         let found = smaller
             .into_iter()
             .find(|size| is_offerable(&size.saturating_add(base), minimums) && is_wanted(size));
-        let whole = Some(amount).filter(|size| found.is_none() && is_wanted(size));
-        self.is_last_grant_partial = found.is_some();
-        found.or(whole)
+        let is_partial = found.is_some();
+        let size = found.or_else(|| is_wanted(&amount).then_some(amount));
+        self.is_last_grant_partial = is_partial;
+        size
     }
 
-    /// Returns `amount` with ever twice the CPUs. The first that fits a task does not fit too many.
+    /// Returns the sizes to try under a `maxRunning`: CPUs for as many tasks as can start, then twice that,
+    /// and so on. The size of a task is only estimated, so the framework may decline the first ones.
     fn sizes_under_cap(&self, to: &OfferRecipient, amount: &Resources) -> Vec<Resources> {
         let slots = self.free_task_slots(&to.framework, &to.pool);
         let slots = slots.and_then(|slots| i64::try_from(slots.max(1)).ok());

@@ -25,17 +25,21 @@ impl AllocationRound<'_> {
         if !self.allocator.accounts.ledger.has_revocable() || unit.total().get(CPUS).is_zero() {
             return None;
         }
-        let is_open = self.cache.pools.get(pool)?.is_revocable;
+        let is_revocable_pool = self.cache.pools.get(pool)?.is_revocable;
         let tasks = unit.tasks.iter().map(|task| {
-            let has_opted_in = is_open || !VictimRank::from_task(task).non_revocable;
-            let is_task = !task.is_placeholder()
+            let has_opted_in = is_revocable_pool || !VictimRank::from_task(task).non_revocable;
+
+            // Only ordinary built-in tasks qualify. External frameworks get revocable offers
+            // instead, and a critical task must not lose its CPUs. One task that does not qualify
+            // rules out its gang.
+            let is_eligible = !task.is_placeholder()
                 && !self
                     .allocator
                     .externals
                     .frameworks()
                     .contains(&task.framework)
                 && !task.shape.is_critical();
-            (has_opted_in && is_task)
+            (has_opted_in && is_eligible)
                 .then(|| task.with_request(task.shape.resources.clone().into_revocable()))
         });
         Some(SchedulingUnit {
@@ -62,8 +66,9 @@ impl AllocationRound<'_> {
         let is_own = |offer: &&TrackedOffer| {
             offer.may_be_accepted() && offer.target.framework == to.framework.key
         };
-        let own = self.allocator.offers.on_agent(&agent.name).find(is_own);
-        match own.map(|offer| offer.resources.has_revocable()) {
+        let existing = self.allocator.offers.on_agent(&agent.name).find(is_own);
+        match existing.map(|offer| offer.resources.has_revocable()) {
+            // A revocable offer is made in one piece, and does not grow.
             Some(true) => false,
             Some(false) => regular(self),
             None if prefers_revocable => self.grant_revocable(to, agent) || regular(self),
@@ -71,6 +76,8 @@ impl AllocationRound<'_> {
         }
     }
 
+    /// Offers the agent's revocable CPUs, if the framework or its pool has opted in. Returns
+    /// whether it did.
     fn grant_revocable(&mut self, to: &OfferRecipient, agent: &CachedAgent) -> bool {
         let ledger = self.allocator.ledger();
         let shares = self.allocator.shares();
@@ -91,11 +98,16 @@ impl AllocationRound<'_> {
         {
             return false;
         }
+
+        // The offer's memory and other resources are ordinary ones, so holds, limits and
+        // guarantees apply to them.
         let mut amount = HoldBypass::NONE.leave(account, &to.pool, &account.free(&None));
         amount.set(CPUS, Milli::ZERO);
         amount.set_ports(slice_ports(account.total(), &amount));
         let amount = shares.clamp_to_limits(ledger, &to.pool, None, &amount);
         let amount = shares.clamp_to_guarantees(&to.pool, ledger.free(), &amount);
+
+        // The framework states its demand and minimum in plain CPUs, so compare in those.
         let shown = cap_to_total(
             self.allocator.offers(),
             &to.framework,
@@ -107,6 +119,7 @@ impl AllocationRound<'_> {
             self.allocator.externals.mark_withheld(to);
             return false;
         }
+
         let amount = shown.into_revocable();
         let target = to.charge_target(&agent.name, None);
         let Some(amount) = self.undeclined_size(to, &target, amount, &Resources::default(), false)

@@ -1,7 +1,8 @@
 //! Chooses the framework that a round serves next.
 //!
-//! Less past usage lets a framework go ahead of another by up to the size of that one's next unit. A
-//! unit that does not fit is no such bound: it may be larger than the cluster.
+//! That is normally the first in DRF order. A framework with less past usage may *overtake* another, by up
+//! to the size of the other's next unit. If that unit fits nowhere, it may be larger than the cluster, and
+//! its framework would be overtaken without bound. So such a unit is found and blocked first.
 
 use super::AllocationRound;
 use super::binding::{BindContext, BindFailure};
@@ -34,6 +35,9 @@ impl AllocationRound<'_> {
         if !self.overtaken.insert((key.clone(), unit.class.clone())) {
             return false;
         }
+
+        // Place the unit and undo that. Soft holds are ignored: the question is whether the
+        // capacity exists, not whose turn it is.
         let mut fits = false;
         let dry_run = |round: &mut Self, context: &mut BindContext<'_>| {
             let starvation = round.allocator.holds.starvation();
@@ -42,7 +46,7 @@ impl AllocationRound<'_> {
             round.place_gang(context)?;
             round.roll_back(context);
             fits = true;
-            // Nothing may be bound.
+            // Report a failure, so that `place_in_pool` binds nothing.
             Err(BindFailure::Capacity)
         };
         let among = self.agents_to_retry(key, &unit);

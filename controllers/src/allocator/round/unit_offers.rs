@@ -1,5 +1,7 @@
 //! Serves the tasks and placeholders of external frameworks and reservations (`demand.rs`). A unit is placed
 //! like a built-in one. Its capacity then becomes an offer, or is held for its reservation.
+//!
+//! A *placeholder* stands in the queue for work that has no Task object yet.
 
 use std::collections::BTreeMap;
 
@@ -31,15 +33,20 @@ impl AllocationRound<'_> {
             }
             None => None,
         };
-        let unit =
-            unit.filter(|unit| unit.is_placeholder() && !self.unplaced.contains(&to.client_key()));
-        unit.is_some_and(|unit| {
-            let is_placed = self
-                .place_in_order(&to.framework, &to.pool, &unit, None)
-                .is_ok();
-            self.unplaced.extend((!is_placed).then(|| to.client_key()));
-            is_placed
-        })
+        let Some(unit) = unit else {
+            return false;
+        };
+        if !unit.is_placeholder() || self.unplaced.contains(&to.client_key()) {
+            return false;
+        }
+
+        let is_placed = self
+            .place_in_order(&to.framework, &to.pool, &unit, None)
+            .is_ok();
+        if !is_placed {
+            self.unplaced.insert(to.client_key());
+        }
+        is_placed
     }
 
     /// Turns the pending binding of a reservation's placeholder into a hold.
@@ -81,6 +88,10 @@ impl AllocationRound<'_> {
         };
         let is_guessed = context.unit.tasks.iter().any(|task| task.is_guess);
         let is_in_order = context.cause == PlacementCause::Order;
+
+        // Make no offer that is below the framework's minimum, was declined, or would end in
+        // another dropped launch. A nomination ignores decline filters, because its capacity was
+        // already freed for this unit.
         let is_unwanted = |(target, amount): (&ChargeTarget, &Resources)| {
             !is_offerable(
                 &self.with_ports(target, amount),
@@ -96,11 +107,14 @@ impl AllocationRound<'_> {
         {
             return Err(BindFailure::Capacity);
         }
+
         for (target, amount) in parts {
             let key = self.offer_part(&to, target, &amount);
             self.mark_for_unit(&key, context);
             self.allocator.offers.mark_held(&key, &amount, needed_ms);
-            self.guessed.extend(is_guessed.then(|| (key, to.clone())));
+            if is_guessed {
+                self.guessed.push((key, to.clone()));
+            }
         }
         Ok(())
     }
@@ -117,6 +131,7 @@ impl AllocationRound<'_> {
         amount
     }
 
+    /// Adds what the unit takes from one agent and source to a draft. Returns the draft's key.
     fn offer_part(
         &mut self,
         to: &OfferRecipient,
@@ -124,12 +139,17 @@ impl AllocationRound<'_> {
         amount: &Resources,
     ) -> ObjectKey {
         // A Mesos framework gets its reservations in one offer with the unreserved resources.
-        let source = target.source.take_if(|_| to.framework.is_mesos);
+        let source = if to.framework.is_mesos {
+            target.source.take()
+        } else {
+            None
+        };
         let account = self.allocator.accounts.ledger.account(&target.agent);
         let reserved = source.map(|key| {
             let part = Resources::min(amount, &account.free(&Some(key.clone())));
             (key, part)
         });
+
         let key = self.ensure_draft(to, &target);
         let has_ports = self
             .allocator
@@ -145,6 +165,7 @@ impl AllocationRound<'_> {
         key
     }
 
+    /// Records in the draft which unit it is for, and how firmly it resists being displaced.
     fn mark_for_unit(&mut self, key: &ObjectKey, context: &BindContext<'_>) {
         let BindContext { unit, cause, .. } = context;
         let allocator = &mut *self.allocator;
@@ -158,6 +179,9 @@ impl AllocationRound<'_> {
                 .starvation()
                 .unit_of(&context.framework.key)
                 .is_some();
+
+        // The offer is this unit's turn. Where others compete for the capacity, protect it, or
+        // they would take it back before the scheduler can respond.
         offer.is_protected |= offer.was_freed
             || unit.is_placeholder()
             || self.is_contested
@@ -165,7 +189,11 @@ impl AllocationRound<'_> {
         if unit.is_placeholder() {
             return;
         }
+
         offer.fitting.push(unit.class.clone());
+
+        // The victims may belong to the same framework. Record the priority, so that the launch
+        // check keeps them from returning on this offer.
         if is_preempting && context.pool.preemption == Preemption::LowerPriority {
             offer.freed_for_priority = Some(unit.priority());
         }
