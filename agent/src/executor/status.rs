@@ -253,6 +253,8 @@ fn apply_event(current: TaskState, event: &TaskEvent) -> TaskState {
         TaskEvent::AgentStarting | TaskEvent::AgentRunning | TaskEvent::KillRequested
     );
     match next_state(current, event) {
+        // The executor has said that it is stopping the task, and that outranks how the task then ends.
+        Ok(TaskState::Failed) if current == TaskState::Killing => TaskState::Killed,
         Ok(state) => state,
         Err(_) if is_step => current,
         Err(_) => next_state(current, &exited(Some(1), false)).unwrap_or(current),
