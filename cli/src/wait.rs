@@ -140,7 +140,7 @@ impl ObjectWait<'_> {
             target.kind.singular, target.name
         );
         if let Some(object) = object {
-            let mut remarks = blockers(object);
+            let mut remarks = why::lines(&blockers(object));
             remarks.extend(goal.typo_hint(&target.kind, object));
             remarks.push(hint);
             hint = remarks.join("\n");

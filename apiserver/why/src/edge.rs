@@ -8,9 +8,11 @@ mod related;
 
 pub(crate) mod restore;
 
-pub(crate) mod object;
-
 mod lister;
+
+mod checks;
+
+pub(crate) mod object;
 
 pub(crate) mod problems;
 

@@ -1,5 +1,5 @@
-//! Human-readable explanations of an object's state, for `stoa why`, `describe` and the progress
-//! output of `up`.
+//! The rules that turn objects into findings, one module for each kind or cause. They do no I/O.
+//! This file has those for a Task: its state, whether it runs again, and what it waits for.
 //!
 //! For a pending task they come from the scheduler (`status.waiting`) and are not recomputed.
 
@@ -35,6 +35,7 @@ use manifests::kinds::{RestartPolicy, Task, TaskStatus};
 use manifests::lifecycle::{TaskState, is_outdated, should_retry};
 use serde_json::Value;
 
+use crate::finding::{Finding, ObjectName, Phrase, Reason, finding, phrase};
 use crate::outline::ObjectOutline;
 
 /// Formats a number with its noun: `1 Pod`, `2 Pods`.
@@ -72,12 +73,14 @@ pub(crate) fn nearest_name<'a>(
 }
 
 /// Returns `task/NAME`, or `pod/NAME` for the task of a Pod.
-pub(crate) fn label(task: &Task) -> String {
+pub(crate) fn label(task: &Task) -> ObjectName {
     let name = task.metadata.name.as_deref().unwrap_or_default();
-    match task.spec.pod {
-        Some(_) => format!("pod/{name}"),
-        None => format!("task/{name}"),
-    }
+    let kind = if task.spec.pod.is_some() {
+        "pod"
+    } else {
+        "task"
+    };
+    ObjectName::new(kind, name)
 }
 
 pub(crate) fn state(task: &Task) -> TaskState {
@@ -98,17 +101,27 @@ pub(crate) fn cause_key(task: &Task) -> (String, Option<String>, Option<i32>, Op
 }
 
 /// Explains a task, starting with a one-line summary.
-pub fn task(task: &Task) -> Vec<String> {
+pub fn task(task: &Task) -> Vec<Finding> {
     let none = TaskStatus::default();
     let status = task.status.as_ref().unwrap_or(&none);
-    let mut lines = vec![format!("{} {}", label(task), headline(task, status))];
+    let mut lines = vec![finding!(
+        TaskState,
+        "{subject} {state}",
+        subject = label(task),
+        state = headline(task, status)
+    )];
     lines.extend(stopped_runs::tolerated_kill(status));
     if task.spec.pod.is_some() {
         lines.extend(status.containers.iter().filter_map(pod::container_problem));
     }
     let unmet = UnmetDependency::of_task(task);
     if let Some(first) = unmet.first() {
-        lines[0] = format!("{} {first}", label(task));
+        lines[0] = finding!(
+            UnmetDependency,
+            "{subject} {first}",
+            subject = label(task),
+            first
+        );
         lines.extend(further_dependencies(&unmet));
     } else if status.state == TaskState::Pending
         && let Some(waiting) = &status.waiting
@@ -119,26 +132,31 @@ pub fn task(task: &Task) -> Vec<String> {
         status
             .not_enforced
             .iter()
-            .map(|limit| format!("not enforced: {limit}")),
+            .map(|limit| finding!(NotEnforced, "not enforced: {limit}", limit)),
     );
     lines
 }
 
 /// Describes the unmet dependencies after the first, which the summary has.
-pub(crate) fn further_dependencies(unmet: &[UnmetDependency]) -> Vec<String> {
+pub(crate) fn further_dependencies(unmet: &[UnmetDependency]) -> Vec<Finding> {
     const SHOWN_MAX: usize = 5;
     let further = unmet.iter().take(SHOWN_MAX).skip(1);
-    let mut lines: Vec<_> = further.map(|one| format!("it {one}")).collect();
+    let mut lines: Vec<_> = further
+        .map(|one| finding!(UnmetDependency, "it {one}", one))
+        .collect();
     if unmet.len() > SHOWN_MAX {
-        let rest = count(unmet.len() - SHOWN_MAX, "more parent");
-        lines.push(format!("it depends on {rest}"));
+        let rest = Phrase::count(unmet.len() - SHOWN_MAX, "more parent");
+        lines.push(finding!(Omitted, "it depends on {rest}", rest));
     }
     lines
 }
 
 /// Returns what the state of a task with this problem does not say.
-pub(crate) fn health_notes(task: &Task, health: &Health, now: Timestamp) -> Vec<String> {
-    let Some(status) = task.status.as_ref().filter(|_| health.is_problem()) else {
+pub(crate) fn health_notes(task: &Task, health: &Health, now: Timestamp) -> Vec<Finding> {
+    if !health.is_problem() {
+        return Vec::new();
+    }
+    let Some(status) = &task.status else {
         return Vec::new();
     };
     let restarts = status
@@ -152,31 +170,39 @@ pub(crate) fn health_notes(task: &Task, health: &Health, now: Timestamp) -> Vec<
     if status.state == TaskState::Running {
         lines.extend(status.containers.iter().filter_map(pod::container_problem));
         let ready = status.conditions.iter().filter(|one| one.kind == "Ready");
-        lines.extend(ready.filter_map(|one| one.message.as_deref().map(pod::one_line)));
+        let messages = ready.filter_map(|condition| condition.message.as_deref());
+        lines.extend(messages.map(status_message));
     }
     if status.healthy == Some(false) {
         let failures = status.health_failures.unwrap_or(1);
-        lines.push(format!(
-            "its Mesos health check fails; consecutive failures: {failures}"
+        lines.push(finding!(
+            HealthCheckFails,
+            "its Mesos health check fails; consecutive failures: {failures}",
+            failures
         ));
     }
     if status.state == TaskState::Pending && status.attempt > 0 {
-        lines.extend(status.message.as_deref().map(pod::one_line));
+        lines.extend(status.message.as_deref().map(status_message));
     }
     lines
 }
 
+/// Quotes the message in an object's status, as one line.
+pub(crate) fn status_message(message: &str) -> Finding {
+    Finding::quote(Reason::StatusMessage, &pod::one_line(message))
+}
+
 /// Formats `, but is failing (CrashLoopBackOff)`, to follow a state that looks healthy.
-pub(crate) fn health_suffix(health: &Health) -> String {
+pub(crate) fn health_suffix(health: &Health) -> Phrase {
     let level = format!("{:?}", health.level).to_lowercase();
     if health.is_problem() {
-        format!(", but is {level} ({})", health.reason)
+        phrase!(", but is {level} ({reason})", level, reason = health.reason)
     } else {
-        String::new()
+        Phrase::default()
     }
 }
 
-fn headline(task: &Task, status: &TaskStatus) -> String {
+fn headline(task: &Task, status: &TaskStatus) -> Phrase {
     let agent = status
         .agent
         .as_deref()
@@ -184,37 +210,49 @@ fn headline(task: &Task, status: &TaskStatus) -> String {
         .unwrap_or("no agent");
     match status.state {
         TaskState::Pending if task.spec.pod.as_ref().is_some_and(|pod| pod.gated) => {
-            format!(
-                "is pending: {}",
-                status.message.as_deref().unwrap_or_default()
+            phrase!(
+                "is pending: {message}",
+                message = status.message.as_deref().unwrap_or_default()
             )
         }
         TaskState::Pending => match &status.waiting {
-            Some(waiting) => format!("is pending: {}", waiting.summary),
-            None => "is pending: the scheduler has not considered it yet".to_owned(),
+            Some(waiting) => phrase!("is pending: {summary}", summary = waiting.summary),
+            None => phrase!("is pending: the scheduler has not considered it yet"),
         },
-        TaskState::Staging => format!("is bound to agent {agent}, which has not responded yet"),
-        TaskState::Starting => format!(
-            "is being prepared by agent {agent}{}",
-            reason_suffix(status)
+        TaskState::Staging => phrase!(
+            "is bound to agent {agent}, which has not responded yet",
+            agent
+        ),
+        TaskState::Starting => phrase!(
+            "is being prepared by agent {agent}{cause}",
+            agent,
+            cause = reason_suffix(status)
         ),
         TaskState::Running => {
             let another = restart_note(task, status).unwrap_or_default();
-            format!(
-                "is running on agent {agent}{}{another}",
-                attempt_suffix(status)
+            phrase!(
+                "is running on agent {agent}{attempt}{another}",
+                agent,
+                attempt = attempt_suffix(status),
+                another
             )
         }
-        TaskState::Killing => format!("is being stopped on agent {agent}"),
+        TaskState::Killing => phrase!("is being stopped on agent {agent}", agent),
         TaskState::Finished => {
             let another = restart_note(task, status).unwrap_or_default();
-            format!(
-                "succeeded on agent {agent}{}{another}",
-                attempt_suffix(status)
+            phrase!(
+                "succeeded on agent {agent}{attempt}{another}",
+                agent,
+                attempt = attempt_suffix(status),
+                another
             )
         }
         TaskState::Unreachable => {
-            format!("is Unreachable on agent {agent}{}", reason_suffix(status))
+            phrase!(
+                "is Unreachable on agent {agent}{cause}",
+                agent,
+                cause = reason_suffix(status)
+            )
         }
         TaskState::Failed
         | TaskState::Killed
@@ -224,54 +262,58 @@ fn headline(task: &Task, status: &TaskStatus) -> String {
         | TaskState::Gone
         | TaskState::GoneByOperator
         | TaskState::Unknown => {
-            format!(
-                "is {}{}{}",
-                status.state,
-                reason_suffix(status),
-                restart_suffix(task, status)
+            phrase!(
+                "is {state}{cause}{restart}",
+                state = status.state,
+                cause = reason_suffix(status),
+                restart = restart_suffix(task, status)
             )
         }
     }
 }
 
-fn attempt_suffix(status: &TaskStatus) -> String {
+fn attempt_suffix(status: &TaskStatus) -> Phrase {
     match status.attempt {
-        0 => String::new(),
-        earlier => format!(" (attempt {})", earlier + 1),
+        0 => Phrase::default(),
+        earlier => phrase!(" (attempt {attempt})", attempt = earlier + 1),
     }
 }
 
-fn restart_suffix(task: &Task, status: &TaskStatus) -> String {
+fn restart_suffix(task: &Task, status: &TaskStatus) -> Phrase {
     let attempts = match status.attempt {
-        0 => String::new(),
-        earlier => format!(" after {} attempts", earlier + 1),
+        0 => Phrase::default(),
+        earlier => phrase!(" after {attempt} attempts", attempt = earlier + 1),
     };
     let next = match (restart_note(task, status), task.spec.restart_policy) {
         (Some(another), _) => another,
-        (None, _) if task.spec.pod.is_some() => "",
-        (None, RestartPolicy::Never) => "; it will not be restarted (restartPolicy Never)",
-        (None, RestartPolicy::OnFailure | RestartPolicy::Always) => "; it will not be restarted",
+        (None, _) if task.spec.pod.is_some() => Phrase::default(),
+        (None, RestartPolicy::Never) => phrase!("; it will not be restarted (restartPolicy Never)"),
+        (None, RestartPolicy::OnFailure | RestartPolicy::Always) => {
+            phrase!("; it will not be restarted")
+        }
     };
-    format!("{attempts}{next}")
+    phrase!("{attempts}{next}", attempts, next)
 }
 
 /// Returns a suffix that says why the task will run again, if it will.
-fn restart_note(task: &Task, status: &TaskStatus) -> Option<&'static str> {
+fn restart_note(task: &Task, status: &TaskStatus) -> Option<Phrase> {
     let outdated = is_outdated(&task.spec, status);
     if status.state.is_active() {
-        return outdated.then_some("; the task was changed, so its process will be replaced");
+        return outdated.then_some(phrase!(
+            "; the task was changed, so its process will be replaced"
+        ));
     }
     // The current time affects only when a retry happens, not whether it does.
     should_retry(&task.spec, status, 0)?;
     Some(if outdated {
-        "; the task was changed, so it will run again"
+        phrase!("; the task was changed, so it will run again")
     } else {
-        "; it will be restarted"
+        phrase!("; it will be restarted")
     })
 }
 
 /// Formats the object's conditions whose status is `False`.
-pub(crate) fn false_conditions(object: &Value) -> Vec<String> {
+pub(crate) fn false_conditions(object: &Value) -> Vec<Finding> {
     let all = ObjectOutline::read(object).status.conditions;
     let failing = all
         .iter()
@@ -280,16 +322,16 @@ pub(crate) fn false_conditions(object: &Value) -> Vec<String> {
 }
 
 /// Formats a condition as `Ready=False Reason message`.
-pub(crate) fn format_condition(condition: &Value) -> String {
+pub(crate) fn format_condition(condition: &Value) -> Finding {
     let text = |key: &str| condition[key].as_str().unwrap_or_default();
-    let line = format!(
-        "{}={} {} {}",
-        text("type"),
-        text("status"),
-        text("reason"),
-        text("message")
-    );
-    line.trim_end().to_owned()
+    let details = format!(" {} {}", text("reason"), text("message"));
+    finding!(
+        Condition,
+        "{condition}={status}{details}",
+        condition = text("type"),
+        status = text("status"),
+        details = details.trim_end()
+    )
 }
 
 /// Formats the known parts of `: Reason, message, exit code N`.
@@ -315,29 +357,39 @@ pub fn reason_suffix(status: &TaskStatus) -> String {
 }
 
 /// Returns the lines of an explanation that follow its summary.
-pub(crate) fn details(waiting: &Explanation) -> Vec<String> {
+pub(crate) fn details(waiting: &Explanation) -> Vec<Finding> {
     let refusals = waiting.refusals.iter().map(|refused| {
         // The cause is not specific to an agent, and the summary already has the detail.
         if refused.agents == 0 && refused.detail == waiting.summary {
-            return format!("cause: {:?}", refused.cause);
+            return finding!(
+                PlacementRefused,
+                "cause: {cause}",
+                cause = format!("{:?}", refused.cause)
+            );
         }
         format_refusal(refused)
     });
     let end = waiting
         .waits_for
         .iter()
-        .map(|end| format!("waits for: {end}"));
+        .map(|end| finding!(WaitsFor, "waits for: {end}", end));
     let start = waiting.earliest_start.iter().map(|start| {
-        format!("expected to start at {start}, if tasks run as long as they declare and none arrives that is served first")
+        finding!(
+            ExpectedStart,
+            "expected to start at {start}, if tasks run as long as they declare and none arrives \
+             that is served first",
+            start
+        )
     });
-    refusals
-        .chain(end)
-        .chain(start)
-        .chain(waiting.notes.iter().cloned())
-        .collect()
+    let notes = waiting
+        .notes
+        .iter()
+        .map(|note| Finding::quote(Reason::SchedulerNote, note));
+
+    refusals.chain(end).chain(start).chain(notes).collect()
 }
 
-fn format_refusal(refused: &Refused) -> String {
+fn format_refusal(refused: &Refused) -> Finding {
     let Refused {
         agents,
         examples,
@@ -346,16 +398,29 @@ fn format_refusal(refused: &Refused) -> String {
     } = refused;
     if *agents == 0 {
         // The cause is not specific to an agent, e.g. a quota.
-        return format!("{cause:?}: {detail}");
+        return finding!(
+            PlacementRefused,
+            "{cause}: {detail}",
+            cause = format!("{cause:?}"),
+            detail
+        );
     }
     let noun = if *agents == 1 { "agent" } else { "agents" };
     let more = usize::try_from(*agents).is_ok_and(|agents| agents > examples.len());
     let names = match (examples.is_empty(), more) {
-        (true, _) => String::new(),
-        (false, true) => format!(" ({}, ...)", examples.join(", ")),
-        (false, false) => format!(" ({})", examples.join(", ")),
+        (true, _) => Phrase::default(),
+        (false, true) => phrase!(" ({examples}, ...)", examples = examples.join(", ")),
+        (false, false) => phrase!(" ({examples})", examples = examples.join(", ")),
     };
-    format!("{agents} {noun}{names}: {cause:?}: {detail}")
+    finding!(
+        PlacementRefused,
+        "{agents} {noun}{names}: {cause}: {detail}",
+        agents,
+        noun,
+        names,
+        cause = format!("{cause:?}"),
+        detail
+    )
 }
 
 #[cfg(test)]
@@ -373,7 +438,7 @@ mod tests {
         };
         change(&mut status);
         object.status = Some(status);
-        task(&object)
+        crate::lines(&task(&object))
     }
 
     #[test]

@@ -4,7 +4,9 @@
 //! It never writes, and reads only through a `kube::Client`, so an explanation shows nothing that
 //! the client's user may not read.
 //!
-//! Start reading at `edge/object.rs`. `edge/` reads the objects, and `explain/` writes the lines.
+//! Start reading at `finding.rs`, and then `edge/object.rs`. An explanation is made in three steps:
+//! `edge/` reads the objects, `explain/` turns them into findings, and `response.rs` renders those.
+//! `problems.rs` and `edge/checks.rs` decide which objects need attention.
 //!
 //! Tests: `explain/`, `problems.rs` and `response.rs` have table tests. `cli/tests` and
 //! `e2e/tests/cluster/why.rs` use a real server.
@@ -18,6 +20,8 @@ pub mod url;
 mod outline;
 
 pub use health::{UnmetDependency, workload};
+
+mod finding;
 
 pub mod explain;
 
@@ -37,6 +41,7 @@ pub use edge::problems::list_problems;
 pub use edge::queue::list_queue;
 pub use edge::read::{for_each, get};
 pub use edge::restore::restore_differences;
+pub use finding::{Finding, lines};
 pub use problems::{Problem, ProblemList};
 pub use queue_listing::{
     CompetingQueue, CompetingQueues, QueueItem, QueueListing, QueueQuery, ServingOrderFn,

@@ -19,14 +19,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::explain::workload::{self, PodObstacle};
 use crate::explain::{self, cronjob, service};
+use crate::finding::{Finding, ObjectName, Phrase};
 use crate::response::Why;
 use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
 /// A failed Task or Pod that no workload owns is listed for this long. Nothing marks it as resolved.
 const FAILURE_MEMORY: SignedDuration = SignedDuration::from_hours(24);
 
-/// The start of the note about the webhooks that have no Service.
-pub(crate) const WEBHOOK_URLS_NOTE: &str = "the webhook URLs of";
+/// How release 0.4.0 starts its note about the webhooks that have no Service.
+const WEBHOOK_URLS_NOTE: &str = "the webhook URLs of";
 
 /// The response of `GET /apis/stoa.dev/v1/problems`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +42,9 @@ pub struct ProblemList {
     pub progressing: usize,
     /// What was not examined, and why.
     pub unchecked: BTreeSet<String>,
+    /// Whether every check that exists was made. Release 0.4.0 does not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) is_complete: Option<bool>,
 }
 
 impl ProblemList {
@@ -48,8 +52,13 @@ impl ProblemList {
     /// they do not count.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        let mut notes = self.unchecked.iter();
-        self.items.is_empty() && notes.all(|note| note.starts_with(WEBHOOK_URLS_NOTE))
+        // A server of release 0.4.0 says it only in its notes, whose wording can no longer change.
+        let is_complete = self.is_complete.unwrap_or_else(|| {
+            self.unchecked
+                .iter()
+                .all(|note| note.starts_with(WEBHOOK_URLS_NOTE))
+        });
+        self.items.is_empty() && is_complete
     }
 }
 
@@ -64,6 +73,12 @@ pub struct Problem {
     pub namespace: String,
     /// The number of objects with this cause.
     pub count: usize,
+    /// The first few objects or their workloads, for a row of a table.
+    #[serde(default)]
+    pub(crate) title: String,
+    /// The cause in a few words, for the same row.
+    #[serde(default)]
+    pub(crate) cause: String,
     /// Its summary has the reason, and the objects or their workloads.
     pub why: Why,
 }
@@ -77,11 +92,11 @@ pub(crate) enum ProblemExample {
     Service(Box<Service>),
     Ingress(Box<Ingress>),
     /// With the line that says which run is missing.
-    CronJob(Box<CronJob>, String),
+    CronJob(Box<CronJob>, Finding),
     /// The API path of an object of any kind.
     Object(String),
     /// The explanation is already known.
-    Lines(Vec<String>),
+    Findings(Vec<Finding>),
 }
 
 /// A [`Problem`] before it is explained.
@@ -90,8 +105,8 @@ pub(crate) struct ProblemGroup {
     pub(crate) health: Health,
     pub(crate) namespace: String,
     pub(crate) count: usize,
-    /// The objects or their workloads, as `KIND/NAME`.
-    pub(crate) subjects: BTreeSet<String>,
+    /// The objects or their workloads.
+    pub(crate) subjects: BTreeSet<ObjectName>,
     pub(crate) example: ProblemExample,
 }
 
@@ -101,6 +116,8 @@ pub(crate) struct ProblemGroups {
     pub(crate) now: Timestamp,
     /// The plural of the only kind whose problems are wanted.
     resource: Option<String>,
+    /// The name of the only Service or Ingress whose problems are wanted.
+    pub(crate) only_name: Option<String>,
     /// By uid.
     workloads: BTreeMap<String, WorkloadView>,
     /// The uids of failed Jobs whose CronJob has finished a later one.
@@ -115,7 +132,9 @@ pub(crate) struct ProblemGroups {
     /// Those that may wait by design, which their class decides.
     pub(crate) pending_claims: Vec<PersistentVolumeClaim>,
     /// Those whose failure rejects requests, each with the `KIND/NAME` of its configuration.
-    pub(crate) required_webhooks: Vec<(String, ValidatingWebhook)>,
+    pub(crate) required_webhooks: Vec<(ObjectName, ValidatingWebhook)>,
+    /// The configurations with such a webhook that has a URL, which is never checked.
+    pub(crate) url_webhooks: BTreeSet<ObjectName>,
     /// What was not examined, and why.
     pub(crate) unchecked: BTreeSet<String>,
 }
@@ -126,6 +145,8 @@ impl ProblemGroups {
         resource: Option<&str>,
         now: Timestamp,
     ) -> Self {
+        // A CronJob keeps its old Jobs. Only the latest finished one says whether it works now, so
+        // the others are superseded, and their failures are not listed.
         let mut finished: Vec<_> = workloads
             .iter()
             .filter(|one| {
@@ -158,6 +179,23 @@ impl ProblemGroups {
     /// Returns true unless only the problems of another kind are wanted.
     pub(crate) fn wants(&self, plural: &str) -> bool {
         self.resource.as_deref().is_none_or(|only| only == plural)
+    }
+
+    /// Returns true unless only the problems of another Service or Ingress are wanted.
+    pub(crate) fn wants_name(&self, name: &str) -> bool {
+        self.only_name.as_deref().is_none_or(|only| only == name)
+    }
+
+    /// Names the configurations whose webhooks were not checked, because they have no Service.
+    pub(crate) fn webhook_urls_note(&self) -> Option<String> {
+        if self.url_webhooks.is_empty() {
+            return None;
+        }
+        let names = Vec::from_iter(self.url_webhooks.iter().cloned());
+        Some(format!(
+            "the webhook URLs of {}",
+            Phrase::first_objects(&names)
+        ))
     }
 
     /// Returns the object's controller, and then that of each workload above it.
@@ -205,14 +243,15 @@ impl ProblemGroups {
                 && !shown.contains(&own.metadata.uid)
                 && let Some((reason, line)) = cronjob::problem(&own, self.now)
             {
-                let subject = format!("cronjob/{}", own.name_any());
-                let key = (own.namespace().unwrap_or_default(), subject.clone());
+                let subject = ObjectName::new("cronjob", &own.name_any());
+                let key = (own.namespace().unwrap_or_default(), subject.to_string());
                 let example = ProblemExample::CronJob(Box::new(own), line);
                 self.add(key, subject, Health::problem(reason), example);
             }
         }
     }
 
+    /// Adds a Pod that has a problem now, under the name of its topmost workload.
     pub(crate) fn add_pod(&mut self, pod: Pod) {
         let is_wanted =
             self.wants("pods") || self.wants("tasks") || self.wants_owner(&pod.metadata);
@@ -244,10 +283,19 @@ impl ProblemGroups {
                     .max(),
             ),
         };
-        let Some(cause) = workload::obstacle(&pod, self.now).filter(|_| is_current) else {
+        if !is_current {
+            return;
+        }
+
+        let Some(cause) = workload::obstacle(&pod, self.now) else {
             return;
         };
-        let subject = owner.map_or_else(|| format!("pod/{}", pod.name_any()), |(_, it)| it.label());
+        let subject = owner.map_or_else(
+            || ObjectName::new("pod", &pod.name_any()),
+            |(_, workload)| ObjectName::of_workload(workload),
+        );
+        // A missing image is one problem for all workloads. A crash is one for each program, and
+        // bare Pods are taken to run the same program if their names differ only in digits.
         let key = match (cause.is_shared, owner) {
             (true, _) => cause.key.clone(),
             (false, Some(_)) => format!("{} {subject}", cause.key),
@@ -271,7 +319,10 @@ impl ProblemGroups {
 
     /// Adds a Task, unless it is that of a Pod.
     pub(crate) fn add_task(&mut self, task: Task) {
-        let Some(status) = task.status.as_ref().filter(|_| task.spec.pod.is_none()) else {
+        if task.spec.pod.is_some() {
+            return;
+        }
+        let Some(status) = &task.status else {
             return;
         };
         let health = health::of_task(&task, self.now);
@@ -327,7 +378,7 @@ impl ProblemGroups {
             let health = workload_health(&one, self.now);
             self.add(
                 key,
-                one.label(),
+                ObjectName::of_workload(&one),
                 health,
                 ProblemExample::Workload(Box::new(one)),
             );
@@ -358,7 +409,7 @@ impl ProblemGroups {
     pub(crate) fn add(
         &mut self,
         key: (String, String),
-        subject: String,
+        subject: ObjectName,
         health: Health,
         example: ProblemExample,
     ) {
@@ -404,8 +455,8 @@ fn controller(object: &ObjectMeta) -> Option<&OwnerReference> {
     owners.find(|owner| owner.controller == Some(true))
 }
 
-fn without_digits(name: &str) -> String {
-    name.replace(|c: char| c.is_ascii_digit(), "")
+fn without_digits(name: &ObjectName) -> String {
+    name.to_string().replace(|c: char| c.is_ascii_digit(), "")
 }
 
 #[cfg(test)]

@@ -125,7 +125,7 @@ fn describe(kind: &DiscoveredKind, object: &Value, events: &[Event]) -> Vec<Stri
     {
         out.push("Why:".to_owned());
         out.extend(
-            explain::task(&task)
+            why::lines(&explain::task(&task))
                 .into_iter()
                 .map(|line| format!("  {line}")),
         );

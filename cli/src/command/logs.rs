@@ -266,7 +266,7 @@ async fn wait_until_started(
     if !waits {
         return Ok(());
     }
-    output::note(&explain::task(&task).join("\n  "));
+    output::note(&why::lines(&explain::task(&task)).join("\n  "));
     let one = TargetObject {
         kind: Kinds::built_in().resolve("task")?.clone(),
         namespace: cluster.namespace.clone(),

@@ -114,7 +114,9 @@ impl TaskArg {
                 let why = Box::pin(reader.object(&object, ambient::now())).await;
                 let why = why.unwrap_or_default();
                 let text = format!("{} has no Pod that has started and still exists", self.task);
-                return Err(CliError::new(text).with_code(code).hint(why.join("\n  ")));
+                return Err(CliError::new(text)
+                    .with_code(code)
+                    .hint(why::lines(&why).join("\n  ")));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

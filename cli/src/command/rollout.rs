@@ -189,7 +189,7 @@ impl RolloutSubject<'_> {
             Err(_elapsed) => CliError::new(format!("timed out waiting for {}", self.one.label()))
                 .with_code(CliExitCode::Timeout),
         };
-        let causes = self.diagnosis().causes(&self.view).await;
+        let causes = why::lines(&self.diagnosis().causes(&self.view).await);
         Err(if causes.is_empty() {
             failure
         } else {

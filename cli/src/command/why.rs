@@ -47,7 +47,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         } else {
             &kind.plural
         };
-        let namespace = namespace.filter(|_| kind.namespaced);
+        let namespace = if kind.namespaced { namespace } else { None };
         let list = fetch_problems(&cluster, namespace, Some(plural)).await?;
         return output::lines(&render_problems(&list, namespace));
     }
@@ -67,7 +67,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
                 ..SelectionArgs::of(words)
             };
             let targets = selection.objects(&connect).await?.targets.into_iter();
-            targets.map(|one| (one.kind, one.name)).collect()
+            targets.map(|target| (target.kind, target.name)).collect()
         }
     };
     for (kind, name) in targets {
@@ -171,7 +171,9 @@ async fn find_by_name(
     let mut found: Vec<(DiscoveredKind, TargetName)> = Vec::new();
     for (kind, response) in searched.iter().zip(join_all(requests).await) {
         match response {
-            Ok(_) if kind.plural == "tasks" && found.iter().any(|(it, _)| it.plural == "pods") => {}
+            Ok(_)
+                if kind.plural == "tasks"
+                    && found.iter().any(|(kind, _)| kind.plural == "pods") => {}
             Ok(_) => found.push(((*kind).clone(), name.to_owned())),
             Err(error) if matches!(error.code(), Some(403 | 404)) => {}
             Err(error) => return Err(cluster.to_cli_error(error)),
@@ -237,7 +239,7 @@ mod tests {
         let list = Box::pin(why::list_problems(client, None, None, later))
             .await
             .unwrap();
-        let found = Vec::from_iter(list.items.iter().map(|one| &one.why.summary));
+        let found = Vec::from_iter(list.items.iter().map(|problem| &problem.why.summary));
         assert_eq!(found, ["Pending: pvc/data", "Terminating: secret/held"]);
     }
 

@@ -117,7 +117,7 @@ pub(crate) fn start_workloads(
 pub(crate) async fn causes(cluster: &ClusterConnection, view: &WorkloadView) -> Vec<String> {
     let causes = Box::pin(Diagnosis::new(cluster.client(), view.namespace()).causes(view));
     let causes = tokio::time::timeout(CAUSES_TIMEOUT, causes).await;
-    causes.unwrap_or_default()
+    why::lines(&causes.unwrap_or_default())
 }
 
 async fn watch_tasks(mut watcher: ListWatcher<FailoverCollection>, sender: Sender<ProgressUpdate>) {

@@ -37,7 +37,7 @@ pub(super) async fn unserved(
         tokio::time::sleep_until(deadline).await;
         let namespace = own.metadata.namespace.as_deref().unwrap_or_default();
         let diagnosis = Diagnosis::new(cluster.client(), namespace).at(ambient::now());
-        let reasons = diagnosis.unserved_addresses(own).await.into_iter();
+        let reasons = why::lines(&diagnosis.unserved_addresses(own).await).into_iter();
         failures.extend(reasons.map(|reason| FailedWorkload {
             subject: format!("service/{}", own.name_any()),
             reason,
@@ -71,9 +71,9 @@ pub(super) async fn report(
         // A user who may not list EndpointSlices gets no line.
         while let Ok(ready) = diagnosis.ready_endpoints(own).await {
             if ready >= expected {
-                lines.push(service::headline(own, ready));
+                lines.push(service::headline(own, ready).text());
             } else if Instant::now() >= deadline {
-                lines.push(diagnosis.service(own).await.join("\n  "));
+                lines.push(why::lines(&diagnosis.service(own).await).join("\n  "));
             } else {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;

@@ -62,31 +62,17 @@ function problemList({ items, omitted, progressing, unchecked }, shownNamespace)
  * @param {import("../types/why.js").Problem} problem
  * @param {string} shownNamespace
  */
-function problemRow({ level, reason, namespace, why }, shownNamespace) {
+function problemRow({ level, reason, namespace, title, cause, why }, shownNamespace) {
   const line = h(
     "summary",
     null,
     healthBadge(`${level}:${reason}`),
-    h("strong", null, text(why.summary.replace(`${reason}: `, ""))),
+    h("strong", null, text(title ?? why.summary)),
     !shownNamespace && namespace && h("span", { class: "chip" }, text(namespace)),
-    h("span", { class: "muted" }, text(shortMessage(why))),
+    h("span", { class: "muted" }, text(cause ?? "")),
   );
   const details = h("details", null, line, h("div", { class: "why" }, explanation(why)));
   return h("li", { key: `${namespace} ${why.summary}` }, details);
-}
-
-/**
- * The error in the log, or else the first cause, without what the row already says.
- * @param {import("../types/why.js").Why} why
- */
-function shortMessage({ lines }) {
-  const all = lines.map((line) => line.trimStart());
-  const log = all.findLast((line) => line.startsWith("log: "));
-  // The explanation of a Service or an Ingress starts with its address.
-  const cause = all.find((line) => !/^(service|ingress)\/\S+ (is served )?at /.test(line));
-  return (log ?? cause ?? all[0] ?? "")
-    .replace(/^(\d+ Pods, e\.g\. )?pod\/\S+: (container \S+ is waiting: \w+, )?/, "")
-    .replace(/^last \w+ event: /, "");
 }
 
 /** @param {string} words */

@@ -7,7 +7,7 @@ import { objectLink } from "../router.js";
 import { errorState, loading } from "../widgets.js";
 
 /** @typedef {import("../types/why.js").Why} Why */
-/** @typedef {import("../types/why.js").WhyReference} WhyReference */
+/** @typedef {import("../types/why.js").Finding} Finding */
 
 /**
  * @param {{path: string, onLoad?: (why: Why) => void}} options `path` is the object's API path
@@ -35,39 +35,46 @@ export function whyPanel({ path, onLoad }, signal) {
 }
 
 /** @param {Why} why */
-export function explanation(why) {
-  const { references } = why;
-  // A summary that is only KIND/NAME would repeat the page's title.
-  const [summary = "", ...lines] = why.summary.includes(" ")
-    ? [why.summary, ...why.lines]
-    : why.lines;
-  const items = lines.map((line) => {
-    const content = line.trimStart();
-    const style = { "--depth": (line.length - content.length) / 2 };
-    if (content.startsWith("log: ")) return h("li", { class: "mono", style }, text(content));
-    return h("li", { style }, linked(content, references));
+export function explanation({ summary, lines, finding }) {
+  // During an upgrade, a server of release 0.4.0 may respond. It sends only text.
+  if (!finding) {
+    const items = lines.map((line) => h("li", null, text(line)));
+    return [h("p", { class: "why-summary" }, text(summary)), h("ul", null, items)];
+  }
+
+  const rows = withDepths(finding.children, 0);
+  // A summary that only names the object would repeat the page's title, so the next row replaces it.
+  const headline = finding.reason === "Exists" ? rows.shift()?.finding : finding;
+  const items = rows.map((row) => {
+    const style = { "--depth": row.depth };
+    const attributes = row.finding.reason === "Log" ? { class: "mono", style } : { style };
+    return h("li", attributes, sentence(row.finding));
   });
   return [
-    h("p", { class: "why-summary" }, linked(summary, references)),
+    h("p", { class: "why-summary" }, headline && sentence(headline)),
     items.length > 0 && h("ul", null, items),
   ];
 }
 
 /**
- * Turns the words that name an object into links, and text in backquotes into code.
- * @param {string} line
- * @param {WhyReference[]} references
+ * Lists each finding before its descendants, with its level of nesting.
+ * @param {Finding[]} findings
+ * @param {number} depth
+ * @returns {{finding: Finding, depth: number}[]}
  */
-function linked(line, references) {
-  const byText = new Map(references.map((reference) => [reference.text, reference]));
-  const names = [...byText.keys()].map((words) => words.replace(/[^\w ]/g, "\\$&"));
-  const name = `(?<![\\w./-])(?:${names.join("|") || "(?!)"})(?![\\w./-])`;
-  // The captured separators are the odd parts.
-  return line.split(new RegExp(`(\`[^\`]+\`|${name})`)).map((part, index) => {
-    if (index % 2 === 0) return part && text(part);
-    const to = byText.get(part);
-    if (!to) return h("code", null, text(part.slice(1, -1)));
-    const type = to.group ? `${to.resource}.${to.group}` : to.resource;
-    return h("a", { href: objectLink(type, to.namespace, to.name) }, text(part));
+function withDepths(findings, depth) {
+  return findings.flatMap((finding) => [
+    { finding, depth },
+    ...withDepths(finding.children, depth + 1),
+  ]);
+}
+
+/** @param {Finding} finding */
+function sentence({ parts }) {
+  return parts.map((part) => {
+    if (part.type === "Code") return h("code", null, text(part.text));
+    if (part.type !== "Link") return text(part.text);
+    const type = part.group ? `${part.resource}.${part.group}` : part.resource;
+    return h("a", { href: objectLink(type, part.namespace, part.name) }, text(part.text));
   });
 }

@@ -9,6 +9,30 @@
  * @property {string[]} lines The details. Two leading spaces mark each level of nesting.
  * @property {WhyReference[]} references The other objects that the summary and the lines name.
  * @property {string[]} [problemConditions] The types of its conditions that report a problem.
+ * @property {Finding} [finding] The summary and the lines as a tree. Release 0.4.0 does not send it.
+ * @property {{level: "Degraded" | "Failing", reason: string}[]} [problems] The object's own.
+ */
+
+/**
+ * One fact, and those that explain it.
+ * @typedef {object} Finding
+ * @property {{kind: string, name: string}} [subject] What it is about, if its sentence names that.
+ * @property {string} reason E.g. `Log` or `ContainerFailed`. Later releases may add others.
+ * @property {Evidence[]} evidence The values in its sentence.
+ * @property {SentencePart[]} parts Its sentence.
+ * @property {Finding[]} children
+ */
+
+/** @typedef {{type: "Text" | "Code", text: string} | ({type: "Link"} & WhyReference)} SentencePart */
+
+/**
+ * It has a name, and one of the other fields.
+ * @typedef {object} Evidence
+ * @property {string} name
+ * @property {{kind: string, name: string}} [object]
+ * @property {number} [number]
+ * @property {string} [time]
+ * @property {string} [text]
  */
 
 /**
@@ -28,6 +52,7 @@
  * @property {number} omitted The number of further problems.
  * @property {number} progressing Pods and Tasks that are starting or stopping.
  * @property {string[]} unchecked What was not examined, and why.
+ * @property {boolean} [isComplete] No check was skipped. Webhook URLs, which have none, do not count.
  */
 
 /**
@@ -37,6 +62,8 @@
  * @property {string} reason
  * @property {string} namespace Empty for agents.
  * @property {number} count
+ * @property {string} [title] The first few objects or their workloads.
+ * @property {string} [cause] The error in the log, or else the first cause.
  * @property {Why} why Its summary has the reason, and the objects or their workloads.
  */
 

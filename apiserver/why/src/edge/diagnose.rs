@@ -1,5 +1,5 @@
 //! Follows a workload, Service, Ingress or claim down to the root cause of its state. The functions in
-//! `explain` write the lines; this module reads the objects, and omits what the user may not read.
+//! `explain` make the findings; this module reads the objects, and omits what the user may not read.
 //!
 //! The number of requests grows with the number of causes, not with the number of Pods.
 
@@ -31,6 +31,7 @@ use serde_json::Value;
 use super::read::{self, ReadResult, error_text};
 use crate::explain::webhook::ADMISSION_VERSION;
 use crate::explain::{self, autoscaler, cronjob, log, pod, workload};
+use crate::finding::{Finding, ObjectName, finding};
 use crate::outline::ObjectOutline;
 use crate::url::{path_segment, with_query};
 use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView, is_controlled_by};
@@ -90,13 +91,15 @@ impl<'a> Diagnosis<'a> {
     }
 
     /// Explains an object, starting with a one-line summary. Returns `None` for other kinds.
-    pub async fn object(mut self, object: &Value, now: Timestamp) -> Option<Vec<String>> {
+    pub async fn object(mut self, object: &Value, now: Timestamp) -> Option<Vec<Finding>> {
         self.now = now;
         if let Some(workload) = WorkloadView::read(object) {
             let mut lines = self.workload(&workload).await;
             if workload.kind == PodOwnerKind::Job {
                 lines.extend(Box::pin(self.stopped_runs(&workload)).await);
             }
+            // The rollout is done, and the user still asks. Look for what no status shows: Services
+            // that cannot reach the Pods, and errors in their logs.
             if workload.phase() == WorkloadPhase::Done {
                 lines.extend(Box::pin(self.unreachable_services(&workload)).await);
                 if workload.kind != PodOwnerKind::Job && !workload.health(now).is_problem() {
@@ -108,7 +111,7 @@ impl<'a> Diagnosis<'a> {
         let outline = ObjectOutline::read(object);
         Some(match outline.type_() {
             (ADMISSION_VERSION, kind) if kind.ends_with("WebhookConfiguration") => {
-                let label = format!("{}/{}", kind.to_lowercase(), outline.metadata.name);
+                let label = ObjectName::new(&kind.to_lowercase(), &outline.metadata.name);
                 Box::pin(self.webhooks(&label, &decode(object)?)).await
             }
             ("batch/v1", "CronJob") => self.cronjob(&decode(object)?).await,
@@ -124,17 +127,22 @@ impl<'a> Diagnosis<'a> {
         })
     }
 
-    pub(super) async fn workload(self, workload: &WorkloadView) -> Vec<String> {
-        let mut lines = vec![format!("{} {}", workload.label(), workload.state())];
+    pub(super) async fn workload(self, workload: &WorkloadView) -> Vec<Finding> {
+        let mut lines = vec![finding!(
+            WorkloadState,
+            "{subject} {state}",
+            subject = ObjectName::of_workload(workload),
+            state = workload.state()
+        )];
         if workload.phase() == WorkloadPhase::Done {
-            lines[0] += &explain::health_suffix(&workload.health(self.now));
+            lines[0].append(explain::health_suffix(&workload.health(self.now)));
         }
         lines.extend(self.causes(workload).await);
         lines
     }
 
     /// Returns what keeps a workload from reaching its spec.
-    pub async fn causes(self, workload: &WorkloadView) -> Vec<String> {
+    pub async fn causes(self, workload: &WorkloadView) -> Vec<Finding> {
         if workload.phase() == WorkloadPhase::Done && !workload.health(self.now).is_problem() {
             return workload::controller_notes(workload, Vec::new());
         }
@@ -145,7 +153,11 @@ impl<'a> Diagnosis<'a> {
                 lines.extend(self.pod_causes(&pods).await);
                 lines.extend(workload::blocked_update(workload, &pods));
             }
-            Err(error) => lines.push(format!("cannot list its Pods: {}", error_text(&error))),
+            Err(error) => lines.push(finding!(
+                Unreadable,
+                "cannot list its Pods: {error}",
+                error = error_text(&error)
+            )),
         }
         if workload.spec.volume_claim_templates.is_some() {
             lines.extend(Box::pin(self.terminating_claims(workload)).await);
@@ -168,7 +180,7 @@ impl<'a> Diagnosis<'a> {
         Ok(pods)
     }
 
-    pub(super) async fn cronjob(self, own: &CronJob) -> Vec<String> {
+    pub(super) async fn cronjob(self, own: &CronJob) -> Vec<Finding> {
         let mut lines = cronjob::describe(own, self.now);
         let warnings = self.warnings(&own.metadata).await;
         lines.extend(pod::latest_warnings(warnings, |_| true));
@@ -181,7 +193,7 @@ impl<'a> Diagnosis<'a> {
         lines
     }
 
-    async fn autoscaler(self, own: &HorizontalPodAutoscaler) -> Vec<String> {
+    async fn autoscaler(self, own: &HorizontalPodAutoscaler) -> Vec<Finding> {
         let to = &own.spec.scale_target_ref;
         let Some(kind) = decode::<PodOwnerKind>(&to.kind.as_str().into()) else {
             return autoscaler::describe(own, None);
@@ -193,7 +205,11 @@ impl<'a> Diagnosis<'a> {
         let target = found.ok().flatten().as_ref().and_then(WorkloadView::read);
         let mut lines = autoscaler::describe(own, target.as_ref());
         if is_missing {
-            lines.push(format!("{}/{} does not exist", kind.singular(), to.name));
+            lines.push(finding!(
+                ObjectMissing,
+                "{subject} does not exist",
+                subject = ObjectName::new(&kind.singular(), &to.name)
+            ));
         }
         if let Some(target) = target.filter(|target| target.phase() != WorkloadPhase::Done) {
             lines.extend(nested(self.workload(&target).await));
@@ -287,10 +303,7 @@ fn decode<K: DeserializeOwned>(object: &Value) -> Option<K> {
     codec::from_value(object).ok()
 }
 
-/// Indents all lines but the first.
-fn nested(mut lines: Vec<String>) -> Vec<String> {
-    for line in lines.iter_mut().skip(1) {
-        line.insert_str(0, "  ");
-    }
-    lines
+/// Makes the other findings children of the first, so that a whole explanation can be part of another.
+fn nested(findings: Vec<Finding>) -> Vec<Finding> {
+    Vec::from_iter(Finding::tree(findings))
 }

@@ -23,8 +23,9 @@ use super::read::{self, ReadResult};
 use super::related::RelatedObjects;
 use super::restore;
 use crate::explain::{self, deletion, reservation, workload};
+use crate::finding::{Finding, ObjectName, Reason, finding, phrase};
 use crate::outline::ObjectOutline;
-use crate::response::{Why, WhyReference};
+use crate::response::{LinkTargets, Why, WhyReference};
 
 /// Explains the object at an API path. `singular` is its kind's name on a command line, by default
 /// the kind in lower case.
@@ -38,8 +39,34 @@ pub async fn explain_object(
     singular: Option<&str>,
     now: Timestamp,
 ) -> ReadResult<Why> {
-    let requested: Value = read::get(client, path).await?;
-    let own = ObjectOutline::read(&requested);
+    let object: Value = read::get(client, path).await?;
+    let diagnosed = Box::pin(diagnose_object(client, &object, singular, now)).await?;
+
+    let mut why = Why::new(diagnosed.findings, diagnosed.links);
+    why.problem_conditions = diagnosed.problem_conditions;
+    why.problems = Box::pin(super::checks::problems_of(client, &diagnosed.judged, now)).await;
+    Ok(why)
+}
+
+/// What is known about one object, before it is rendered.
+pub(super) struct DiagnosedObject {
+    /// The first is the summary.
+    pub(super) findings: Vec<Finding>,
+    links: LinkTargets,
+    problem_conditions: Vec<String>,
+    /// The object that the list of problems judges: the requested one, or the Agent of a Node.
+    judged: Value,
+}
+
+/// Collects the findings about an object: those of its kind, then those of related objects, and
+/// last what blocks its deletion.
+pub(super) async fn diagnose_object(
+    client: &Client,
+    requested: &Value,
+    singular: Option<&str>,
+    now: Timestamp,
+) -> ReadResult<DiagnosedObject> {
+    let own = ObjectOutline::read(requested);
     let name = &own.metadata.name;
     let namespace = own.metadata.namespace.as_str();
     // A Pod is explained by its Task, and a Node by its Agent.
@@ -50,13 +77,14 @@ pub async fn explain_object(
     };
     let (object, singular) = match paired {
         Some(path) => (&read::get(client, &path).await?, None),
-        None => (&requested, singular),
+        None => (requested, singular),
     };
     let outline = &ObjectOutline::read(object);
     let missing = Mutex::default();
     let diagnosis = Diagnosis::new(client, namespace)
         .at(now)
         .recording_missing(&missing);
+
     let mut lines = match outline.type_() {
         (API_VERSION, "Task") => explain_task(client, diagnosis, object).await?,
         (API_VERSION, "TaskGroup") => Box::pin(diagnosis.group(&decode(object)?)).await?,
@@ -76,7 +104,7 @@ pub async fn explain_object(
                     owned = Box::pin(diagnosis.owned(&decode(&object["metadata"])?)).await;
                 }
                 let singular = singular.map_or_else(|| kind.to_lowercase(), str::to_owned);
-                explain_conditions(&format!("{singular}/{name}"), outline, owned)
+                explain_conditions(&ObjectName::new(&singular, name), outline, owned)
             }
         },
     };
@@ -92,7 +120,7 @@ pub async fn explain_object(
         (API_VERSION, "Agent") => related.explain_agent(&decode(object)?).await,
         _ => Vec::new(),
     });
-    lines.extend(Box::pin(explain_pod(diagnosis, &requested, now)).await?);
+    lines.extend(Box::pin(explain_pod(diagnosis, requested, now)).await?);
     lines.extend(Box::pin(explain_hold(client, outline)).await);
     lines.extend(explain_deletion(client, object).await?);
     let named = named_in_fields(object, outline)?;
@@ -103,13 +131,17 @@ pub async fn explain_object(
     // A PersistentVolume has no namespace, and names the objects in that of its claim.
     let namespace = match namespace {
         "" => &outline.spec.claim_ref.namespace,
-        own => own,
+        namespace => namespace,
     };
     let references = [related.references, named].concat();
     let missing = missing.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut why = Why::new(lines, namespace, references, &missing);
-    why.problem_conditions = problem_conditions(outline, now);
-    Ok(why)
+    let is_node = own.type_() == ("v1", "Node");
+    Ok(DiagnosedObject {
+        findings: lines,
+        links: LinkTargets::new(namespace, references, missing.clone()),
+        problem_conditions: problem_conditions(outline, now),
+        judged: if is_node { object } else { requested }.clone(),
+    })
 }
 
 fn problem_conditions(object: &ObjectOutline, now: Timestamp) -> Vec<String> {
@@ -193,13 +225,17 @@ async fn explain_task(
     client: &Client,
     diagnosis: Diagnosis<'_>,
     object: &Value,
-) -> ReadResult<Vec<String>> {
+) -> ReadResult<Vec<Finding>> {
     let task = decode::<Task>(object)?;
     let mut lines = Box::pin(diagnosis.task(&task)).await;
     let state = explain::state(&task);
     let is_affected = state.is_active() || state == TaskState::Unreachable;
+    if !is_affected {
+        return Ok(lines);
+    }
+
     let agent = task.status.and_then(|it| it.agent).or(task.spec.agent);
-    let Some(name) = agent.filter(|_| is_affected) else {
+    let Some(name) = agent else {
         return Ok(lines);
     };
     let path = read::stoa_object(None, "agents", &name);
@@ -213,20 +249,28 @@ async fn explain_task(
 }
 
 /// Says why an unreachable task has not been replaced, or else what is wrong with its agent's network.
-fn agent_notes(agent: &str, conditions: &[Condition], state: TaskState) -> Vec<String> {
+fn agent_notes(agent: &str, conditions: &[Condition], state: TaskState) -> Vec<Finding> {
     if state == TaskState::Unreachable {
         let replaced = conditions.iter().find(|one| one.kind == TASKS_REPLACED);
         // The task's own message has the other reasons.
         let replaced = replaced.filter(|one| one.reason.as_deref() == Some("OthersFirst"));
-        return Vec::from_iter(replaced.and_then(|one| one.message.clone()));
+        let message = replaced.and_then(|condition| condition.message.as_deref());
+        return Vec::from_iter(message.map(|message| Finding::quote(Reason::Condition, message)));
     }
     health::conditions::agent_problems(conditions)
         .filter(|one| one.kind.starts_with("Network"))
-        .map(|one| format!("agent/{agent} has {}", workload::condition_line(one)))
+        .map(|one| {
+            finding!(
+                Condition,
+                "{subject} has {condition}",
+                subject = ObjectName::new("agent", agent),
+                condition = workload::condition_line(one)
+            )
+        })
         .collect()
 }
 
-async fn explain_recovery(client: &Client) -> Vec<String> {
+async fn explain_recovery(client: &Client) -> Vec<Finding> {
     let status = restore::recovery_status(client).await;
     match restore::describe_held(client, &status).await {
         lines if lines.is_empty() => explain::recovery::describe_last_hold(&status),
@@ -236,7 +280,7 @@ async fn explain_recovery(client: &Client) -> Vec<String> {
 
 /// Explains a hold that stops the deadlines of this kind. A task has it in its own status, which
 /// users can read without access to the RecoveryState.
-async fn explain_hold(client: &Client, outline: &ObjectOutline) -> Vec<String> {
+async fn explain_hold(client: &Client, outline: &ObjectOutline) -> Vec<Finding> {
     let has_deadlines = matches!(
         outline.type_(),
         (API_VERSION, "AgentGroup" | "Framework") | ("apps/v1" | "batch/v1", _)
@@ -252,7 +296,7 @@ async fn explain_pod(
     diagnosis: Diagnosis<'_>,
     object: &Value,
     now: Timestamp,
-) -> ReadResult<Vec<String>> {
+) -> ReadResult<Vec<Finding>> {
     let pod: Option<Pod> = match ObjectOutline::read(object).type_() {
         ("v1", "Pod") => Some(decode(object)?),
         (API_VERSION, "Task") => diagnosis.pod_of(&decode(object)?).await,
@@ -269,7 +313,7 @@ async fn explain_pod(
 }
 
 /// Explains what blocks a deletion, including an unreachable agent that has to stop the task.
-async fn explain_deletion(client: &Client, object: &Value) -> ReadResult<Vec<String>> {
+async fn explain_deletion(client: &Client, object: &Value) -> ReadResult<Vec<Finding>> {
     let mut lines = deletion::blockers(object);
     let outline = ObjectOutline::read(object);
     let Some(name) = deletion::blocking_agent(&outline) else {
@@ -277,25 +321,40 @@ async fn explain_deletion(client: &Client, object: &Value) -> ReadResult<Vec<Str
     };
     let path = read::stoa_object(None, "agents", name);
     let Some(agent) = read::find::<Agent>(client, &path).await? else {
-        lines.push(format!("agent {name} no longer exists"));
+        lines.push(finding!(
+            ObjectMissing,
+            "agent {name} no longer exists",
+            name
+        ));
         return Ok(lines);
     };
     let status = agent.status.unwrap_or_default();
     if status.phase != AgentPhase::Ready {
-        let since = status.since.map(|time| format!(" since {}", time.0));
+        let since = status
+            .since
+            .map(|time| phrase!(" since {time}", time = time.0));
         let since = since.unwrap_or_default();
-        lines.push(format!(
-            "agent {name} has been unreachable{since}; the task may still be running there"
+        lines.push(finding!(
+            AgentUnreachable,
+            "agent {name} has been unreachable{since}; the task may still be running there",
+            name,
+            since
         ));
     }
     Ok(lines)
 }
 
 /// Explains any other kind by its conditions, and the lines about what it owns.
-fn explain_conditions(label: &str, outline: &ObjectOutline, owned: Vec<String>) -> Vec<String> {
-    let phase = outline.status.phase.as_ref();
-    let phase = phase.map(|it| format!(" is {it}")).unwrap_or_default();
-    let mut lines = vec![format!("{label}{phase}")];
+fn explain_conditions(
+    subject: &ObjectName,
+    outline: &ObjectOutline,
+    owned: Vec<Finding>,
+) -> Vec<Finding> {
+    let summary = match &outline.status.phase {
+        Some(phase) => finding!(State, "{subject} is {phase}", subject, phase),
+        None => finding!(Exists, "{subject}", subject),
+    };
+    let mut lines = vec![summary];
     // Each condition of a namespace is an obstacle to its deletion, and False if that is absent.
     let is_namespace = outline.type_() == ("v1", "Namespace");
     let conditions = outline.status.conditions.iter();
@@ -308,7 +367,10 @@ fn explain_conditions(label: &str, outline: &ObjectOutline, owned: Vec<String>) 
     );
     let is_deleting = outline.metadata.deletion_timestamp.is_some();
     if lines.len() == 1 && !has_context && !is_deleting {
-        lines.push("no further status; see `stoa describe` for details".to_owned());
+        lines.push(finding!(
+            NoStatus,
+            "no further status; see `stoa describe` for details"
+        ));
     }
     lines
 }
@@ -333,8 +395,8 @@ mod tests {
             "{apiVersion: v1, kind: Namespace, status: {conditions: [{type: A, status: 'False'}, {type: B, status: 'True'}]}}",
         ));
         assert_eq!(
-            explain_conditions("x", &outline, Vec::new()),
-            ["x", "B=True"]
+            explain_conditions(&ObjectName::new("namespace", "x"), &outline, Vec::new()),
+            ["namespace/x", "B=True"]
         );
     }
 }

@@ -1,35 +1,31 @@
 //! Reads everything that can have a problem, and explains one object for each cause.
 //!
-//! Its requests are limited by [`PROBLEMS_MAX`], and by the constants of `all_kinds.rs` and `network.rs`.
-
-mod all_kinds;
-mod network;
-mod overload;
-mod servers;
+//! Its requests are limited by [`PROBLEMS_MAX`], and by the constants in `checks/`.
 
 use std::collections::BTreeSet;
 
 use client::{ApiRequestError, FailureStatus};
 use futures::{StreamExt, stream};
-use health::Health;
+
 use jiff::Timestamp;
 use kube::Client;
 use manifests::kinds::API_VERSION;
 
-use self::all_kinds::{add_all_kinds, discover};
-use self::network::add_network;
-use self::overload::add_overload;
-use self::servers::add_servers;
+use super::checks::add_recovery;
+use super::checks::all_kinds::{add_all_kinds, discover};
+use super::checks::network::add_network;
+use super::checks::overload::add_overload;
+use super::checks::servers::add_servers;
 use super::diagnose::Diagnosis;
 use super::lister::ScopedLister;
-use super::object::explain_object;
-use super::read::{ReadResult, error_text};
-use super::restore;
-use crate::explain::first_names;
+use super::object::diagnose_object;
+use super::read::{self, ReadResult, error_text};
+
 use crate::explain::workload::PodsWithCause;
+use crate::finding::{Finding, Phrase, Reason, finding};
 use crate::problems::kinds::ScannedKind;
 use crate::problems::{Problem, ProblemExample, ProblemGroup, ProblemGroups, ProblemList};
-use crate::response::Why;
+use crate::response::{LinkTargets, Why};
 use crate::workload::PodOwnerKind;
 
 /// The problems that are explained. The others are counted.
@@ -61,6 +57,7 @@ pub async fn list_problems(
     if wants_network || kinds.iter().any(ScannedKind::is_work) {
         groups = Box::pin(read_work(&mut lister, resource, now)).await?;
     }
+    // The user may list neither Tasks nor Pods here. An empty list would look healthy, so fail.
     if namespace.is_some()
         && lister.forbidden.contains_key("tasks")
         && let Some(error) = lister.forbidden.remove("pods")
@@ -72,6 +69,7 @@ pub async fn list_problems(
         groups.unchecked.extend(skipped);
     }
     Box::pin(add_all_kinds(&mut lister, &kinds, &mut groups)).await;
+    // Likewise if the one kind that is wanted has no namespaces, and is forbidden.
     if !kinds.iter().any(ScannedKind::is_namespaced)
         && let Some((_, error)) = lister.forbidden.pop_first()
     {
@@ -86,6 +84,10 @@ pub async fn list_problems(
     }
     let mut unchecked = std::mem::take(&mut groups.unchecked);
     unchecked.extend(lister.forbidden_note());
+    // Webhook URLs are never checked, so they do not make a list incomplete.
+    let is_complete = unchecked.is_empty();
+    unchecked.extend(groups.webhook_urls_note());
+
     let progressing = groups.progressing;
     let mut shown = groups.into_sorted();
     let omitted = shown.split_off(shown.len().min(PROBLEMS_MAX)).len();
@@ -99,6 +101,7 @@ pub async fn list_problems(
         omitted,
         progressing,
         unchecked,
+        is_complete: Some(is_complete),
     })
 }
 
@@ -152,43 +155,7 @@ fn unknown_kind(plural: &str) -> ApiRequestError {
     })
 }
 
-/// Adds what is held after an outage or a restore.
-async fn add_recovery(client: &Client, groups: &mut ProblemGroups) {
-    let status = restore::recovery_status(client).await;
-    let held = Box::pin(restore::describe_held(client, &status)).await;
-    if !held.is_empty() {
-        add_explained(
-            groups,
-            "recoverystate/cluster".to_owned(),
-            "Recovering",
-            held,
-        );
-    }
-}
-
-/// Adds a problem of something that is in no namespace.
-fn add_explained(groups: &mut ProblemGroups, subject: String, reason: &str, lines: Vec<String>) {
-    let key = (String::new(), format!("{reason} {subject}"));
-    groups.add(
-        key,
-        subject,
-        Health::problem(reason),
-        ProblemExample::Lines(lines),
-    );
-}
-
-/// Returns a report about the servers, or records that they were not checked.
-fn server_report<K: Default>(groups: &mut ProblemGroups, report: ReadResult<K>) -> K {
-    report.unwrap_or_else(|error| {
-        let reason = match error.code() {
-            Some(403) => "no permission".to_owned(),
-            _ => error_text(&error),
-        };
-        groups.unchecked.insert(format!("the servers: {reason}"));
-        K::default()
-    })
-}
-
+/// Explains a group by its example, with the functions that explain a single object.
 async fn explain(client: &Client, group: ProblemGroup, now: Timestamp) -> Problem {
     let ProblemGroup {
         health,
@@ -214,30 +181,32 @@ async fn explain(client: &Client, group: ProblemGroup, now: Timestamp) -> Proble
         ProblemExample::CronJob(own, line) => {
             [vec![line], Box::pin(diagnosis.cronjob(&own)).await].concat()
         }
-        ProblemExample::Object(path) => {
-            match Box::pin(explain_object(client, &path, None, now)).await {
-                Ok(why) => [vec![why.summary], why.lines].concat(),
-                Err(error) => vec![error_text(&error)],
-            }
-        }
-        ProblemExample::Lines(lines) => lines,
+        ProblemExample::Object(path) => Box::pin(findings_at(client, &path, now))
+            .await
+            .unwrap_or_else(|error| vec![Finding::quote(Reason::Unreadable, &error_text(&error))]),
+        ProblemExample::Findings(lines) => lines,
     };
-    let summary = format!(
-        "{}: {}",
-        health.reason,
-        first_names(&Vec::from_iter(subjects))
-    );
-    let why = Why::new(
-        [vec![summary], details].concat(),
-        &namespace,
-        Vec::new(),
-        &BTreeSet::new(),
-    );
+    let subjects = Phrase::first_objects(&Vec::from_iter(subjects));
+    let summary = finding!(
+        Problem,
+        "{reason}: {subjects}",
+        reason = health.reason,
+        subjects
+    )
+    .with_children(details);
+    let links = LinkTargets::new(&namespace, Vec::new(), BTreeSet::new());
     Problem {
         level: health.level,
         reason: health.reason,
         namespace,
         count,
-        why,
+        title: subjects.to_string(),
+        cause: summary.short_cause(),
+        why: Why::new(vec![summary], links),
     }
+}
+
+async fn findings_at(client: &Client, path: &str, now: Timestamp) -> ReadResult<Vec<Finding>> {
+    let object = read::get(client, path).await?;
+    Ok(diagnose_object(client, &object, None, now).await?.findings)
 }

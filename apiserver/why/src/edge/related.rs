@@ -12,6 +12,7 @@ use super::diagnose::Diagnosis;
 use super::read::{self, ReadResult};
 use crate::explain::queue::{self, ExplainedQueueOrder, Price};
 use crate::explain::{agent, framework, pool};
+use crate::finding::{Finding, ObjectName, finding, phrase};
 use crate::response::WhyReference;
 use crate::url::with_query;
 
@@ -49,7 +50,7 @@ impl<'a> RelatedObjects<'a> {
     }
 
     /// Explains a pending task's queue position, and the usage and quota of its pools.
-    pub(super) async fn explain_task(&mut self, task: &Task) -> Vec<String> {
+    pub(super) async fn explain_task(&mut self, task: &Task) -> Vec<Finding> {
         let status = task.status.as_ref();
         if status.is_some_and(|status| status.state != TaskState::Pending)
             || !UnmetDependency::of_task(task).is_empty()
@@ -93,11 +94,16 @@ impl<'a> RelatedObjects<'a> {
         framework: &Framework,
         primary_pool: &ResourcePool,
         total: &Resources,
-    ) -> Option<String> {
+    ) -> Option<Finding> {
         let name = &task.spec.framework;
         let count = framework.status.as_ref().map_or(0, |status| status.waiting);
         if count > TASKS_MAX {
-            return Some(format!("one of {count} in the queue of framework {name}"));
+            return Some(finding!(
+                QueuePosition,
+                "one of {count} in the queue of {framework}",
+                count,
+                framework = ObjectName::framework(name)
+            ));
         }
         let fields = format!("spec.framework={name},status.state=Pending");
         let waiting = self.list("tasks", Some(self.namespace), &fields);
@@ -114,7 +120,7 @@ impl<'a> RelatedObjects<'a> {
         task: &Task,
         framework: &Framework,
         total: &Resources,
-    ) -> Vec<String> {
+    ) -> Vec<Finding> {
         // A tenant may get its pool but not list the agents, without which the price is unknown.
         if total.is_zero() {
             return Vec::new();
@@ -135,7 +141,7 @@ impl<'a> RelatedObjects<'a> {
     }
 
     /// Explains a pool's share and quota, its ancestors, and which pools are scheduled before it.
-    pub(super) async fn explain_pool(&mut self, resource_pool: &ResourcePool) -> Vec<String> {
+    pub(super) async fn explain_pool(&mut self, resource_pool: &ResourcePool) -> Vec<Finding> {
         let mut lines = vec![pool::usage_line(resource_pool)];
         for name in pool::with_ancestors(pool::name(resource_pool)).skip(1) {
             let above = self.pool(name).await;
@@ -144,8 +150,11 @@ impl<'a> RelatedObjects<'a> {
         if let Some(status) = resource_pool.status.as_ref() {
             let running = status.running;
             let waiting = status.waiting;
-            lines.push(format!(
-                "{running} of its tasks are placed, {waiting} pending"
+            lines.push(finding!(
+                Usage,
+                "{running} of its tasks are placed, {waiting} pending",
+                running,
+                waiting
             ));
         }
         lines.extend(pool::rule_lines(resource_pool));
@@ -159,17 +168,18 @@ impl<'a> RelatedObjects<'a> {
     }
 
     /// Explains a framework's tasks, its share, and the usage and quota of its pools.
-    pub(super) async fn explain_framework(&mut self, framework: &Framework) -> Vec<String> {
+    pub(super) async fn explain_framework(&mut self, framework: &Framework) -> Vec<Finding> {
         let mut lines = Vec::new();
         if let Some(status) = framework.status.as_ref() {
             let since = status.waiting_since.as_ref();
-            let since = since.map(|since| format!(", the oldest since {}", since.0));
-            lines.push(format!(
-                "{} of its tasks are placed and use {}; {} pending{}",
-                status.running,
-                pool::format_resources(&status.used),
-                status.waiting,
-                since.unwrap_or_default()
+            let since = since.map(|since| phrase!(", the oldest since {since}", since = since.0));
+            lines.push(finding!(
+                Usage,
+                "{running} of its tasks are placed and use {used}; {waiting} pending{since}",
+                running = status.running,
+                used = pool::format_resources(&status.used),
+                waiting = status.waiting,
+                since
             ));
         }
         let mut pools = self.pool_chain(framework).await;
@@ -194,16 +204,16 @@ impl<'a> RelatedObjects<'a> {
     }
 
     /// Explains an agent's tasks and reservations, and why it accepts no new tasks.
-    pub(super) async fn explain_agent(&mut self, agent: &Agent) -> Vec<String> {
+    pub(super) async fn explain_agent(&mut self, agent: &Agent) -> Vec<Finding> {
         let name = agent.metadata.name.as_deref().unwrap_or_default();
         let fields = format!("spec.agent={name}");
         let tasks = self.list::<Task>("tasks", None, &fields).await;
         let reservations = self.list::<Reservation>("reservations", None, "").await;
         let (Ok(mut tasks), Ok(reservations)) = (tasks, reservations) else {
-            return vec![
+            return vec![finding!(
+                Unreadable,
                 "cannot show its tasks and reservations: listing them across all namespaces failed"
-                    .to_owned(),
-            ];
+            )];
         };
         tasks.retain(|task| {
             let status = task.status.as_ref();

@@ -11,6 +11,7 @@ use manifests::storage::VOLUME_NAMESPACE;
 
 use super::read::{self, ReadResult};
 use crate::explain::recovery::{describe_differences, describe_waits};
+use crate::finding::Finding;
 use crate::restore::RestoreDifference;
 use crate::url::with_query;
 
@@ -39,12 +40,17 @@ pub async fn restore_differences(
     }
     for volume in &volumes {
         let is_provisioned = volume.namespace().as_deref() == Some(VOLUME_NAMESPACE);
-        let own = described.get(&volume.name_any()).filter(|_| is_provisioned);
+        let own = if is_provisioned {
+            described.get(&volume.name_any())
+        } else {
+            None
+        };
         found.push(RestoreDifference::of_volume(volume, own));
     }
     let add = |agent: Agent| {
-        let is_deleted = agent.metadata.deletion_timestamp.is_some();
-        found.extend(RestoreDifference::of_agent(&agent, recovery).filter(|_| !is_deleted));
+        if agent.metadata.deletion_timestamp.is_none() {
+            found.extend(RestoreDifference::of_agent(&agent, recovery));
+        }
     };
     read::for_each(client, &read::stoa_collection(None, "agents"), add).await?;
     Ok(found)
@@ -58,7 +64,7 @@ pub(super) async fn recovery_status(client: &Client) -> RecoveryStatus {
 }
 
 /// Returns the lines about everything that is held.
-pub(super) async fn describe_held(client: &Client, status: &RecoveryStatus) -> Vec<String> {
+pub(super) async fn describe_held(client: &Client, status: &RecoveryStatus) -> Vec<Finding> {
     let differences = restore_differences(client, status)
         .await
         .unwrap_or_default();

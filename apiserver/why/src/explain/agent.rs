@@ -7,12 +7,17 @@ use manifests::kinds::{Agent, AgentPhase, AgentStatus, Reservation, Task};
 use manifests::resources::{CPUS, Milli, REVOCABLE_CPUS, Resources};
 
 use super::pool::format_resources;
+use crate::finding::{Finding, ObjectName, Phrase, finding, phrase};
 
 /// Maximum number of frameworks that are listed individually.
 const FRAMEWORKS_MAX: usize = 10;
 
 /// Explains an agent, given its active tasks and all reservations.
-pub(crate) fn describe(agent: &Agent, tasks: &[Task], reservations: &[Reservation]) -> Vec<String> {
+pub(crate) fn describe(
+    agent: &Agent,
+    tasks: &[Task],
+    reservations: &[Reservation],
+) -> Vec<Finding> {
     let name = agent.metadata.name.as_deref().unwrap_or_default();
     let none = AgentStatus::default();
     let status = agent.status.as_ref().unwrap_or(&none);
@@ -20,10 +25,11 @@ pub(crate) fn describe(agent: &Agent, tasks: &[Task], reservations: &[Reservatio
     lines.extend(super::agent_group::describe_host(agent));
     lines.extend(tasks_by_framework(tasks));
     let configured = agent.spec.reserved.iter().map(|held| {
-        format!(
-            "reserved for pool {} by the agent's configuration: {}",
-            held.pool,
-            format_resources(&held.resources)
+        finding!(
+            Reserved,
+            "reserved for {pool} by the agent's configuration: {resources}",
+            pool = ObjectName::pool(&held.pool),
+            resources = format_resources(&held.resources)
         )
     });
     lines.extend(configured);
@@ -35,11 +41,17 @@ pub(crate) fn describe(agent: &Agent, tasks: &[Task], reservations: &[Reservatio
     let used = allocated(tasks);
     let all = status.allocatable.exact().unwrap_or_default();
     let free = in_whole_mebibytes(all.saturating_sub(&used));
-    lines.push(format!("not used by any task: {free}"));
+    lines.push(finding!(Usage, "not used by any task: {free}", free));
     let idle = status.revocable.exact().unwrap_or_default().get(CPUS);
     let taken = used.get(REVOCABLE_CPUS);
     if !idle.is_zero() || !taken.is_zero() {
-        lines.push(format!("requested and idle: cpus {idle}; revocable tasks have cpus {taken} of that, at idle priority"));
+        lines.push(finding!(
+            Usage,
+            "requested and idle: cpus {idle}; revocable tasks have cpus {taken} of that, at idle \
+             priority",
+            idle,
+            taken
+        ));
     }
     lines
 }
@@ -57,36 +69,56 @@ fn in_whole_mebibytes(mut resources: Resources) -> Resources {
 }
 
 /// Returns the reasons why no new tasks are placed on the agent.
-fn unschedulable_reasons(agent: &Agent, status: &AgentStatus) -> Vec<String> {
+fn unschedulable_reasons(agent: &Agent, status: &AgentStatus) -> Vec<Finding> {
     let mut lines = Vec::new();
     if status.phase != AgentPhase::Ready {
-        lines.push(format!("accepts no new tasks: it is {:?}", status.phase));
+        lines.push(finding!(
+            AgentUnschedulable,
+            "accepts no new tasks: it is {phase}",
+            phase = format!("{:?}", status.phase)
+        ));
     }
     if agent.spec.drain.is_some() {
-        lines.push(
-            "accepts no new tasks: it is being drained; `stoa uncordon` cancels that".to_owned(),
-        );
+        lines.push(finding!(
+            AgentUnschedulable,
+            "accepts no new tasks: it is being drained; `stoa uncordon` cancels that"
+        ));
     } else if agent.spec.unschedulable {
-        lines.push("accepts no new tasks: it is cordoned; `stoa uncordon` reverts that".to_owned());
+        lines.push(finding!(
+            AgentUnschedulable,
+            "accepts no new tasks: it is cordoned; `stoa uncordon` reverts that"
+        ));
     }
     let mut conditions = status.conditions.iter();
     if conditions.any(|one| one.kind == DISK_PRESSURE && one.status == "True") {
-        lines.push("accepts no new tasks: its disk is nearly full".to_owned());
+        lines.push(finding!(
+            AgentUnschedulable,
+            "accepts no new tasks: its disk is nearly full"
+        ));
     }
     for condition in status.conditions.iter().filter(|one| one.status == "True") {
         let line = match condition.kind.as_str() {
-            "MemoryPressure" => "accepts no new tasks without requests: it is short of memory",
-            "PIDPressure" => "accepts no new tasks: it is short of process ids",
+            "MemoryPressure" => finding!(
+                AgentUnschedulable,
+                "accepts no new tasks without requests: it is short of memory"
+            ),
+            "PIDPressure" => finding!(
+                AgentUnschedulable,
+                "accepts no new tasks: it is short of process ids"
+            ),
             _ => continue,
         };
-        lines.push(line.to_owned());
+        lines.push(line);
     }
     let taints = agent.spec.taints.iter().map(|taint| {
         let value = taint.value.as_ref().map(|value| format!("={value}"));
         let value = value.unwrap_or_default();
-        format!(
-            "accepts only tasks that tolerate {}{value}:{}",
-            taint.key, taint.effect
+        finding!(
+            AgentTainted,
+            "accepts only tasks that tolerate {key}{value}:{effect}",
+            key = taint.key,
+            value,
+            effect = taint.effect
         )
     });
     lines.extend(taints);
@@ -94,7 +126,7 @@ fn unschedulable_reasons(agent: &Agent, status: &AgentStatus) -> Vec<String> {
 }
 
 /// Summarizes the agent's tasks by framework.
-fn tasks_by_framework(tasks: &[Task]) -> Vec<String> {
+fn tasks_by_framework(tasks: &[Task]) -> Vec<Finding> {
     let mut frameworks: BTreeMap<String, Vec<&Task>> = BTreeMap::new();
     for task in tasks {
         let namespace = task.metadata.namespace.as_deref().unwrap_or_default();
@@ -102,36 +134,50 @@ fn tasks_by_framework(tasks: &[Task]) -> Vec<String> {
         frameworks.entry(framework).or_default().push(task);
     }
     if frameworks.is_empty() {
-        return vec!["runs no tasks".to_owned()];
+        return vec![finding!(Usage, "runs no tasks")];
     }
     let listed = frameworks.iter().take(FRAMEWORKS_MAX);
-    let mut lines: Vec<String> = listed
+    let mut lines: Vec<Finding> = listed
         .map(|(framework, tasks)| {
             let count = tasks.len();
             let used = allocated(tasks.iter().copied());
             let noun = if count == 1 { "task" } else { "tasks" };
-            format!("runs {count} {noun} of framework {framework}: {used}")
+            finding!(
+                Usage,
+                "runs {count} {noun} of {framework}: {used}",
+                count,
+                noun,
+                framework = ObjectName::framework(framework),
+                used
+            )
         })
         .collect();
     if frameworks.len() > FRAMEWORKS_MAX {
         let more = frameworks.len() - FRAMEWORKS_MAX;
-        lines.push(format!("runs tasks of {more} more frameworks"));
+        lines.push(finding!(
+            Omitted,
+            "runs tasks of {more} more frameworks",
+            more
+        ));
     }
     lines
 }
 
-fn format_reservation(reservation: &Reservation) -> String {
+fn format_reservation(reservation: &Reservation) -> Finding {
     let name = reservation.metadata.name.as_deref().unwrap_or_default();
     let spec = &reservation.spec;
     let alone = if spec.exclusive {
-        ", with exclusive use of the agent"
+        phrase!(", with exclusive use of the agent")
     } else {
-        ""
+        Phrase::default()
     };
-    format!(
-        "reserved for pool {} by reservation {name}: {}{alone}",
-        spec.pool,
-        format_resources(&spec.resources)
+    finding!(
+        Reserved,
+        "reserved for {pool} by reservation {name}: {resources}{alone}",
+        pool = ObjectName::pool(&spec.pool),
+        name,
+        resources = format_resources(&spec.resources),
+        alone
     )
 }
 

@@ -5,24 +5,26 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
+use crate::finding::{Finding, ObjectName, finding};
 use crate::workload::WorkloadView;
 
 /// Explains an autoscaler, starting with a one-line summary. `target` is the workload that it scales.
 pub(crate) fn describe(
     scaler: &HorizontalPodAutoscaler,
     target: Option<&WorkloadView>,
-) -> Vec<String> {
+) -> Vec<Finding> {
     let name = scaler.metadata.name.as_deref().unwrap_or_default();
     let spec = &scaler.spec;
     let status = scaler.status.clone().unwrap_or_default();
     let to = &spec.scale_target_ref;
-    let mut lines = vec![format!(
-        "horizontalpodautoscaler/{name} keeps {}/{} between {} and {} replicas; it has {}",
-        to.kind.to_lowercase(),
-        to.name,
-        spec.min_replicas.unwrap_or(1),
-        spec.max_replicas,
-        target.map_or(status.current_replicas.unwrap_or(0), WorkloadView::desired),
+    let mut lines = vec![finding!(
+        State,
+        "{subject} keeps {target} between {min} and {max} replicas; it has {replicas}",
+        subject = ObjectName::new("horizontalpodautoscaler", name),
+        target = ObjectName::new(&to.kind.to_lowercase(), &to.name),
+        min = spec.min_replicas.unwrap_or(1),
+        max = spec.max_replicas,
+        replicas = target.map_or(status.current_replicas.unwrap_or(0), WorkloadView::desired)
     )];
     let metrics = spec.metrics.iter().flatten();
     for source in metrics.filter_map(|metric| metric.resource.as_ref()) {
@@ -32,19 +34,31 @@ pub(crate) fn describe(
     }
     let conditions = status.conditions.unwrap_or_default();
     if conditions.is_empty() {
-        lines.push("its controller has not considered it yet".to_owned());
+        lines.push(finding!(
+            NoStatus,
+            "its controller has not considered it yet"
+        ));
     }
-    let problems = conditions.into_iter();
-    let problems = problems.filter(|one| (one.type_ == "ScalingLimited") == (one.status == "True"));
+    // `ScalingLimited` reports a problem when it is true, and the others when they are not.
+    let problems = conditions
+        .into_iter()
+        .filter(|one| (one.type_ == "ScalingLimited") == (one.status == "True"));
     lines.extend(problems.map(|one| {
         let reason = one.reason.unwrap_or_default();
         let message = one.message.unwrap_or_default();
-        format!("{}={}: {reason}, {message}", one.type_, one.status)
+        finding!(
+            Condition,
+            "{condition}={status}: {reason}, {message}",
+            condition = one.type_,
+            status = one.status,
+            reason,
+            message
+        )
     }));
     lines
 }
 
-fn metric_line(source: &ResourceMetricSource, current: &[MetricStatus]) -> String {
+fn metric_line(source: &ResourceMetricSource, current: &[MetricStatus]) -> Finding {
     let format = |percent: Option<i32>, value: Option<&Quantity>| {
         let percent = percent.map(|percent| format!("{percent}% of the requests"));
         percent.or(value.map(|value| value.0.clone()))
@@ -59,16 +73,17 @@ fn metric_line(source: &ResourceMetricSource, current: &[MetricStatus]) -> Strin
     });
     let target = &source.target;
     let target = format(target.average_utilization, target.average_value.as_ref());
-    format!(
-        "{}: {}; the target is {}",
-        source.name,
-        now.as_deref().unwrap_or("not measured"),
-        target.unwrap_or_default()
+    finding!(
+        Metric,
+        "{resource}: {current}; the target is {target}",
+        resource = source.name,
+        current = now.as_deref().unwrap_or("not measured"),
+        target
     )
 }
 
 /// Names a container without the request that a utilisation is relative to.
-fn missing_request(source: &ResourceMetricSource, target: &WorkloadView) -> Option<String> {
+fn missing_request(source: &ResourceMetricSource, target: &WorkloadView) -> Option<Finding> {
     source.target.average_utilization?;
     let resource = &source.name;
     let pod = target.spec.template.spec.as_ref()?;
@@ -78,10 +93,13 @@ fn missing_request(source: &ResourceMetricSource, target: &WorkloadView) -> Opti
         let mut amounts = own.flat_map(|own| own.requests.iter().chain(&own.limits));
         !amounts.any(|amounts| amounts.contains_key(resource))
     })?;
-    Some(format!(
-        "container {} of {} has no resources.requests.{resource}, so it has no utilisation",
-        container.name,
-        target.label()
+    Some(finding!(
+        RequestMissing,
+        "container {container} of {workload} has no resources.requests.{resource}, so it has no \
+         utilisation",
+        container = container.name,
+        workload = ObjectName::of_workload(target),
+        resource
     ))
 }
 

@@ -6,43 +6,69 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::CronJob;
 
+use crate::finding::{Finding, ObjectName, Reason, finding, phrase};
+
 /// Explains a CronJob without its Jobs, starting with a one-line summary.
-pub(crate) fn describe(job: &CronJob, now: Timestamp) -> Vec<String> {
+pub(crate) fn describe(job: &CronJob, now: Timestamp) -> Vec<Finding> {
     let name = job.metadata.name.as_deref().unwrap_or_default();
     let spec = &job.spec;
     let status = job.status.clone().unwrap_or_default();
     let runs = runs(job, now);
     let state = match &runs {
         _ if spec.suspend == Some(true) => {
-            "is suspended: it starts no Jobs until spec.suspend is false".to_owned()
+            phrase!("is suspended: it starts no Jobs until spec.suspend is false")
         }
-        Ok((_, Some(next))) => format!("runs next at {next}"),
-        Ok((_, None)) => "has no runs left".to_owned(),
-        Err(error) => format!("cannot run: {error}"),
+        Ok((_, Some(next))) => phrase!("runs next at {next}", next),
+        Ok((_, None)) => phrase!("has no runs left"),
+        Err(error) => phrase!("cannot run: {error}", error = error.to_string()),
     };
     let zone = spec.time_zone.as_deref().unwrap_or("UTC");
     let mut lines = vec![
-        format!("cronjob/{name} {state}"),
-        format!("schedule: {} in {zone}", spec.schedule),
+        finding!(
+            State,
+            "{subject} {state}",
+            subject = ObjectName::new("cronjob", name),
+            state
+        ),
+        finding!(
+            Configuration,
+            "schedule: {schedule} in {zone}",
+            schedule = spec.schedule,
+            zone
+        ),
     ];
     lines.push(
         match (&status.last_schedule_time, &status.last_successful_time) {
-            (None, _) => "it has not run yet".to_owned(),
-            (Some(last), None) => format!("last run: {}; no run has succeeded", last.0),
+            (None, _) => finding!(LastRun, "it has not run yet"),
+            (Some(last), None) => finding!(
+                LastRun,
+                "last run: {last}; no run has succeeded",
+                last = last.0
+            ),
             (Some(last), Some(success)) => {
-                format!("last run: {}; last success: {}", last.0, success.0)
+                finding!(
+                    LastRun,
+                    "last run: {last}; last success: {success}",
+                    last = last.0,
+                    success = success.0
+                )
             }
         },
     );
     let active = status.active.iter().flatten().next();
     let active = active.and_then(|active| active.name.as_deref());
-    if let Some(active) = active.filter(|_| spec.concurrency_policy.as_deref() == Some("Forbid")) {
+    if let Some(active) = active
+        && spec.concurrency_policy.as_deref() == Some("Forbid")
+    {
         let run = match runs {
-            Ok((Some(due), _)) => format!("the run that was due at {due}"),
-            Ok((None, _)) | Err(_) => "another run".to_owned(),
+            Ok((Some(due), _)) => phrase!("the run that was due at {due}", due),
+            Ok((None, _)) | Err(_) => phrase!("another run"),
         };
-        lines.push(format!(
-            "concurrencyPolicy is Forbid, so {run} cannot start while job/{active} is active"
+        lines.push(finding!(
+            RunBlocked,
+            "concurrencyPolicy is Forbid, so {run} cannot start while {job} is active",
+            run,
+            job = ObjectName::new("job", active)
         ));
     }
     lines
@@ -50,14 +76,19 @@ pub(crate) fn describe(job: &CronJob, now: Timestamp) -> Vec<String> {
 
 /// Returns a reason and a line if a run has failed or is missing, and no later one has succeeded. It
 /// reads no Job, because a history limit or a TTL may have deleted that.
-pub(crate) fn problem(job: &CronJob, now: Timestamp) -> Option<(&'static str, String)> {
+pub(crate) fn problem(job: &CronJob, now: Timestamp) -> Option<(&'static str, Finding)> {
     if job.spec.suspend == Some(true) || job.metadata.deletion_timestamp.is_some() {
         return None;
     }
     let created = job.metadata.creation_timestamp.as_ref()?.0;
     let (schedule, zone) = match parse(job, created) {
         Ok(parsed) => parsed,
-        Err(error) => return Some(("InvalidSchedule", error.to_string())),
+        Err(error) => {
+            return Some((
+                "InvalidSchedule",
+                Finding::quote(Reason::InvalidSchedule, &error.to_string()),
+            ));
+        }
     };
     let status = job.status.clone().unwrap_or_default();
     let started = status.last_schedule_time.map(|at| at.0);
@@ -65,9 +96,14 @@ pub(crate) fn problem(job: &CronJob, now: Timestamp) -> Option<(&'static str, St
     let next_after = |time: Option<Timestamp>| schedule.next_after(time.unwrap_or(created), &zone);
     let missed = match status.active.map_or(0, |all| all.len()) {
         0 if started > succeeded => {
-            let line = format!("the run of {} has not succeeded", started?);
+            let line = finding!(
+                LastRunFailed,
+                "the run of {started} has not succeeded",
+                started = started?
+            );
             return Some(("LastRunFailed", line));
         }
+        // The controller needs a moment to start a run, so one that has just become due is not missed.
         0 => next_after(started.max(succeeded))
             .filter(|due| Health::stuck("", Some(*due), now).is_problem()),
         // More runs were due since the last success than are active.
@@ -80,7 +116,11 @@ pub(crate) fn problem(job: &CronJob, now: Timestamp) -> Option<(&'static str, St
     }?;
     Some((
         "RunMissed",
-        format!("a run was due at {missed}, and none has succeeded since"),
+        finding!(
+            RunMissed,
+            "a run was due at {missed}, and none has succeeded since",
+            missed
+        ),
     ))
 }
 
@@ -131,7 +171,7 @@ mod tests {
                  lastSuccessfulTime: '2030-01-01T{succeeded}:00Z'}}}}"
             ));
             let found = problem(&job, "2030-01-01T10:20:00Z".parse().unwrap());
-            assert_eq!(found.unwrap_or_default().0, expected, "{job:?}");
+            assert_eq!(found.map_or("", |(reason, _)| reason), expected, "{job:?}");
         }
     }
 
@@ -150,7 +190,7 @@ mod tests {
             let object = manifests::decode::parse_value(yaml.as_bytes()).unwrap();
             let job = serde_json::from_value(object).unwrap();
             let lines = describe(&job, "2030-01-01T10:20:00Z".parse().unwrap());
-            assert!(lines.iter().any(|line| line == expected), "{lines:?}");
+            assert!(lines.iter().any(|line| *line == expected), "{lines:?}");
         }
     }
 }

@@ -5,23 +5,31 @@ use manifests::kinds::agent_group::HOST_FINALIZER;
 use manifests::storage::{CLAIM_FINALIZER, PERSISTENT_VOLUME_FINALIZER};
 use serde_json::Value;
 
+use crate::finding::{Finding, finding};
 use crate::outline::ObjectOutline;
 
 /// The finalizer on a task that may still be running on an agent.
 const AGENT_FINALIZER: &str = "stoa.dev/agent";
 
 /// Explains what blocks the deletion. Returns nothing if the object is not being deleted.
-pub fn blockers(object: &Value) -> Vec<String> {
+pub fn blockers(object: &Value) -> Vec<Finding> {
     let object = &ObjectOutline::read(object);
     let Some(since) = &object.metadata.deletion_timestamp else {
         return Vec::new();
     };
     let finalizers = [&object.metadata.finalizers, &object.spec.finalizers].into_iter();
     let reasons = finalizers.flatten().map(|name| reason(name, object));
-    let mut lines = vec![format!("deletion was requested at {since}")];
+    let mut lines = vec![finding!(
+        Deleting,
+        "deletion was requested at {since}",
+        since
+    )];
     lines.extend(reasons);
     if lines.len() == 1 {
-        lines.push("no finalizers remain, so it will be removed immediately".to_owned());
+        lines.push(finding!(
+            Deleting,
+            "no finalizers remain, so it will be removed immediately"
+        ));
     }
     lines
 }
@@ -30,28 +38,47 @@ pub fn blockers(object: &Value) -> Vec<String> {
 pub(crate) fn blocking_agent(object: &ObjectOutline) -> Option<&str> {
     let waits = object.metadata.deletion_timestamp.is_some()
         && object.metadata.finalizers.contains(&AGENT_FINALIZER.into());
+    if !waits {
+        return None;
+    }
+
     let named = object.spec.agent.as_deref();
-    named.or(object.status.agent.as_deref()).filter(|_| waits)
+    named.or(object.status.agent.as_deref())
 }
 
-fn reason(finalizer: &str, object: &ObjectOutline) -> String {
+fn reason(finalizer: &str, object: &ObjectOutline) -> Finding {
     match finalizer {
         AGENT_FINALIZER => {
             let agent = blocking_agent(object).unwrap_or("its agent");
-            format!("waiting for {agent} to stop its process")
+            finding!(Finalizer, "waiting for {agent} to stop its process", agent)
         }
-        HOST_FINALIZER => "waiting for `stoa provision` to stop hosts, which it does once they have no work or their Agent is deleted".to_owned(),
-        CLAIM_FINALIZER => "waiting until no task uses it".to_owned(),
+        HOST_FINALIZER => finding!(
+            Finalizer,
+            "waiting for `stoa provision` to stop hosts, which it does once they have no work or \
+             their Agent is deleted"
+        ),
+        CLAIM_FINALIZER => finding!(Finalizer, "waiting until no task uses it"),
         PERSISTENT_VOLUME_FINALIZER => {
-            "waiting until its claim is gone, and with the policy Delete also its data".to_owned()
+            finding!(
+                Finalizer,
+                "waiting until its claim is gone, and with the policy Delete also its data"
+            )
         }
-        VOLUME_FINALIZER => "waiting until no task uses it and its data is deleted".to_owned(),
-        "foregroundDeletion" => "waiting for its dependents to be deleted".to_owned(),
-        "orphan" => "waiting for its dependents to be orphaned".to_owned(),
-        "kubernetes" => "waiting for all objects in the namespace to be deleted".to_owned(),
-        other => format!(
+        VOLUME_FINALIZER => finding!(
+            Finalizer,
+            "waiting until no task uses it and its data is deleted"
+        ),
+        "foregroundDeletion" => finding!(Finalizer, "waiting for its dependents to be deleted"),
+        "orphan" => finding!(Finalizer, "waiting for its dependents to be orphaned"),
+        "kubernetes" => finding!(
+            Finalizer,
+            "waiting for all objects in the namespace to be deleted"
+        ),
+        other => finding!(
+            Finalizer,
             "waiting for the finalizer {other}; if its controller no longer runs, remove the \
-             finalizer manually"
+             finalizer manually",
+            other
         ),
     }
 }
@@ -79,12 +106,16 @@ mod tests {
         ] {
             let lines = blockers(&object(finalizers));
             assert_eq!(lines.len(), 2, "{lines:?}");
-            assert!(lines[1].contains(expected), "{lines:?}");
+            assert!(lines[1].text().contains(expected), "{lines:?}");
         }
         let namespace = json!({
             "metadata": {"deletionTimestamp": "T"}, "spec": {"finalizers": ["kubernetes"]},
         });
-        assert!(blockers(&namespace)[1].contains("all objects in the namespace"));
+        assert!(
+            blockers(&namespace)[1]
+                .text()
+                .contains("all objects in the namespace")
+        );
         assert_eq!(
             blocking_agent(&ObjectOutline::read(&object(&[AGENT_FINALIZER]))),
             Some("a1")

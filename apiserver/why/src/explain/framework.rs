@@ -15,7 +15,8 @@ use manifests::resources::ResourceList;
 use serde::Deserialize;
 
 use super::pool::{self, format_resources};
-use super::{count, details, first_names};
+use super::{details, first_names};
+use crate::finding::{Finding, ObjectName, Phrase, Reason, finding, phrase};
 
 const OFFERED: &str = "Offered";
 
@@ -56,53 +57,80 @@ pub(crate) fn lacks_gpu_capability(framework: &Framework) -> bool {
 }
 
 /// If the framework's scheduler is lost, says since when, and what happens to its tasks.
-pub(crate) fn lost_scheduler(framework: &Framework) -> Option<Vec<String>> {
+pub(crate) fn lost_scheduler(framework: &Framework) -> Option<Vec<Finding>> {
     let status = framework.status.as_ref()?;
     let since = status.scheduler_lost_at.as_ref()?.0;
     let name = framework.metadata.name.as_deref().unwrap_or_default();
     let spec = &framework.spec;
-    let outcome = match spec.failover_timeout.filter(|_| spec.failover_teardown) {
+    let outcome = match spec.failover_timeout {
         _ if status.ended_at.is_some() => {
-            "it has ended, and its tasks are stopped; delete it and create it again".to_owned()
+            finding!(
+                Failover,
+                "it has ended, and its tasks are stopped; delete it and create it again"
+            )
         }
-        Some(timeout) => format!(
-            "its tasks are stopped after its failover timeout of {} s",
-            timeout.ms() / 1_000
+        Some(timeout) if spec.failover_teardown => finding!(
+            Failover,
+            "its tasks are stopped after its failover timeout of {timeout} s",
+            timeout = timeout.ms() / 1_000
         ),
-        None => "its running tasks continue, and the others wait for a scheduler".to_owned(),
+        Some(_) | None => finding!(
+            Failover,
+            "its running tasks continue, and the others wait for a scheduler"
+        ),
     };
     let lease = format!("lease/{SCHEDULER_LEASE_PREFIX}{name}");
-    let summary = format!("framework/{name} has no scheduler: {lease} expired at {since:.0}");
+    let summary = finding!(
+        SchedulerLost,
+        "{subject} has no scheduler: {lease} expired at {since}",
+        subject = ObjectName::new("framework", name),
+        lease,
+        since = format!("{since:.0}")
+    );
     Some(vec![summary, outcome])
 }
 
 /// Returns the reasons that the scheduler gives for the most tasks.
-fn scheduler_reasons(framework: &Framework) -> impl Iterator<Item = String> {
+fn scheduler_reasons(framework: &Framework) -> impl Iterator<Item = Finding> {
     let mut all = Vec::from_iter(WaitReasons::of(framework).0);
     all.sort_by_key(|(_, tasks)| std::cmp::Reverse(tasks.len()));
     all.into_iter().take(REASONS_MAX).map(|(reason, tasks)| {
         let subject = match &tasks[..] {
-            [only] => format!("task/{only}"),
-            _ => count(tasks.len(), "task"),
+            [only] => phrase!("{task}", task = ObjectName::new("task", only)),
+            _ => phrase!("{count} tasks", count = tasks.len()),
         };
-        super::pod::one_line(&format!("its scheduler says of {subject}: {reason}"))
+        finding!(
+            SchedulerNote,
+            "its scheduler says of {subject}: {reason}",
+            subject,
+            reason = reason.trim_end()
+        )
+        .on_one_line()
     })
 }
 
 impl FrameworkOffers {
     /// Says whether the framework gets offers and what blocks them, starting with a one-line summary.
-    fn obstacles(&self) -> Vec<String> {
+    fn obstacles(&self) -> Vec<Finding> {
         if let Some(lines) = lost_scheduler(&self.framework) {
             return lines;
         }
         let name = self.framework.metadata.name.as_deref().unwrap_or_default();
-        let mut lines = vec![format!("framework/{name} {}", self.headline())];
+        let mut lines = vec![finding!(
+            State,
+            "{subject} {headline}",
+            subject = ObjectName::new("framework", name),
+            headline = self.headline()
+        )];
         lines.extend(self.waiting().into_iter().flat_map(details));
         let closed_pools = self.offered("True").and_then(|one| one.message.clone());
-        lines.extend(closed_pools);
+        lines.extend(closed_pools.map(|message| Finding::quote(Reason::Condition, &message)));
         lines.extend(self.disconnection());
         // The allocator names the capability only while it is in the way of a waiting task.
-        if !lines.iter().any(|line| line.contains(GPU_CAPABILITY)) {
+        if !lines
+            .iter()
+            .any(|line| line.quoted_text().contains(GPU_CAPABILITY))
+        {
             lines.extend(self.gpu_note());
         }
         lines.extend(scheduler_reasons(&self.framework));
@@ -112,10 +140,14 @@ impl FrameworkOffers {
     }
 
     /// Returns the [obstacles](Self::obstacles), the demand, the last offers and the false conditions.
-    pub(crate) fn describe(&self) -> Vec<String> {
+    pub(crate) fn describe(&self) -> Vec<Finding> {
         let mut lines = self.obstacles();
         let demand = self.demand().cloned().unwrap_or_default();
-        lines.push(format!("demand: {}", format_demand(&demand)));
+        lines.push(finding!(
+            Demand,
+            "demand: {demand}",
+            demand = format_demand(&demand)
+        ));
         lines.extend(demand.last_offers.iter().rev().map(format_past_offer));
         let is_notable =
             |one: &&Condition| one.kind != OFFERED && (one.kind != "Ready" || one.status != "True");
@@ -124,18 +156,24 @@ impl FrameworkOffers {
         lines
     }
 
-    fn headline(&self) -> String {
+    fn headline(&self) -> Phrase {
         if let Some(waiting) = self.waiting() {
-            return format!("waits for an offer: {}", waiting.summary);
+            return phrase!("waits for an offer: {summary}", summary = waiting.summary);
         }
         if let Some(closed) = self.offered("False") {
             let cause = closed.message.as_ref().or(closed.reason.as_ref());
-            return format!("gets no offers: {}", cause.map_or("", String::as_str));
+            return phrase!(
+                "gets no offers: {cause}",
+                cause = cause.map_or("", String::as_str)
+            );
         }
         match (self.offers.len(), self.offered("True")) {
-            (0, None) => "gets no offers: the allocator has not considered it yet".to_owned(),
-            (0, Some(_)) => "has no outstanding offer".to_owned(),
-            (offers, _) => format!("has {}", count(offers, "outstanding offer")),
+            (0, None) => phrase!("gets no offers: the allocator has not considered it yet"),
+            (0, Some(_)) => phrase!("has no outstanding offer"),
+            (offers, _) => phrase!(
+                "has {offers}",
+                offers = Phrase::count(offers, "outstanding offer")
+            ),
         }
     }
 
@@ -156,46 +194,57 @@ impl FrameworkOffers {
     fn waiting(&self) -> Option<&Explanation> {
         let reason = self.offered("False").and_then(|one| one.reason.as_deref());
         let is_closed = matches!(reason, Some("Ended" | "Disconnected" | "Suppressed"));
-        self.demand()?.waiting.as_ref().filter(|_| !is_closed)
+        if is_closed {
+            return None;
+        }
+        self.demand()?.waiting.as_ref()
     }
 
-    fn disconnection(&self) -> Option<String> {
+    fn disconnection(&self) -> Option<Finding> {
         let status = self.framework.status.as_ref()?;
         let connection = status.connection.as_ref();
         let lost = connection.filter(|one| !one.connected && status.ended_at.is_none())?;
         let timeout = self.framework.spec.failover_timeout;
-        Some(format!(
-            "disconnected since {}; its tasks are stopped after its failover timeout of {} s",
-            lost.since.as_ref()?.0,
-            timeout.map_or(0, |timeout| timeout.ms() / 1_000)
+        Some(finding!(
+            SchedulerLost,
+            "disconnected since {since}; its tasks are stopped after its failover timeout of \
+             {timeout} s",
+            since = lost.since.as_ref()?.0,
+            timeout = timeout.map_or(0, |timeout| timeout.ms() / 1_000)
         ))
     }
 
-    fn gpu_note(&self) -> Option<String> {
+    fn gpu_note(&self) -> Option<Finding> {
         if !lacks_gpu_capability(&self.framework) {
             return None;
         }
         let excluded = match &self.agents {
-            None => String::new(),
+            None => Phrase::default(),
             Some(all) => {
                 let with_gpus = all.iter().filter(|agent| has_gpus(agent));
                 let names = with_gpus.filter_map(|agent| agent.metadata.name.clone());
                 let names: Vec<_> = names.collect();
-                names.first()?;
-                format!(
-                    ": {} of {} ({})",
-                    names.len(),
-                    all.len(),
-                    first_names(&names)
+                if names.is_empty() {
+                    return None;
+                }
+                phrase!(
+                    ": {with_gpus} of {total} ({agents})",
+                    with_gpus = names.len(),
+                    total = all.len(),
+                    agents = first_names(&names)
                 )
             }
         };
-        Some(format!(
-            "it lacks the capability {GPU_CAPABILITY}, so it gets no offers from agents with GPUs{excluded}"
+        Some(finding!(
+            GpuCapabilityMissing,
+            "it lacks the capability {gpu_capability}, so it gets no offers from agents with \
+             GPUs{excluded}",
+            gpu_capability = GPU_CAPABILITY,
+            excluded
         ))
     }
 
-    fn outstanding(&self) -> Option<String> {
+    fn outstanding(&self) -> Option<Finding> {
         let offers = self.offers.iter().map(|Offer { spec, .. }| {
             let resources = spec.resources.exact().unwrap_or_default().without_ports();
             format!("{} ({resources})", spec.agent)
@@ -203,7 +252,11 @@ impl FrameworkOffers {
         let offers: Vec<_> = offers.collect();
         (!offers.is_empty()).then(|| {
             let offers = first_names(&offers);
-            format!("its scheduler has yet to accept or decline what is offered on {offers}")
+            finding!(
+                OutstandingOffers,
+                "its scheduler has yet to accept or decline what is offered on {offers}",
+                offers
+            )
         })
     }
 }
@@ -214,39 +267,46 @@ fn has_gpus(agent: &Agent) -> bool {
     !allocatable.get("gpus").is_zero()
 }
 
-fn format_demand(demand: &DemandStatus) -> String {
+fn format_demand(demand: &DemandStatus) -> Phrase {
     if demand.size.is_empty() {
-        return "no task waits for an offer".to_owned();
+        return phrase!("no task waits for an offer");
     }
-    let source = demand.source.map_or("", |source| match source {
-        DemandSource::Pending => "; the size is that of its pending tasks",
-        DemandSource::Requested => "; it has requested that size",
+    let source = demand.source.map(|source| match source {
+        DemandSource::Pending => phrase!("; the size is that of its pending tasks"),
+        DemandSource::Requested => phrase!("; it has requested that size"),
         DemandSource::Declared => {
-            "; the size is declared in its spec.demand.tasks or its pool's frameworkDemand"
+            phrase!("; the size is declared in its spec.demand.tasks or its pool's frameworkDemand")
         }
-        DemandSource::Launched => "; the size is that of the task that it launched last",
+        DemandSource::Launched => phrase!("; the size is that of the task that it launched last"),
         DemandSource::Share => {
-            "; the size is a guess: what its pool's guarantee or fair share leaves"
+            phrase!("; the size is a guess: what its pool's guarantee or fair share leaves")
         }
-        DemandSource::Agent => "; the size is a guess, for which no task is preempted: it has launched nothing that shows it",
+        DemandSource::Agent => phrase!(
+            "; the size is a guess, for which no task is preempted: it has launched nothing that \
+             shows it"
+        ),
     });
-    let tasks = count(demand.count as usize, "task");
+    let tasks = Phrase::count(demand.count as usize, "task");
     let size = &demand.size;
-    format!(
-        "{tasks} of {} without an offer{source}",
-        format_resources(size)
+    phrase!(
+        "{tasks} of {size} without an offer{source}",
+        tasks,
+        size = format_resources(size),
+        source
     )
 }
 
-fn backoff(demand: &DemandStatus) -> Option<String> {
-    Some(format!(
-        "backoff: no task is preempted for it until {}, because it has left capacity unused that was held for it ({} in a row)",
-        demand.backoff_until.as_ref()?.0,
-        count(demand.wasted as usize, "time")
+fn backoff(demand: &DemandStatus) -> Option<Finding> {
+    Some(finding!(
+        Backoff,
+        "backoff: no task is preempted for it until {backoff_until}, because it has left \
+         capacity unused that was held for it ({times} in a row)",
+        backoff_until = demand.backoff_until.as_ref()?.0,
+        times = Phrase::count(demand.wasted as usize, "time")
     ))
 }
 
-fn format_past_offer(offer: &PastOffer) -> String {
+fn format_past_offer(offer: &PastOffer) -> Finding {
     let outcome = match offer.outcome {
         OfferOutcome::Accepted => "accepted",
         OfferOutcome::Declined => "declined",
@@ -256,11 +316,18 @@ fn format_past_offer(offer: &PastOffer) -> String {
     let at = offer.at.0;
     let agent = &offer.agent;
     let resources = format_resources(&offer.resources);
-    format!("offer {outcome} at {at}: {resources} on {agent}")
+    finding!(
+        PastOffer,
+        "offer {outcome} at {at}: {resources} on {agent}",
+        outcome,
+        at,
+        resources,
+        agent
+    )
 }
 
 /// Says which part of its pool's allocation a framework uses, for the resource where that is largest.
-pub(crate) fn share_line(framework: &Framework, primary: &ResourcePool) -> Option<String> {
+pub(crate) fn share_line(framework: &Framework, primary: &ResourcePool) -> Option<Finding> {
     // The status does not say how much of its usage is charged to each of several pools.
     if !framework.spec.pools.is_empty() {
         return None;
@@ -271,8 +338,12 @@ pub(crate) fn share_line(framework: &Framework, primary: &ResourcePool) -> Optio
     let allocated = exact(&primary.status.as_ref()?.allocated).max(&used);
     let (resource, share) = used.dominant_share(&allocated)?;
     let name = pool::name(primary);
-    Some(format!(
-        "its share is {share} of the {resource} that pool {name} holds"
+    Some(finding!(
+        Share,
+        "its share is {share} of the {resource} that {pool} holds",
+        share,
+        resource,
+        pool = ObjectName::pool(name)
     ))
 }
 

@@ -4,8 +4,9 @@ use k8s_openapi::api::core::v1::{Container, Pod, Service};
 use kube::ResourceExt;
 
 use super::log_line::{LogLine, split_address};
+use super::nearest_name;
 use super::references::ContainerVariables;
-use super::{first_names, nearest_name};
+use crate::finding::{Finding, ObjectName, Phrase, finding, phrase};
 
 /// How programs say that a name does not resolve, followed by that name.
 const LOOKUP_ERRORS_WITH_NAME: [&str; 16] = [
@@ -207,49 +208,63 @@ impl ServiceHostName {
 
     /// Says that the Service is not among `services`, which are those of the namespace that the host
     /// names. `namesakes` are the Services of that name in any namespace.
-    pub(crate) fn missing(&self, services: &[Service], namesakes: &[Service]) -> Option<String> {
+    pub(crate) fn missing(&self, services: &[Service], namesakes: &[Service]) -> Option<Finding> {
         let name = &self.service;
         // Only a Service proves that the host is not an external one.
         let place = match &self.namespace {
-            None => "this namespace".to_owned(),
+            None => phrase!("this namespace"),
             Some(_) if services.is_empty() && namesakes.is_empty() => return None,
-            Some(other) => format!("the namespace {other}"),
+            Some(other) => phrase!("the namespace {other}", other),
         };
         let remedy = match namesakes.first().and_then(ResourceExt::namespace) {
-            Some(other) => format!("; the namespace {other} has one, so write {name}.{other}"),
+            Some(other) => phrase!(
+                "; the namespace {other} has one, so write {name}.{other}",
+                other,
+                name
+            ),
             None if self.namespace.is_none() => alternatives(name, services),
-            None => String::new(),
+            None => Phrase::default(),
         };
         let origin = self
             .variable
             .as_ref()
-            .map(|it| format!(", which ${it} names"));
-        Some(format!(
-            "{place} has no Service {name:?}{}{remedy}",
-            origin.unwrap_or_default()
+            .map(|it| phrase!(", which ${it} names", it));
+        Some(finding!(
+            HostUnresolved,
+            "{place} has no Service {name}{origin}{remedy}",
+            place,
+            name = format!("{name:?}"),
+            origin,
+            remedy
         ))
     }
 }
 
 /// Formats `; the nearest is service/db`, to follow a Service that does not exist.
-pub(crate) fn alternatives(name: &str, services: &[Service]) -> String {
+pub(crate) fn alternatives(name: &str, services: &[Service]) -> Phrase {
     let names = services
         .iter()
         .filter_map(|one| one.metadata.name.as_deref());
     let names = names.filter(|name| *name != "kubernetes");
     let all: Vec<_> = names
         .clone()
-        .map(|name| format!("service/{name}"))
+        .map(|name| ObjectName::new("service", name))
         .collect();
     match nearest_name(name, names) {
-        Some(near) => format!("; the nearest is service/{near}"),
-        None if all.is_empty() => String::new(),
-        None => format!("; the namespace has {}", first_names(&all)),
+        Some(near) => phrase!(
+            "; the nearest is {service}",
+            service = ObjectName::new("service", near)
+        ),
+        None if all.is_empty() => Phrase::default(),
+        None => phrase!(
+            "; the namespace has {services}",
+            services = Phrase::first_objects(&all)
+        ),
     }
 }
 
 /// Says that a StatefulSet's Pod has no name under this Service.
-pub(crate) fn other_subdomain(member: &Pod, service: &str) -> Option<String> {
+pub(crate) fn other_subdomain(member: &Pod, service: &str) -> Option<Finding> {
     let own = member
         .spec
         .as_ref()?
@@ -257,24 +272,34 @@ pub(crate) fn other_subdomain(member: &Pod, service: &str) -> Option<String> {
         .as_deref()
         .unwrap_or_default();
     (own != service).then(|| {
-        format!(
-            "pod/{} has the subdomain {own:?}; give its StatefulSet serviceName: {service}",
-            member.name_any()
+        finding!(
+            HostUnresolved,
+            "{subject} has the subdomain {own}; give its StatefulSet serviceName: {service}",
+            subject = ObjectName::new("pod", &member.name_any()),
+            own = format!("{own:?}"),
+            service
         )
     })
 }
 
 /// Says that the Pod uses the host's name servers, which know no Service.
-pub(crate) fn without_cluster_dns(pod: &Pod) -> Option<String> {
+pub(crate) fn without_cluster_dns(pod: &Pod) -> Option<Finding> {
     let spec = pod.spec.as_ref()?;
     let text = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
-        "Default" => "its dnsPolicy is Default, so it cannot resolve Services; remove that",
+        "Default" => finding!(
+            NoClusterDns,
+            "its dnsPolicy is Default, so it cannot resolve Services; remove that"
+        ),
         "ClusterFirst" if spec.host_network == Some(true) => {
-            "it has hostNetwork, so it resolves Services only with dnsPolicy: ClusterFirstWithHostNet"
+            finding!(
+                NoClusterDns,
+                "it has hostNetwork, so it resolves Services only with dnsPolicy: \
+                 ClusterFirstWithHostNet"
+            )
         }
         _ => return None,
     };
-    Some(text.to_owned())
+    Some(text)
 }
 
 /// Returns the Service to which a connection has failed, and the port if the error has it.
@@ -325,10 +350,15 @@ pub(crate) fn configured_port(
 }
 
 /// Explains an error about the value of a variable that Pods get for a Service.
-pub(crate) fn service_link(line: &LogLine<'_>, services: &[Service], pod: &Pod) -> Option<String> {
+pub(crate) fn service_link(line: &LogLine<'_>, services: &[Service], pod: &Pod) -> Option<Finding> {
     let has_links = pod.spec.as_ref()?.enable_service_links != Some(false);
+    // A program that fails to connect has understood the address, so the variable is not at fault.
+    if !has_links || is_connection_error(line) {
+        return None;
+    }
+
     let value = line.words.iter().find(|word| word.starts_with("tcp://"));
-    let (ip, _) = split_address(value.filter(|_| has_links && !is_connection_error(line))?);
+    let (ip, _) = split_address(value?);
     let service = services.iter().find(|one| {
         one.spec
             .as_ref()
@@ -336,15 +366,19 @@ pub(crate) fn service_link(line: &LogLine<'_>, services: &[Service], pod: &Pod) 
             == Some(ip)
     })?;
     let name = service.name_any();
-    Some(format!(
-        "that address is ${}_PORT, which every Pod gets for service/{name}; set that variable yourself, or enableServiceLinks: false",
-        name.to_uppercase().replace('-', "_")
+    Some(finding!(
+        ServiceLinkVariable,
+        "that address is ${prefix}_PORT, which every Pod gets for {service}; set that variable \
+         yourself, or enableServiceLinks: false",
+        prefix = name.to_uppercase().replace('-', "_"),
+        service = ObjectName::new("service", &name)
     ))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::finding::text_of;
     use crate::workload::fixtures::{read, rows};
 
     fn fixtures() -> (Pod, [Service; 1]) {
@@ -373,7 +407,7 @@ mod tests {
                 None => host.missing(&services, &[]),
                 Some(_) => host.missing(&[], &[]),
             });
-            assert_eq!(lines.collect::<String>(), wanted, "{error}");
+            assert_eq!(text_of(lines), wanted, "{error}");
         }
     }
 

@@ -2,6 +2,7 @@
 //! alone would not show it.
 
 use super::pod::one_line;
+use crate::finding::{Finding, finding};
 
 /// The lines of a log to read. Java's and Go's stack traces can have hundreds.
 pub(crate) const TAIL_LINES: &str = "500";
@@ -53,7 +54,7 @@ const ERROR_WORDS: [&str; 15] = [
     "in use",
 ];
 
-/// Returns the lines that best show why a program has ended, each as `log: TEXT`.
+/// Returns the lines that best show why a program has ended.
 pub(crate) fn excerpt(log: &str) -> Vec<String> {
     let mut lines = without_stack_traces(log);
     lines.drain(..lines.len().saturating_sub(RECENT_LINES));
@@ -68,12 +69,13 @@ pub(crate) fn excerpt(log: &str) -> Vec<String> {
     // nginx repeats a line for each attempt.
     shown.dedup_by_key(|at| lines[*at].replace(|c: char| c.is_ascii_digit(), ""));
     shown.drain(..shown.len().saturating_sub(SHOWN_LINES));
-    match shown.last().copied().filter(|_| lines.len() > SHOWN_LINES) {
-        Some(last) => {
+    match shown.last().copied() {
+        Some(last) if lines.len() > SHOWN_LINES => {
             shown.extend((last + 1..lines.len()).take(FOLLOWING_LINES));
             shown.extend(errors.last().filter(|at| **at > last + FOLLOWING_LINES));
         }
-        None => shown = (lines.len().saturating_sub(SHOWN_LINES)..lines.len()).collect(),
+        // The log is short, or has no error: show its end.
+        Some(_) | None => shown = (lines.len().saturating_sub(SHOWN_LINES)..lines.len()).collect(),
     }
     let cut = |at: usize| {
         lines[at]
@@ -83,9 +85,14 @@ pub(crate) fn excerpt(log: &str) -> Vec<String> {
             .collect::<String>()
     };
     shown.dedup_by_key(|at| lines[*at]);
-    shown
-        .into_iter()
-        .map(|at| format!("log: {}", one_line(&cut(at))))
+    shown.into_iter().map(|at| one_line(&cut(at))).collect()
+}
+
+/// Quotes each line of an [`excerpt`].
+pub(crate) fn quote(excerpt: &[String]) -> Vec<Finding> {
+    excerpt
+        .iter()
+        .map(|line| finding!(Log, "log: {line}", line))
         .collect()
 }
 
@@ -206,13 +213,13 @@ one
                 .collect();
             let shown = marked.lines().filter_map(|line| line.strip_prefix('>'));
             let shown: Vec<_> = shown.map(|line| format!("log: {}", line.trim())).collect();
-            assert_eq!(excerpt(&log.join("\n")), shown);
+            assert_eq!(crate::lines(&quote(&excerpt(&log.join("\n")))), shown);
         }
     }
 
     #[test]
     fn an_error_that_the_program_has_survived_is_not_shown() {
         let log = format!("Error: old\n{}", "serving\n".repeat(RECENT_LINES));
-        assert_eq!(excerpt(&log), ["log: serving"]);
+        assert_eq!(quote(&excerpt(&log)), ["log: serving"]);
     }
 }

@@ -14,7 +14,6 @@ pub(crate) struct LogLine<'a> {
 
 impl<'a> LogLine<'a> {
     pub(crate) fn new(line: &'a str) -> Self {
-        let line = line.strip_prefix("log: ").unwrap_or(line);
         let all = line.split(|c: char| c.is_whitespace() || "\"`“”‘’()[]{}<>,;=\\".contains(c));
         // An apostrophe within a word is no quote.
         let all = all.map(|word| {

@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Event;
 
 use super::pod::one_line;
+use crate::finding::{Finding, Reason};
 
 pub(crate) const LISTEN_FAILED: &str = "ProxyListenFailed";
 
@@ -32,9 +33,10 @@ fn lifetime(event: &Event) -> Option<SignedDuration> {
 }
 
 /// Returns the message of each outage that lasts, from the events of one object.
-pub(crate) fn messages(events: &[Event], now: Timestamp) -> Vec<String> {
+pub(crate) fn messages(events: &[Event], now: Timestamp) -> Vec<Finding> {
     let open = events.iter().filter(|event| is_open(event, events, now));
-    open.filter_map(|event| event.message.as_deref().map(one_line))
+    open.filter_map(|event| event.message.as_deref())
+        .map(|message| Finding::quote(Reason::Outage, &one_line(message)))
         .collect()
 }
 

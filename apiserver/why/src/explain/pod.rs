@@ -7,12 +7,12 @@ use k8s_openapi::api::core::v1::{
     ContainerState, ContainerStateTerminated, ContainerStatus, Event, Pod,
 };
 
-use super::count;
 use super::settings::find_container;
+use crate::finding::{Finding, Phrase, finding, phrase};
 
 /// Returns the Pod's unfinished conditions and its finalizers. Unless it is healthy, adds the latest
 /// warning of each reason that still applies, which names the probe or hook that has failed.
-pub(crate) fn notes(pod: &Pod, mut warnings: Vec<Event>, now: Timestamp) -> Vec<String> {
+pub(crate) fn notes(pod: &Pod, mut warnings: Vec<Event>, now: Timestamp) -> Vec<Finding> {
     let status = pod.status.clone().unwrap_or_default();
     let conditions = status.conditions.unwrap_or_default();
     let is_healthy = health::of_pod(pod, now).level == health::HealthLevel::Healthy;
@@ -21,13 +21,14 @@ pub(crate) fn notes(pod: &Pod, mut warnings: Vec<Event>, now: Timestamp) -> Vec<
         one.type_.starts_with("PodResize")
             || one.reason.as_deref() == Some("ReadinessGatesNotReady")
     });
-    let mut lines: Vec<String> = open
+    let mut lines: Vec<Finding> = open
         .map(|one| {
-            format!(
-                "{}={}: {}",
-                one.type_,
-                one.status,
-                one.message.unwrap_or_default()
+            finding!(
+                Condition,
+                "{condition}={status}: {message}",
+                condition = one.type_,
+                status = one.status,
+                message = one.message.unwrap_or_default()
             )
         })
         .collect();
@@ -37,28 +38,32 @@ pub(crate) fn notes(pod: &Pod, mut warnings: Vec<Event>, now: Timestamp) -> Vec<
         (!is_healthy || reason == "ResizeError") && is_new(reason)
     }));
     if let Some(deadline) = &pod.metadata.deletion_timestamp {
-        lines.push(format!(
-            "it is being deleted; its grace period ends at {}",
-            deadline.0
+        lines.push(finding!(
+            Deleting,
+            "it is being deleted; its grace period ends at {deadline}",
+            deadline = deadline.0
         ));
         let finalizers = pod.metadata.finalizers.iter().flatten();
-        lines.extend(finalizers.map(|name| format!("waiting for the finalizer {name}")));
+        lines.extend(
+            finalizers.map(|name| finding!(Finalizer, "waiting for the finalizer {name}", name)),
+        );
     }
     lines
 }
 
 /// Returns the first word of the event of a failed probe, which is the probe's kind.
 pub(super) fn probe_of(event: &Event) -> &str {
-    let message = event
-        .message
-        .as_deref()
-        .filter(|_| event.reason.as_deref() == Some("Unhealthy"));
+    if event.reason.as_deref() != Some("Unhealthy") {
+        return "";
+    }
+    // As in Kubernetes, an Event has no field for the kind of probe.
+    let message = event.message.as_deref();
     let parts = message.and_then(|text| text.split_once(" probe "));
     parts.map_or("", |(kind, _)| kind)
 }
 
 /// Explains a Pod that must complete, and in which only some containers have.
-pub(super) fn unfinished_sidecars(pod: &Pod) -> Option<String> {
+pub(super) fn unfinished_sidecars(pod: &Pod) -> Option<Finding> {
     pod.spec
         .as_ref()?
         .restart_policy
@@ -74,9 +79,12 @@ pub(super) fn unfinished_sidecars(pod: &Pod) -> Option<String> {
     };
     let ended = names(|it| it.terminated.is_some())?;
     let running = names(|it| it.running.is_some())?;
-    Some(format!(
-        "container {ended} has completed, but {running} still runs; if that is a sidecar, move it to \
-         initContainers with restartPolicy: Always"
+    Some(finding!(
+        SidecarRunning,
+        "container {ended} has completed, but {running} still runs; if that is a sidecar, move \
+         it to initContainers with restartPolicy: Always",
+        ended,
+        running
     ))
 }
 
@@ -120,7 +128,11 @@ pub(super) fn relevant_end(
 ) -> Option<&ContainerStateTerminated> {
     let is_crashing = waiting_reason(container) == Some("CrashLoopBackOff")
         || health::recent_restart(container, now).is_some();
-    let last = container.last_state.iter().filter(|_| is_crashing);
+    let last = if is_crashing {
+        container.last_state.as_ref()
+    } else {
+        None
+    };
     container
         .state
         .iter()
@@ -140,17 +152,13 @@ pub(super) fn is_resolved(pod: &Pod, event: &Event, now: Timestamp) -> bool {
         }
         "Failed" => !containers(pod).all(is_being_created) && !containers(pod).any(is_blocked),
         "Unhealthy" | "FailedPostStartHook" => {
-            let start = |one: &ContainerStatus| match relevant_end(one, now) {
-                Some(end) => end
-                    .started_at
-                    .clone()
-                    .filter(|_| one.restart_count > 0 || !one.ready),
-                None => one
-                    .state
-                    .clone()?
-                    .running?
-                    .started_at
-                    .filter(|_| !one.ready),
+            // A warning from before the earliest run that still has a problem is about an older run.
+            let start = |container: &ContainerStatus| match relevant_end(container, now) {
+                Some(end) if container.restart_count > 0 || !container.ready => {
+                    end.started_at.clone()
+                }
+                None if !container.ready => container.state.clone()?.running?.started_at,
+                Some(_) | None => None,
             };
             let first = containers(pod).filter_map(start).min();
             event.last_timestamp.is_some() && event.last_timestamp < first
@@ -160,7 +168,7 @@ pub(super) fn is_resolved(pod: &Pod, event: &Event, now: Timestamp) -> bool {
 }
 
 /// Returns what the Pod's spec says about the end of a container.
-pub(crate) fn end_note(pod: &Pod, name: &str, now: Timestamp) -> Option<String> {
+pub(crate) fn end_note(pod: &Pod, name: &str, now: Timestamp) -> Option<Finding> {
     let end = relevant_end(containers(pod).find(|one| one.name == name)?, now)?;
     let spec = pod.spec.as_ref()?;
     if end.reason.as_deref() == Some("OOMKilled") {
@@ -170,34 +178,43 @@ pub(crate) fn end_note(pod: &Pod, name: &str, now: Timestamp) -> Option<String> 
             .limits
             .as_ref()?;
         let limit = &limits.get("memory")?.0;
-        let unit = limit
-            .strip_suffix('m')
-            .map(|number| format!("; m means thousandths of a byte, so write {number}Mi"));
-        return Some(format!(
-            "it needs more than its memory limit of {limit}, unless its agent ran out of memory{}",
-            unit.unwrap_or_default()
+        let unit = limit.strip_suffix('m').map(|number| {
+            phrase!(
+                "; m means thousandths of a byte, so write {number}Mi",
+                number
+            )
+        });
+        return Some(finding!(
+            OutOfMemory,
+            "it needs more than its memory limit of {limit}, unless its agent ran out of \
+             memory{unit}",
+            limit,
+            unit
         ));
     }
     (end.exit_code == 0 && spec.restart_policy.as_deref() == Some("Always")).then(|| {
-        "restartPolicy Always restarts it even after a success: keep its program in the foreground, \
-         or use a Job"
-            .to_owned()
+        finding!(
+            RestartedAfterSuccess,
+            "restartPolicy Always restarts it even after a success: keep its program in the \
+             foreground, or use a Job"
+        )
     })
 }
 
 /// Returns a line about a container that is ready, but has restarted recently.
-pub(super) fn restart_note(container: &ContainerStatus, now: Timestamp) -> Option<String> {
-    container
-        .state
-        .as_ref()?
-        .running
-        .as_ref()
-        .filter(|_| container.ready)?;
+pub(super) fn restart_note(container: &ContainerStatus, now: Timestamp) -> Option<Finding> {
+    let is_running = container.state.as_ref()?.running.is_some();
+    if !is_running || !container.ready {
+        return None;
+    }
     let end = ending(relevant_end(container, now)?);
-    let times = count(container.restart_count.try_into().ok()?, "time");
-    Some(format!(
-        "container {} is running, but has restarted {times}; its previous run {end}",
-        container.name
+    let times = Phrase::count(container.restart_count.try_into().ok()?, "time");
+    Some(finding!(
+        ContainerRestarted,
+        "container {container} is running, but has restarted {times}; its previous run {end}",
+        container = container.name,
+        times,
+        end
     ))
 }
 
@@ -205,7 +222,7 @@ pub(super) fn restart_note(container: &ContainerStatus, now: Timestamp) -> Optio
 pub(crate) fn latest_warnings(
     mut warnings: Vec<Event>,
     is_shown: impl Fn(&str) -> bool,
-) -> Vec<String> {
+) -> Vec<Finding> {
     warnings.sort_by_key(|event| event.last_timestamp.clone());
     let latest: BTreeMap<_, _> = warnings
         .iter()
@@ -218,7 +235,14 @@ pub(crate) fn latest_warnings(
         .collect();
     let latest = latest.iter().filter(|((reason, _), _)| is_shown(reason));
     latest
-        .map(|((reason, _), message)| format!("last {reason} event: {}", one_line(message)))
+        .map(|((reason, _), message)| {
+            finding!(
+                WarningEvent,
+                "last {reason} event: {root_cause}",
+                reason,
+                root_cause = one_line(message)
+            )
+        })
         .collect()
 }
 
@@ -228,35 +252,61 @@ pub(crate) fn one_line(text: &str) -> String {
 }
 
 /// Returns a line about the container, unless it is ready or has succeeded.
-pub(super) fn container_problem(container: &ContainerStatus) -> Option<String> {
+pub(super) fn container_problem(container: &ContainerStatus) -> Option<Finding> {
+    let name = &container.name;
     let state = container.state.clone().unwrap_or_default();
-    let now = match (state.waiting, state.terminated) {
-        (Some(waiting), _) => {
-            let parts: Vec<_> = waiting.reason.into_iter().chain(waiting.message).collect();
-            format!("is waiting: {}", parts.join(", "))
-        }
-        (None, Some(end)) if end.exit_code != 0 => ending(&end),
-        (None, None) if !container.ready => "is running, but is not ready".to_owned(),
-        (None, _) => return None,
-    };
-    let last = container
-        .last_state
-        .as_ref()
-        .and_then(|last| last.terminated.as_ref());
-    let before = last.map(|end| format!("; its previous run {}", ending(end)));
-    Some(format!(
-        "container {} {now}{}",
-        container.name,
-        before.unwrap_or_default()
-    ))
+    let before = previous_run(container);
+
+    match (state.waiting, state.terminated) {
+        (Some(waiting), _) => Some(match (waiting.reason, waiting.message) {
+            (Some(reason), Some(message)) => finding!(
+                ContainerWaiting,
+                "container {name} is waiting: {reason}, {root_cause}",
+                name,
+                reason,
+                root_cause = phrase!("{message}{before}", message, before)
+            ),
+            (reason, message) => finding!(
+                ContainerWaiting,
+                "container {name} is waiting: {reason}{before}",
+                name,
+                reason = reason.or(message),
+                before
+            ),
+        }),
+        (None, Some(end)) if end.exit_code != 0 => Some(finding!(
+            ContainerFailed,
+            "container {name} {end}{before}",
+            name,
+            end = ending(&end),
+            before
+        )),
+        (None, None) if !container.ready => Some(finding!(
+            ContainerNotReady,
+            "container {name} is running, but is not ready{before}",
+            name,
+            before
+        )),
+        (None, _) => None,
+    }
 }
 
-fn ending(end: &ContainerStateTerminated) -> String {
+/// Says how the container's previous run ended, to follow its present state.
+pub(super) fn previous_run(container: &ContainerStatus) -> Option<Phrase> {
+    let end = container.last_state.as_ref()?.terminated.as_ref()?;
+    Some(phrase!("; its previous run {end}", end = ending(end)))
+}
+
+fn ending(end: &ContainerStateTerminated) -> Phrase {
     let details = end.reason.iter().chain(&end.message);
     let details: String = details
         .map(|text| format!(", {}", one_line(text)))
         .collect();
-    format!("exited with code {}{details}", end.exit_code)
+    phrase!(
+        "exited with code {exit_code}{details}",
+        exit_code = end.exit_code,
+        details
+    )
 }
 
 #[cfg(test)]
@@ -347,7 +397,9 @@ mod tests {
         ] {
             let status = json!({"name": "c", "state": state, "lastState": last, "ready": ready});
             assert_eq!(
-                container_problem(&serde_json::from_value(status).unwrap()).as_deref(),
+                container_problem(&serde_json::from_value(status).unwrap())
+                    .map(|finding| finding.text())
+                    .as_deref(),
                 expected
             );
         }

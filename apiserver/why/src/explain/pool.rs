@@ -8,6 +8,7 @@ use manifests::kinds::{Agent, QueuePolicy, ResourcePool, ResourcePoolStatus};
 use manifests::resources::{Ratio, ResourceList, Resources, canonical};
 
 use super::first_names;
+use crate::finding::{Finding, ObjectName, finding, phrase};
 
 /// Returns the pool and its ancestors, e.g. `eng.batch`, `eng`.
 pub fn with_ancestors(pool: &str) -> impl Iterator<Item = &str> {
@@ -29,15 +30,17 @@ pub fn current_weight(pool: &ResourcePool) -> f64 {
 }
 
 /// Describes the pool's weight range, time limits and cap on running tasks, as far as it has them.
-pub(crate) fn rule_lines(pool: &ResourcePool) -> Vec<String> {
+pub(crate) fn rule_lines(pool: &ResourcePool) -> Vec<Finding> {
     let spec = &pool.spec;
     let weight = spec.weight_range.map(|range| {
-        format!(
-            "its weight of {} follows its past usage between {} and {}, and is now {}",
-            spec.weight,
-            range.min,
-            range.max,
-            current_weight(pool)
+        finding!(
+            Configuration,
+            "its weight of {weight} follows its past usage between {min} and {max}, and is now \
+             {current}",
+            weight = spec.weight,
+            min = range.min,
+            max = range.max,
+            current = current_weight(pool)
         )
     });
     let times = spec.run_time.unwrap_or_default();
@@ -49,10 +52,15 @@ pub(crate) fn rule_lines(pool: &ResourcePool) -> Vec<String> {
             .map(|it| format!("{it} before it can be preempted")),
     ];
     let times = Vec::from_iter(times.into_iter().flatten()).join(", ");
-    let times = (!times.is_empty()).then(|| format!("a task runs for {times}"));
-    let running = spec
-        .max_running
-        .map(|max| format!("at most {max} of its tasks run at a time"));
+    let times =
+        (!times.is_empty()).then(|| finding!(Configuration, "a task runs for {times}", times));
+    let running = spec.max_running.map(|max| {
+        finding!(
+            Configuration,
+            "at most {max} of its tasks run at a time",
+            max
+        )
+    });
     [weight, times, running].into_iter().flatten().collect()
 }
 
@@ -77,7 +85,7 @@ pub(crate) fn budget_line(
     pool: &ResourcePool,
     namespace: Option<&str>,
     now: Timestamp,
-) -> Option<String> {
+) -> Option<Finding> {
     let budget = pool.spec.budget?;
     let spent = spending(pool, now).into_iter().flatten();
     let spent = spent.filter(|(name, _)| namespace.is_none_or(|own| own == name.as_str()));
@@ -91,25 +99,28 @@ pub(crate) fn budget_line(
         }
     });
     let spent = Some(first_names(&Vec::from_iter(spent))).filter(|it| !it.is_empty());
-    Some(format!(
-        "budget: {} for each namespace every {}; spent in this period: {}",
-        budget.amount,
-        budget.period,
-        spent.as_deref().unwrap_or("nothing")
+    Some(finding!(
+        Budget,
+        "budget: {amount} for each namespace every {period}; spent in this period: {spent}",
+        amount = budget.amount,
+        period = budget.period,
+        spent = spent.as_deref().unwrap_or("nothing")
     ))
 }
 
 /// Returns a line such as `pool eng: share 0.250 for weight 2; uses cpus 3, at most cpus 4,
 /// guaranteed cpus 2`.
-pub(crate) fn usage_line(pool: &ResourcePool) -> String {
+pub(crate) fn usage_line(pool: &ResourcePool) -> Finding {
     let none = ResourcePoolStatus::default();
     let status = pool.status.as_ref().unwrap_or(&none);
     let share = status.dominant_share.as_deref().unwrap_or("0.000");
-    let mut line = format!(
-        "pool {}: share {share} of the cluster for weight {}; uses {}",
-        name(pool),
-        current_weight(pool),
-        format_resources(&status.allocated)
+    let mut line = finding!(
+        Usage,
+        "{subject}: share {share} of the cluster for weight {weight}; uses {allocated}",
+        subject = ObjectName::pool(name(pool)),
+        share,
+        weight = current_weight(pool),
+        allocated = format_resources(&status.allocated)
     );
     let quota = pool.spec.quota.as_ref();
     for (what, list) in [
@@ -120,9 +131,10 @@ pub(crate) fn usage_line(pool: &ResourcePool) -> String {
             let entries = list
                 .iter()
                 .map(|(name, amount)| (canonical(name), amount.clone()));
-            line.push_str(&format!(
-                ", {what} {}",
-                format_resources(&entries.collect())
+            line.append(phrase!(
+                ", {what} {quota}",
+                what,
+                quota = format_resources(&entries.collect())
             ));
         }
     }
@@ -130,7 +142,7 @@ pub(crate) fn usage_line(pool: &ResourcePool) -> String {
 }
 
 /// Says which fraction of the cluster a pool's weight entitles it to.
-pub(crate) fn entitlement_line(own: &str, all: &[ResourcePool]) -> Option<String> {
+pub(crate) fn entitlement_line(own: &str, all: &[ResourcePool]) -> Option<Finding> {
     let pools = all.iter().map(|pool| {
         let status = pool.status.as_ref();
         WeightedPool {
@@ -142,21 +154,28 @@ pub(crate) fn entitlement_line(own: &str, all: &[ResourcePool]) -> Option<String
     let mut pools: Vec<_> = pools.collect();
     pools.sort_by_key(|pool| pool.name);
     let share = entitlements(&pools)[pools.iter().position(|pool| pool.name == own)?];
-    Some(format!(
-        "pool {own} is entitled to {share:.3} of the cluster, by its weight among the pools that have tasks"
+    Some(finding!(
+        Share,
+        "{subject} is entitled to {share} of the cluster, by its weight among the pools that \
+         have tasks",
+        subject = ObjectName::pool(own),
+        share = format!("{share:.3}")
     ))
 }
 
 /// Describes the pool's decayed past usage as of its last status update, if it has any.
-pub(crate) fn past_usage_line(pool: &ResourcePool, total: &Resources) -> Option<String> {
+pub(crate) fn past_usage_line(pool: &ResourcePool, total: &Resources) -> Option<Finding> {
     let usage = pool.status.as_ref()?.past_usage.as_ref()?;
     let shares = usage.resources.iter().filter_map(|one| {
         let all = Ratio::new(total.get(&one.name).as_u128(), 1_000)?.to_f64();
         (all > 0.0).then(|| (one.average / all, &one.name))
     });
     let (share, resource) = shares.max_by(|a, b| a.0.total_cmp(&b.0))?;
-    Some(format!(
-        "past usage: {share:.6} of the cluster's {resource}; it decides between similar shares"
+    Some(finding!(
+        Share,
+        "past usage: {share} of the cluster's {resource}; it decides between similar shares",
+        share = format!("{share:.6}"),
+        resource
     ))
 }
 
@@ -189,7 +208,7 @@ pub(crate) fn siblings_ahead(
     pool: &ResourcePool,
     all: &[ResourcePool],
     total: &Resources,
-) -> Option<String> {
+) -> Option<Finding> {
     let parent = |pool: &ResourcePool| with_ancestors(name(pool)).nth(1).map(str::to_owned);
     let waits = |pool: &&ResourcePool| pool.status.as_ref().is_some_and(|s| s.waiting > 0);
     let own_share = weighted_share(pool, total);
@@ -201,7 +220,10 @@ pub(crate) fn siblings_ahead(
         .iter()
         .filter(waits)
         .filter(|it| parent(it) == own_parent);
-    siblings.clone().nth(1)?;
+    // The pool itself is among them. Alone, it competes with nobody.
+    if siblings.clone().count() < 2 {
+        return None;
+    }
     let mut ahead: Vec<(Ratio, &str)> = siblings
         .map(|other| (weighted_share(other, total), name(other)))
         .filter(|(share, _)| *share < own_share)
@@ -212,12 +234,19 @@ pub(crate) fn siblings_ahead(
         .map(|(share, name)| format!("{name} ({share})"))
         .collect();
     Some(if names.is_empty() {
-        format!(
-            "its weighted share is {own_share}, the lowest among sibling pools with pending tasks"
+        finding!(
+            Share,
+            "its weighted share is {own_share}, the lowest among sibling pools with pending tasks",
+            own_share
         )
     } else {
         let names = first_names(&names);
-        format!("its weighted share is {own_share}; smaller: {names}")
+        finding!(
+            Share,
+            "its weighted share is {own_share}; smaller: {names}",
+            own_share,
+            names
+        )
     })
 }
 
@@ -236,7 +265,11 @@ fn weighted_share(pool: &ResourcePool, total: &Resources) -> Ratio {
 }
 
 /// Describes a `LimitedPrice` pool: its capacity C, its allocated resources and its reserve price.
-pub(crate) fn price_line(pool: &ResourcePool, total: &Resources, resource: &str) -> Option<String> {
+pub(crate) fn price_line(
+    pool: &ResourcePool,
+    total: &Resources,
+    resource: &str,
+) -> Option<Finding> {
     if pool.spec.policy != QueuePolicy::LimitedPrice {
         return None;
     }
@@ -248,13 +281,16 @@ pub(crate) fn price_line(pool: &ResourcePool, total: &Resources, resource: &str)
     let placed = status.map(|status| exact(&status.allocated));
     let placed = placed.unwrap_or_default().get(resource);
     let amount = |amount| manifests::resources::amount_text(resource, amount);
-    Some(format!(
-        "pool {}: C = {} {resource}, placed ΣR = {}, {} free; reserve price {}",
-        name(pool),
-        amount(capacity),
-        amount(placed),
-        amount(capacity.saturating_sub(placed)),
-        pool.spec.reserve_price.unwrap_or_default()
+    Some(finding!(
+        Price,
+        "{subject}: C = {capacity} {resource}, placed ΣR = {placed}, {free} free; reserve price \
+         {reserve_price}",
+        subject = ObjectName::pool(name(pool)),
+        capacity = amount(capacity),
+        resource,
+        placed = amount(placed),
+        free = amount(capacity.saturating_sub(placed)),
+        reserve_price = pool.spec.reserve_price.unwrap_or_default()
     ))
 }
 
@@ -301,7 +337,11 @@ mod tests {
             "{metadata: {name: p}, spec: {weightRange: {min: 0.5, max: 2}, reservePrice: 1, budget: {amount: 10, period: 1h}}, \
              status: {weight: 0.75, spending: {since: '1970-01-01T00:00:00Z', namespaces: {a: 2, b: 10}}}}",
         );
-        assert!(rule_lines(&pool)[0].ends_with("between 0.5 and 2, and is now 0.75"));
+        assert!(
+            rule_lines(&pool)[0]
+                .text()
+                .ends_with("between 0.5 and 2, and is now 0.75")
+        );
         for (namespace, second, end, limit) in [
             (
                 None,
@@ -314,7 +354,7 @@ mod tests {
         ] {
             let now = Timestamp::from_second(second).unwrap();
             let line = budget_line(&pool, namespace, now).unwrap();
-            assert!(line.ends_with(end), "{line}");
+            assert!(line.text().ends_with(end), "{line}");
             assert_eq!(bid_limit(&pool, "b", now), limit);
         }
     }
@@ -337,10 +377,14 @@ mod tests {
         assert!(
             reported(4)
                 .unwrap()
+                .text()
                 .contains("the lowest among sibling pools")
         );
         assert_eq!(reported(2), None, "it wants nothing");
         let entitled = entitlement_line("heavy", &all).unwrap();
-        assert!(entitled.contains("is entitled to 0.833 of"), "{entitled}");
+        assert!(
+            entitled.text().contains("is entitled to 0.833 of"),
+            "{entitled}"
+        );
     }
 }

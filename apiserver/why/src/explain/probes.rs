@@ -11,6 +11,7 @@ use super::log_line::LogLine;
 use super::pod::{containers, is_resolved, probe_of, relevant_end};
 use super::reachability::{describe_sockets, listening};
 use super::settings::find_container;
+use crate::finding::{Finding, Phrase, finding, phrase};
 
 /// The latest failure of one probe.
 #[derive(Debug)]
@@ -67,54 +68,91 @@ impl FailedProbe<'_> {
     }
 
     /// Returns what is wrong with the probe, or with the place where the program listens.
-    pub(crate) fn cause(&self, sockets: Option<&str>) -> Option<String> {
+    pub(crate) fn cause(&self, sockets: Option<&str>) -> Option<Finding> {
         let line = LogLine::new(&self.message);
         let kind = &self.kind;
         if line.says(&["failed no response within"]) {
             let seconds = self.probe.timeout_seconds.unwrap_or(1);
-            return Some(format!(
-                "its {kind}Probe waits only {seconds} s; if the check is slow, raise its timeoutSeconds"
+            return Some(finding!(
+                ProbeTimeout,
+                "its {kind}Probe waits only {seconds} s; if the check is slow, raise its \
+                 timeoutSeconds",
+                kind,
+                seconds
             ));
         }
         if line.says(&["failed http 404"]) {
             let path = self.probe.http_get.as_ref()?.path.as_deref().unwrap_or("/");
-            return Some(format!(
-                "the program does not serve {path}, the path of its {kind}Probe"
+            return Some(finding!(
+                ProbePathMissing,
+                "the program does not serve {path}, the path of its {kind}Probe",
+                path,
+                kind
             ));
         }
-        let port = self.port().filter(|_| line.says(&["connection refused"]))?;
-        let Some(sockets) = sockets.filter(|_| self.needs_sockets()) else {
-            let declared = self
-                .container
-                .ports
-                .iter()
-                .flatten()
-                .map(|it| it.container_port);
-            let others = Vec::from_iter(declared.clone().map(|it| it.to_string()));
-            return (!others.is_empty() && declared.clone().all(|it| it != port)).then(|| {
-                format!(
-                    "its {kind}Probe connects to port {port}, but the container declares {}",
-                    first_names(&others)
-                )
-            });
-        };
+        if !line.says(&["connection refused"]) {
+            return None;
+        }
+
+        let port = self.port()?;
+        match sockets {
+            Some(sockets) if self.needs_sockets() => self.closed_port(port, sockets),
+            Some(_) | None => self.undeclared_port(port),
+        }
+    }
+
+    /// Without the sockets, the declared ports are the only sign of where the program listens.
+    fn undeclared_port(&self, port: i32) -> Option<Finding> {
+        let declared: Vec<i32> = self
+            .container
+            .ports
+            .iter()
+            .flatten()
+            .map(|declared| declared.container_port)
+            .collect();
+        if declared.is_empty() || declared.contains(&port) {
+            return None;
+        }
+
+        let declared: Vec<_> = declared.iter().map(ToString::to_string).collect();
+        Some(finding!(
+            ProbePortClosed,
+            "its {kind}Probe connects to port {port}, but the container declares {declared}",
+            kind = self.kind,
+            port,
+            declared = first_names(&declared)
+        ))
+    }
+
+    /// Reports a port on which the program does not listen, or only on the loopback address.
+    fn closed_port(&self, port: i32, sockets: &str) -> Option<Finding> {
+        let kind = &self.kind;
         let mut own = listening(sockets, "TCP");
         own.retain(|address| i32::from(address.port()) == port);
-        let advice = match own.is_empty() {
-            true => String::new(),
-            false if own.iter().all(|it| it.ip().is_loopback()) => {
-                format!(", which is the loopback address; make it listen on 0.0.0.0:{port}")
-            }
-            false => return None,
+        let advice = if own.is_empty() {
+            Phrase::default()
+        } else if own.iter().all(|address| address.ip().is_loopback()) {
+            phrase!(
+                ", which is the loopback address; make it listen on 0.0.0.0:{port}",
+                port
+            )
+        } else {
+            // It has begun to listen since the probe failed.
+            return None;
         };
         let found = describe_sockets(sockets, "TCP");
-        Some(format!(
-            "its {kind}Probe connects to port {port} of the Pod's address, but {found}{advice}"
+        Some(finding!(
+            ProbePortClosed,
+            "its {kind}Probe connects to port {port} of the Pod's address, but {found}{advice}",
+            kind,
+            port,
+            found,
+            advice
         ))
     }
 
     /// Returns a line if the container's last run was long enough for this probe to end it.
-    pub(crate) fn restart_note(&self, now: Timestamp) -> Option<String> {
+    pub(crate) fn restart_note(&self, now: Timestamp) -> Option<Finding> {
         let end = relevant_end(self.status, now)?;
         let ran = end
             .finished_at
@@ -132,16 +170,22 @@ impl FailedProbe<'_> {
         {
             return None;
         }
+        // More time does not help a probe with the wrong port, path or credentials.
         let is_wrong = self.cause(None).is_some()
             || LogLine::new(&self.message).says(&["has no port named", "http 401", "http 403"]);
         let advice = match self.container.startup_probe {
-            _ if is_wrong => "",
-            None => ", or add a startupProbe if the program starts more slowly",
-            Some(_) => ", or raise its failureThreshold",
+            _ if is_wrong => Phrase::default(),
+            None => phrase!(", or add a startupProbe if the program starts more slowly"),
+            Some(_) => phrase!(", or raise its failureThreshold"),
         };
-        Some(format!(
-            "a failed {} probe restarts container {}, which ran for {ran} s; correct the probe{advice}",
-            self.kind, self.container.name
+        Some(finding!(
+            RestartedByProbe,
+            "a failed {kind} probe restarts container {container}, which ran for {ran} s; \
+             correct the probe{advice}",
+            kind = self.kind,
+            container = self.container.name,
+            ran,
+            advice
         ))
     }
 
@@ -165,6 +209,7 @@ impl FailedProbe<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::finding::text_of;
     use crate::workload::fixtures::{read, rows};
 
     #[test]
@@ -197,7 +242,7 @@ mod tests {
             let found = failure
                 .cause(Some(sockets))
                 .or_else(|| failure.restart_note(Timestamp::MAX));
-            let found = found.unwrap_or_default();
+            let found = text_of(found);
             assert!(
                 found.ends_with(wanted) && found.is_empty() == wanted.is_empty(),
                 "{message}: {found}"

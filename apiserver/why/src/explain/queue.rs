@@ -5,6 +5,8 @@ use manifests::duration::Span;
 use manifests::kinds::{Framework, QueuePolicy, ResourcePool, Task};
 use manifests::resources::{Ratio, Resources};
 
+use crate::finding::{Finding, ObjectName, Phrase, finding, phrase};
+
 /// The order of a framework's queue.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ExplainedQueueOrder {
@@ -40,7 +42,7 @@ impl ExplainedQueueOrder {
 
     /// Returns a line such as `3rd of 214 in the queue of framework f, by priority`, or `None` if
     /// the task is not in `waiting`.
-    pub(crate) fn position(&self, task: &Task, waiting: &[Task]) -> Option<String> {
+    pub(crate) fn position(&self, task: &Task, waiting: &[Task]) -> Option<Finding> {
         let name = task.metadata.name.as_deref()?;
         let own = (self.sort_key(task), name);
         let before = |other: &&Task| {
@@ -52,21 +54,22 @@ impl ExplainedQueueOrder {
             return None;
         }
         let position = waiting.iter().filter(before).count() + 1;
-        Some(format!(
-            "{} of {} in the queue of framework {}, {}",
-            ordinal(position),
-            waiting.len(),
-            task.spec.framework,
-            self.policy_description()
+        Some(finding!(
+            QueuePosition,
+            "{position} of {waiting} in the queue of {framework}, {order}",
+            position = ordinal(position),
+            waiting = waiting.len(),
+            framework = ObjectName::framework(&task.spec.framework),
+            order = self.policy_description()
         ))
     }
 
-    fn policy_description(&self) -> &'static str {
+    fn policy_description(&self) -> Phrase {
         match self.policy {
-            QueuePolicy::Fifo => "oldest first",
-            QueuePolicy::Priority => "by priority",
-            QueuePolicy::ShortestJobFirst => "shortest first",
-            QueuePolicy::LimitedPrice => "by price",
+            QueuePolicy::Fifo => phrase!("oldest first"),
+            QueuePolicy::Priority => phrase!("by priority"),
+            QueuePolicy::ShortestJobFirst => phrase!("shortest first"),
+            QueuePolicy::LimitedPrice => phrase!("by price"),
         }
     }
 
@@ -81,6 +84,8 @@ impl ExplainedQueueOrder {
         let priority = i64::from(task.spec.priority);
         let duration = task.spec.expected_duration;
         let duration = duration.map_or(i64::MAX, |duration| saturating_i64(Span::ms(duration)));
+        // With ageing, a priority or a short duration only shifts a task's time of arrival by a
+        // bounded amount. A task that has waited long enough thus gets ahead of new ones.
         let (first, second) = match (self.policy, self.ageing_ms) {
             (QueuePolicy::Fifo, _) => (0, 0),
             (QueuePolicy::Priority, 0) => (-priority, 0),
@@ -143,7 +148,7 @@ impl Price {
 
     /// Returns a line such as `bids B = 10 for R = 0.500 of the cluster's cpus: R/B = 0.05; the
     /// lowest is scheduled first`.
-    pub(crate) fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> Finding {
         let Self {
             dominant,
             bid,
@@ -151,17 +156,25 @@ impl Price {
         } = self;
         let dominant = dominant.as_ref();
         let requested = dominant.map_or_else(
-            || "R = 0".to_owned(),
-            |(name, share)| format!("R = {share} of the cluster's {name}"),
+            || phrase!("R = 0"),
+            |(name, share)| phrase!("R = {share} of the cluster's {name}", share, name),
         );
         match share_per_bid {
             Some(share_per_bid) => {
-                format!(
-                    "bids B = {bid} for {requested}: R/B = {share_per_bid:.6}; the lowest is \
-                     scheduled first"
+                finding!(
+                    Price,
+                    "bids B = {bid} for {requested}: R/B = {share_per_bid}; the lowest is \
+                     scheduled first",
+                    bid,
+                    requested,
+                    share_per_bid = format!("{share_per_bid:.6}")
                 )
             }
-            None => format!("has no bid for {requested}: tasks with a bid are scheduled first"),
+            None => finding!(
+                Price,
+                "has no bid for {requested}: tasks with a bid are scheduled first",
+                requested
+            ),
         }
     }
 }
@@ -239,7 +252,7 @@ mod tests {
             let order = order(policy, ageing);
             let places = tasks.iter().map(|task| {
                 let place = order.position(task, &tasks).unwrap();
-                place.split(' ').next().unwrap().to_owned()
+                place.text().split(' ').next().unwrap().to_owned()
             });
             assert_eq!(places.collect::<Vec<_>>(), expected, "{policy} {ageing:?}");
         }

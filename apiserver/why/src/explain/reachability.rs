@@ -17,6 +17,7 @@ use manifests::selector::{format_selector, matches_labels};
 
 use super::first_names;
 use super::service::container_ports;
+use crate::finding::{Finding, ObjectName, Phrase, finding, phrase};
 
 /// Maximum number of endpoints of one Service whose sockets are read.
 const SAMPLES_MAX: usize = 3;
@@ -37,7 +38,7 @@ pub(crate) struct SampleEndpoint {
 pub(crate) struct ReachabilityNote {
     /// Set if no client can connect.
     pub(crate) problem: Option<&'static str>,
-    pub(crate) text: String,
+    pub(crate) finding: Finding,
 }
 
 impl SampleEndpoint {
@@ -74,24 +75,48 @@ impl SampleEndpoint {
 
     /// Compares the target ports with the text of the subresource `sockets`.
     pub(crate) fn socket_problems(&self, sockets: &str) -> Vec<ReachabilityNote> {
-        let label = format!("{}/{}", self.kind, self.name);
+        let subject = ObjectName::new(&self.kind, &self.name);
         let known = self.ports.iter().filter(|(protocol, _)| protocol != "SCTP");
         let problems = known.filter_map(|(protocol, port)| {
             let all = listening(sockets, protocol);
-            let on_port: Vec<_> = all.iter().filter(|one| i32::from(one.port()) == *port).collect();
-            if on_port.iter().any(|one| one.ip().is_unspecified() || one.ip() == self.address) {
+            let on_port: Vec<_> = all
+                .iter()
+                .filter(|one| i32::from(one.port()) == *port)
+                .collect();
+            if on_port
+                .iter()
+                .any(|one| one.ip().is_unspecified() || one.ip() == self.address)
+            {
                 return None;
             }
-            let (reason, text) = match on_port.first() {
-                Some(own) if own.ip().is_loopback() => ("LoopbackOnly", format!(
-                    "{label} listens only on the loopback address {own}, so it refuses the Service's connections; make it listen on 0.0.0.0:{port}"
-                )),
-                Some(_) | None => ("NotListening", format!(
-                    "{label} does not listen on the targetPort {port}/{protocol}; {}",
-                    describe_sockets(sockets, protocol)
-                )),
+            let (reason, finding) = match on_port.first() {
+                Some(own) if own.ip().is_loopback() => (
+                    "LoopbackOnly",
+                    finding!(
+                        LoopbackOnly,
+                        "{subject} listens only on the loopback address {own}, so it refuses the \
+                         Service's connections; make it listen on 0.0.0.0:{port}",
+                        subject,
+                        own,
+                        port
+                    ),
+                ),
+                Some(_) | None => (
+                    "NotListening",
+                    finding!(
+                        NotListening,
+                        "{subject} does not listen on the targetPort {port}/{protocol}; {sockets}",
+                        subject,
+                        port,
+                        protocol,
+                        sockets = describe_sockets(sockets, protocol)
+                    ),
+                ),
             };
-            Some(ReachabilityNote { problem: Some(reason), text })
+            Some(ReachabilityNote {
+                problem: Some(reason),
+                finding,
+            })
         });
         problems.collect()
     }
@@ -143,15 +168,15 @@ pub(super) fn listening(sockets: &str, protocol: &str) -> Vec<SocketAddr> {
 }
 
 /// Formats `it listens on 0.0.0.0:80`.
-pub(crate) fn describe_sockets(sockets: &str, protocol: &str) -> String {
+pub(crate) fn describe_sockets(sockets: &str, protocol: &str) -> Phrase {
     let all: Vec<_> = listening(sockets, protocol)
         .iter()
         .map(ToString::to_string)
         .collect();
     if all.is_empty() {
-        format!("it listens on no {protocol} port")
+        phrase!("it listens on no {protocol} port", protocol)
     } else {
-        format!("it listens on {}", first_names(&all))
+        phrase!("it listens on {addresses}", addresses = first_names(&all))
     }
 }
 
@@ -163,12 +188,12 @@ fn of_type<'a>(policies: &'a [NetworkPolicy], kind: &str) -> Vec<(String, &'a Ne
         .collect()
 }
 
-fn names(policies: &NamedPolicies<'_>) -> String {
+fn names(policies: &NamedPolicies<'_>) -> Phrase {
     let all: Vec<_> = policies
         .iter()
-        .map(|(name, _)| format!("networkpolicy/{name}"))
+        .map(|(name, _)| ObjectName::new("networkpolicy", name))
         .collect();
-    first_names(&all)
+    Phrase::first_objects(&all)
 }
 
 fn allows(
@@ -214,12 +239,12 @@ fn ingress_note(
         .iter()
         .all(|(name, rule)| admits_nobody(name, rule, peer_sets));
     let effect = match (peers.is_empty(), is_blocked) {
-        (true, _) => String::new(),
-        (false, true) => format!(
-            ", except from {}, which matches no running Pod",
-            first_names(&peers)
+        (true, _) => Phrase::default(),
+        (false, true) => phrase!(
+            ", except from {peers}, which matches no running Pod",
+            peers = first_names(&peers)
         ),
-        (false, false) => format!(", except from {}", first_names(&peers)),
+        (false, false) => phrase!(", except from {peers}", peers = first_names(&peers)),
     };
     let (_, protocol, port) = target;
     Some(ReachabilityNote {
@@ -228,9 +253,13 @@ fn ingress_note(
         } else {
             "NoAllowedClients"
         }),
-        text: format!(
-            "connections to the targetPort {port}/{protocol} are blocked by {}{effect}",
-            names(policies)
+        finding: finding!(
+            BlockedByPolicy,
+            "connections to the targetPort {port}/{protocol} are blocked by {policies}{effect}",
+            port,
+            protocol,
+            policies = names(policies),
+            effect
         ),
     })
 }
@@ -263,9 +292,12 @@ fn egress_note(
     let (_, protocol, port) = target;
     is_blocked.then(|| ReachabilityNote {
         problem: None,
-        text: format!(
-            "Pods selected by {} may not connect to port {port}/{protocol}",
-            names(policies)
+        finding: finding!(
+            BlockedByPolicy,
+            "Pods selected by {policies} may not connect to port {port}/{protocol}",
+            policies = names(policies),
+            port,
+            protocol
         ),
     })
 }
@@ -278,16 +310,21 @@ pub(crate) fn against(client: &Pod, mut policies: Vec<NetworkPolicy>) -> Vec<Net
             .all(|it| matches_labels(it, client.labels()))
     };
     for spec in policies.iter_mut().filter_map(|one| one.spec.as_mut()) {
-        if let Some(types) = spec
-            .policy_types
-            .as_mut()
-            .filter(|_| !selects(&spec.pod_selector))
+        if let Some(types) = spec.policy_types.as_mut()
+            && !selects(&spec.pod_selector)
         {
             types.retain(|kind| kind != "Egress");
         }
         for rule in spec.ingress.iter_mut().flatten() {
-            rule.from
-                .take_if(|peers| peers.iter().any(|peer| selects(&peer.pod_selector)));
+            // A rule without peers admits everyone, so one that may admit this client is not blamed.
+            if rule
+                .from
+                .iter()
+                .flatten()
+                .any(|peer| selects(&peer.pod_selector))
+            {
+                rule.from = None;
+            }
         }
     }
     policies
@@ -345,7 +382,7 @@ mod tests {
     fn summary(notes: &[ReachabilityNote]) -> String {
         let lines = notes
             .iter()
-            .map(|one| format!("{} {}", one.problem.unwrap_or("-"), one.text));
+            .map(|one| format!("{} {}", one.problem.unwrap_or("-"), one.finding));
         lines.collect::<Vec<_>>().join("; ")
     }
 

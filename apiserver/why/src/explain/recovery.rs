@@ -3,49 +3,68 @@
 use manifests::kinds::recovery::{HoldScope, RecoveryHold, RecoveryStatus};
 
 use super::first_names;
+use crate::finding::{Finding, finding, phrase};
 
 /// Returns the lines about a hold, and about the wait after a restore.
-pub(crate) fn describe_waits(status: &RecoveryStatus) -> Vec<String> {
-    const RESTORED: &str = "the cluster was restored: placement and workloads wait until the agents have \
-        reported their runs and volumes";
-    let restored = status.awaits_inventories().then(|| RESTORED.to_owned());
+pub(crate) fn describe_waits(status: &RecoveryStatus) -> Vec<Finding> {
+    let restored = status.awaits_inventories().then(|| {
+        finding!(
+            RestoreHold,
+            "the cluster was restored: placement and workloads wait until the agents have \
+             reported their runs and volumes"
+        )
+    });
     let hold = status.hold.iter().flat_map(describe_hold);
     restored.into_iter().chain(hold).collect()
 }
 
 /// Returns the lines about the objects that a restore holds.
-pub(crate) fn describe_differences(ids: &[String]) -> Vec<String> {
+pub(crate) fn describe_differences(ids: &[String]) -> Vec<Finding> {
     if ids.is_empty() {
         return Vec::new();
     }
     vec![
-        format!("held since the restore: {}", first_names(ids)),
-        "`stoa recovery list` shows how they differ from the snapshot; keep or discard each"
-            .to_owned(),
+        finding!(
+            RestoreHold,
+            "held since the restore: {objects}",
+            objects = first_names(ids)
+        ),
+        finding!(
+            Advice,
+            "`stoa recovery list` shows how they differ from the snapshot; keep or discard each"
+        ),
     ]
 }
 
 /// Returns the lines about a state that holds nothing.
-pub(crate) fn describe_last_hold(status: &RecoveryStatus) -> Vec<String> {
+pub(crate) fn describe_last_hold(status: &RecoveryStatus) -> Vec<Finding> {
     let last = status.outages.iter().max_by_key(|outage| &outage.until);
     let last = last.map(|outage| {
-        format!(
-            "the last hold ended at {:.0}: {}",
-            outage.until.0,
-            outage.cause.describe()
+        finding!(
+            PastHold,
+            "the last hold ended at {until}: {cause}",
+            until = format!("{:.0}", outage.until.0),
+            cause = outage.cause.describe()
         )
     });
-    let summary = "recoverystate/cluster holds nothing".to_owned();
+    let summary = finding!(State, "recoverystate/cluster holds nothing");
     [summary].into_iter().chain(last).collect()
 }
 
 /// Returns the lines about a hold.
-fn describe_hold(hold: &RecoveryHold) -> Vec<String> {
+fn describe_hold(hold: &RecoveryHold) -> Vec<Finding> {
     let held = if hold.cause.affects(HoldScope::Cluster) {
-        "held: replacement of unreachable agents' tasks and Pods, preemption, removal of idle or \
-             late hosts, and the timeouts of frameworks, tolerations, drains, Jobs and rollouts"
+        finding!(
+            RecoveryHold,
+            "held: replacement of unreachable agents' tasks and Pods, preemption, removal of \
+             idle or late hosts, and the timeouts of frameworks, tolerations, drains, Jobs and \
+             rollouts"
+        )
     } else {
-        "held: replacement of unreachable agents' tasks and Pods"
+        finding!(
+            RecoveryHold,
+            "held: replacement of unreachable agents' tasks and Pods"
+        )
     };
     let agents = match hold.missing_agents {
         1 => "1 agent".to_owned(),
@@ -54,18 +73,24 @@ fn describe_hold(hold: &RecoveryHold) -> Vec<String> {
     let until = hold
         .ends_at
         .as_ref()
-        .map(|at| format!(", until {:.0}", at.0));
+        .map(|at| phrase!(", until {at}", at = format!("{:.0}", at.0)));
     vec![
-        format!(
-            "the cluster has been recovering since {:.0}: {}",
-            hold.since.0,
-            hold.cause.describe()
+        finding!(
+            RecoveryHold,
+            "the cluster has been recovering since {since}: {cause}",
+            since = format!("{:.0}", hold.since.0),
+            cause = hold.cause.describe()
         ),
-        held.to_owned(),
-        format!(
-            "waits for {agents}{}; `stoa get agents` lists all agents",
-            until.unwrap_or_default()
+        held,
+        finding!(
+            RecoveryHold,
+            "waits for {agents}{until}; `stoa get agents` lists all agents",
+            agents,
+            until
         ),
-        "if a host is gone, `stoa delete agent NAME` replaces its work immediately".to_owned(),
+        finding!(
+            Advice,
+            "if a host is gone, `stoa delete agent NAME` replaces its work immediately"
+        ),
     ]
 }

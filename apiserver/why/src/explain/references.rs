@@ -10,6 +10,7 @@ use manifests::wire::ArchivedImage;
 use super::hosts::{is_connection_error, is_lookup_error};
 use super::log_line::LogLine;
 use super::{first_names, nearest_name};
+use crate::finding::{Finding, ObjectName, finding};
 
 /// The variables of a container by name. The values of Secrets are left empty.
 pub(crate) type ContainerVariables = BTreeMap<String, String>;
@@ -61,7 +62,7 @@ pub(crate) fn variables(container: &Container, maps: &[ConfigMap]) -> ContainerV
 pub(crate) fn misspelt_variable(
     line: &LogLine<'_>,
     variables: &ContainerVariables,
-) -> Option<String> {
+) -> Option<Finding> {
     let is_missing = line.says(&[
         "keyerror",
         "not set",
@@ -77,7 +78,12 @@ pub(crate) fn misspelt_variable(
     });
     wanted.find_map(|wanted| {
         let near = nearest_name(wanted, variables.keys().map(String::as_str))?;
-        Some(format!("its spec sets ${near}, not ${wanted}"))
+        Some(finding!(
+            VariableMisspelt,
+            "its spec sets ${near}, not ${wanted}",
+            near,
+            wanted
+        ))
     })
 }
 
@@ -113,20 +119,34 @@ pub(crate) fn binds(binding: &RoleBinding, (name, namespace): (&str, &str)) -> b
 pub(crate) fn namesake_binding(
     all: &[RoleBinding],
     (name, namespace): (&str, &str),
-) -> Option<String> {
+) -> Option<Finding> {
     // Every namespace has an account of that name.
-    all.iter().filter(|_| name != "default").find_map(|binding| {
+    if name == "default" {
+        return None;
+    }
+
+    all.iter().find_map(|binding| {
         let other = bound_namespaces(binding, name).next()?;
-        let scope = binding.metadata.namespace.as_ref().map_or("cluster", |_| "");
-        Some(format!(
-            "{scope}rolebinding/{} names the account {name} of the namespace {other}, not of {namespace}",
-            binding.name_any()
+        let scope = binding
+            .metadata
+            .namespace
+            .as_ref()
+            .map_or("cluster", |_| "");
+        Some(finding!(
+            PermissionMissing,
+            "{scope}rolebinding/{binding} names the account {name} of the namespace {other}, not \
+             of {namespace}",
+            scope,
+            binding = binding.name_any(),
+            name,
+            other,
+            namespace
         ))
     })
 }
 
 /// Says that the Role's rule for a refused `create` has `resourceNames`.
-pub(crate) fn named_rule(role: &Role, line: &LogLine<'_>) -> Option<String> {
+pub(crate) fn named_rule(role: &Role, line: &LogLine<'_>) -> Option<Finding> {
     let resource = line.word_after(&["cannot create resource"])?;
     let mut rules = role.rules.iter().flatten();
     let is_named = rules.any(|rule| {
@@ -138,12 +158,18 @@ pub(crate) fn named_rule(role: &Role, line: &LogLine<'_>) -> Option<String> {
                 .is_some_and(|it| !it.is_empty())
     });
     is_named.then(|| {
-        format!("the rule of role/{} for {resource} has resourceNames, with which it never allows create; add a rule without them", role.name_any())
+        finding!(
+            PermissionMissing,
+            "the rule of {role} for {resource} has resourceNames, with which it never allows \
+             create; add a rule without them",
+            role = ObjectName::new("role", &role.name_any()),
+            resource
+        )
     })
 }
 
 /// Says which of the namespace's RoleBindings name a ServiceAccount of that namespace.
-pub(crate) fn account_note(name: &str, bindings: &[RoleBinding]) -> String {
+pub(crate) fn account_note(name: &str, bindings: &[RoleBinding]) -> Finding {
     let own = bindings.iter().filter(|binding| {
         binds(
             binding,
@@ -157,19 +183,25 @@ pub(crate) fn account_note(name: &str, bindings: &[RoleBinding]) -> String {
         .map(|it| format!("the {} {}", it.role_ref.kind, it.role_ref.name))
         .collect();
     if roles.is_empty() {
-        format!(
-            "it runs as the ServiceAccount {name}, which no RoleBinding of this namespace names; add one, or set serviceAccountName"
+        finding!(
+            PermissionMissing,
+            "it runs as the ServiceAccount {name}, which no RoleBinding of this namespace names; \
+             add one, or set serviceAccountName",
+            name
         )
     } else {
-        format!(
-            "it runs as the ServiceAccount {name}, which has {} in this namespace, and that does not allow this request",
-            first_names(&roles)
+        finding!(
+            PermissionMissing,
+            "it runs as the ServiceAccount {name}, which has {roles} in this namespace, and that \
+             does not allow this request",
+            name,
+            roles = first_names(&roles)
         )
     }
 }
 
 /// Names the loaded images that differ from `image` only in their tag or registry, or by a typo.
-pub(crate) fn loaded_alternative(image: &str, loaded: &[ArchivedImage]) -> Option<String> {
+pub(crate) fn loaded_alternative(image: &str, loaded: &[ArchivedImage]) -> Option<Finding> {
     fn short(name: &str) -> &str {
         let name = name.trim_start_matches("docker.io/");
         name.trim_start_matches("library/")
@@ -185,14 +217,16 @@ pub(crate) fn loaded_alternative(image: &str, loaded: &[ArchivedImage]) -> Optio
     let near = nearest_name(repository(image)?, names.clone().filter_map(repository))?;
     let near = names.filter(|name| repository(name) == Some(near));
     let near = Vec::from_iter(near.map(str::to_owned));
-    Some(format!(
-        "the image {image} is not loaded, but {} is",
-        first_names(&near)
+    Some(finding!(
+        ImageMisspelt,
+        "the image {image} is not loaded, but {near} is",
+        image,
+        near = first_names(&near)
     ))
 }
 
 /// Returns what the task lacks on its host, if that causes errors like these.
-pub(crate) fn missing_on_host(not_enforced: &[String], errors: &[LogLine<'_>]) -> Vec<String> {
+pub(crate) fn missing_on_host(not_enforced: &[String], errors: &[LogLine<'_>]) -> Vec<Finding> {
     let is_about_users = errors.iter().any(|line| {
         line.says(&[
             "operation not permitted",
@@ -208,12 +242,16 @@ pub(crate) fn missing_on_host(not_enforced: &[String], errors: &[LogLine<'_>]) -
             || is_connection_error(line)
             || line.says(&["unreachable", "enetunreach"])
     });
-    let missing = not_enforced.iter().filter_map(|line| {
-        let users = line.strip_prefix("users: ").filter(|_| is_about_users);
-        users.or(line.strip_prefix("uplink: ").filter(|_| is_about_network))
-    });
+    // The agent reports each entry as `FEATURE: DETAIL`.
+    let missing = not_enforced
+        .iter()
+        .filter_map(|entry| match entry.split_once(": ")? {
+            ("users", detail) if is_about_users => Some(detail),
+            ("uplink", detail) if is_about_network => Some(detail),
+            _ => None,
+        });
     missing
-        .map(|text| format!("on its agent, {text}"))
+        .map(|text| finding!(NotEnforced, "on its agent, {text}", text))
         .collect()
 }
 
@@ -248,7 +286,7 @@ pub(crate) fn secret_names(container: &Container) -> BTreeSet<&str> {
 }
 
 /// Names the keys that the container uses as variables, and whose one line ends with a line break.
-pub(crate) fn newline_note(container: &Container, secret: &Secret) -> Option<String> {
+pub(crate) fn newline_note(container: &Container, secret: &Secret) -> Option<Finding> {
     let name = secret.name_any();
     let is_used = |key: &str| {
         let mut single = container
@@ -271,15 +309,21 @@ pub(crate) fn newline_note(container: &Container, secret: &Secret) -> Option<Str
             && is_used(key)
     });
     let keys: Vec<String> = keys.map(|(key, _)| key.clone()).collect();
-    (!keys.is_empty()).then(|| format!(
-        "the value of {} in secret/{name} ends with a newline, which becomes part of the variable; encode it with `echo -n`",
-        first_names(&keys)
-    ))
+    (!keys.is_empty()).then(|| {
+        finding!(
+            SecretEndsWithNewline,
+            "the value of {keys} in {secret} ends with a newline, which becomes part of the \
+             variable; encode it with `echo -n`",
+            keys = first_names(&keys),
+            secret = ObjectName::new("secret", &name)
+        )
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::finding::text_of;
     use crate::workload::fixtures::{read, rows};
 
     #[test]
@@ -293,10 +337,7 @@ mod tests {
             api:dev |
             redis |";
         for [image, wanted] in rows(table) {
-            assert_eq!(
-                loaded_alternative(image, &loaded).unwrap_or_default(),
-                wanted
-            );
+            assert_eq!(text_of(loaded_alternative(image, &loaded)), wanted);
         }
     }
 
@@ -315,7 +356,7 @@ mod tests {
     #[test]
     fn the_host_is_blamed_only_for_errors_that_it_causes() {
         let lacks = ["users: a", "uplink: b"].map(str::to_owned);
-        let notes = |line| missing_on_host(&lacks, &[LogLine::new(line)]).concat();
+        let notes = |line| text_of(missing_on_host(&lacks, &[LogLine::new(line)]));
         assert_eq!(notes("chown: /a: Invalid argument"), "on its agent, a");
         assert_eq!(notes("bad address 'a.example.com'"), "on its agent, b");
         assert_eq!(notes("KeyError: 'A'"), "");
@@ -342,7 +383,10 @@ mod tests {
         );
         assert!(binds(&binding, ("sa", "x")) && !binds(&binding, ("sa", "y")));
         let note = namesake_binding(&[binding], ("sa", "y")).unwrap();
-        assert!(note.starts_with("clusterrolebinding/b names"), "{note}");
+        assert!(
+            note.text().starts_with("clusterrolebinding/b names"),
+            "{note}"
+        );
         let role = read("rules: [{verbs: [create], resources: [leases], resourceNames: [a]}]");
         let note = |text| named_rule(&role, &LogLine::new(text));
         assert!(note(r#"cannot create resource "leases""#).is_some());
@@ -362,7 +406,8 @@ mod tests {
         ));
         let note = newline_note(&container, &secret).unwrap();
         assert!(
-            note.starts_with("the value of line in secret/s ends"),
+            note.text()
+                .starts_with("the value of line in secret/s ends"),
             "{note}"
         );
     }

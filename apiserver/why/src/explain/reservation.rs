@@ -2,50 +2,95 @@
 
 use manifests::kinds::{Reservation, ReservationStatus};
 
+use crate::finding::{Finding, ObjectName, Reason, finding, phrase};
+
 /// Explains a reservation, starting with a one-line summary.
-pub(crate) fn describe(reservation: &Reservation) -> Vec<String> {
+pub(crate) fn describe(reservation: &Reservation) -> Vec<Finding> {
     let name = reservation.metadata.name.as_deref().unwrap_or_default();
     let spec = &reservation.spec;
     let none = ReservationStatus::default();
     let status = reservation.status.as_ref().unwrap_or(&none);
     let phase = status.phase.as_deref().unwrap_or("Pending");
     let chosen = if status.is_ahead() {
-        format!("{} of {} agents planned", status.planned.len(), spec.count)
+        phrase!(
+            "{planned} of {count} agents planned",
+            planned = status.planned.len(),
+            count = spec.count
+        )
     } else {
-        format!("{} of {} agents chosen", status.bound, spec.count)
+        phrase!(
+            "{bound} of {count} agents chosen",
+            bound = status.bound,
+            count = spec.count
+        )
     };
-    let mut lines = vec![format!(
-        "reservation/{name} is {phase}: {chosen} for pool {}",
-        spec.pool
+    let mut lines = vec![finding!(
+        State,
+        "{subject} is {phase}: {chosen} for {pool}",
+        subject = ObjectName::new("reservation", name),
+        phase,
+        chosen,
+        pool = ObjectName::pool(&spec.pool)
     )];
     let owner = spec.framework.iter();
-    lines.extend(owner.map(|name| format!("only framework/{name} may use it")));
-    if let Some(start) = spec.starts_at.as_ref().filter(|_| status.is_ahead()) {
+    lines.extend(owner.map(|name| {
+        finding!(
+            Configuration,
+            "only {framework} may use it",
+            framework = ObjectName::new("framework", name)
+        )
+    }));
+    if let Some(start) = &spec.starts_at
+        && status.is_ahead()
+    {
         let end = reservation
             .ends_at()
-            .map(|at| format!(" and ends at {}", at.0));
-        lines.push(format!(
-            "it starts at {}{}",
-            start.0,
-            end.unwrap_or_default()
+            .map(|at| phrase!(" and ends at {at}", at = at.0));
+        lines.push(finding!(
+            Configuration,
+            "it starts at {start}{end}",
+            start = start.0,
+            end
         ));
     }
     let planned = status.planned.iter().map(|it| it.name.as_str());
     let planned = planned.filter(|name| status.agents.iter().all(|it| it != name));
     let planned: Vec<_> = planned.collect();
     if !planned.is_empty() {
-        lines.push(format!("planned on: {}", planned.join(", ")));
+        lines.push(finding!(
+            Reserved,
+            "planned on: {planned}",
+            planned = planned.join(", ")
+        ));
     }
     if !status.agents.is_empty() {
-        lines.push(format!("reserved on: {}", status.agents.join(", ")));
+        lines.push(finding!(
+            Reserved,
+            "reserved on: {agents}",
+            agents = status.agents.join(", ")
+        ));
     }
-    lines.extend(status.message.clone());
+    if let Some(message) = &status.message {
+        lines.push(Finding::quote(Reason::StatusMessage, message));
+    }
+
+    // The allocator's message may have that time already.
     let message = status.message.as_deref().unwrap_or_default();
     let earliest = status.earliest_start.iter();
     let earliest = earliest.filter(|at| !message.contains(&at.0.to_string()));
-    lines.extend(earliest.map(|at| format!("the earliest start at which it fits is {}", at.0)));
+    lines.extend(earliest.map(|at| {
+        finding!(
+            ExpectedStart,
+            "the earliest start at which it fits is {at}",
+            at = at.0
+        )
+    }));
     if let Some(waiting) = &status.waiting {
-        lines.push(format!("it waits for capacity: {}", waiting.summary));
+        lines.push(finding!(
+            WaitsFor,
+            "it waits for capacity: {summary}",
+            summary = waiting.summary
+        ));
         lines.extend(super::details(waiting));
     }
     lines

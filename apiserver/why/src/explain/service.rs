@@ -1,4 +1,5 @@
-//! Explains a Service: its endpoints, a selector that matches nothing, and ports that no Pod has.
+//! Decides why traffic does not get through a Service or an Ingress: a selector that matches
+//! nothing, a port that no Pod or backend has, or a host that another Ingress closes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +12,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use manifests::ingress::{AnnotationProblem, BackendProtocol, IngressSettings, ProblemEffect};
 use manifests::wire::{DEFAULT_HOST, ingress_hosts};
 
-use super::{count, first_names};
+use super::first_names;
+use crate::finding::{Finding, ObjectName, Phrase, Reason, finding, phrase};
 
 /// The label of an EndpointSlice that names its Service.
 pub(crate) const NAME_LABEL: &str = "kubernetes.io/service-name";
@@ -68,21 +70,40 @@ pub(crate) fn endpoint_problem(
 }
 
 /// Returns a line such as `service/web at 10.96.0.5:80 has 3 ready endpoints`.
-pub fn headline(service: &Service, ready: usize) -> String {
+pub fn headline(service: &Service, ready: usize) -> Finding {
     let name = service.metadata.name.as_deref().unwrap_or_default();
     let spec = service.spec.clone().unwrap_or_default();
     if let Some(alias) = &spec.external_name {
-        return format!("service/{name} is an alias in DNS for {alias}");
+        return finding!(
+            State,
+            "{subject} is an alias in DNS for {alias}",
+            subject = ObjectName::new("service", name),
+            alias
+        );
     }
     let ports = spec.ports.iter().flatten();
     let ports: Vec<_> = ports.map(|port| port.port.to_string()).collect();
     let address = match spec.cluster_ip.as_deref() {
-        Some("None") => "is headless, and".to_owned(),
-        Some(ip) => format!("at {ip}:{}", ports.join(",")),
-        None => "has no cluster IP yet, and".to_owned(),
+        Some("None") => phrase!("is headless, and"),
+        Some(ip) => phrase!("at {ip}:{ports}", ip, ports = ports.join(",")),
+        None => phrase!("has no cluster IP yet, and"),
     };
-    let endpoints = count(ready, "ready endpoint");
-    format!("service/{name} {address} has {endpoints}")
+    let has_address = spec.cluster_ip.is_some_and(|ip| ip != "None");
+    let reason = if has_address {
+        Reason::Address
+    } else {
+        Reason::State
+    };
+    let endpoints = Phrase::count(ready, "ready endpoint");
+    Finding::new(
+        reason,
+        phrase!(
+            "{subject} {address} has {endpoints}",
+            subject = ObjectName::new("service", name),
+            address,
+            endpoints
+        ),
+    )
 }
 
 /// Returns true if the labels have every pair of the selector.
@@ -103,19 +124,21 @@ pub fn format_labels<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String
 }
 
 /// Names the Pod whose labels are nearest to a selector that matches none, and the difference.
-pub(crate) fn nearest_labels(selector: &BTreeMap<String, String>, pods: &[ObjectMeta]) -> String {
+pub(crate) fn nearest_labels(selector: &BTreeMap<String, String>, pods: &[ObjectMeta]) -> Finding {
     let labelled = pods.iter();
     let labelled = labelled.filter_map(|pod| Some((pod.name.as_ref()?, pod.labels.as_ref()?)));
     let nearest = labelled.min_by_key(|(_, labels)| Reverse(similarity(selector, labels)));
     let Some((name, labels)) = nearest else {
-        return "no Pod in the namespace has labels".to_owned();
+        return finding!(NearestLabels, "no Pod in the namespace has labels");
     };
     let missing = selector.iter();
     let missing = missing.filter(|(key, value)| labels.get(*key) != Some(*value));
-    format!(
-        "the nearest is pod/{name}, which has {} and lacks {}",
-        format_labels(labels),
-        format_labels(missing)
+    finding!(
+        NearestLabels,
+        "the nearest is {pod}, which has {labels} and lacks {missing}",
+        pod = ObjectName::new("pod", name),
+        labels = format_labels(labels),
+        missing = format_labels(missing)
     )
 }
 
@@ -152,16 +175,16 @@ pub(crate) fn container_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort>
 
 /// Reports each target port that the selected Pods do not have. A program may listen on a port that
 /// its Pod does not declare, so numbers are compared only if its sockets are not known.
-pub(crate) fn port_problems(spec: &ServiceSpec, pods: &[Pod], knows_sockets: bool) -> Vec<String> {
+pub(crate) fn port_problems(spec: &ServiceSpec, pods: &[Pod], knows_sockets: bool) -> Vec<Finding> {
     let declared = pods.iter().flat_map(container_ports).map(|port| {
         let name = port.name.as_ref().map(|name| format!(" ({name})"));
         format!("{}{}", port.container_port, name.unwrap_or_default())
     });
     let declared: Vec<_> = declared.collect::<BTreeSet<_>>().into_iter().collect();
     let have = if declared.is_empty() {
-        "they declare no ports".to_owned()
+        phrase!("they declare no ports")
     } else {
-        format!("they declare {}", declared.join(", "))
+        phrase!("they declare {declared}", declared = declared.join(", "))
     };
     let problems = spec.ports.iter().flatten().filter_map(|port| {
         let own = port.port;
@@ -173,20 +196,44 @@ pub(crate) fn port_problems(spec: &ServiceSpec, pods: &[Pod], knows_sockets: boo
             IntOrString::String(name) => {
                 let protocol = port.protocol.as_deref().unwrap_or("TCP");
                 let unnamed = lacking(&|port| port.name.as_ref() == Some(&name));
-                let lacking = lacking(&|it| it.name.as_ref() == Some(&name) && it.protocol.as_deref().unwrap_or("TCP") == protocol);
+                let lacking = lacking(&|it| {
+                    it.name.as_ref() == Some(&name)
+                        && it.protocol.as_deref().unwrap_or("TCP") == protocol
+                });
                 if unnamed < lacking {
-                    return Some(format!("port {own} is {protocol}, but the Pods declare its targetPort {name} with another protocol"));
+                    return Some(finding!(
+                        TargetPortMissing,
+                        "port {own} is {protocol}, but the Pods declare its targetPort {name} \
+                         with another protocol",
+                        own,
+                        protocol,
+                        name
+                    ));
                 }
                 (lacking > 0).then(|| {
-                    let pods = count(lacking, "selected Pod");
-                    format!("port {own} has the targetPort {name}, which is missing in {pods}; {have}")
+                    let pods = Phrase::count(lacking, "selected Pod");
+                    finding!(
+                        TargetPortMissing,
+                        "port {own} has the targetPort {name}, which is missing in {pods}; {have}",
+                        own,
+                        name,
+                        pods,
+                        have
+                    )
                 })
             }
             IntOrString::Int(_) if knows_sockets => None,
             IntOrString::Int(number) => {
                 let lacking = lacking(&|port| port.container_port == number);
                 (lacking == pods.len() && !declared.is_empty()).then(|| {
-                    format!("port {own} has the targetPort {number}, which no selected Pod declares; {have}")
+                    finding!(
+                        TargetPortMissing,
+                        "port {own} has the targetPort {number}, which no selected Pod declares; \
+                         {have}",
+                        own,
+                        number,
+                        have
+                    )
                 })
             }
         }
@@ -195,7 +242,7 @@ pub(crate) fn port_problems(spec: &ServiceSpec, pods: &[Pod], knows_sockets: boo
 }
 
 /// Formats `service/web has no port 8080, only 80`.
-pub(crate) fn missing_port(service: &Service, port: &str) -> String {
+pub(crate) fn missing_port(service: &Service, port: &str) -> Finding {
     let name = service.metadata.name.as_deref().unwrap_or_default();
     let all = service
         .spec
@@ -205,9 +252,12 @@ pub(crate) fn missing_port(service: &Service, port: &str) -> String {
         Some(name) => format!("{} ({name})", own.port),
         None => own.port.to_string(),
     });
-    format!(
-        "service/{name} has no port {port}, only {}",
-        first_names(&Vec::from_iter(all))
+    finding!(
+        ServicePortMissing,
+        "{subject} has no port {port}, only {ports}",
+        subject = ObjectName::new("service", name),
+        port,
+        ports = first_names(&Vec::from_iter(all))
     )
 }
 
@@ -229,7 +279,7 @@ pub(crate) fn backend_problem(
     ingress: &Ingress,
     backend: &IngressServiceBackend,
     service: &Service,
-) -> Option<(&'static str, String)> {
+) -> Option<(&'static str, Finding)> {
     let wanted = backend.port.as_ref()?;
     let mut ports = service.spec.as_ref()?.ports.as_ref()?.iter();
     let found = ports.find(|port| {
@@ -255,7 +305,13 @@ pub(crate) fn backend_problem(
     let protocol = settings.protocol.or(by_port).unwrap_or_default();
     let sends_tls = protocol.is_tls || settings.is_passthrough;
     (is_tls && !sends_tls && manifests::wire::is_builtin_ingress(ingress)).then(|| {
-        let text = format!("port {port} of service/{name} appears to use TLS, but the Ingress sends plain HTTP; set its appProtocol to https, or to http if it uses none");
+        let text = finding!(
+            BackendUsesTls,
+            "port {port} of {service} appears to use TLS, but the Ingress sends plain HTTP; set \
+             its appProtocol to https, or to http if it uses none",
+            port,
+            service = ObjectName::new("service", name)
+        );
         ("BackendUsesTls", text)
     })
 }
@@ -270,18 +326,28 @@ pub(crate) fn annotation_problems(ingress: &Ingress) -> Vec<AnnotationProblem> {
 }
 
 /// Returns a line if the agents refuse an Ingress's passthrough because of another Ingress.
-pub(crate) fn refused_passthrough(own: &Ingress, all: &[Ingress]) -> Option<String> {
+pub(crate) fn refused_passthrough(own: &Ingress, all: &[Ingress]) -> Option<Finding> {
     let settings = Some(IngressSettings::new(own)).filter(|it| it.is_passthrough)?;
     let hosts = ingress_hosts(own);
     let mut others = all.iter().filter(|it| {
         it.metadata.namespace == own.metadata.namespace && it.metadata.name != own.metadata.name
     });
     others.find_map(|other| {
-        let host = ingress_hosts(other).into_iter().find(|it| *it != DEFAULT_HOST && hosts.contains(it))?;
+        let host = ingress_hosts(other)
+            .into_iter()
+            .find(|it| *it != DEFAULT_HOST && hosts.contains(it))?;
         let name = other.metadata.name.as_deref()?;
-        IngressSettings::new(other).is_bypassed_by(&settings).then(|| {
-            format!("the host {host} is not passed through, because that would bypass the access rules of ingress/{name}; use another host")
-        })
+        IngressSettings::new(other)
+            .is_bypassed_by(&settings)
+            .then(|| {
+                finding!(
+                    IngressClosed,
+                    "the host {host} is not passed through, because that would bypass the access \
+                     rules of {ingress}; use another host",
+                    host,
+                    ingress = ObjectName::new("ingress", name)
+                )
+            })
     })
 }
 
@@ -305,11 +371,17 @@ pub(crate) fn host_closers(all: &[Ingress]) -> HostClosers<'_> {
 }
 
 /// Returns a line for each host of an Ingress that another one closes.
-pub(crate) fn closed_hosts(own: &Ingress, closers: &HostClosers<'_>) -> Vec<String> {
+pub(crate) fn closed_hosts(own: &Ingress, closers: &HostClosers<'_>) -> Vec<Finding> {
     let line = |host| {
         let name = *closers.get(&(own.metadata.namespace.as_deref(), host))?;
         (own.metadata.name.as_deref() != Some(name)).then(|| {
-            format!("the host {host} returns 503, because ingress/{name} has an access rule for all of it that is not enforced")
+            finding!(
+                IngressClosed,
+                "the host {host} returns 503, because {ingress} has an access rule for all of it \
+                 that is not enforced",
+                host,
+                ingress = ObjectName::new("ingress", name)
+            )
         })
     };
     ingress_hosts(own).into_iter().filter_map(line).collect()
@@ -318,6 +390,7 @@ pub(crate) fn closed_hosts(own: &Ingress, closers: &HostClosers<'_>) -> Vec<Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::finding::text_of;
     use crate::workload::fixtures::{read, rows};
 
     #[test]
@@ -331,7 +404,7 @@ mod tests {
             {app: db, tier: back} | pod/a, which has app=db and lacks tier=back";
         for [selector, expected] in rows(table) {
             let line = nearest_labels(&read(selector), &pods);
-            assert_eq!(line, format!("the nearest is {expected}"));
+            assert_eq!(line.text(), format!("the nearest is {expected}"));
         }
     }
 
@@ -347,7 +420,7 @@ mod tests {
         for [target, port, expected] in rows(table) {
             let spec = read(&format!("ports: [{{port: 80, targetPort: {target}}}]"));
             let pod = read(&format!("spec: {{containers: [{{ports: [{port}]}}]}}"));
-            assert_eq!(port_problems(&spec, &[pod], false).join("\n"), expected);
+            assert_eq!(text_of(port_problems(&spec, &[pod], false)), expected);
         }
     }
 
@@ -385,10 +458,15 @@ mod tests {
         let lines = all.iter().map(|own| closed_hosts(own, &host_closers(&all)));
         let lines: Vec<_> = lines.collect();
         assert_eq!(Vec::from_iter(lines.iter().map(Vec::len)), [0, 1, 0]);
-        assert!(lines[1][0].starts_with("the host x returns 503, because ingress/a "));
+        assert!(
+            lines[1][0]
+                .text()
+                .starts_with("the host x returns 503, because ingress/a ")
+        );
         assert!(
             refused_passthrough(&all[1], &all)
                 .unwrap()
+                .text()
                 .contains("ingress/a;")
         );
         assert_eq!(refused_passthrough(&all[1], &all[1..]), None);

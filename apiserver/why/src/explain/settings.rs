@@ -8,7 +8,11 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume, VolumeMount};
 use super::log_line::LogLine;
 use super::reachability::listening;
 use super::{first_names, hosts};
+use crate::finding::{Finding, ObjectName, finding, phrase};
 
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+
+// How programs word each error of a system call.
 const MISSING: [&str; 7] = [
     "no such file",
     "enoent",
@@ -64,14 +68,18 @@ pub(crate) struct MountedPath<'a> {
 
 impl<'a> ContainerSettings<'a> {
     /// Returns the setting that explains an error, if the spec alone shows it.
-    pub(crate) fn explain(self, line: &LogLine<'a>) -> Option<String> {
+    pub(crate) fn explain(self, line: &LogLine<'a>) -> Option<Finding> {
         if let Some(path) = line.path_of(&["has no execute permission"]) {
             self.mounted(path)?.not_executable()
         } else if line.says(&["there is no program of this name"]) {
             let has_only_args = self.container.command.is_none();
             let first = self.container.args.as_ref()?.first()?;
             (has_only_args && line.word_after(&["cannot run"]) == Some(first.as_str())).then(|| {
-                "the image has no ENTRYPOINT, so its args are the whole command line; set command".to_owned()
+                finding!(
+                    CommandMissing,
+                    "the image has no ENTRYPOINT, so its args are the whole command line; set \
+                     command"
+                )
             })
         } else if line.says(&READ_ONLY) {
             self.read_only(line.path_of(&READ_ONLY))
@@ -81,14 +89,21 @@ impl<'a> ContainerSettings<'a> {
             self.denied(line)
         } else if hosts::misses_localhost(line) {
             let is_alone = self.others().is_empty() && self.spec.host_network != Some(true);
-            let text = "localhost is this Pod itself, in which no other container runs; use the name of a Service to reach another Pod";
-            (is_alone && self.spec.runtime_class_name.is_none()).then(|| text.to_owned())
+            let text = finding!(
+                NothingOnLocalhost,
+                "localhost is this Pod itself, in which no other container runs; use the name of \
+                 a Service to reach another Pod"
+            );
+            (is_alone && self.spec.runtime_class_name.is_none()).then_some(text)
         } else {
             let is_token = line
                 .path_of(&MISSING)?
                 .starts_with("/var/run/secrets/kubernetes.io/");
             (is_token && self.spec.automount_service_account_token == Some(false)).then(|| {
-                "it has no token, because automountServiceAccountToken is false".to_owned()
+                finding!(
+                    TokenNotMounted,
+                    "it has no token, because automountServiceAccountToken is false"
+                )
             })
         }
     }
@@ -96,34 +111,46 @@ impl<'a> ContainerSettings<'a> {
     /// Returns the path that the line misses, if a volume has it.
     pub(crate) fn missing_path(self, line: &LogLine<'a>) -> Option<MountedPath<'a>> {
         // A web server's "not found" is about the path of a URL.
-        self.mounted(line.path_of(&MISSING).filter(|_| !line.says(&["404"]))?)
+        if line.says(&["404"]) {
+            return None;
+        }
+        self.mounted(line.path_of(&MISSING)?)
     }
 
     /// Says who has the port that the container cannot listen on. `sockets` are those of the Pod.
-    pub(crate) fn port_owner(self, line: &LogLine<'_>, sockets: &str) -> Option<String> {
+    pub(crate) fn port_owner(self, line: &LogLine<'_>, sockets: &str) -> Option<Finding> {
         if self.spec.host_network == Some(true) {
-            return Some(
+            return Some(finding!(
+                PortTaken,
                 "it has hostNetwork, so it shares its ports with all programs of its host"
-                    .to_owned(),
-            );
+            ));
         }
         let mut taken = listening(sockets, "TCP");
         taken.retain(|address| line.port().is_none_or(|port| port == address.port()));
         let taken = Vec::from_iter(taken.iter().map(ToString::to_string));
-        (!taken.is_empty() && !self.others().is_empty()).then(|| format!(
-            "it shares its ports with container {}, and the Pod already listens on {}; give each container its own port",
-            first_names(&self.others()),
-            first_names(&taken)
-        ))
+        (!taken.is_empty() && !self.others().is_empty()).then(|| {
+            finding!(
+                PortTaken,
+                "it shares its ports with container {others}, and the Pod already listens on \
+                 {taken}; give each container its own port",
+                others = first_names(&self.others()),
+                taken = first_names(&taken)
+            )
+        })
     }
 
     /// Says that no other container listens on localhost. `sockets` are those of the Pod.
-    pub(crate) fn silent_neighbours(self, line: &LogLine<'_>, sockets: &str) -> Option<String> {
+    pub(crate) fn silent_neighbours(self, line: &LogLine<'_>, sockets: &str) -> Option<Finding> {
         let mut open = listening(sockets, "TCP").into_iter();
         let is_open = open.any(|address| line.port().is_none_or(|port| port == address.port()));
         let others = first_names(&self.others());
         (!is_open && !others.is_empty()).then(|| {
-            format!("localhost is this Pod, and its container {others} does not listen on that port; check its command and its log")
+            finding!(
+                NothingOnLocalhost,
+                "localhost is this Pod, and its container {others} does not listen on that port; \
+                 check its command and its log",
+                others
+            )
         })
     }
 
@@ -132,12 +159,13 @@ impl<'a> ContainerSettings<'a> {
         let init = self.spec.init_containers.iter().flatten();
         let (sidecars, before): (Vec<_>, Vec<_>) = init.partition(|it| it.restart_policy.is_some());
         let is_init = before.iter().any(|one| one.name == self.container.name);
-        let all = self
-            .spec
-            .containers
-            .iter()
-            .filter(|_| !is_init)
-            .chain(sidecars);
+        // The main containers start only after an init container has ended.
+        let main = if is_init {
+            &[][..]
+        } else {
+            &self.spec.containers
+        };
+        let all = main.iter().chain(sidecars);
         let names = all.map(|one| one.name.clone());
         names.filter(|name| *name != self.container.name).collect()
     }
@@ -155,43 +183,69 @@ impl<'a> ContainerSettings<'a> {
         })
     }
 
-    fn read_only(self, path: Option<&'a str>) -> Option<String> {
+    fn read_only(self, path: Option<&'a str>) -> Option<Finding> {
         let Some(MountedPath { mount, volume, .. }) = path.and_then(|path| self.mounted(path))
         else {
             let context = self.container.security_context.as_ref()?;
-            let text = "it has readOnlyRootFilesystem; mount an emptyDir where it writes";
+            let text = finding!(
+                ReadOnlyPath,
+                "it has readOnlyRootFilesystem; mount an emptyDir where it writes"
+            );
             return (context.read_only_root_filesystem? && !path.is_some_and(is_kernel_file))
-                .then(|| text.to_owned());
+                .then_some(text);
         };
         let name = &volume.name;
         let at = &mount.mount_path;
         if volume.config_map.is_some() || volume.secret.is_some() || volume.projected.is_some() {
-            return Some(format!(
-                "the volume {name} at {at} is read-only, like every ConfigMap and Secret; copy its files to an emptyDir"
+            return Some(finding!(
+                ReadOnlyPath,
+                "the volume {name} at {at} is read-only, like every ConfigMap and Secret; copy \
+                 its files to an emptyDir",
+                name,
+                at
             ));
         }
-        mount
-            .read_only?
-            .then(|| format!("the volume {name} at {at} is mounted with readOnly"))
+        mount.read_only?.then(|| {
+            finding!(
+                ReadOnlyPath,
+                "the volume {name} at {at} is mounted with readOnly",
+                name,
+                at
+            )
+        })
     }
 
-    fn full(self, path: &'a str) -> Option<String> {
+    fn full(self, path: &'a str) -> Option<Finding> {
         let Some(MountedPath { volume, .. }) = self.mounted(path) else {
             let is_shm = path.starts_with("/dev/shm/") || path.starts_with("/PostgreSQL.");
             return (is_shm && self.mounted("/dev/shm").is_none()).then(|| {
-                "/dev/shm has 64Mi; mount an emptyDir with medium: Memory there".to_owned()
+                finding!(
+                    VolumeFull,
+                    "/dev/shm has 64Mi; mount an emptyDir with medium: Memory there"
+                )
             });
         };
         let size = match (&volume.empty_dir, &volume.persistent_volume_claim) {
-            (Some(dir), _) => format!("its sizeLimit of {}", dir.size_limit.as_ref()?.0),
-            (None, Some(claim)) => format!("the size of pvc/{}", claim.claim_name),
+            (Some(dir), _) => phrase!(
+                "its sizeLimit of {size_limit}",
+                size_limit = dir.size_limit.as_ref()?.0
+            ),
+            (None, Some(claim)) => phrase!(
+                "the size of {pvc}",
+                pvc = ObjectName::new("pvc", &claim.claim_name)
+            ),
             (None, None) => return None,
         };
-        Some(format!("the volume {} is full; raise {size}", volume.name))
+        Some(finding!(
+            VolumeFull,
+            "the volume {name} is full; raise {size}",
+            name = volume.name,
+            size
+        ))
     }
 
     /// A database or an SSH server denies permissions too, so the error must be a system call's.
-    fn denied(self, line: &LogLine<'a>) -> Option<String> {
+    fn denied(self, line: &LogLine<'a>) -> Option<Finding> {
         let own = self.container.security_context.as_ref();
         let shared = self.spec.security_context.as_ref();
         let user = own
@@ -199,24 +253,29 @@ impl<'a> ContainerSettings<'a> {
             .or_else(|| shared?.run_as_user);
         let who = user
             .filter(|user| *user != 0)
-            .map(|user| format!("it runs as user {user} (runAsUser)"));
+            .map(|user| finding!(DeniedToUser, "it runs as user {user} (runAsUser)", user));
         if line.says(&["bind", "listen"])
             && let Some(port) = line.port()
         {
-            let who = who
-                .or_else(|| self.dropped(&["NET_BIND_SERVICE"]))
-                .filter(|_| port < 1024)?;
-            return Some(format!(
-                "{who}, and port {port} is below 1024; choose a higher one"
+            if port >= FIRST_UNPRIVILEGED_PORT {
+                return None;
+            }
+            let who = who.or_else(|| self.dropped(&["NET_BIND_SERVICE"]))?;
+            return Some(finding!(
+                DeniedToUser,
+                "{who}, and port {port} is below 1024; choose a higher one",
+                who,
+                port
             ));
         }
         let path = line.path_of(&DENIED);
         let mounted = path.and_then(|path| self.mounted(path));
         let is_exec = line.says(&["sh", "/bin/sh", "bash", "/bin/bash", "exec"]);
-        let of_volume = mounted.and_then(|it| {
-            it.not_executable()
-                .filter(|_| is_exec)
-                .or_else(|| it.denied_by_host())
+        let of_volume = mounted.and_then(|mounted| {
+            if is_exec && let Some(finding) = mounted.not_executable() {
+                return Some(finding);
+            }
+            mounted.denied_by_host()
         });
         let is_call = path.is_some()
             || line.says(&[
@@ -234,25 +293,58 @@ impl<'a> ContainerSettings<'a> {
             return of_volume;
         }
         let dropped = || self.dropped(&["CHOWN", "DAC_OVERRIDE", "FOWNER", "SETGID", "SETUID"]);
+        // Without an fsGroup, nothing makes a volume writable for the container's user. If the path
+        // is in a volume, advise that before a change of the user.
         let lacks_group =
             shared.is_none_or(|it| it.fs_group.is_none()) && line.says(&["permission denied"]);
-        match (who, mounted.filter(|_| lacks_group)) {
-            (Some(who), Some(it)) => Some(format!("{who}; set fsGroup to give it the volume {}", it.volume.name)),
-            // A relative path may be in any volume.
-            (Some(who), None) if path.is_none() && let Some(mount) = self.claim_mount() => {
-                Some(if lacks_group {
-format!("{who}; set fsGroup to give it the volume {} at {}", mount.name, mount.mount_path)
-} else {
-who
-})
-            }
-            (Some(who), None) if let Some(it) = mounted => Some(format!("{who}, and {} is in the volume {}", it.path, it.volume.name)),
-            (Some(who), None) => Some(format!(
-                "{who}; remove that if the image expects root or a user of its own, or mount an emptyDir where it writes"
+        match (who, mounted) {
+            (Some(who), Some(it)) if lacks_group => Some(finding!(
+                DeniedToUser,
+                "{who}; set fsGroup to give it the volume {name}",
+                who,
+                name = it.volume.name
             )),
-            (None, Some(it)) if it.volume.persistent_volume_claim.is_some() => dropped().or_else(|| {
-                Some(format!("{} is in the volume {}, and the Pod has no fsGroup that gives it to the image's user", it.path, it.volume.name))
-            }),
+            // A relative path may be in any volume.
+            (Some(who), None)
+                if path.is_none()
+                    && let Some(mount) = self.claim_mount() =>
+            {
+                Some(if lacks_group {
+                    finding!(
+                        DeniedToUser,
+                        "{who}; set fsGroup to give it the volume {name} at {mount_path}",
+                        who,
+                        name = mount.name,
+                        mount_path = mount.mount_path
+                    )
+                } else {
+                    who
+                })
+            }
+            (Some(who), Some(it)) => Some(finding!(
+                DeniedToUser,
+                "{who}, and {path} is in the volume {name}",
+                who,
+                path = it.path,
+                name = it.volume.name
+            )),
+            (Some(who), None) => Some(finding!(
+                DeniedToUser,
+                "{who}; remove that if the image expects root or a user of its own, or mount an \
+                 emptyDir where it writes",
+                who
+            )),
+            (None, Some(it)) if lacks_group && it.volume.persistent_volume_claim.is_some() => {
+                dropped().or_else(|| {
+                    Some(finding!(
+                        DeniedToUser,
+                        "{path} is in the volume {name}, and the Pod has no fsGroup that gives \
+                         it to the image's user",
+                        path = it.path,
+                        name = it.volume.name
+                    ))
+                })
+            }
             (None, _) => dropped(),
         }
     }
@@ -267,7 +359,7 @@ who
     }
 
     /// Names those of the capabilities that the container drops, and does not add again.
-    fn dropped(self, needed: &[&str]) -> Option<String> {
+    fn dropped(self, needed: &[&str]) -> Option<Finding> {
         let changes = self
             .container
             .security_context
@@ -283,8 +375,13 @@ who
             .iter()
             .filter(|name| has(&changes.drop, name) && !has(&changes.add, name));
         let lacking = Vec::from_iter(lacking.copied()).join(", ");
-        (!lacking.is_empty())
-            .then(|| format!("its securityContext drops the capabilities {lacking}"))
+        (!lacking.is_empty()).then(|| {
+            finding!(
+                CapabilityDropped,
+                "its securityContext drops the capabilities {lacking}",
+                lacking
+            )
+        })
     }
 }
 
@@ -300,7 +397,7 @@ impl MountedPath<'_> {
         self,
         line: &LogLine<'_>,
         keys: Option<BTreeSet<String>>,
-    ) -> Option<String> {
+    ) -> Option<Finding> {
         let path = self.path;
         let name = &self.volume.name;
         let at = &self.mount.mount_path;
@@ -310,23 +407,42 @@ impl MountedPath<'_> {
                 .type_
                 .as_ref()
                 .is_some_and(|it| !it.is_empty() && !it.ends_with("OrCreate"));
-            let advice = (!has_type).then_some("; check its spelling: a path that does not exist is created empty, unless its type is Directory or File");
-            return Some(format!(
-                "{path} is {} on the host, by the hostPath of the volume {name}{}",
-                self.on_host()?,
-                advice.unwrap_or_default()
+            let advice = (!has_type).then_some(phrase!(
+                "; check its spelling: a path that does not exist is created empty, unless its \
+                 type is Directory or File"
+            ));
+            return Some(finding!(
+                FileMissing,
+                "{path} is {on_host} on the host, by the hostPath of the volume {name}{advice}",
+                path,
+                on_host = self.on_host()?,
+                name,
+                advice
             ));
         }
         let Some(first) = inside.split('/').find(|part| !part.is_empty()) else {
             return line.says(&["is a directory"]).then(|| {
-                format!("the volume {name} makes {at} a directory; mount one file with subPath")
+                finding!(
+                    FileMissing,
+                    "the volume {name} makes {at} a directory; mount one file with subPath",
+                    name,
+                    at
+                )
             });
         };
         let Some(keys) = keys else {
             let is_written =
                 self.volume.empty_dir.is_some() || self.volume.persistent_volume_claim.is_some();
-            return (is_written && !line.says(&["is a directory"]))
-                .then(|| format!("{path} is in the volume {name}, which hides any files that the image has in {at}"));
+            return (is_written && !line.says(&["is a directory"])).then(|| {
+                finding!(
+                    FileMissing,
+                    "{path} is in the volume {name}, which hides any files that the image has in \
+                     {at}",
+                    path,
+                    name,
+                    at
+                )
+            });
         };
         let items = self
             .volume
@@ -346,16 +462,22 @@ impl MountedPath<'_> {
         }
         let others = Some(first_names(&files))
             .filter(|it| !it.is_empty())
-            .map(|it| format!(", only {it}"));
+            .map(|it| phrase!(", only {it}", it));
         let effect = match self.mount.sub_path {
-            Some(_) => format!("so its subPath makes {at} an empty directory"),
-            None => format!(
-                "and hides the image's files in {at}; to keep those, mount single files with subPath"
+            Some(_) => phrase!("so its subPath makes {at} an empty directory", at),
+            None => phrase!(
+                "and hides the image's files in {at}; to keep those, mount single files with \
+                 subPath",
+                at
             ),
         };
-        Some(format!(
-            "the volume {name} has no file {first}{}, {effect}",
-            others.unwrap_or_default()
+        Some(finding!(
+            FileMissing,
+            "the volume {name} has no file {first}{others}, {effect}",
+            name,
+            first,
+            others,
+            effect
         ))
     }
 
@@ -373,16 +495,18 @@ impl MountedPath<'_> {
         Some(format!("{root}{}", self.inside()))
     }
 
-    fn denied_by_host(self) -> Option<String> {
-        Some(format!(
-            "{} is {} on the host, and fsGroup does not change a hostPath; set runAsUser to its owner. Without root, \
-             runAsUser with your own uid (`id -u`) writes as you",
-            self.path,
-            self.on_host()?
+    fn denied_by_host(self) -> Option<Finding> {
+        Some(finding!(
+            DeniedToUser,
+            "{path} is {on_host} on the host, and fsGroup does not change a hostPath; set \
+             runAsUser to its owner. Without root, runAsUser with your own uid (`id -u`) writes \
+             as you",
+            path = self.path,
+            on_host = self.on_host()?
         ))
     }
 
-    fn not_executable(self) -> Option<String> {
+    fn not_executable(self) -> Option<Finding> {
         let Volume {
             config_map,
             secret,
@@ -394,7 +518,11 @@ impl MountedPath<'_> {
         let mode = mode.or(secret.as_ref().map(|it| it.default_mode));
         let mode = mode.or(projected.as_ref().map(|it| it.default_mode))?;
         (mode.unwrap_or(0) & 0o111 == 0).then(|| {
-            format!("the files of the volume {name} are not executable; give it defaultMode: 0755")
+            finding!(
+                NotExecutable,
+                "the files of the volume {name} are not executable; give it defaultMode: 0755",
+                name
+            )
         })
     }
 }

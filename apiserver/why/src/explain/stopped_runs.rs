@@ -6,16 +6,18 @@ use kube::ResourceExt;
 use manifests::kinds::{Task, TaskStatus};
 use manifests::lifecycle::{OOM_KILLED, TaskState};
 
-use super::{count, reason_suffix};
+use super::reason_suffix;
+use crate::finding::{Finding, ObjectName, Phrase, finding, phrase};
 
 /// Returns a line about a run that has succeeded although one of its processes was killed.
-pub(super) fn tolerated_kill(status: &TaskStatus) -> Option<String> {
+pub(super) fn tolerated_kill(status: &TaskStatus) -> Option<Finding> {
     if status.reason.as_deref() != Some(OOM_KILLED) {
         return None;
     }
-    Some(format!(
-        "its result may be incomplete{}",
-        reason_suffix(status)
+    Some(finding!(
+        RunInterrupted,
+        "its result may be incomplete{cause}",
+        cause = reason_suffix(status)
     ))
 }
 
@@ -23,7 +25,7 @@ pub(super) fn tolerated_kill(status: &TaskStatus) -> Option<String> {
 #[derive(Debug, Default)]
 pub(crate) struct StoppedRuns {
     /// The number of runs, and a description of the first.
-    by_reason: BTreeMap<String, (usize, String)>,
+    by_reason: BTreeMap<String, (usize, Phrase)>,
 }
 
 impl StoppedRuns {
@@ -38,7 +40,11 @@ impl StoppedRuns {
         let example = || {
             (
                 0,
-                format!("task/{}{}", task.name_any(), reason_suffix(status)),
+                phrase!(
+                    "{task}{cause}",
+                    task = ObjectName::new("task", &task.name_any()),
+                    cause = reason_suffix(status)
+                ),
             )
         };
         let (runs, _) = self
@@ -49,8 +55,15 @@ impl StoppedRuns {
     }
 
     /// Returns a line for each reason.
-    pub(crate) fn lines(self) -> Vec<String> {
-        let line = |(runs, example)| format!("{}, e.g. {example}", count(runs, "interrupted run"));
+    pub(crate) fn lines(self) -> Vec<Finding> {
+        let line = |(runs, example): (usize, Phrase)| {
+            finding!(
+                RunInterrupted,
+                "{runs}, e.g. {example}",
+                runs = Phrase::count(runs, "interrupted run"),
+                example
+            )
+        };
         self.by_reason.into_values().map(line).collect()
     }
 }

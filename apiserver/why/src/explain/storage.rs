@@ -19,6 +19,7 @@ use manifests::storage::{
 };
 
 use super::pod::{latest_warnings, one_line};
+use crate::finding::{Finding, ObjectName, Reason, finding, phrase};
 
 /// The reason of the Event that says why a claim cannot be bound.
 pub(crate) const FAILED_BINDING: &str = "FailedBinding";
@@ -28,7 +29,7 @@ pub(crate) fn is_terminating(claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// Returns a line such as `pvc/data is Bound: 1Gi on pv/pvc-1234`.
-pub(crate) fn claim_state(claim: &PersistentVolumeClaim) -> String {
+pub(crate) fn claim_state(claim: &PersistentVolumeClaim) -> Finding {
     let name = claim.metadata.name.as_deref().unwrap_or_default();
     let status = claim.status.clone().unwrap_or_default();
     let phase = if is_terminating(claim) {
@@ -38,54 +39,80 @@ pub(crate) fn claim_state(claim: &PersistentVolumeClaim) -> String {
     };
     let size = status.capacity.as_ref().and_then(|all| all.get(STORAGE));
     match size.zip(storage::volume_name(claim)) {
-        Some((size, volume)) => format!("pvc/{name} is {phase}: {} on pv/{volume}", size.0),
-        None => format!("pvc/{name} is {phase}"),
+        Some((size, volume)) => finding!(
+            State,
+            "{subject} is {phase}: {size} on {pv}",
+            subject = ObjectName::new("pvc", name),
+            phase,
+            size = size.0,
+            pv = ObjectName::new("pv", volume)
+        ),
+        None => finding!(
+            State,
+            "{subject} is {phase}",
+            subject = ObjectName::new("pvc", name),
+            phase
+        ),
     }
 }
 
 /// Returns the claim's true conditions, which all report an unfinished change.
-pub(crate) fn claim_conditions(claim: &PersistentVolumeClaim) -> impl Iterator<Item = String> {
+pub(crate) fn claim_conditions(claim: &PersistentVolumeClaim) -> impl Iterator<Item = Finding> {
     let status = claim.status.iter();
     let conditions = status.flat_map(|status| status.conditions.iter().flatten());
     conditions.filter(|one| one.status == "True").map(|one| {
         let details = one.reason.iter().chain(&one.message);
-        details.fold(one.type_.clone(), |line, text| {
-            format!("{line}: {}", one_line(text))
-        })
+        let details: String = details
+            .map(|text| format!(": {}", one_line(text)))
+            .collect();
+        finding!(
+            Condition,
+            "{condition}{details}",
+            condition = one.type_,
+            details
+        )
     })
 }
 
 /// Says how a claim without its data gets it.
-pub(crate) fn missing_data(claim: &PersistentVolumeClaim) -> Vec<String> {
+pub(crate) fn missing_data(claim: &PersistentVolumeClaim) -> Vec<Finding> {
     let phase = claim.status.as_ref().and_then(|it| it.phase.as_deref());
     let mut lines = Vec::new();
     if phase == Some("Lost") {
-        lines.push(format!("it {}", lost_advice(claim)));
+        lines.push(finding!(
+            DataMissing,
+            "it {advice}",
+            advice = lost_advice(claim)
+        ));
     } else if storage::awaits_import(claim) {
         let namespace = claim.namespace().unwrap_or_default();
-        lines.push(format!(
-            "it {}",
-            awaiting_advice(&namespace, &claim.name_any())
+        lines.push(finding!(
+            DataMissing,
+            "it {advice}",
+            advice = awaiting_advice(&namespace, &claim.name_any())
         ));
     }
     // The user may not be allowed to read the class.
     if !lines.is_empty() && storage::class_name(claim) != LOCAL_CLASS {
-        lines.push(
-            "if its volume is not local, restore it with the tools of its storage".to_owned(),
-        );
+        lines.push(finding!(
+            Advice,
+            "if its volume is not local, restore it with the tools of its storage"
+        ));
     }
     if let Some(agent) = claim.annotations().get(IMPORT_AGENT_ANNOTATION) {
-        lines.push(format!(
-            "only agent {agent} may get its volume, until an import has another --agent, or none"
+        lines.push(finding!(
+            AwaitsImport,
+            "only agent {agent} may get its volume, until an import has another --agent, or none",
+            agent
         ));
     }
     lines
 }
 
-pub(crate) fn foreign_finalizers(claim: &PersistentVolumeClaim) -> impl Iterator<Item = String> {
+pub(crate) fn foreign_finalizers(claim: &PersistentVolumeClaim) -> impl Iterator<Item = Finding> {
     let finalizers = claim.metadata.finalizers.iter().flatten();
     let foreign = finalizers.filter(|name| *name != CLAIM_FINALIZER);
-    foreign.map(|name| format!("waiting for the finalizer {name}"))
+    foreign.map(|name| finding!(Finalizer, "waiting for the finalizer {name}", name))
 }
 
 pub(crate) fn claim_names(task: &Task) -> impl Iterator<Item = &str> {
@@ -110,41 +137,67 @@ pub(crate) fn users<'a>(claim: &PersistentVolumeClaim, tasks: &'a [Task]) -> Vec
 pub(crate) fn named_volume_problem(
     claim: &PersistentVolumeClaim,
     volume: Option<&PersistentVolume>,
-) -> Option<String> {
+) -> Option<Finding> {
     let problem = match volume {
         Some(volume) if storage::are_bound(claim, volume) => return None,
         Some(volume) => storage::check_match(claim, volume).err()?,
         None => "does not exist",
     };
-    Some(format!("pv/{} {problem}", storage::volume_name(claim)?))
+    Some(finding!(
+        VolumeMismatch,
+        "{subject} {problem}",
+        subject = ObjectName::new("pv", storage::volume_name(claim)?),
+        problem
+    ))
 }
 
 /// Explains why no volume is provisioned for an unbound claim when its first task is placed.
 pub(crate) fn provisioning_problem(
     claim: &PersistentVolumeClaim,
     class: Option<&StorageClass>,
-) -> Option<String> {
+) -> Option<Finding> {
     let name = claim.spec.as_ref()?.storage_class_name.as_deref();
     let (Some(name), Some(class)) = (name, class) else {
         return Some(match name {
-            None => "it has no storageClassName, and no StorageClass was the default".to_owned(),
-            Some("") => "its storageClassName is empty, so no volume is provisioned".to_owned(),
-            Some(name) => format!("storageclass/{name} does not exist"),
+            None => finding!(
+                NotProvisioned,
+                "it has no storageClassName, and no StorageClass was the default"
+            ),
+            Some("") => finding!(
+                NotProvisioned,
+                "its storageClassName is empty, so no volume is provisioned"
+            ),
+            Some(name) => finding!(
+                ObjectMissing,
+                "{subject} does not exist",
+                subject = ObjectName::new("storageclass", name)
+            ),
         });
     };
     match class.provisioner.as_str() {
-        LOCAL_DRIVER => Some(format!("it {}", storage::local_size(claim).err()?)),
-        NO_PROVISIONER => Some(format!("storageclass/{name} provisions no volumes")),
+        LOCAL_DRIVER => Some(finding!(
+            NotProvisioned,
+            "it {problem}",
+            problem = storage::local_size(claim).err()?
+        )),
+        NO_PROVISIONER => Some(finding!(
+            NotProvisioned,
+            "{subject} provisions no volumes",
+            subject = ObjectName::new("storageclass", name)
+        )),
         _ if storage::waits_for_consumer(class) => None,
-        other => Some(format!(
-            "it waits for the provisioner {other} of storageclass/{name}"
+        other => Some(finding!(
+            AwaitsBinding,
+            "it waits for the provisioner {other} of {storageclass}",
+            other,
+            storageclass = ObjectName::new("storageclass", name)
         )),
     }
 }
 
 /// Returns the problem in the controller's latest Event about an unbound claim, which has none if
 /// the claim only waits for a task. Returns `None` without such an Event.
-pub(crate) fn reported_problem(mut events: Vec<Event>) -> Option<Vec<String>> {
+pub(crate) fn reported_problem(mut events: Vec<Event>) -> Option<Vec<Finding>> {
     events.retain(|it| {
         matches!(
             it.reason.as_deref(),
@@ -169,7 +222,7 @@ pub(crate) fn needs_existing_volume(class: Option<&StorageClass>) -> bool {
 pub(crate) fn mismatches(
     claim: &PersistentVolumeClaim,
     volumes: &[PersistentVolume],
-) -> Option<Vec<String>> {
+) -> Option<Vec<Finding>> {
     let mut reasons: BTreeMap<&str, (usize, &str)> = BTreeMap::new();
     for volume in volumes {
         let name = volume.metadata.name.as_deref().unwrap_or_default();
@@ -177,15 +230,26 @@ pub(crate) fn mismatches(
         reasons.entry(reason).or_insert((0, name)).0 += 1;
     }
     let reasons = reasons.into_iter().map(|(reason, found)| match found {
-        (1, name) => format!("  pv/{name} {reason}"),
-        (count, name) => format!("  pv/{name} {reason}, like {} more", count - 1),
+        (1, name) => finding!(
+            VolumeMismatch,
+            "{subject} {reason}",
+            subject = ObjectName::new("pv", name),
+            reason
+        ),
+        (count, name) => finding!(
+            VolumeMismatch,
+            "{subject} {reason}, like {others} more",
+            subject = ObjectName::new("pv", name),
+            reason,
+            others = count - 1
+        ),
     });
-    let first = "no PersistentVolume matches it".to_owned();
-    Some(std::iter::once(first).chain(reasons).collect())
+    let first = finding!(VolumeMismatch, "no PersistentVolume matches it");
+    Some(vec![first.with_children(reasons)])
 }
 
 /// Says which nodes can reach a PersistentVolume, unless all can.
-pub(crate) fn node_affinity(volume: &PersistentVolume) -> Option<String> {
+pub(crate) fn node_affinity(volume: &PersistentVolume) -> Option<Finding> {
     let terms = storage::node_terms(volume)?.iter().map(|term| {
         let required = term.match_expressions.iter().chain(&term.match_fields);
         let required = required.flatten().map(|one| match &one.values {
@@ -194,21 +258,21 @@ pub(crate) fn node_affinity(volume: &PersistentVolume) -> Option<String> {
         });
         Vec::from_iter(required).join(" and ")
     });
-    Some(format!(
-        "the nodeAffinity of pv/{} admits only nodes with {}",
-        volume.metadata.name.as_deref()?,
-        Vec::from_iter(terms).join(", or ")
+    Some(finding!(
+        VolumeAffinity,
+        "the nodeAffinity of {pv} admits only nodes with {terms}",
+        pv = ObjectName::new("pv", volume.metadata.name.as_deref()?),
+        terms = Vec::from_iter(terms).join(", or ")
     ))
 }
 
 /// Returns the name of the Volume that may hold a PersistentVolume's data.
 pub(crate) fn data_name(volume: &PersistentVolume) -> Option<&str> {
-    let provisioned = volume
-        .metadata
-        .name
-        .as_deref()
-        .filter(|_| provisioner(volume).is_some());
-    storage::local_volume_name(volume).or(provisioned)
+    match storage::local_volume_name(volume) {
+        Some(name) => Some(name),
+        None if provisioner(volume).is_some() => volume.metadata.name.as_deref(),
+        None => None,
+    }
 }
 
 fn provisioner(volume: &PersistentVolume) -> Option<&String> {
@@ -220,7 +284,7 @@ fn provisioner(volume: &PersistentVolume) -> Option<&String> {
 }
 
 /// Explains a PersistentVolume, starting with a one-line summary.
-pub(crate) fn persistent_volume(volume: &PersistentVolume) -> Vec<String> {
+pub(crate) fn persistent_volume(volume: &PersistentVolume) -> Vec<Finding> {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let status = volume.status.clone().unwrap_or_default();
     let phase = status.phase.as_deref().unwrap_or("Pending");
@@ -231,34 +295,65 @@ pub(crate) fn persistent_volume(volume: &PersistentVolume) -> Vec<String> {
     });
     let uid = storage::claim_ref(volume).and_then(|to| to.uid.as_deref());
     let detail = match (phase, claim) {
-        (_, None) => "no claim has taken it".to_owned(),
-        ("Bound", Some((name, space))) => format!("it serves pvc/{name} in namespace {space}"),
+        (_, None) => phrase!("no claim has taken it"),
+        ("Bound", Some((name, space))) => phrase!(
+            "it serves {pvc} in namespace {space}",
+            pvc = ObjectName::new("pvc", name),
+            space
+        ),
         ("Released", Some((name, space))) if uid == Some(SUPERSEDED_UID) => {
-            format!("it is the old copy of the claim {space}/{name}, which an import has moved")
+            phrase!(
+                "it is the old copy of the claim {space}/{name}, which an import has moved",
+                space,
+                name
+            )
         }
-        ("Released", Some((name, space))) => format!("its claim {space}/{name} was deleted"),
-        (_, Some((name, space))) => format!("it is reserved for the claim {space}/{name}"),
+        ("Released", Some((name, space))) => {
+            phrase!("its claim {space}/{name} was deleted", space, name)
+        }
+        (_, Some((name, space))) => {
+            phrase!("it is reserved for the claim {space}/{name}", space, name)
+        }
     };
-    let mut lines = vec![format!("pv/{name} is {phase}: {detail}")];
-    lines.extend(status.message.as_deref().map(one_line));
+    let mut lines = vec![finding!(
+        State,
+        "{subject} is {phase}: {detail}",
+        subject = ObjectName::new("pv", name),
+        phase,
+        detail
+    )];
+    lines.extend(status.message.as_deref().map(super::status_message));
     if phase == "Released" {
         lines.extend(reclaim_advice(volume));
     }
     lines
 }
 
-fn reclaim_advice(volume: &PersistentVolume) -> Vec<String> {
+fn reclaim_advice(volume: &PersistentVolume) -> Vec<Finding> {
     let spec = volume.spec.as_ref();
     let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
     let deletion = match provisioner(volume) {
         Some(name) if policy == Some("Delete") => {
-            return vec![format!("it is removed once {name} has deleted its data")];
+            return vec![finding!(
+                Reclaim,
+                "it is removed once {name} has deleted its data",
+                name
+            )];
         }
-        Some(_) => "to delete it with its data, set spec.persistentVolumeReclaimPolicy to Delete",
-        None => "no provisioner created it, so deleting it does not delete its data",
+        Some(_) => finding!(
+            Reclaim,
+            "to delete it with its data, set spec.persistentVolumeReclaimPolicy to Delete"
+        ),
+        None => finding!(
+            Reclaim,
+            "no provisioner created it, so deleting it does not delete its data"
+        ),
     };
-    let reuse = "its data is kept; to give it to a new claim, remove spec.claimRef";
-    vec![reuse.to_owned(), deletion.to_owned()]
+    let reuse = finding!(
+        Reclaim,
+        "its data is kept; to give it to a new claim, remove spec.claimRef"
+    );
+    vec![reuse, deletion]
 }
 
 /// Whether a Volume is ready, has its size and is not being deleted.
@@ -271,7 +366,7 @@ pub(crate) fn is_settled(volume: &VolumeObject) -> bool {
 }
 
 /// Explains a Volume, starting with a one-line summary.
-pub(crate) fn volume(volume: &VolumeObject) -> Vec<String> {
+pub(crate) fn volume(volume: &VolumeObject) -> Vec<Finding> {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let spec = &volume.spec;
     let status = volume.status.clone().unwrap_or_default();
@@ -286,45 +381,73 @@ pub(crate) fn volume(volume: &VolumeObject) -> Vec<String> {
     };
     let size = status.size.as_ref().unwrap_or(&spec.size);
     let place = match &spec.csi {
-        Some(csi) => format!("from the CSI plugin {} of agent {agent}", csi.driver),
-        None => format!("on agent {agent}, charged to pool {}", spec.pool),
+        Some(csi) => phrase!(
+            "from the CSI plugin {driver} of agent {agent}",
+            driver = csi.driver,
+            agent
+        ),
+        None => phrase!(
+            "on agent {agent}, charged to {pool}",
+            agent,
+            pool = ObjectName::pool(&spec.pool)
+        ),
     };
-    let mut lines = vec![format!("volume/{name} is {phase}: {size} {place}")];
+    let mut lines = vec![finding!(
+        State,
+        "{subject} is {phase}: {size} {place}",
+        subject = ObjectName::new("volume", name),
+        phase,
+        size,
+        place
+    )];
     let is_allocated = status.allocated.is_some();
-    lines.extend(
-        status
-            .waiting
-            .map(|reason| format!("waits for {}: {reason}", spec.size)),
-    );
+    lines.extend(status.waiting.map(|reason| {
+        finding!(
+            WaitsFor,
+            "waits for {size}: {reason}",
+            size = spec.size,
+            reason
+        )
+    }));
     if is_allocated && status.size.is_none() && status.message.is_none() {
-        lines.push(format!(
-            "its agent has not created it yet; see `stoa why agent/{agent}`"
+        lines.push(finding!(
+            WaitsFor,
+            "its agent has not created it yet; see `stoa why {agent}`",
+            agent = ObjectName::new("agent", agent)
         ));
     }
-    lines.extend(status.message);
+    if let Some(message) = &status.message {
+        lines.push(Finding::quote(Reason::StatusMessage, message));
+    }
     if volume.awaits_import() {
-        lines.push("its claim awaits an import".to_owned());
+        lines.push(finding!(AwaitsImport, "its claim awaits an import"));
     }
     lines.extend(
         status
             .not_enforced
             .iter()
-            .map(|limit| format!("not enforced: {limit}")),
+            .map(|limit| finding!(NotEnforced, "not enforced: {limit}", limit)),
     );
     lines
 }
 
 /// Explains what a Volume of `kube-system` is for. `found` is the PersistentVolume of its name.
-pub(crate) fn served_volume(name: &str, found: Option<&PersistentVolume>) -> Option<String> {
+pub(crate) fn served_volume(name: &str, found: Option<&PersistentVolume>) -> Option<Finding> {
     let Some(volume) = found.filter(|volume| data_name(volume) == Some(name)) else {
-        let text = "no PersistentVolume describes it, so no claim can mount it";
-        return name.starts_with("pvc-").then(|| text.to_owned());
+        let text = finding!(
+            VolumePurpose,
+            "no PersistentVolume describes it, so no claim can mount it"
+        );
+        return name.starts_with("pvc-").then_some(text);
     };
     let claim =
         storage::claim_ref(volume).and_then(|to| to.namespace.as_ref().zip(to.name.as_ref()));
-    let claim = claim.map(|(namespace, name)| format!(", for the claim {namespace}/{name}"));
-    Some(format!(
-        "it holds the data of pv/{name}{}",
-        claim.unwrap_or_default()
+    let claim = claim
+        .map(|(namespace, name)| phrase!(", for the claim {namespace}/{name}", namespace, name));
+    Some(finding!(
+        VolumePurpose,
+        "it holds the data of {pv}{claim}",
+        pv = ObjectName::new("pv", name),
+        claim
     ))
 }

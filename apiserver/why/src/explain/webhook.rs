@@ -6,6 +6,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde::Deserialize;
 
 use super::service;
+use crate::finding::{Finding, Phrase, finding, phrase};
 
 pub(crate) const ADMISSION_VERSION: &str = "admissionregistration.k8s.io/v1";
 
@@ -16,6 +17,11 @@ pub(crate) const UNAVAILABLE: &str = "WebhookUnavailable";
 #[serde(default)]
 pub(crate) struct WebhookConfigurationOutline {
     pub(crate) webhooks: Vec<ValidatingWebhook>,
+}
+
+/// Whether this API version and kind are those of a mutating or validating configuration.
+pub(crate) fn is_configuration((api_version, kind): (&str, &str)) -> bool {
+    api_version == ADMISSION_VERSION && kind.ends_with("WebhookConfiguration")
 }
 
 /// Returns true if requests are rejected while the webhook cannot be called.
@@ -29,14 +35,19 @@ pub(crate) fn service_fault(
     to: &ServiceReference,
     found: Option<&Service>,
     mut slices: Vec<EndpointSlice>,
-) -> Option<String> {
+) -> Option<Phrase> {
     let ServiceReference {
         name, namespace, ..
     } = to;
-    let subject = format!("its Service {name} in the namespace {namespace}");
+    let subject = phrase!(
+        "its Service {name} in the namespace {namespace}",
+        name,
+        namespace
+    );
     let Some(found) = found else {
-        return Some(format!(
-            "{subject} does not exist; create it, or delete this configuration"
+        return Some(phrase!(
+            "{subject} does not exist; create it, or delete this configuration",
+            subject
         ));
     };
     let spec = found
@@ -45,8 +56,10 @@ pub(crate) fn service_fault(
         .filter(|it| it.external_name.is_none())?;
     let number = to.port?;
     let Some(port) = spec.ports.iter().flatten().find(|it| it.port == number) else {
-        return Some(format!(
-            "{subject} has no port {number}; correct clientConfig.service.port"
+        return Some(phrase!(
+            "{subject} has no port {number}; correct clientConfig.service.port",
+            subject,
+            number
         ));
     };
     let port_name = port.name.as_deref().unwrap_or_default();
@@ -55,18 +68,29 @@ pub(crate) fn service_fault(
         ports.any(|it| it.name.as_deref().unwrap_or_default() == port_name)
     });
     (service::ready_endpoints(&slices) == 0).then(|| {
-        format!("{subject} has no ready endpoint; see `stoa why -n {namespace} svc/{name}`")
+        phrase!(
+            "{subject} has no ready endpoint; see `stoa why -n {namespace} svc/{name}`",
+            subject,
+            namespace,
+            name
+        )
     })
 }
 
 /// Formats a fault with its effect.
-pub(crate) fn fault_line(webhook: &ValidatingWebhook, fault: &str) -> String {
+pub(crate) fn fault_line(webhook: &ValidatingWebhook, fault: &Phrase) -> Finding {
     let effect = if is_required(webhook) {
-        "rejects every request that it matches"
+        phrase!("rejects every request that it matches")
     } else {
-        "is skipped"
+        phrase!("is skipped")
     };
-    format!("webhook {} {effect}: {fault}", webhook.name)
+    finding!(
+        WebhookUnavailable,
+        "webhook {name} {effect}: {fault}",
+        name = webhook.name,
+        effect,
+        fault
+    )
 }
 
 #[cfg(test)]
@@ -78,7 +102,7 @@ mod tests {
     fn a_webhook_needs_a_ready_endpoint_of_its_port() {
         let to: ServiceReference = read("{namespace: ns, name: s, port: 443}");
         let missing = service_fault(&to, None, Vec::new()).unwrap();
-        assert!(missing.contains("does not exist"), "{missing}");
+        assert!(missing.to_string().contains("does not exist"), "{missing}");
         let table = "
             ports: [{port: 443}] | true |
             externalName: a.test | false |
@@ -92,7 +116,10 @@ mod tests {
             ));
             let fault = service_fault(&to, Some(&found), vec![slice]);
             assert_eq!(fault.is_none(), expected.is_empty(), "{spec}");
-            assert!(fault.unwrap_or_default().contains(expected), "{spec}");
+            assert!(
+                fault.unwrap_or_default().to_string().contains(expected),
+                "{spec}"
+            );
         }
     }
 

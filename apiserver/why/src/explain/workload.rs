@@ -10,6 +10,7 @@ use manifests::condition::Condition;
 
 use super::pod::{self, container_problem, latest_warnings};
 use super::settings::find_container;
+use crate::finding::{Finding, ObjectName, Reason, finding, phrase};
 use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
 /// The label that distinguishes the ReplicaSets of a Deployment.
@@ -28,11 +29,11 @@ pub(crate) struct PodsWithCause<'a> {
 /// What keeps a Pod from being ready, or from succeeding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PodObstacle {
-    /// Equal for Pods with the same cause.
+    /// Equal for Pods with the same cause. It is never shown, but orders groups of equal size.
     pub(crate) key: String,
     /// True if Pods of different workloads can have this cause in common.
     pub(crate) is_shared: bool,
-    pub(crate) text: String,
+    pub(crate) finding: Finding,
     pub(crate) details: ObstacleDetails,
 }
 
@@ -47,13 +48,45 @@ pub(crate) enum ObstacleDetails {
     Log { container: String, previous: bool },
 }
 
+impl PodObstacle {
+    /// Creates an obstacle of the whole Pod, which is grouped by `category` and the status's message.
+    fn of_pod(category: &str, finding: Finding, details: ObstacleDetails) -> Self {
+        // The scheduler's messages contain amounts, which differ from Pod to Pod. Leave them out, or
+        // each Pod would be a group of its own.
+        let message = finding
+            .quoted_text()
+            .replace(|c: char| c.is_ascii_digit(), "");
+        Self {
+            key: format!("{category} {message}"),
+            is_shared: true,
+            finding,
+            details,
+        }
+    }
+}
+
 impl PodsWithCause<'_> {
     /// Returns a line such as `3 Pods, e.g. pod/web-1: CAUSE`.
-    pub(crate) fn headline(&self) -> String {
+    pub(crate) fn headline(&self) -> Finding {
         let name = self.example.metadata.name.as_deref().unwrap_or_default();
         match self.count {
-            1 => format!("pod/{name}: {}", self.cause.text),
-            count => format!("{count} Pods, e.g. pod/{name}: {}", self.cause.text),
+            1 => Finding::new(
+                self.cause.finding.reason,
+                phrase!(
+                    "{subject}: {root_cause}",
+                    subject = ObjectName::new("pod", name),
+                    root_cause = self.cause.finding
+                ),
+            ),
+            count => Finding::new(
+                self.cause.finding.reason,
+                phrase!(
+                    "{count} Pods, e.g. {subject}: {root_cause}",
+                    count,
+                    subject = ObjectName::new("pod", name),
+                    root_cause = self.cause.finding
+                ),
+            ),
         }
     }
 }
@@ -90,65 +123,91 @@ pub fn is_ready(pod: &Pod) -> bool {
 /// Returns `None` if the Pod is healthy or has succeeded.
 pub(crate) fn obstacle(pod: &Pod, now: Timestamp) -> Option<PodObstacle> {
     let status = pod.status.as_ref();
-    let plain = |text: String, details| PodObstacle {
-        // The scheduler's messages contain amounts, which differ from Pod to Pod.
-        key: text.replace(|c: char| c.is_ascii_digit(), ""),
-        is_shared: true,
-        text,
-        details,
-    };
+
     let phase = status.and_then(|status| status.phase.as_deref());
     if pod.metadata.deletion_timestamp.is_some() && phase != Some("Failed") {
-        let text = "is being deleted".to_owned();
-        return Some(plain(text, ObstacleDetails::Events));
+        let finding = finding!(Deleting, "is being deleted");
+        return Some(PodObstacle::of_pod(
+            "is deleted",
+            finding,
+            ObstacleDetails::Events,
+        ));
     }
     if phase == Some("Succeeded") || health::of_pod(pod, now).level == health::HealthLevel::Healthy
     {
         return None;
     }
     if let Some(status) = status.filter(|status| status.reason.is_some()) {
-        let text = format!("has failed: {}", join(&status.reason, &status.message));
-        return Some(plain(text, ObstacleDetails::Events));
+        let cause = join(&status.reason, &status.message);
+        let finding = finding!(PodFailed, "has failed: {cause}", cause);
+        return Some(PodObstacle::of_pod(
+            "has failed",
+            finding,
+            ObstacleDetails::Events,
+        ));
     }
     let scheduled = condition(pod, "PodScheduled");
     if scheduled.is_none_or(|scheduled| scheduled.status != "True") {
         let message = scheduled.and_then(|scheduled| scheduled.message.as_deref());
         let message = message.unwrap_or("the scheduler has not considered it yet");
-        let text = format!("is not scheduled: {message}");
-        return Some(plain(text, ObstacleDetails::Scheduler));
+        let finding = finding!(NotScheduled, "is not scheduled: {message}", message);
+        return Some(PodObstacle::of_pod(
+            "is unscheduled",
+            finding,
+            ObstacleDetails::Scheduler,
+        ));
     }
-    // A container that is not ready, or waits for the others to start, may be a symptom.
-    let rank = |one| {
-        (
-            pod::is_being_created(one),
-            pod::waiting_reason(one).is_none() && pod::relevant_end(one, now).is_none(),
-        )
-    };
-    let causes =
-        pod::containers(pod).filter_map(|one| Some((rank(one), container_obstacle(one, now)?)));
-    let mut of_containers = causes.min_by_key(|(rank, _)| *rank).map(|(_, cause)| cause);
-    if let Some(cause) = of_containers.as_mut().filter(|_| is_initializing(pod)) {
-        cause.text = format!(
-            "init {}",
-            cause
-                .text
-                .replace("but is not ready", "and has not finished")
-        );
+    if let Some(obstacle) = worst_container_obstacle(pod, now) {
+        return Some(obstacle);
     }
-    let of_sidecars = || {
-        Some(plain(
-            pod::unfinished_sidecars(pod)?,
+    if let Some(finding) = pod::unfinished_sidecars(pod) {
+        return Some(PodObstacle::of_pod(
+            "container runs",
+            finding,
             ObstacleDetails::Events,
-        ))
+        ));
+    }
+
+    let ready = condition(pod, "Ready").cloned().unwrap_or_default();
+    let finding = match join(&ready.reason, &ready.message).trim_end_matches([':', ' ']) {
+        "" => finding!(PodNotReady, "is not ready"),
+        cause => finding!(PodNotReady, "is not ready: {cause}", cause),
     };
-    Some(of_containers.or_else(of_sidecars).unwrap_or_else(|| {
-        let ready = condition(pod, "Ready").cloned().unwrap_or_default();
-        let text = format!("is not ready: {}", join(&ready.reason, &ready.message));
-        plain(
-            text.trim_end_matches([':', ' ']).to_owned(),
-            ObstacleDetails::Events,
+    Some(PodObstacle::of_pod(
+        "is unready",
+        finding,
+        ObstacleDetails::Events,
+    ))
+}
+
+/// Returns the obstacle of the container that most likely holds up the others.
+fn worst_container_obstacle(pod: &Pod, now: Timestamp) -> Option<PodObstacle> {
+    // A container that is only not ready, or waits to be created, is often waiting for another one.
+    // Prefer a container with an error, so that the user sees the cause and not a symptom.
+    let (container, mut obstacle) = pod::containers(pod)
+        .filter_map(|container| Some((container, container_obstacle(container, now)?)))
+        .min_by_key(|(container, _)| {
+            let has_error = pod::waiting_reason(container).is_some()
+                || pod::relevant_end(container, now).is_some();
+            (pod::is_being_created(container), !has_error)
+        })?;
+    if !is_initializing(pod) {
+        return Some(obstacle);
+    }
+
+    // An init container has to finish, not to become ready.
+    let problem = obstacle.finding;
+    obstacle.finding = if problem.reason == Reason::ContainerNotReady {
+        finding!(
+            InitContainerRunning,
+            "init container {name} is running, and has not finished{before}",
+            name = container.name,
+            before = pod::previous_run(container)
         )
-    }))
+    } else {
+        Finding::new(problem.reason, phrase!("init {problem}", problem))
+    };
+    Some(obstacle)
 }
 
 /// Returns true while an init container runs that must finish before the others start.
@@ -166,7 +225,7 @@ fn is_initializing(pod: &Pod) -> bool {
 }
 
 fn container_obstacle(container: &ContainerStatus, now: Timestamp) -> Option<PodObstacle> {
-    let text = container_problem(container).or_else(|| pod::restart_note(container, now))?;
+    let finding = container_problem(container).or_else(|| pod::restart_note(container, now))?;
     let end = pod::relevant_end(container, now);
     let waiting = pod::waiting_reason(container);
     let name = container.name.clone();
@@ -176,7 +235,16 @@ fn container_obstacle(container: &ContainerStatus, now: Timestamp) -> Option<Pod
             (format!("pull {}", container.image), true)
         }
         (Some("CreateContainerConfigError"), _) => {
-            (text.replacen(&format!("container {name}"), "", 1), true)
+            // The message names the missing ConfigMap or Secret, which any container may need.
+            let message = container
+                .state
+                .as_ref()?
+                .waiting
+                .as_ref()?
+                .message
+                .as_deref();
+            let before = pod::previous_run(container).unwrap_or_default();
+            (format!(" config {message:?} {:?}", before.evidence()), true)
         }
         (_, Some(end)) => (format!("{name} {} {:?}", end.exit_code, end.reason), false),
         (reason, None) => (format!("{name} {reason:?}"), false),
@@ -196,7 +264,7 @@ fn container_obstacle(container: &ContainerStatus, now: Timestamp) -> Option<Pod
     Some(PodObstacle {
         key,
         is_shared,
-        text,
+        finding,
         details,
     })
 }
@@ -207,26 +275,40 @@ fn join(reason: &Option<String>, message: &Option<String>) -> String {
 }
 
 /// Formats a condition as `Type=Status: Reason, message`.
-pub(crate) fn condition_line(one: &Condition) -> String {
+pub(crate) fn condition_line(one: &Condition) -> Finding {
     let details = join(&one.reason, &one.message);
-    format!("{}={}: {details}", one.kind, one.status)
+    finding!(
+        Condition,
+        "{condition}={status}: {details}",
+        condition = one.kind,
+        status = one.status,
+        details
+    )
 }
 
 /// Returns what the workload's spec, conditions and own warnings say about its state.
-pub(crate) fn controller_notes(workload: &WorkloadView, warnings: Vec<Event>) -> Vec<String> {
-    let label = workload.label();
+pub(crate) fn controller_notes(workload: &WorkloadView, warnings: Vec<Event>) -> Vec<Finding> {
+    let label = ObjectName::of_workload(workload);
     let mut lines = Vec::new();
     if workload.spec.paused {
-        lines.push(format!(
-            "changes of its template wait for `stoa rollout resume {label}`"
+        lines.push(finding!(
+            Suspended,
+            "changes of its template wait for `stoa rollout resume {label}`",
+            label
         ));
     }
     if workload.spec.suspend {
-        lines.push("it starts no Pods until spec.suspend is false".to_owned());
+        lines.push(finding!(
+            Suspended,
+            "it starts no Pods until spec.suspend is false"
+        ));
     }
     if workload.kind == PodOwnerKind::DaemonSet && workload.is_observed() && workload.desired() == 0
     {
-        lines.push("no node meets its nodeSelector, affinity and tolerations".to_owned());
+        lines.push(finding!(
+            NoNodes,
+            "no node meets its nodeSelector, affinity and tolerations"
+        ));
     }
     if workload.phase() == WorkloadPhase::Done {
         return lines;
@@ -250,6 +332,8 @@ pub(crate) fn controller_notes(workload: &WorkloadView, warnings: Vec<Event>) ->
         | PodOwnerKind::StatefulSet
         | PodOwnerKind::DaemonSet => workload.status.replicas >= workload.desired(),
     };
+    // An event outlives its cause. Omit one that a condition repeats, and a failure to create Pods
+    // that exist by now.
     lines.extend(latest_warnings(warnings, |reason| {
         let is_reported = problems
             .iter()
@@ -260,16 +344,18 @@ pub(crate) fn controller_notes(workload: &WorkloadView, warnings: Vec<Event>) ->
 }
 
 /// Explains a new Pod of a Deployment that cannot be scheduled while the old Pods run.
-pub(crate) fn waits_for_old_pods(pod: &Pod, siblings: &[Pod]) -> Option<String> {
+pub(crate) fn waits_for_old_pods(pod: &Pod, siblings: &[Pod]) -> Option<Finding> {
     let hash = pod.labels().get(TEMPLATE_HASH)?;
     let mut old = siblings
         .iter()
         .filter(|one| one.labels().get(TEMPLATE_HASH) != Some(hash));
     let old = old.find(|one| is_ready(one) && one.metadata.deletion_timestamp.is_none())?;
-    Some(format!(
-        "the rollout keeps pod/{} of the old template until this one is ready; if it holds a node, a port or a claim that this one needs, set \
-         maxUnavailable to 1 or the strategy to Recreate",
-        old.name_any()
+    Some(finding!(
+        RolloutBlocked,
+        "the rollout keeps {pod} of the old template until this one is ready; if it holds a \
+         node, a port or a claim that this one needs, set maxUnavailable to 1 or the strategy to \
+         Recreate",
+        pod = ObjectName::new("pod", &old.name_any())
     ))
 }
 
@@ -281,7 +367,7 @@ pub(crate) fn sibling_selector(pod: &Pod) -> Option<String> {
 }
 
 /// Explains why a StatefulSet whose template was repaired makes no progress.
-pub(crate) fn blocked_update(workload: &WorkloadView, pods: &[Pod]) -> Option<String> {
+pub(crate) fn blocked_update(workload: &WorkloadView, pods: &[Pod]) -> Option<Finding> {
     let wanted = &workload.status.update_revision;
     let is_outdated = |pod: &Pod| {
         let labels = pod.metadata.labels.as_ref();
@@ -292,9 +378,11 @@ pub(crate) fn blocked_update(workload: &WorkloadView, pods: &[Pod]) -> Option<St
         is_outdated(pod) && !is_ready(pod) && pod.metadata.deletion_timestamp.is_none()
     })?;
     let name = blocking.metadata.name.as_deref()?;
-    Some(format!(
-        "pod/{name} has an old template, and the update waits until it is ready; if it never will \
-         be, delete it"
+    Some(finding!(
+        RolloutBlocked,
+        "{subject} has an old template, and the update waits until it is ready; if it never will \
+         be, delete it",
+        subject = ObjectName::new("pod", name)
     ))
 }
 
@@ -303,6 +391,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::finding::text_of;
     use crate::workload::fixtures::{rows, view};
 
     fn pod(status: &Value) -> Pod {
@@ -375,7 +464,7 @@ mod tests {
                 ..Event::default()
             };
             let lines = controller_notes(&view(kind, spec, status), vec![event]);
-            assert_eq!(lines.join("\n"), expected);
+            assert_eq!(text_of(lines), expected);
         }
     }
 
@@ -410,7 +499,7 @@ mod tests {
             let pod = read(&format!(
                 "{{spec: {{{spec}}}, status: {{{scheduled}, {statuses}}}}}"
             ));
-            let text = obstacle(&pod, Timestamp::MAX).unwrap().text;
+            let text = obstacle(&pod, Timestamp::MAX).unwrap().finding.text();
             assert!(text.starts_with(wanted), "{text}");
         }
         let ready = "status: {conditions: [{type: Ready, status: 'True'}]}";
@@ -422,6 +511,7 @@ mod tests {
         assert!(
             waits_for_old_pods(&new, &[old])
                 .unwrap()
+                .text()
                 .contains("keeps pod/old")
         );
         assert_eq!(waits_for_old_pods(&new, std::slice::from_ref(&new)), None);

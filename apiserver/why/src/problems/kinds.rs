@@ -6,6 +6,7 @@ use manifests::kinds::API_VERSION;
 use serde::Deserialize;
 
 use crate::explain::webhook::ADMISSION_VERSION;
+use crate::finding::ObjectName;
 use crate::outline::{MetadataOutline, is_custom_version};
 use crate::url::path_segment;
 
@@ -131,14 +132,14 @@ impl ScannedKind {
     }
 
     /// Returns `KIND/NAME`, as explanations write it.
-    pub(crate) fn label(&self, name: &str) -> String {
+    pub(crate) fn label(&self, name: &str) -> ObjectName {
         let kind = match &*self.singular_resource {
             "persistentvolumeclaim" => "pvc",
             "persistentvolume" => "pv",
             "" => &self.plural,
             singular => singular,
         };
-        format!("{kind}/{name}")
+        ObjectName::new(kind, name)
     }
 
     /// Returns the API path of an object. `namespace` is empty if it has none.

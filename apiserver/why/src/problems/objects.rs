@@ -18,13 +18,14 @@ use super::{ProblemExample, ProblemGroups};
 use crate::explain::webhook::{self, WebhookConfigurationOutline};
 use crate::explain::workload::condition_line;
 use crate::explain::{framework, reservation};
+use crate::finding::{Finding, ObjectName, finding, phrase};
 use crate::outline::ObjectOutline;
 
 /// A write that would exceed a quota is rejected, so the usage seldom reaches all of it.
 const QUOTA_FULL_PERCENT: i64 = 95;
 
 /// An object's health, and the lines that explain it.
-type ExplainedHealth = (Health, Vec<String>);
+type ExplainedHealth = (Health, Vec<Finding>);
 
 impl ProblemGroups {
     /// Adds the problems of the object with this JSON text.
@@ -41,7 +42,7 @@ impl ProblemGroups {
             return;
         }
         let subject = kind.label(name);
-        if kind.has_webhooks() {
+        if webhook::is_configuration(object.type_()) {
             let own: WebhookConfigurationOutline = codec::from_str(json).unwrap_or_default();
             let required = own.webhooks.into_iter().filter(webhook::is_required);
             self.required_webhooks
@@ -62,12 +63,16 @@ impl ProblemGroups {
             let is_shared = health.reason == "Terminating"
                 || object.is_custom()
                 || matches!(object.type_().1, "Agent" | "Volume");
-            let cause = if is_shared { &kind.plural } else { &subject };
+            let cause = if is_shared {
+                kind.plural.clone()
+            } else {
+                subject.to_string()
+            };
             let key = (namespace.clone(), format!("{} {cause}", health.reason));
             let example = if lines.is_empty() {
                 ProblemExample::Object(kind.object_path(namespace, name))
             } else {
-                ProblemExample::Lines(lines)
+                ProblemExample::Findings(lines)
             };
             self.add(key, subject.clone(), health, example);
         }
@@ -79,13 +84,22 @@ impl ProblemGroups {
 fn explained_problems(
     object: &ObjectOutline,
     json: &str,
-    subject: &str,
+    subject: &ObjectName,
     now: Timestamp,
 ) -> Vec<ExplainedHealth> {
     let kind = object.qualified_kind();
     let all = object.conditions();
-    let mut reported = conditions::problems(&kind, &all, now)
-        .map(|(one, health)| (health, vec![format!("{subject} {}", condition_line(one))]));
+    let mut reported = conditions::problems(&kind, &all, now).map(|(one, health)| {
+        (
+            health,
+            vec![finding!(
+                Condition,
+                "{subject} {condition}",
+                subject,
+                condition = condition_line(one)
+            )],
+        )
+    });
     let own = match &*kind {
         _ if object.is_suspended() => return Vec::new(),
         // Their health is judged with that of their Pods.
@@ -107,10 +121,15 @@ fn explained_problems(
     }
 }
 
-fn unreachable_agent(json: &str, subject: &str) -> Option<ExplainedHealth> {
+fn unreachable_agent(json: &str, subject: &ObjectName) -> Option<ExplainedHealth> {
     let status = codec::from_str::<Agent>(json).ok()?.status?;
-    let since = status.since.map(|at| format!(" since {}", at.0));
-    let first = format!("{subject} is Unreachable{}", since.unwrap_or_default());
+    let since = status.since.map(|at| phrase!(" since {at}", at = at.0));
+    let first = finding!(
+        AgentUnreachable,
+        "{subject} is Unreachable{since}",
+        subject,
+        since
+    );
     let reported = conditions::agent_problems(&status.conditions).map(condition_line);
     let lines = [first].into_iter().chain(reported).collect();
     (status.phase == AgentPhase::Unreachable).then(|| (Health::problem("Unreachable"), lines))
@@ -128,10 +147,18 @@ fn unmet_reservation(json: &str) -> Option<ExplainedHealth> {
     Some((health, reservation::describe(&own)))
 }
 
-fn unmet_dependency(json: &str, subject: &str) -> Option<ExplainedHealth> {
+fn unmet_dependency(json: &str, subject: &ObjectName) -> Option<ExplainedHealth> {
     let all = UnmetDependency::of_group(&codec::from_str(json).ok()?);
     let unmet = all.first()?;
-    Some((unmet.health(), vec![format!("{subject} {unmet}")]))
+    Some((
+        unmet.health(),
+        vec![finding!(
+            UnmetDependency,
+            "{subject} {unmet}",
+            subject,
+            unmet
+        )],
+    ))
 }
 
 /// Other entries of a quota are meant to be used up, and a rejected Pod shows in its workload.
@@ -140,9 +167,13 @@ fn full_quota(json: &str) -> Option<ExplainedHealth> {
     let Quantity(used) = status.used?.remove(QUOTA_ENTRY)?;
     let Quantity(hard) = status.hard?.remove(QUOTA_ENTRY)?;
     let threshold = hard.parse::<Milli>().ok()?.get() / 100 * QUOTA_FULL_PERCENT;
-    let line = format!(
-        "the namespace's objects take {used} of {hard} ({QUOTA_ENTRY}), and writes beyond that are \
-         rejected; delete objects of any kind, or have the quota raised"
+    let line = finding!(
+        StoreQuotaFull,
+        "the namespace's objects take {used} of {hard} ({quota_entry}), and writes beyond that \
+         are rejected; delete objects of any kind, or have the quota raised",
+        used,
+        hard,
+        quota_entry = QUOTA_ENTRY
     );
     (used.parse::<Milli>().ok()?.get() >= threshold)
         .then(|| (Health::problem("StoreQuotaFull"), vec![line]))

@@ -124,7 +124,9 @@ impl QueueItem {
         if status.waiting.is_some() && !status.is_ahead() {
             item.explain(status.waiting.as_ref());
             // The forecast is for the next agent only.
-            item.expected_start.take_if(|_| missing > 1);
+            if missing > 1 {
+                item.expected_start = None;
+            }
             return Some(item);
         }
         let phase = status.phase.as_deref().unwrap_or("Pending");
@@ -132,7 +134,11 @@ impl QueueItem {
         let message = status.message.as_deref();
         let default = is_confirmed.then_some("it waits for its start");
         item.set_cause(phase, message.or(default).unwrap_or_default());
-        item.expected_start = spec.starts_at.clone().filter(|_| is_confirmed);
+        item.expected_start = if is_confirmed {
+            spec.starts_at.clone()
+        } else {
+            None
+        };
         Some(item)
     }
 

@@ -8,6 +8,7 @@ use super::storage::{CLASSES, VOLUMES};
 use super::{CAUSES_MAX, Diagnosis};
 use crate::edge::read;
 use crate::explain::storage as text;
+use crate::finding::Finding;
 
 impl Diagnosis<'_> {
     /// Returns false if a pending claim only waits for its first task, and `None` if that is unknown.
@@ -30,7 +31,7 @@ impl Diagnosis<'_> {
     }
 
     /// Names the nodes that can reach the claim's volume, or the volumes that it could get.
-    pub(super) async fn node_affinities(self, claim: &PersistentVolumeClaim) -> Vec<String> {
+    pub(super) async fn node_affinities(self, claim: &PersistentVolumeClaim) -> Vec<Finding> {
         if storage::volume_name(claim).is_some() {
             let volume = self.named_volume(claim).await;
             return Vec::from_iter(volume.as_ref().and_then(text::node_affinity));

@@ -16,16 +16,19 @@ use crate::explain::reachability::{self, SampleEndpoint};
 use crate::explain::references::{self, ContainerVariables};
 use crate::explain::settings::{self, ContainerSettings};
 use crate::explain::{pod, service};
+use crate::finding::{Finding, ObjectName, distinct, finding, phrase};
 use crate::url::with_query;
 
 impl Diagnosis<'_> {
-    /// Returns the settings and objects that explain what a container has reported.
+    /// Returns the settings and objects that explain what a container has reported. `errors` are
+    /// lines of its log, or messages of its status. `is_waiting` says that its state is Waiting.
     pub(super) async fn error_causes(
         self,
         own: &Pod,
         name: &str,
         errors: &[String],
-    ) -> Vec<String> {
+        is_waiting: bool,
+    ) -> Vec<Finding> {
         let Some((spec, container)) = own.spec.as_ref().zip(settings::find_container(own, name))
         else {
             return Vec::new();
@@ -42,7 +45,8 @@ impl Diagnosis<'_> {
             lines.extend(references::misspelt_variable(line, &variables));
         }
         lines.extend(Box::pin(self.network_causes(own, container, &errors, &variables)).await);
-        if lines.is_empty() && errors.iter().any(hosts::is_waiting) {
+        // No error names a cause. The container may be waiting for a host that only its command names.
+        if lines.is_empty() && (is_waiting || errors.iter().any(hosts::is_waiting)) {
             lines.extend(Box::pin(self.awaited_hosts(own, container)).await);
         }
         if errors.iter().any(references::is_about_credentials) {
@@ -54,13 +58,12 @@ impl Diagnosis<'_> {
                 lines.extend(secret.and_then(|it| references::newline_note(container, &it)));
             }
         }
-        let mut seen = BTreeSet::new();
-        let lines = lines.iter().map(|line| pod::one_line(line));
-        lines.filter(|line| seen.insert(line.clone())).collect()
+        // Several errors often have one cause.
+        distinct(lines.into_iter().map(Finding::on_one_line))
     }
 
     /// Names the loaded images that the Pod may mean by those that it cannot pull.
-    pub(super) async fn loaded_images(self, own: &Pod) -> Vec<String> {
+    pub(super) async fn loaded_images(self, own: &Pod) -> Vec<Finding> {
         let failed = pod::containers(own).filter(|one| {
             matches!(
                 pod::waiting_reason(one),
@@ -96,7 +99,8 @@ impl Diagnosis<'_> {
         own: &Pod,
         settings: ContainerSettings<'a>,
         line: &LogLine<'a>,
-    ) -> Option<String> {
+    ) -> Option<Finding> {
+        // Try the spec alone first. Each later branch costs a request, so only its own error takes it.
         if let Some(note) = settings.explain(line) {
             Some(note)
         } else if let Some(path) = settings.missing_path(line) {
@@ -115,9 +119,9 @@ impl Diagnosis<'_> {
     }
 
     /// Says why the API has refused a request of the Pod's ServiceAccount.
-    async fn refusal_cause(self, account: &str, line: &LogLine<'_>) -> Option<String> {
+    async fn refusal_cause(self, account: &str, line: &LogLine<'_>) -> Option<Finding> {
         const RBAC: &str = "apis/rbac.authorization.k8s.io/v1";
-        let who = format!("it runs as the ServiceAccount {account}");
+        let who = phrase!("it runs as the ServiceAccount {account}", account);
         let mut bindings: Vec<RoleBinding> = self.list(RBAC, "rolebindings", "").await.ok()?;
         let local = bindings.len();
         let global =
@@ -133,11 +137,14 @@ impl Diagnosis<'_> {
         if own.is_empty()
             && let Some(note) = references::namesake_binding(&bindings, place)
         {
-            return Some(format!("{who}, but {note}"));
+            return Some(finding!(PermissionMissing, "{who}, but {note}", who, note));
         }
         if line.says(&["at the cluster scope"]) {
-            return Some(format!(
-                "{who}, and this request is for the whole cluster; only a ClusterRole with a ClusterRoleBinding can allow it"
+            return Some(finding!(
+                PermissionMissing,
+                "{who}, and this request is for the whole cluster; only a ClusterRole with a \
+                 ClusterRoleBinding can allow it",
+                who
             ));
         }
         for binding in own
@@ -151,7 +158,7 @@ impl Diagnosis<'_> {
                 .ok()
                 .flatten();
             if let Some(note) = role.and_then(|role| references::named_rule(&role, line)) {
-                return Some(format!("{who}, and {note}"));
+                return Some(finding!(PermissionMissing, "{who}, and {note}", who, note));
             }
         }
         Some(references::account_note(account, &bindings[..local]))
@@ -184,7 +191,7 @@ impl Diagnosis<'_> {
         container: &Container,
         errors: &[LogLine<'_>],
         variables: &ContainerVariables,
-    ) -> Vec<String> {
+    ) -> Vec<Finding> {
         let is_relevant = errors.iter().any(|line| {
             let has_link = line.words.iter().any(|word| word.starts_with("tcp://"));
             has_link || hosts::is_lookup_error(line) || hosts::is_connection_error(line)
@@ -201,7 +208,11 @@ impl Diagnosis<'_> {
         let mut lines: Vec<_> = links.collect();
         let unresolved = ServiceHostName::unresolved(errors, variables, own);
         if unresolved.is_empty() && services.is_empty() && hosts::has_unnamed_lookup(errors) {
-            lines.push("a host name does not resolve, and this namespace has no Service; Pods find each other only through Services".to_owned());
+            lines.push(finding!(
+                HostUnresolved,
+                "a host name does not resolve, and this namespace has no Service; Pods find each \
+                 other only through Services"
+            ));
         }
         for host in unresolved.iter().take(CAUSES_MAX) {
             lines.extend(Box::pin(self.lookup_cause(own, host, &services)).await);
@@ -218,7 +229,7 @@ impl Diagnosis<'_> {
     }
 
     /// Says what is wrong with the Services that the command of a waiting container names.
-    async fn awaited_hosts(self, own: &Pod, container: &Container) -> Vec<String> {
+    async fn awaited_hosts(self, own: &Pod, container: &Container) -> Vec<Finding> {
         let Ok(services) = self.list::<Service>("api/v1", "services", "").await else {
             return Vec::new();
         };
@@ -227,12 +238,23 @@ impl Diagnosis<'_> {
             .iter()
             .take(CAUSES_MAX)
         {
-            let mut local = services.iter().filter(|_| host.namespace.is_none());
-            let cause = match local.find(|one| one.name_any() == host.service) {
-                Some(found) => Box::pin(self.connection_cause(own, found, *port)).await,
-                None => Box::pin(self.lookup_cause(own, host, &services)).await,
+            let local = services
+                .iter()
+                .find(|service| service.name_any() == host.service);
+            let cause = match local {
+                Some(found) if host.namespace.is_none() => {
+                    Box::pin(self.connection_cause(own, found, *port)).await
+                }
+                Some(_) | None => Box::pin(self.lookup_cause(own, host, &services)).await,
             };
-            lines.extend(cause.map(|it| format!("its command names {}, and {it}", host.service)));
+            lines.extend(cause.map(|it| {
+                finding!(
+                    AwaitedHost,
+                    "its command names {host}, and {it}",
+                    host = host.service,
+                    it
+                )
+            }));
         }
         lines
     }
@@ -243,7 +265,7 @@ impl Diagnosis<'_> {
         own: &Pod,
         host: &ServiceHostName,
         local: &[Service],
-    ) -> Option<String> {
+    ) -> Option<Finding> {
         let place = Diagnosis::new(
             self.client,
             host.namespace.as_deref().unwrap_or(self.namespace),
@@ -270,7 +292,12 @@ impl Diagnosis<'_> {
         {
             return Some(note);
         }
-        let spec = found.spec.as_ref().filter(|_| host.namespace.is_none())?;
+        if host.namespace.is_some() {
+            return None;
+        }
+
+        // The Service exists. Its name can still fail to resolve if it is headless and no Pod is ready.
+        let spec = found.spec.as_ref()?;
         let is_headless = spec.cluster_ip.as_deref() == Some("None");
         if !is_headless || spec.publish_not_ready_addresses == Some(true) {
             return None;
@@ -279,16 +306,23 @@ impl Diagnosis<'_> {
             .selector
             .as_ref()
             .is_some_and(|it| service::selects(it, own.metadata.labels.as_ref()));
-        let advice = is_member
-            .then_some("; if they must find each other first, set publishNotReadyAddresses");
+        let advice = is_member.then_some(phrase!(
+            "; if they must find each other first, set publishNotReadyAddresses"
+        ));
         let ready = self.ready_endpoints(found).await.ok()?;
-        (is_member || ready == 0).then(|| format!(
-            "service/{name} is headless, so only its ready Pods have names, and it has {ready}{}",
-            advice.unwrap_or_default()
-        ))
+        (is_member || ready == 0).then(|| {
+            finding!(
+                HostUnresolved,
+                "{subject} is headless, so only its ready Pods have names, and it has \
+                 {ready}{advice}",
+                subject = ObjectName::new("service", name),
+                ready,
+                advice
+            )
+        })
     }
 
-    async fn connection_cause(self, own: &Pod, to: &Service, port: Option<u16>) -> Option<String> {
+    async fn connection_cause(self, own: &Pod, to: &Service, port: Option<u16>) -> Option<Finding> {
         let spec = to.spec.as_ref()?;
         let name = to.name_any();
         // A headless Service leads to any port of its Pods.
@@ -305,14 +339,21 @@ impl Diagnosis<'_> {
         }
         let slices = self.slices(to).await.ok()?;
         if service::ready_endpoints(&slices) == 0 {
-            return Some(format!(
-                "service/{name} has no ready endpoint; see `stoa why service/{name}`"
+            return Some(finding!(
+                NoEndpoints,
+                "{subject} has no ready endpoint; see `stoa why {subject}`",
+                subject = ObjectName::new("service", &name)
             ));
         }
         let policies = reachability::against(own, self.policies().await);
         let (notes, _) = self
             .reachability(&SampleEndpoint::of(&slices), &policies)
             .await;
-        Some(format!("service/{name}: {}", notes.first()?.text))
+        Some(finding!(
+            ConnectionFails,
+            "{subject}: {cause}",
+            subject = ObjectName::new("service", &name),
+            cause = notes.first()?.finding
+        ))
     }
 }

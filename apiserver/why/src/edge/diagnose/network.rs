@@ -19,6 +19,7 @@ use super::{CAUSES_MAX, Diagnosis, nested};
 use crate::edge::read::{self, ReadResult, error_text};
 use crate::explain::reachability::{ReachabilityNote, SampleEndpoint, without_egress};
 use crate::explain::{self, hosts, outage, pod, service};
+use crate::finding::{Finding, ObjectName, Phrase, Reason, distinct, finding};
 use crate::url::path_segment;
 use crate::workload::{PodOwnerKind, WorkloadView};
 
@@ -29,7 +30,7 @@ impl Diagnosis<'_> {
     }
 
     /// Returns why the agents cannot serve addresses of a Service at present.
-    pub async fn unserved_addresses(self, own: &Service) -> Vec<String> {
+    pub async fn unserved_addresses(self, own: &Service) -> Vec<Finding> {
         outage::messages(&self.events(&own.metadata, "").await, self.now)
     }
 
@@ -58,18 +59,24 @@ impl Diagnosis<'_> {
             .any(|(notes, knows)| *knows && notes.iter().all(|it| it.problem.is_none()));
         let mut notes: Vec<_> = all.into_iter().flat_map(|(notes, _)| notes).collect();
         notes.dedup();
-        if let Some(problem) = notes.iter().find_map(|note| note.problem).filter(|_| works) {
-            let text = "only some of the Pods that it selects accept connections; narrow its selector if the others do not belong to it";
+        if let Some(problem) = notes.iter().find_map(|note| note.problem)
+            && works
+        {
+            let text = finding!(
+                SelectorTooWide,
+                "only some of the Pods that it selects accept connections; narrow its selector \
+                 if the others do not belong to it"
+            );
             notes.push(ReachabilityNote {
                 problem: Some(problem),
-                text: text.to_owned(),
+                finding: text,
             });
         }
         (notes, knows_sockets)
     }
 
     /// Returns what keeps connections from the Pods of a workload, for each Service that selects them.
-    pub(super) async fn unreachable_services(self, workload: &WorkloadView) -> Vec<String> {
+    pub(super) async fn unreachable_services(self, workload: &WorkloadView) -> Vec<Finding> {
         let services: Vec<Service> = self
             .list("api/v1", "services", "")
             .await
@@ -85,7 +92,14 @@ impl Diagnosis<'_> {
                 Box::pin(self.reachability(&SampleEndpoint::of(&slices), &self.policies().await))
                     .await;
             let problems = notes.into_iter().filter(|note| note.problem.is_some());
-            lines.extend(problems.map(|note| format!("service/{}: {}", one.name_any(), note.text)));
+            lines.extend(problems.map(|note| {
+                finding!(
+                    ConnectionFails,
+                    "{subject}: {cause}",
+                    subject = ObjectName::new("service", &one.name_any()),
+                    cause = note.finding
+                )
+            }));
         }
         lines
     }
@@ -99,13 +113,17 @@ impl Diagnosis<'_> {
     pub(in crate::edge) async fn missing_secrets(
         self,
         own: &Ingress,
-    ) -> Vec<(&'static str, String)> {
+    ) -> Vec<(&'static str, Finding)> {
         let entries = own.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
-        // The backend then has the certificate.
+        // With TLS passthrough, the backend has the certificate.
         let is_passthrough = IngressSettings::new(own).is_passthrough;
-        let certificates =
-            entries.filter_map(|tls| tls.secret_name.clone().filter(|_| !is_passthrough));
+        let certificates = if is_passthrough {
+            Vec::new()
+        } else {
+            entries.filter_map(|tls| tls.secret_name.clone()).collect()
+        };
         let mut all: BTreeSet<_> = certificates
+            .into_iter()
             .map(|name| ("CertificateUnavailable", "TLS certificate", name))
             .collect();
         all.extend(
@@ -124,7 +142,12 @@ impl Diagnosis<'_> {
             ) {
                 missing.push((
                     reason,
-                    format!("secret/{name}, its {purpose}, does not exist"),
+                    finding!(
+                        ObjectMissing,
+                        "{subject}, its {purpose}, does not exist",
+                        subject = ObjectName::new("secret", &name),
+                        purpose
+                    ),
                 ));
             }
         }
@@ -150,19 +173,23 @@ impl Diagnosis<'_> {
     }
 
     /// Explains a Service, starting with a one-line summary.
-    pub async fn service(self, own: &Service) -> Vec<String> {
+    pub async fn service(self, own: &Service) -> Vec<Finding> {
         let policies = self.policies().await;
         Box::pin(self.service_under(own, &policies)).await
     }
 
     /// Explains a Service for clients to which these policies apply.
-    async fn service_under(self, own: &Service, policies: &[NetworkPolicy]) -> Vec<String> {
+    async fn service_under(self, own: &Service, policies: &[NetworkPolicy]) -> Vec<Finding> {
         let spec = own.spec.clone().unwrap_or_default();
         let mut slices = match self.slices(own).await {
             Ok(slices) => slices,
             Err(error) => {
                 let error = error_text(&error);
-                return vec![format!("cannot list the Service's endpoints: {error}")];
+                return vec![finding!(
+                    Unreadable,
+                    "cannot list the Service's endpoints: {error}",
+                    error
+                )];
             }
         };
         // Pods that lack every target port are in a slice without ports.
@@ -176,14 +203,15 @@ impl Diagnosis<'_> {
         let balancer = own.status.as_ref().and_then(|s| s.load_balancer.as_ref());
         let addresses = balancer.and_then(|balancer| balancer.ingress.as_ref());
         if spec.type_.as_deref() == Some("LoadBalancer") && addresses.is_none_or(Vec::is_empty) {
-            lines.push("its load balancer has no address yet".to_owned());
+            lines.push(finding!(NoAddress, "its load balancer has no address yet"));
         }
         let awaited = SharedName::awaited_by(&own.metadata);
-        lines.extend(
-            awaited
-                .iter()
-                .map(|port| pod::one_line(&port.conflict_message())),
-        );
+        lines.extend(awaited.iter().map(|port| {
+            Finding::quote(
+                Reason::NameConflict,
+                &pod::one_line(&port.conflict_message()),
+            )
+        }));
         let events = self.events(&own.metadata, "").await;
         lines.extend(outage::messages(&events, self.now));
         lines.extend(pod::latest_warnings(outage::other_warnings(events), |it| {
@@ -192,18 +220,26 @@ impl Diagnosis<'_> {
         let Some(selector) = spec.selector.as_ref().filter(|pairs| !pairs.is_empty()) else {
             let text = match service::endpoint_problem(own, &slices) {
                 Some(_) => {
-                    "it has no selector, and no EndpointSlice; set spec.selector to the labels of its Pods"
+                    finding!(
+                        NoSelector,
+                        "it has no selector, and no EndpointSlice; set spec.selector to the \
+                         labels of its Pods"
+                    )
                 }
                 None => {
-                    "it has no selector, so only EndpointSlices that others write give it endpoints"
+                    finding!(
+                        NoSelector,
+                        "it has no selector, so only EndpointSlices that others write give it \
+                         endpoints"
+                    )
                 }
             };
-            lines.push(text.to_owned());
+            lines.push(text);
             return lines;
         };
         let endpoints = SampleEndpoint::of(&slices);
         let (notes, knows_sockets) = Box::pin(self.reachability(&endpoints, policies)).await;
-        lines.extend(notes.into_iter().map(|note| note.text));
+        lines.extend(notes.into_iter().map(|note| note.finding));
         let labels = service::format_labels(selector);
         match self.list::<Pod>("api/v1", "pods", &labels).await {
             Ok(pods) if pods.is_empty() && ready == 0 => {
@@ -213,23 +249,36 @@ impl Diagnosis<'_> {
                 lines.extend(service::port_problems(&spec, &pods, knows_sockets));
                 lines.extend(self.pod_causes(&pods).await);
             }
-            Err(error) => lines.push(format!("cannot list its Pods: {}", error_text(&error))),
+            Err(error) => lines.push(finding!(
+                Unreadable,
+                "cannot list its Pods: {error}",
+                error = error_text(&error)
+            )),
         }
         lines
     }
 
     /// Explains a selector that matches no Pod.
-    async fn unmatched(self, selector: &BTreeMap<String, String>) -> Vec<String> {
+    async fn unmatched(self, selector: &BTreeMap<String, String>) -> Vec<Finding> {
         let labels = service::format_labels(selector);
         let tasks = self.list::<Task>("apis/stoa.dev/v1", "tasks", &labels);
         let tasks = tasks.await.unwrap_or_default();
         if let Some(example) = tasks.first() {
-            let count = explain::count(tasks.len(), "Task");
-            let mut lines = vec![format!("its selector {labels} matches {count}")];
+            let count = Phrase::count(tasks.len(), "Task");
+            let mut lines = vec![finding!(
+                SelectedTasks,
+                "its selector {labels} matches {count}",
+                labels,
+                count
+            )];
             lines.extend(nested(explain::task(example)));
             return lines;
         }
-        let mut lines = vec![format!("its selector {labels} matches no Pod")];
+        let mut lines = vec![finding!(
+            SelectorUnmatched,
+            "its selector {labels} matches no Pod",
+            labels
+        )];
         for kind in [
             PodOwnerKind::Deployment,
             PodOwnerKind::StatefulSet,
@@ -249,7 +298,7 @@ impl Diagnosis<'_> {
         lines
     }
 
-    pub(in crate::edge) async fn ingress(self, own: &Ingress) -> Vec<String> {
+    pub(in crate::edge) async fn ingress(self, own: &Ingress) -> Vec<Finding> {
         let problems = service::annotation_problems(own);
         let awaited = ingress_conflicts(own);
         let missing = self.missing_secrets(own).await;
@@ -260,32 +309,41 @@ impl Diagnosis<'_> {
         let closers = service::host_closers(&others);
         let mut closed = service::closed_hosts(own, &closers);
         closed.extend(service::refused_passthrough(own, &others));
+        // An address would mislead if no request gets through: an access rule cannot be enforced, or
+        // every host is closed or belongs to another Ingress.
         let is_closed = problems.iter().any(|it| it.effect > ProblemEffect::Ignored)
             || missing.iter().any(|(reason, _)| {
                 matches!(*reason, "PasswordsUnavailable" | "ClientCaUnavailable")
             })
             || closed.len() + awaited.len() >= ingress_hosts(own).len().max(1);
         let mut lines = if is_closed {
-            vec![format!("ingress/{} is not served", own.name_any())]
+            vec![finding!(
+                IngressClosed,
+                "{subject} is not served",
+                subject = ObjectName::new("ingress", &own.name_any())
+            )]
         } else {
             self.ingress_address(own).await
         };
         lines.extend(
             problems
                 .into_iter()
-                .map(|problem| problem.message)
+                .map(|problem| Finding::quote(Reason::AnnotationNotHonoured, &problem.message))
                 .chain(closed),
         );
-        lines.extend(
-            awaited
-                .iter()
-                .map(|host| pod::one_line(&host.conflict_message())),
-        );
+        lines.extend(awaited.iter().map(|host| {
+            Finding::quote(
+                Reason::NameConflict,
+                &pod::one_line(&host.conflict_message()),
+            )
+        }));
         let events = self.events(&own.metadata, "").await;
         let reasons = outage::ingress_reasons(&events, self.now);
         let is_failing = reasons.contains(&outage::REQUESTS_FAILING);
-        if let Some(reason) = reasons.first().filter(|_| !is_closed) {
-            lines[0] += &explain::health_suffix(&Health::problem(reason));
+        if let Some(reason) = reasons.first()
+            && !is_closed
+        {
+            lines[0].append(explain::health_suffix(&Health::problem(reason)));
         }
         lines.extend(outage::messages(&events, self.now));
         lines.extend(pod::latest_warnings(outage::other_warnings(events), |it| {
@@ -297,7 +355,7 @@ impl Diagnosis<'_> {
     }
 
     /// Explains the Services of an Ingress. If its requests fail, adds the errors of their Pods.
-    async fn backends(self, own: &Ingress, is_failing: bool) -> Vec<String> {
+    async fn backends(self, own: &Ingress, is_failing: bool) -> Vec<Finding> {
         let mut lines = Vec::new();
         let policies = without_egress(self.policies().await);
         let backends = service::backends(own);
@@ -308,11 +366,18 @@ impl Diagnosis<'_> {
                     let named = backends.iter().filter(|backend| backend.name == *name);
                     let problems =
                         named.filter_map(|backend| service::backend_problem(own, backend, &found));
-                    lines.extend(problems.map(|(_, text)| text).collect::<BTreeSet<_>>());
-                    let mut own = self.service_under(&found, &policies).await;
+                    let mut problems = distinct(problems.map(|(_, finding)| finding));
+                    problems.sort_by_key(|finding| {
+                        (
+                            finding.reason != Reason::BackendUsesTls,
+                            finding.quoted_text(),
+                        )
+                    });
+                    lines.extend(problems);
+                    let mut of_service = self.service_under(&found, &policies).await;
                     // An Ingress connects straight to the endpoints, without the Service's proxy.
-                    own.retain(|line| !line.contains("last ProxyListenFailed event: "));
-                    lines.extend(nested(own));
+                    of_service.retain(|finding| !finding.is_warning(outage::LISTEN_FAILED));
+                    lines.extend(nested(of_service));
                     if is_failing
                         && let Ok(slices) = self.slices(&found).await
                         && let Some(endpoint) = SampleEndpoint::of(&slices).first()
@@ -333,14 +398,21 @@ impl Diagnosis<'_> {
                             problem.is_none_or(|(reason, _)| reason != "BackendMissing")
                         })
                     });
-                    lines.push(format!(
-                        "service/{name} does not exist{}",
-                        hosts::alternatives(name, &others)
+                    lines.push(finding!(
+                        ObjectMissing,
+                        "{subject} does not exist{others}",
+                        subject = ObjectName::new("service", name),
+                        others = hosts::alternatives(name, &others)
                     ));
                 }
                 Err(error) => {
                     let error = error_text(&error);
-                    lines.push(format!("cannot read service/{name}: {error}"));
+                    lines.push(finding!(
+                        Unreadable,
+                        "cannot read {service}: {error}",
+                        service = ObjectName::new("service", name),
+                        error
+                    ));
                 }
             }
         }
@@ -348,7 +420,7 @@ impl Diagnosis<'_> {
     }
 
     /// Returns where the Ingress is served, or why it is not.
-    async fn ingress_address(self, own: &Ingress) -> Vec<String> {
+    async fn ingress_address(self, own: &Ingress) -> Vec<Finding> {
         let name = own.metadata.name.as_deref().unwrap_or_default();
         let balancer = own.status.clone().and_then(|status| status.load_balancer);
         let points = balancer.and_then(|balancer| balancer.ingress).into_iter();
@@ -357,9 +429,11 @@ impl Diagnosis<'_> {
             .filter_map(|point| point.ip.or(point.hostname))
             .collect();
         if !addresses.is_empty() {
-            return vec![format!(
-                "ingress/{name} is served at {}",
-                addresses.join(", ")
+            return vec![finding!(
+                Address,
+                "{subject} is served at {addresses}",
+                subject = ObjectName::new("ingress", name),
+                addresses = addresses.join(", ")
             )];
         }
         let class = ingress_class(own).unwrap_or("stoa");
@@ -371,19 +445,37 @@ impl Diagnosis<'_> {
         let controller = found.map(|found| found?.spec?.controller);
         let cause = match controller {
             Ok(None) => {
-                format!(
-                    "its IngressClass {class} does not exist; the built-in one is stoa, and so is any with the controller {BUILTIN_INGRESS_CONTROLLER}"
+                finding!(
+                    ObjectMissing,
+                    "its IngressClass {class} does not exist; the built-in one is stoa, and so \
+                     is any with the controller {builtin_ingress_controller}",
+                    class,
+                    builtin_ingress_controller = BUILTIN_INGRESS_CONTROLLER
                 )
             }
             Ok(Some(other)) if other != BUILTIN_INGRESS_CONTROLLER => {
-                format!(
-                    "its IngressClass {class} needs the controller {other}, which has reported no address"
+                finding!(
+                    NoIngressController,
+                    "its IngressClass {class} needs the controller {other}, which has reported \
+                     no address",
+                    class,
+                    other
                 )
             }
             Ok(Some(_)) | Err(_) => {
-                "no agent serves it; start one with --ingress-http or --ingress-https".to_owned()
+                finding!(
+                    NoIngressController,
+                    "no agent serves it; start one with --ingress-http or --ingress-https"
+                )
             }
         };
-        vec![format!("ingress/{name} has no address"), cause]
+        vec![
+            finding!(
+                NoAddress,
+                "{subject} has no address",
+                subject = ObjectName::new("ingress", name)
+            ),
+            cause,
+        ]
     }
 }

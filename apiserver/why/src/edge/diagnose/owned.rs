@@ -11,17 +11,22 @@ use serde::de::DeserializeOwned;
 
 use super::{CAUSES_MAX, Diagnosis, SEARCH_MAX, nested};
 use crate::edge::read;
-use crate::explain::{self, count};
+use crate::explain;
+use crate::finding::{Finding, Phrase, finding};
 use crate::url::with_query;
 use crate::workload::{PodOwnerKind, WorkloadPhase, is_owned_by};
 
 impl Diagnosis<'_> {
     /// Counts what an object owns in its namespace, and explains what neither runs nor has succeeded.
-    pub(in crate::edge) async fn owned(self, owner: &ObjectMeta) -> Vec<String> {
+    pub(in crate::edge) async fn owned(self, owner: &ObjectMeta) -> Vec<Finding> {
         let mut lines = self.owned_tasks(owner).await;
         let pods: Vec<Pod> = self.search("api/v1", "pods", owner).await;
         if !pods.is_empty() {
-            let headline = vec![format!("owns {}", count(pods.len(), "Pod"))];
+            let headline = vec![finding!(
+                OwnedObjects,
+                "owns {pods}",
+                pods = Phrase::count(pods.len(), "Pod")
+            )];
             lines.extend(nested([headline, self.pod_causes(&pods).await].concat()));
         }
         lines.extend(self.owned_groups(owner).await);
@@ -29,7 +34,7 @@ impl Diagnosis<'_> {
         lines
     }
 
-    async fn owned_tasks(self, owner: &ObjectMeta) -> Vec<String> {
+    async fn owned_tasks(self, owner: &ObjectMeta) -> Vec<Finding> {
         let mut tasks: Vec<Task> = self.search("apis/stoa.dev/v1", "tasks", owner).await;
         tasks.retain(|task| task.spec.pod.is_none());
         if tasks.is_empty() {
@@ -49,21 +54,36 @@ impl Diagnosis<'_> {
         }
         let states = states.iter().map(|(state, all)| format!("{all} {state}"));
         let states = states.collect::<Vec<_>>().join(", ");
-        let mut lines = vec![format!("owns {}: {states}", count(tasks.len(), "Task"))];
+        let mut lines = vec![finding!(
+            OwnedObjects,
+            "owns {tasks}: {states}",
+            tasks = Phrase::count(tasks.len(), "Task"),
+            states
+        )];
         for (example, all) in causes.into_values().take(CAUSES_MAX) {
             let mut cause = self.task(example).await;
-            cause.extend((all > 1).then(|| format!("and {} more for the same reason", all - 1)));
+            cause.extend((all > 1).then(|| {
+                finding!(
+                    Omitted,
+                    "and {others} more for the same reason",
+                    others = all - 1
+                )
+            }));
             lines.extend(nested(cause));
         }
         nested(lines)
     }
 
-    async fn owned_groups(self, owner: &ObjectMeta) -> Vec<String> {
+    async fn owned_groups(self, owner: &ObjectMeta) -> Vec<Finding> {
         let mut groups: Vec<TaskGroup> = self.search("apis/stoa.dev/v1", "taskgroups", owner).await;
         if groups.is_empty() {
             return Vec::new();
         }
-        let mut lines = vec![format!("owns {}", count(groups.len(), "TaskGroup"))];
+        let mut lines = vec![finding!(
+            OwnedObjects,
+            "owns {taskgroups}",
+            taskgroups = Phrase::count(groups.len(), "TaskGroup")
+        )];
         groups.retain(|group| {
             let phase = group.status.as_ref().and_then(|it| it.phase.as_deref());
             !matches!(phase, Some("Running" | "Finished"))
@@ -74,7 +94,7 @@ impl Diagnosis<'_> {
         nested(lines)
     }
 
-    async fn owned_workloads(self, owner: &ObjectMeta) -> Vec<String> {
+    async fn owned_workloads(self, owner: &ObjectMeta) -> Vec<Finding> {
         use PodOwnerKind::{DaemonSet, Deployment, Job, StatefulSet};
         let mut workloads = Vec::new();
         for kind in [Deployment, StatefulSet, DaemonSet, Job] {
@@ -84,7 +104,11 @@ impl Diagnosis<'_> {
         if workloads.is_empty() {
             return Vec::new();
         }
-        let mut lines = vec![format!("owns {}", count(workloads.len(), "workload"))];
+        let mut lines = vec![finding!(
+            OwnedObjects,
+            "owns {workloads}",
+            workloads = Phrase::count(workloads.len(), "workload")
+        )];
         workloads.retain(|workload| workload.phase() != WorkloadPhase::Done);
         for workload in workloads.iter().take(CAUSES_MAX) {
             lines.extend(nested(self.workload(workload).await));

@@ -10,33 +10,38 @@ use crate::explain::log_line::LogLine;
 use crate::explain::probes::{self, FailedProbe};
 use crate::explain::workload::{self, ObstacleDetails, PodObstacle, PodsWithCause};
 use crate::explain::{self, log, pod, references};
+use crate::finding::{Finding, ObjectName, Phrase, Reason, finding};
 use crate::url::path_segment;
 use crate::workload::WorkloadView;
 
 impl Diagnosis<'_> {
     /// Returns one paragraph for each cause that keeps some of the Pods from being healthy.
-    pub(super) async fn pod_causes(self, pods: &[Pod]) -> Vec<String> {
+    pub(super) async fn pod_causes(self, pods: &[Pod]) -> Vec<Finding> {
         let mut groups = workload::group_by_cause(pods, self.now);
         let others = groups.split_off(groups.len().min(CAUSES_MAX));
         let shown = join_all(groups.iter().map(|group| self.pod_cause(group))).await;
         let mut lines = shown.concat();
         if !others.is_empty() {
-            let pods = explain::count(others.iter().map(|group| group.count).sum(), "Pod");
-            lines.push(format!("and {pods} with other causes"));
+            let pods = Phrase::count(others.iter().map(|group| group.count).sum(), "Pod");
+            lines.push(finding!(Omitted, "and {pods} with other causes", pods));
         }
         lines
     }
 
-    pub(in crate::edge) async fn pod_cause(self, group: &PodsWithCause<'_>) -> Vec<String> {
+    pub(in crate::edge) async fn pod_cause(self, group: &PodsWithCause<'_>) -> Vec<Finding> {
         let example = group.example;
         let mut lines = vec![group.headline()];
         lines.extend(self.pod_evidence(example, Some(&group.cause)).await);
-        // The agent is blamed only if no other cause follows the log.
+        // Causes follow the log lines that they explain, so log lines at the very end have none. Only
+        // those, and the Pod's own message, are compared below with what its agent lacks.
         let log = lines
             .iter()
             .rev()
-            .take_while(|line| line.starts_with("log: "));
-        let unexplained: Vec<_> = log.chain([&group.cause.text]).cloned().collect();
+            .take_while(|line| line.reason == Reason::Log);
+        let unexplained: Vec<_> = log
+            .chain([&group.cause.finding])
+            .map(Finding::quoted_text)
+            .collect();
         let mut volumes = example
             .spec
             .iter()
@@ -81,14 +86,19 @@ impl Diagnosis<'_> {
         self,
         own: &Pod,
         cause: Option<&PodObstacle>,
-    ) -> Vec<String> {
+    ) -> Vec<Finding> {
         let name = own.metadata.name.as_deref().unwrap_or_default();
         let mut warnings = self.warnings(&own.metadata).await;
         let failed_probes = probes::failures(own, &warnings, self.now);
         // An event often repeats the container's message.
         warnings.retain(|event| {
             let message = event.message.as_deref().unwrap_or_default();
-            cause.is_none_or(|cause| !cause.text.contains(message.trim_start_matches("Error: ")))
+            cause.is_none_or(|cause| {
+                !cause
+                    .finding
+                    .quoted_text()
+                    .contains(message.trim_start_matches("Error: "))
+            })
         });
         let mut lines = pod::notes(own, warnings, self.now);
         lines.extend(Box::pin(self.loaded_images(own)).await);
@@ -113,15 +123,17 @@ impl Diagnosis<'_> {
             lines.extend(restart.or_else(|| pod::end_note(own, container, self.now)));
             let path = format!("{}/{}", self.path("api/v1", "pods"), path_segment(name));
             let mut errors = self.log_excerpt(&path, container, *previous).await;
-            lines.extend(errors.clone());
-            errors.extend(cause.map(|it| it.text.clone()));
-            lines.extend(Box::pin(self.error_causes(own, container, &errors)).await);
+            lines.extend(log::quote(&errors));
+            errors.extend(cause.map(|it| it.finding.quoted_text()));
+            let is_waiting =
+                cause.is_some_and(|cause| cause.finding.reason == Reason::ContainerWaiting);
+            lines.extend(Box::pin(self.error_causes(own, container, &errors, is_waiting)).await);
         }
         lines
     }
 
     /// Explains server errors by the log of one of the Pods that have returned them.
-    pub(super) async fn backend_errors(self, name: &str) -> Vec<String> {
+    pub(super) async fn backend_errors(self, name: &str) -> Vec<Finding> {
         let Ok(Some(own)) = self.get::<Pod>("api/v1", "pods", name).await else {
             return Vec::new();
         };
@@ -129,7 +141,7 @@ impl Diagnosis<'_> {
     }
 
     /// Returns the errors in the log of a healthy workload, if the cluster shows their cause.
-    pub(super) async fn explained_errors(self, workload: &WorkloadView) -> Vec<String> {
+    pub(super) async fn explained_errors(self, workload: &WorkloadView) -> Vec<Finding> {
         let pods = self.pods(workload).await.unwrap_or_default();
         match pods
             .iter()
@@ -141,7 +153,7 @@ impl Diagnosis<'_> {
     }
 
     /// Returns the errors of the first container that has any, and their causes.
-    async fn reported_errors(self, own: &Pod, needs_cause: bool) -> Vec<String> {
+    async fn reported_errors(self, own: &Pod, needs_cause: bool) -> Vec<Finding> {
         let name = own.metadata.name.as_deref().unwrap_or_default();
         let path = format!("{}/{}", self.path("api/v1", "pods"), path_segment(name));
         for container in own
@@ -152,14 +164,20 @@ impl Diagnosis<'_> {
         {
             let errors = self.log_excerpt(&path, &container.name, false).await;
             if errors.iter().any(|line| log::has_error_word(line)) {
-                let headline = format!("pod/{name}: container {} reports errors", container.name);
-                let causes = Box::pin(self.error_causes(own, &container.name, &errors)).await;
+                let headline = finding!(
+                    ErrorsLogged,
+                    "{subject}: container {container} reports errors",
+                    subject = ObjectName::new("pod", name),
+                    container = container.name
+                );
+                let causes =
+                    Box::pin(self.error_causes(own, &container.name, &errors, false)).await;
                 // A program that has logged more since may have recovered.
                 let is_latest = errors.last().is_some_and(|line| log::has_error_word(line));
                 if needs_cause && (causes.is_empty() || !is_latest) {
                     continue;
                 }
-                return nested([vec![headline], errors, causes].concat());
+                return nested([vec![headline], log::quote(&errors), causes].concat());
             }
         }
         Vec::new()
@@ -167,11 +185,10 @@ impl Diagnosis<'_> {
 
     /// Returns the Pod of a Task.
     pub(in crate::edge) async fn pod_of(self, task: &Task) -> Option<Pod> {
-        let name = task
-            .metadata
-            .name
-            .as_deref()
-            .filter(|_| task.spec.pod.is_some())?;
+        let name = match task.spec.pod {
+            Some(_) => task.metadata.name.as_deref()?,
+            None => return None,
+        };
         self.get("api/v1", "pods", name).await.ok()?
     }
 }

@@ -11,6 +11,7 @@ use super::{CAUSES_MAX, Diagnosis, SEARCH_MAX, nested};
 use crate::edge::read::{self, ReadResult, error_text};
 use crate::explain::storage as text;
 use crate::explain::{self, pod};
+use crate::finding::{Finding, Phrase, Reason, finding};
 use crate::url::{path_segment, with_query};
 use crate::workload::WorkloadView;
 
@@ -19,7 +20,7 @@ pub(super) const VOLUMES: &str = "/api/v1/persistentvolumes";
 pub(super) const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 
 impl Diagnosis<'_> {
-    pub(super) async fn claim(self, claim: &PersistentVolumeClaim) -> Vec<String> {
+    pub(super) async fn claim(self, claim: &PersistentVolumeClaim) -> Vec<Finding> {
         let problems = self.claim_problems(claim).await;
         let is_fine = problems.is_empty();
         let mut lines = [vec![text::claim_state(claim)], problems].concat();
@@ -37,13 +38,17 @@ impl Diagnosis<'_> {
                 .and_then(|all| all.get(manifests::csi::SELECTED_NODE_ANNOTATION));
             lines.push(match selected {
                 Some(node) => {
-                    format!("it waits for its provisioner to create a volume for the node {node}")
+                    finding!(
+                        AwaitsBinding,
+                        "it waits for its provisioner to create a volume for the node {node}",
+                        node
+                    )
                 }
-                None => "it is bound when its first task is placed".to_owned(),
+                None => finding!(AwaitsBinding, "it is bound when its first task is placed"),
             });
         }
         if users.is_empty() && is_complete {
-            lines.push("no task uses it".to_owned());
+            lines.push(finding!(ClaimUsers, "no task uses it"));
         }
         if users
             .iter()
@@ -52,28 +57,36 @@ impl Diagnosis<'_> {
             lines.extend(Box::pin(self.node_affinities(claim)).await);
         }
         let name = claim.metadata.name.as_deref().unwrap_or_default();
+        // The scheduler's stored message may advise the very command that the user is running.
         let own_hint = format!("; see `stoa why pvc/{name}`");
         for &user in users.iter().take(CAUSES_MAX) {
-            lines.extend(
-                explain::task(user)
-                    .first()
-                    .map(|state| format!("used by: {}", state.replace(&own_hint, ""))),
-            );
+            if let Some(state) = explain::task(user).into_iter().next() {
+                let state = state.map_quoted(&|message| message.replace(&own_hint, ""));
+                lines.push(finding!(ClaimUsers, "used by: {state}", state));
+            }
         }
         let more = users.len().saturating_sub(CAUSES_MAX);
-        lines.extend((more > 0).then(|| format!("and by {}", explain::count(more, "more task"))));
+        lines.extend((more > 0).then(|| {
+            finding!(
+                Omitted,
+                "and by {tasks}",
+                tasks = Phrase::count(more, "more task")
+            )
+        }));
         lines
     }
 
     /// Explains those claims of a task that keep it from starting.
-    pub(in crate::edge) async fn blocking_claims(self, task: &Task) -> Vec<String> {
+    pub(in crate::edge) async fn blocking_claims(self, task: &Task) -> Vec<Finding> {
         let state = task
             .status
             .as_ref()
             .map_or(TaskState::Pending, |it| it.state);
-        let waits = matches!(state, TaskState::Pending | TaskState::Starting);
+        if !matches!(state, TaskState::Pending | TaskState::Starting) {
+            return Vec::new();
+        }
         let mut lines = Vec::new();
-        for name in text::claim_names(task).take(if waits { CAUSES_MAX } else { 0 }) {
+        for name in text::claim_names(task).take(CAUSES_MAX) {
             let claim = self.get("api/v1", "persistentvolumeclaims", name).await;
             let Ok(Some(claim)) = claim else { continue };
             if text::is_terminating(&claim) {
@@ -86,7 +99,7 @@ impl Diagnosis<'_> {
     }
 
     /// Explains the claims of a StatefulSet that must be gone before their Pods are created.
-    pub(super) async fn terminating_claims(self, workload: &WorkloadView) -> Vec<String> {
+    pub(super) async fn terminating_claims(self, workload: &WorkloadView) -> Vec<Finding> {
         let selector = workload.selector();
         let claims = self.list("api/v1", "persistentvolumeclaims", &selector);
         let mut claims: Vec<PersistentVolumeClaim> = claims.await.unwrap_or_default();
@@ -101,7 +114,7 @@ impl Diagnosis<'_> {
     }
 
     /// Returns what keeps a claim from being bound, mounted or resized.
-    async fn claim_problems(self, claim: &PersistentVolumeClaim) -> Vec<String> {
+    async fn claim_problems(self, claim: &PersistentVolumeClaim) -> Vec<Finding> {
         let mut data = Some(storage::provisioned_name(claim));
         let binding = match storage::volume_name(claim) {
             Some(name) => self.find(VOLUMES, name).await.map(|volume| {
@@ -117,7 +130,9 @@ impl Diagnosis<'_> {
             // Ordinary users may read neither classes nor PersistentVolumes.
             Err(error) => {
                 let events = self.events(&claim.metadata, "").await;
-                text::reported_problem(events).unwrap_or_else(|| vec![error_text(&error)])
+                text::reported_problem(events).unwrap_or_else(|| {
+                    vec![Finding::quote(Reason::Unreadable, &error_text(&error))]
+                })
             }
         };
         lines.extend(text::missing_data(claim));
@@ -137,7 +152,7 @@ impl Diagnosis<'_> {
         lines
     }
 
-    async fn unbound_problems(self, claim: &PersistentVolumeClaim) -> ReadResult<Vec<String>> {
+    async fn unbound_problems(self, claim: &PersistentVolumeClaim) -> ReadResult<Vec<Finding>> {
         let class: Option<StorageClass> = match storage::class_name(claim) {
             "" => None,
             name => self.find(CLASSES, name).await?,
@@ -149,6 +164,7 @@ impl Diagnosis<'_> {
             if volumes.iter().any(|it| storage::has_class_of(it, claim)) {
                 lines.clear();
             }
+            // If a volume matches, the claim can be bound to it, and has no problem.
             match text::mismatches(claim, &volumes) {
                 Some(reasons) => lines.extend(reasons),
                 None => lines.clear(),
@@ -157,14 +173,17 @@ impl Diagnosis<'_> {
         Ok(lines)
     }
 
-    pub(super) async fn persistent_volume(self, volume: &PersistentVolume) -> Vec<String> {
+    pub(super) async fn persistent_volume(self, volume: &PersistentVolume) -> Vec<Finding> {
         let mut lines = text::persistent_volume(volume);
         if let Some(name) = text::data_name(volume) {
             match self.system_volume(name).await {
                 Ok(Some(data)) => lines.extend(nested(text::volume(&data))),
                 Ok(None) if storage::local_volume_name(volume).is_some() => {
-                    lines.push(format!(
-                        "its Volume {VOLUME_NAMESPACE}/{name} does not exist"
+                    lines.push(finding!(
+                        ObjectMissing,
+                        "its Volume {volume_namespace}/{name} does not exist",
+                        volume_namespace = VOLUME_NAMESPACE,
+                        name
                     ));
                 }
                 Ok(None) | Err(_) => {}
@@ -173,7 +192,7 @@ impl Diagnosis<'_> {
         lines
     }
 
-    pub(super) async fn volume(self, volume: &VolumeObject) -> Vec<String> {
+    pub(super) async fn volume(self, volume: &VolumeObject) -> Vec<Finding> {
         let mut lines = text::volume(volume);
         let name = volume.metadata.name.as_deref().unwrap_or_default();
         if self.namespace == VOLUME_NAMESPACE

@@ -1,4 +1,4 @@
-//! Follows a group to its tasks, and an external framework to its offers.
+//! Follows a task to its log, a group to its tasks, and an external framework to its offers.
 
 use health::UnmetDependency;
 use manifests::accept::WaitReasons;
@@ -10,12 +10,13 @@ use crate::edge::read::{self, ReadResult};
 use crate::explain;
 use crate::explain::framework::{FrameworkOffers, lacks_gpu_capability};
 use crate::explain::stopped_runs::StoppedRuns;
+use crate::finding::{Finding, ObjectName, finding};
 use crate::url::with_query;
 use crate::workload::{WorkloadView, is_owned_by};
 
 impl Diagnosis<'_> {
     /// Explains a task, starting with a one-line summary.
-    pub(in crate::edge) async fn task(self, task: &Task) -> Vec<String> {
+    pub(in crate::edge) async fn task(self, task: &Task) -> Vec<Finding> {
         let mut lines = explain::task(task);
         if !UnmetDependency::of_task(task).is_empty() {
             return lines;
@@ -23,7 +24,7 @@ impl Diagnosis<'_> {
         let health = health::of_task(task, self.now);
         let state = explain::state(task);
         if state == TaskState::Running {
-            lines[0] += &explain::health_suffix(&health);
+            lines[0].append(explain::health_suffix(&health));
         }
         if state == TaskState::Pending {
             lines.splice(1..1, Box::pin(self.scheduler_reason(task)).await);
@@ -37,16 +38,15 @@ impl Diagnosis<'_> {
             let mut containers = task.status.iter().flat_map(|status| &status.containers);
             let failed = containers.find(|one| explain::pod::has_failed(one));
             let previous = state == TaskState::Pending || health.reason == "Restarted";
-            lines.extend(
-                self.log_excerpt(&path, failed.map_or("", |one| &one.name), previous)
-                    .await,
-            );
+            let container = failed.map_or("", |container| &container.name);
+            let excerpt = self.log_excerpt(&path, container, previous).await;
+            lines.extend(explain::log::quote(&excerpt));
         }
         lines
     }
 
     /// Describes the runs of a Job that were interrupted.
-    pub(super) async fn stopped_runs(self, job: &WorkloadView) -> Vec<String> {
+    pub(super) async fn stopped_runs(self, job: &WorkloadView) -> Vec<Finding> {
         let path = with_query(
             &self.path("apis/stoa.dev/v1", "tasks"),
             &[("labelSelector", &job.selector())],
@@ -58,13 +58,14 @@ impl Diagnosis<'_> {
     }
 
     /// Returns the reason that the task's external scheduler gives for its wait.
-    async fn scheduler_reason(self, task: &Task) -> Option<String> {
+    async fn scheduler_reason(self, task: &Task) -> Option<Finding> {
         let framework = self.get("apis/stoa.dev/v1", "frameworks", &task.spec.framework);
         let reasons = WaitReasons::of(&framework.await.ok()??);
         let reason = reasons.of_task(task.metadata.name.as_deref()?)?;
-        Some(format!(
-            "its scheduler says: {}",
-            explain::pod::one_line(reason)
+        Some(finding!(
+            SchedulerNote,
+            "its scheduler says: {reason}",
+            reason = explain::pod::one_line(reason)
         ))
     }
 
@@ -90,16 +91,26 @@ impl Diagnosis<'_> {
     }
 
     /// Explains a group: why its tasks are pending, or why they cannot be created.
-    pub(in crate::edge) async fn group(self, group: &TaskGroup) -> ReadResult<Vec<String>> {
+    pub(in crate::edge) async fn group(self, group: &TaskGroup) -> ReadResult<Vec<Finding>> {
         let name = group.metadata.name.as_deref().unwrap_or_default();
         let unmet = UnmetDependency::of_group(group);
         if let Some(first) = unmet.first() {
-            let summary = vec![format!("taskgroup/{name} {first}")];
+            let summary = vec![finding!(
+                UnmetDependency,
+                "{subject} {first}",
+                subject = ObjectName::new("taskgroup", name),
+                first
+            )];
             return Ok([summary, explain::further_dependencies(&unmet)].concat());
         }
         let phase = group.status.as_ref().and_then(|s| s.phase.as_deref());
         let phase = phase.unwrap_or("Pending");
-        let mut lines = vec![format!("taskgroup/{name} is {phase}")];
+        let mut lines = vec![finding!(
+            State,
+            "{subject} is {phase}",
+            subject = ObjectName::new("taskgroup", name),
+            phase
+        )];
         lines.extend(explain::false_conditions(&serde_json::json!(group)));
         // The explanation of the previous member, if that is pending.
         let mut explained = None;
@@ -107,19 +118,31 @@ impl Diagnosis<'_> {
             let member = format!("{name}-{}", member.name);
             let task = self.get::<Task>("apis/stoa.dev/v1", "tasks", &member);
             lines.extend(match task.await? {
-                None => vec![format!("task/{member} does not exist")],
+                None => vec![finding!(
+                    ObjectMissing,
+                    "{subject} does not exist",
+                    subject = ObjectName::new("task", &member)
+                )],
                 Some(task) if is_owned_by(&task.metadata, &group.metadata) => {
                     let is_pending = explain::state(&task) == TaskState::Pending;
                     let waiting = task.status.as_ref().and_then(|it| it.waiting.clone());
                     let cause = is_pending.then_some(waiting);
-                    if std::mem::replace(&mut explained, cause.clone()) == cause && is_pending {
-                        vec![format!("task/{member} is pending for the same reason")]
+                    let has_same_cause = is_pending && explained == cause;
+                    explained = cause;
+                    if has_same_cause {
+                        vec![finding!(
+                            TaskState,
+                            "{subject} is pending for the same reason",
+                            subject = ObjectName::new("task", &member)
+                        )]
                     } else {
                         self.task(&task).await
                     }
                 }
-                Some(_) => vec![format!(
-                    "task/{member} exists, but is not owned by this group"
+                Some(_) => vec![finding!(
+                    NameConflict,
+                    "{subject} exists, but is not owned by this group",
+                    subject = ObjectName::new("task", &member)
                 )],
             });
         }

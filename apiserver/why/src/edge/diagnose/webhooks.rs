@@ -6,15 +6,16 @@ use k8s_openapi::api::core::v1::Service;
 
 use super::Diagnosis;
 use crate::edge::read::{ReadResult, error_text};
+use crate::explain::health_suffix;
 use crate::explain::webhook::{self, WebhookConfigurationOutline};
-use crate::explain::{count, health_suffix};
+use crate::finding::{Finding, ObjectName, Phrase, finding};
 
 impl Diagnosis<'_> {
     /// Says why a webhook's Service cannot be called.
     pub(in crate::edge) async fn webhook_fault(
         self,
         to: &ServiceReference,
-    ) -> ReadResult<Option<String>> {
+    ) -> ReadResult<Option<Phrase>> {
         let place = Diagnosis::new(self.client, &to.namespace);
         let found: Option<Service> = place.get("api/v1", "services", &to.name).await?;
         let slices = match &found {
@@ -27,31 +28,42 @@ impl Diagnosis<'_> {
     /// Explains a configuration, starting with a one-line summary.
     pub(super) async fn webhooks(
         self,
-        label: &str,
+        subject: &ObjectName,
         own: &WebhookConfigurationOutline,
-    ) -> Vec<String> {
-        let mut lines = vec![format!(
-            "{label} has {}",
-            count(own.webhooks.len(), "webhook")
+    ) -> Vec<Finding> {
+        let mut lines = vec![finding!(
+            State,
+            "{subject} has {webhooks}",
+            subject,
+            webhooks = Phrase::count(own.webhooks.len(), "webhook")
         )];
         let mut is_failing = false;
         for one in &own.webhooks {
             let name = &one.name;
             let Some(to) = &one.client_config.service else {
-                lines.push(format!("webhook {name} has a URL, which is not checked"));
+                lines.push(finding!(
+                    NotChecked,
+                    "webhook {name} has a URL, which is not checked",
+                    name
+                ));
                 continue;
             };
             lines.push(match self.webhook_fault(to).await {
-                Ok(None) => format!("webhook {name} has an endpoint"),
+                Ok(None) => finding!(State, "webhook {name} has an endpoint", name),
                 Ok(Some(fault)) => {
                     is_failing |= webhook::is_required(one);
                     webhook::fault_line(one, &fault)
                 }
-                Err(error) => format!("webhook {name} is not checked: {}", error_text(&error)),
+                Err(error) => finding!(
+                    NotChecked,
+                    "webhook {name} is not checked: {error}",
+                    name,
+                    error = error_text(&error)
+                ),
             });
         }
         if is_failing {
-            lines[0] += &health_suffix(&Health::problem(webhook::UNAVAILABLE));
+            lines[0].append(health_suffix(&Health::problem(webhook::UNAVAILABLE)));
         }
         lines
     }

@@ -87,7 +87,7 @@ fn agents_with_gpus_are_named_only_without_the_capability() {
             agents,
             ..external(&mesos, &json!({}))
         };
-        let note = framework.gpu_note();
+        let note = framework.gpu_note().map(|note| note.text());
         let end = note.as_ref().and_then(|note| note.split(" from ").nth(1));
         assert_eq!(end, expected, "{mesos}");
     }
@@ -116,6 +116,10 @@ fn a_lost_scheduler_is_the_only_obstacle() {
         ]
     );
     lost.framework.spec.failover_teardown = true;
-    assert!(lost.obstacles()[1].ends_with("failover timeout of 60 s"));
+    assert!(
+        lost.obstacles()[1]
+            .text()
+            .ends_with("failover timeout of 60 s")
+    );
     assert!(health::of_framework(&lost.framework.status.unwrap()).is_problem());
 }

@@ -1,6 +1,7 @@
 //! Each row has a container, its volume, an error, and the start of the note, if there is one.
 
 use super::*;
+use crate::finding::text_of;
 use crate::workload::fixtures::{read, rows};
 
 fn check(table: &str) {
@@ -25,7 +26,7 @@ fn check(table: &str) {
                     .map(|_| ["a.conf".to_owned()].into()),
             )
         });
-        let found = found.unwrap_or_default();
+        let found = text_of(found);
         assert!(
             found.starts_with(wanted) && found.is_empty() == wanted.is_empty(),
             "{error}: {found}"
@@ -90,7 +91,8 @@ fn a_taken_port_is_looked_up_in_the_pods_sockets() {
     let line = LogLine::new("listen tcp :80: bind: address already in use");
     let note = settings.port_owner(&line, "TCP 0.0.0.0:80").unwrap();
     assert!(
-        note.starts_with("it shares its ports with container b"),
+        note.text()
+            .starts_with("it shares its ports with container b"),
         "{note}"
     );
     assert_eq!(settings.port_owner(&line, "TCP 0.0.0.0:81"), None);

@@ -3,6 +3,7 @@
 use serde::de::DeserializeOwned;
 
 use super::*;
+use crate::finding::text_of;
 use crate::workload::fixtures::rows;
 
 fn parse<K: DeserializeOwned>(yaml: &str) -> K {
@@ -36,7 +37,7 @@ fn an_unbound_claim_is_explained_by_its_class() {
         let class: Option<StorageClass> = (!class.is_empty()).then(|| parse(class));
         let problem = provisioning_problem(&claim(spec), class.as_ref());
         assert_eq!(problem.is_none(), expected.is_empty(), "{spec} {problem:?}");
-        assert!(problem.unwrap_or_default().contains(expected), "{spec}");
+        assert!(text_of(problem).contains(expected), "{spec}");
     }
 }
 
@@ -52,7 +53,10 @@ fn volumes_that_do_not_match_are_grouped_by_reason() {
         "  pv/taken belongs to another claim",
         "  pv/a is too small, like 1 more",
     ];
-    assert_eq!(mismatches(&claim(""), &volumes).unwrap(), expected);
+    assert_eq!(
+        crate::lines(&mismatches(&claim(""), &volumes).unwrap()),
+        expected
+    );
     let named = |volume| named_volume_problem(&claim("volumeName: a"), volume).unwrap();
     assert_eq!(named(volumes.first()), "pv/a is too small");
     assert_eq!(named(None), "pv/a does not exist");
@@ -72,7 +76,10 @@ fn a_released_volume_says_what_happens_to_its_data() {
              spec: {{claimRef: {{namespace: app, name: c}}, persistentVolumeReclaimPolicy: {policy}}}"
         )));
         assert_eq!(lines[0], "pv/v is Released: its claim app/c was deleted");
-        assert!(lines.last().unwrap().starts_with(expected), "{lines:?}");
+        assert!(
+            lines.last().unwrap().text().starts_with(expected),
+            "{lines:?}"
+        );
     }
 }
 

@@ -106,7 +106,11 @@ impl TimelineSpan {
         let limits = spec.own_time_limit().into_iter();
         let limit = limits.chain(task.run_time_limit()).min();
         let limit = limit.and_then(after);
-        let expected = spec.expected_duration.filter(|_| !spec.is_service());
+        let expected = if spec.is_service() {
+            None
+        } else {
+            spec.expected_duration
+        };
         // An estimate that the task has overrun says nothing about its end.
         let expected = expected.and_then(after).filter(|at| *at >= now);
         let run = status.process.as_ref();

@@ -9,11 +9,12 @@ use manifests::stored_bytes::{NamespaceBytes, StoredBytesList};
 use super::{add_explained, server_report};
 use crate::edge::read;
 use crate::explain::pod::one_line;
+use crate::finding::{Finding, ObjectName, Phrase, Reason, finding, phrase};
 use crate::problems::{ProblemExample, ProblemGroups};
 
 const NAMESPACES_MAX: usize = 3;
 
-pub(super) async fn add_overload(client: &Client, groups: &mut ProblemGroups) {
+pub(in crate::edge) async fn add_overload(client: &Client, groups: &mut ProblemGroups) {
     let loads: ServerLoadList =
         server_report(groups, read::get(client, ServerLoadList::PATH).await);
     let mut sizes = StoredBytesList::default();
@@ -35,64 +36,82 @@ fn add_loads(groups: &mut ProblemGroups, loads: &ServerLoadList, sizes: &StoredB
         for (reason, message) in &server.snapshot_problems {
             add_explained(
                 groups,
-                format!("server {}", server.name),
+                ObjectName::server(&server.name),
                 reason,
-                vec![one_line(message)],
+                vec![Finding::quote(Reason::SnapshotFailed, &one_line(message))],
             );
         }
         for client in server.overloading() {
-            let subject = format!("user {}", client.user);
+            let subject = ObjectName::user(&client.user);
             let mut lines = vec![describe_client(&server.name, client)];
             lines.push(match server.throttles.get(&client.user) {
-                Some(rate) => format!("it is throttled to {rate} per second; lower that, or stop it with `stoa auth revoke --user USER`"),
-                None => "see `stoa top clients`, and slow it with `stoa auth throttle USER`".to_owned(),
+                Some(rate) => finding!(
+                    Advice,
+                    "it is throttled to {rate} per second; lower that, or stop it with `stoa \
+                     auth revoke --user USER`",
+                    rate
+                ),
+                None => finding!(
+                    Advice,
+                    "see `stoa top clients`, and slow it with `stoa auth throttle USER`"
+                ),
             });
             add_explained(groups, subject, "ClientOverload", lines);
         }
         if server.is_disk_low {
-            let mut lines = vec![
+            let mut lines = vec![finding!(
+                DiskLow,
                 "little disk space is left; these namespaces take the most of the store:"
-                    .to_owned(),
-            ];
-            lines.extend(
+            )];
+            lines[0].children.extend(
                 sizes
                     .items
                     .iter()
                     .take(NAMESPACES_MAX)
                     .map(describe_namespace),
             );
-            lines.push("delete objects, or free disk space; see `stoa top namespaces`".to_owned());
+            lines.push(finding!(
+                Advice,
+                "delete objects, or free disk space; see `stoa top namespaces`"
+            ));
             groups.add(
                 (String::new(), "server/DiskLow".to_owned()),
-                format!("server {}", server.name),
+                ObjectName::server(&server.name),
                 Health::problem("DiskLow"),
-                ProblemExample::Lines(lines),
+                ProblemExample::Findings(lines),
             );
         }
     }
 }
 
-fn describe_client(server: &str, client: &ClientLoad) -> String {
+fn describe_client(server: &str, client: &ClientLoad) -> Finding {
     let costliest = match client.costliest.as_str() {
-        "" => String::new(),
-        request => format!(", most of all for \"{request}\""),
+        "" => Phrase::default(),
+        request => phrase!(", most of all for \"{request}\"", request),
     };
-    format!(
-        "in the last {} s, server {server} got {} requests from it, rejected {}, and worked {} ms{costliest}",
-        client.window_ms / 1_000,
-        client.requests,
-        client.rejected,
-        client.work_ms,
+    finding!(
+        ClientOverload,
+        "in the last {seconds} s, server {server} got {requests} requests from it, rejected \
+         {rejected}, and worked {work_ms} ms{costliest}",
+        seconds = client.window_ms / 1_000,
+        server,
+        requests = client.requests,
+        rejected = client.rejected,
+        work_ms = client.work_ms,
+        costliest
     )
 }
 
-fn describe_namespace(one: &NamespaceBytes) -> String {
+fn describe_namespace(one: &NamespaceBytes) -> Finding {
     let [all, largest] =
         [one.bytes, one.largest_resource_bytes].map(|bytes| bytes as f64 / f64::from(1 << 20));
-    format!(
-        "  {}: {all:.1} MiB, of which {largest:.1} MiB are {}",
-        one.label(),
-        one.largest_resource
+    finding!(
+        Usage,
+        "{namespace}: {all} MiB, of which {largest} MiB are {resource}",
+        namespace = one.label(),
+        all = format!("{all:.1}"),
+        largest = format!("{largest:.1}"),
+        resource = one.largest_resource
     )
 }
 
@@ -102,6 +121,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::finding::text_of;
 
     #[test]
     fn problems_name_the_user_and_the_namespace() {
@@ -121,8 +141,17 @@ mod tests {
         let expected = [("server s1", "shop: 5.0 MiB"), ("user ann", "list secrets")];
         assert_eq!(found.len(), expected.len());
         for (group, (subject, detail)) in found.iter().zip(expected) {
-            assert!(group.subjects.contains(subject), "{group:?}");
-            assert!(format!("{:?}", group.example).contains(detail), "{group:?}");
+            assert!(
+                group
+                    .subjects
+                    .iter()
+                    .any(|name| name.to_string() == subject),
+                "{group:?}"
+            );
+            let ProblemExample::Findings(findings) = &group.example else {
+                panic!("{group:?}")
+            };
+            assert!(text_of(findings.clone()).contains(detail), "{group:?}");
         }
     }
 }

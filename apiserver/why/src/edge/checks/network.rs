@@ -15,6 +15,7 @@ use crate::edge::lister::ScopedLister;
 use crate::edge::read::ReadResult;
 use crate::explain::reachability::SampleEndpoint;
 use crate::explain::{outage, service};
+use crate::finding::{Finding, ObjectName};
 use crate::problems::{ProblemExample, ProblemGroups};
 
 /// The Services whose sockets and policies are examined, and the Ingresses whose Secrets are.
@@ -23,7 +24,7 @@ const SERVICES_MAX: usize = 100;
 const NETWORKING: &str = "networking.k8s.io/v1";
 
 /// Adds Services and Ingresses. Returns a text if some Services were not examined.
-pub(super) async fn add_network(
+pub(in crate::edge) async fn add_network(
     lister: &mut ScopedLister<'_>,
     groups: &mut ProblemGroups,
 ) -> ReadResult<Option<String>> {
@@ -60,10 +61,16 @@ pub(super) async fn add_network(
         let slices = slices
             .get(&(namespace.clone(), name.clone()))
             .map_or(&[][..], Vec::as_slice);
-        let key = (namespace, format!("service/{name}"));
-        let subject = format!("service/{name}");
-        if let Some(reason) =
-            service::endpoint_problem(&own, slices).filter(|_| !groups.waits_for_workload(&own))
+        if !groups.wants_name(&name) {
+            continue;
+        }
+        let subject = ObjectName::new("service", &name);
+        let key = (namespace, subject.to_string());
+
+        // A Service without endpoints is only a symptom while its workload has no available Pod, so
+        // it is not listed. Nor are the sockets of Pods read that are listed already.
+        if let Some(reason) = service::endpoint_problem(&own, slices)
+            && !groups.waits_for_workload(&own)
         {
             groups.add(
                 key,
@@ -74,21 +81,24 @@ pub(super) async fn add_network(
         } else {
             let mut endpoints = SampleEndpoint::of(slices);
             endpoints.retain(|one| !groups.has_problem(&key.0, &one.name));
-            served.extend((!endpoints.is_empty()).then_some((key, endpoints)));
+            if !endpoints.is_empty() {
+                served.push((key, subject, endpoints));
+            }
         }
     }
     let skipped = served.split_off(served.len().min(SERVICES_MAX)).len();
-    let notes = served.iter().map(|((namespace, _), endpoint)| {
+    let notes = served.iter().map(|((namespace, _), _, endpoint)| {
         let policies = policies
             .get(&(namespace.clone(), String::new()))
             .map_or(&[][..], Vec::as_slice);
         Diagnosis::new(lister.client, namespace).reachability(endpoint, policies)
     });
-    for ((mut notes, _), (key, _)) in join_all(notes).await.into_iter().zip(&served) {
+    for ((mut notes, _), (key, subject, _)) in join_all(notes).await.into_iter().zip(&served) {
         notes.retain(|note| note.problem.is_some());
         if let Some(reason) = notes.first().and_then(|note| note.problem) {
-            let lines = ProblemExample::Lines(notes.into_iter().map(|note| note.text).collect());
-            groups.add(key.clone(), key.1.clone(), Health::problem(reason), lines);
+            let lines =
+                ProblemExample::Findings(notes.into_iter().map(|note| note.finding).collect());
+            groups.add(key.clone(), subject.clone(), Health::problem(reason), lines);
         }
     }
     Ok((skipped > 0).then(|| format!("the sockets and policies of {skipped} more Services; choose a namespace, or name a Service")))
@@ -111,7 +121,7 @@ async fn outage_events(lister: &mut ScopedLister<'_>, kind: &str) -> ReadResult<
     Ok(all)
 }
 
-fn outages(groups: &ProblemGroups, events: &OutageEvents, own: &impl ResourceExt) -> Vec<String> {
+fn outages(groups: &ProblemGroups, events: &OutageEvents, own: &impl ResourceExt) -> Vec<Finding> {
     let events = events.get(&own.uid());
     events.map_or_else(Vec::new, |events| outage::messages(events, groups.now))
 }
@@ -123,16 +133,16 @@ fn add_unserved(
 ) {
     for own in services.values().flatten() {
         let lines = outages(groups, events, own);
-        if lines.is_empty() {
+        if lines.is_empty() || !groups.wants_name(&own.name_any()) {
             continue;
         }
-        let subject = format!("service/{}", own.name_any());
+        let subject = ObjectName::new("service", &own.name_any());
         let key = (
             own.namespace().unwrap_or_default(),
             format!("address of {subject}"),
         );
         let health = Health::problem(outage::LISTEN_FAILED);
-        groups.add(key, subject, health, ProblemExample::Lines(lines));
+        groups.add(key, subject, health, ProblemExample::Findings(lines));
     }
 }
 
@@ -151,7 +161,11 @@ async fn add_ingresses(
         groups.unchecked.insert(note);
     }
     let closers = service::host_closers(&all);
-    for (index, own) in all.iter().enumerate() {
+    let wanted: Vec<_> = all
+        .iter()
+        .filter(|ingress| groups.wants_name(&ingress.name_any()))
+        .collect();
+    for (index, own) in wanted.into_iter().enumerate() {
         let namespace = own.namespace().unwrap_or_default();
         let mut reason = service::closed_hosts(own, &closers)
             .pop()
@@ -169,10 +183,10 @@ async fn add_ingresses(
             .first()
             .copied();
         if let Some(reason) = reason.or(reported) {
-            let subject = format!("ingress/{}", own.name_any());
+            let subject = ObjectName::new("ingress", &own.name_any());
             let example = ProblemExample::Ingress(Box::new(own.clone()));
             groups.add(
-                (namespace, subject.clone()),
+                (namespace, subject.to_string()),
                 subject,
                 Health::problem(reason),
                 example,
@@ -181,6 +195,7 @@ async fn add_ingresses(
     }
 }
 
+/// Returns the gravest problem that the Ingress and its Services show without a further request.
 fn ingress_problem(
     own: &Ingress,
     services: &BTreeMap<(String, String), Vec<Service>>,

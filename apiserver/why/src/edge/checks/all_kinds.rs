@@ -12,8 +12,9 @@ use crate::edge::diagnose::Diagnosis;
 use crate::edge::lister::ScopedLister;
 use crate::edge::read::{self, ReadResult, error_text};
 use crate::explain::{count, first_names, webhook};
+use crate::finding::{Finding, ObjectName};
 use crate::problems::kinds::{DISCOVERY_TYPE, ScannedGroupList, ScannedKind};
-use crate::problems::{ProblemExample, ProblemGroups, WEBHOOK_URLS_NOTE};
+use crate::problems::{ProblemExample, ProblemGroups};
 
 /// A third of the time that the server allows for the whole response.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,7 +32,7 @@ const CLAIMS_MAX: usize = 100;
 const WEBHOOKS_MAX: usize = 200;
 
 /// Returns the kinds that can have problems. Agents are first and custom kinds last.
-pub(super) async fn discover(client: &Client) -> ReadResult<Vec<ScannedKind>> {
+pub(in crate::edge) async fn discover(client: &Client) -> ReadResult<Vec<ScannedKind>> {
     let mut kinds = Vec::new();
     for path in ["/api", "/apis"] {
         let list: ScannedGroupList = read::get_as(client, path, DISCOVERY_TYPE).await?;
@@ -42,7 +43,7 @@ pub(super) async fn discover(client: &Client) -> ReadResult<Vec<ScannedKind>> {
 }
 
 /// Adds the objects of these kinds, and records what it could not read.
-pub(super) async fn add_all_kinds(
+pub(in crate::edge) async fn add_all_kinds(
     lister: &mut ScopedLister<'_>,
     kinds: &[ScannedKind],
     groups: &mut ProblemGroups,
@@ -79,8 +80,13 @@ pub(super) async fn add_all_kinds(
         let plurals = first_names(&Vec::from_iter(plurals));
         groups.unchecked.insert(format!("{plurals}: {reason}"));
     }
-    Box::pin(add_pending_claims(lister.client, groups)).await;
-    Box::pin(add_webhooks(lister.client, groups)).await;
+    add_deferred(lister.client, groups).await;
+}
+
+/// Judges the claims and webhooks that `add_object` has set aside, because they need further reads.
+pub(super) async fn add_deferred(client: &Client, groups: &mut ProblemGroups) {
+    Box::pin(add_pending_claims(client, groups)).await;
+    Box::pin(add_webhooks(client, groups)).await;
 }
 
 /// Returns false if a limit has ended the list.
@@ -132,7 +138,7 @@ async fn add_pending_claims(client: &Client, groups: &mut ProblemGroups) {
                 let cause = format!("class {}", manifests::storage::class_name(&claim));
                 groups.add(
                     (namespace, cause),
-                    format!("pvc/{name}"),
+                    ObjectName::new("pvc", &name),
                     Health::problem("Pending"),
                     ProblemExample::Object(path),
                 );
@@ -151,11 +157,11 @@ async fn add_pending_claims(client: &Client, groups: &mut ProblemGroups) {
 async fn add_webhooks(client: &Client, groups: &mut ProblemGroups) {
     let webhooks = std::mem::take(&mut groups.required_webhooks);
     let mut unknown = webhooks.len().saturating_sub(WEBHOOKS_MAX);
-    let mut faults = BTreeMap::<String, Vec<String>>::new();
-    let mut with_url = BTreeSet::new();
+    let mut faults = BTreeMap::<ObjectName, Vec<Finding>>::new();
+
     for (subject, one) in webhooks.into_iter().take(WEBHOOKS_MAX) {
         let Some(to) = &one.client_config.service else {
-            with_url.insert(subject);
+            groups.url_webhooks.insert(subject);
             continue;
         };
         match Diagnosis::new(client, "").webhook_fault(to).await {
@@ -170,11 +176,7 @@ async fn add_webhooks(client: &Client, groups: &mut ProblemGroups) {
     for (subject, lines) in faults {
         add_explained(groups, subject, webhook::UNAVAILABLE, lines);
     }
-    if !with_url.is_empty() {
-        let names = first_names(&Vec::from_iter(with_url));
-        let note = format!("{WEBHOOK_URLS_NOTE} {names}");
-        groups.unchecked.insert(note);
-    }
+
     if unknown > 0 {
         let note = format!("the Services of {}", count(unknown, "webhook"));
         groups.unchecked.insert(note);
