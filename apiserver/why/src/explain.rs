@@ -58,13 +58,13 @@ pub(crate) fn nearest_name<'a>(
 ) -> Option<&'a str> {
     let wanted = wanted.to_lowercase();
     let near = names.filter_map(|name| {
-        let own = name.to_lowercase();
+        let candidate = name.to_lowercase();
         let shared = |a: &mut dyn Iterator<Item = (u8, u8)>| a.take_while(|(a, b)| a == b).count();
-        let start = shared(&mut own.bytes().zip(wanted.bytes()));
-        let end = shared(&mut own.bytes().rev().zip(wanted.bytes().rev()));
-        let shorter = own.len().min(wanted.len());
+        let start = shared(&mut candidate.bytes().zip(wanted.bytes()));
+        let end = shared(&mut candidate.bytes().rev().zip(wanted.bytes().rev()));
+        let shorter = candidate.len().min(wanted.len());
         let same = (start + end).min(shorter);
-        let different = own.len().max(wanted.len()) - same;
+        let different = candidate.len().max(wanted.len()) - same;
         let is_near =
             (different <= 2 && same > different) || (start.max(end) == shorter && shorter > 1);
         is_near.then_some((different, name))
@@ -91,7 +91,9 @@ pub(crate) fn state(task: &Task) -> TaskState {
 /// Returns a key that is equal for tasks that are in the same state for the same reason.
 pub(crate) fn cause_key(task: &Task) -> (String, Option<String>, Option<i32>, Option<Cause>) {
     let status = task.status.clone().unwrap_or_default();
-    let refusal = status.waiting.and_then(|it| it.refusals.into_iter().next());
+    let refusal = status
+        .waiting
+        .and_then(|waiting| waiting.refusals.into_iter().next());
     (
         format!("{} {}", status.state, task.spec.framework),
         status.reason,
@@ -104,51 +106,51 @@ pub(crate) fn cause_key(task: &Task) -> (String, Option<String>, Option<i32>, Op
 pub fn task(task: &Task) -> Vec<Finding> {
     let none = TaskStatus::default();
     let status = task.status.as_ref().unwrap_or(&none);
-    let mut lines = vec![finding!(
+    let mut findings = vec![finding!(
         TaskState,
         "{subject} {state}",
         subject = label(task),
         state = headline(task, status)
     )];
-    lines.extend(stopped_runs::tolerated_kill(status));
+    findings.extend(stopped_runs::tolerated_kill(status));
     if task.spec.pod.is_some() {
-        lines.extend(status.containers.iter().filter_map(pod::container_problem));
+        findings.extend(status.containers.iter().filter_map(pod::container_problem));
     }
     let unmet = UnmetDependency::of_task(task);
     if let Some(first) = unmet.first() {
-        lines[0] = finding!(
+        findings[0] = finding!(
             UnmetDependency,
             "{subject} {first}",
             subject = label(task),
             first
         );
-        lines.extend(further_dependencies(&unmet));
+        findings.extend(further_dependencies(&unmet));
     } else if status.state == TaskState::Pending
         && let Some(waiting) = &status.waiting
     {
-        lines.extend(details(waiting));
+        findings.extend(details(waiting));
     }
-    lines.extend(
+    findings.extend(
         status
             .not_enforced
             .iter()
             .map(|limit| finding!(NotEnforced, "not enforced: {limit}", limit)),
     );
-    lines
+    findings
 }
 
 /// Describes the unmet dependencies after the first, which the summary has.
 pub(crate) fn further_dependencies(unmet: &[UnmetDependency]) -> Vec<Finding> {
     const SHOWN_MAX: usize = 5;
     let further = unmet.iter().take(SHOWN_MAX).skip(1);
-    let mut lines: Vec<_> = further
-        .map(|one| finding!(UnmetDependency, "it {one}", one))
+    let mut findings: Vec<_> = further
+        .map(|dependency| finding!(UnmetDependency, "it {dependency}", dependency))
         .collect();
     if unmet.len() > SHOWN_MAX {
         let rest = Phrase::count(unmet.len() - SHOWN_MAX, "more parent");
-        lines.push(finding!(Omitted, "it depends on {rest}", rest));
+        findings.push(finding!(Omitted, "it depends on {rest}", rest));
     }
-    lines
+    findings
 }
 
 /// Returns what the state of a task with this problem does not say.
@@ -162,29 +164,32 @@ pub(crate) fn health_notes(task: &Task, health: &Health, now: Timestamp) -> Vec<
     let restarts = status
         .containers
         .iter()
-        .filter_map(|one| pod::restart_note(one, now));
-    let mut lines: Vec<_> = restarts.collect();
+        .filter_map(|container| pod::restart_note(container, now));
+    let mut findings: Vec<_> = restarts.collect();
     if task.spec.pod.is_some() {
-        return lines;
+        return findings;
     }
     if status.state == TaskState::Running {
-        lines.extend(status.containers.iter().filter_map(pod::container_problem));
-        let ready = status.conditions.iter().filter(|one| one.kind == "Ready");
+        findings.extend(status.containers.iter().filter_map(pod::container_problem));
+        let ready = status
+            .conditions
+            .iter()
+            .filter(|condition| condition.kind == "Ready");
         let messages = ready.filter_map(|condition| condition.message.as_deref());
-        lines.extend(messages.map(status_message));
+        findings.extend(messages.map(status_message));
     }
     if status.healthy == Some(false) {
         let failures = status.health_failures.unwrap_or(1);
-        lines.push(finding!(
+        findings.push(finding!(
             HealthCheckFails,
             "its Mesos health check fails; consecutive failures: {failures}",
             failures
         ));
     }
     if status.state == TaskState::Pending && status.attempt > 0 {
-        lines.extend(status.message.as_deref().map(status_message));
+        findings.extend(status.message.as_deref().map(status_message));
     }
-    lines
+    findings
 }
 
 /// Quotes the message in an object's status, as one line.

@@ -81,9 +81,10 @@ impl ObjectOutline {
     /// Returns the conditions that have the usual form. One without a time is as old as the object.
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         let decode = |value: &Value| {
-            let mut one: Condition = manifests::codec::from_value(value).ok()?;
-            one.last_transition_time = one.last_transition_time.or(self.created().map(Time));
-            Some(one)
+            let mut condition: Condition = manifests::codec::from_value(value).ok()?;
+            condition.last_transition_time =
+                condition.last_transition_time.or(self.created().map(Time));
+            Some(condition)
         };
         self.status.conditions.iter().filter_map(decode).collect()
     }

@@ -149,9 +149,12 @@ impl ProblemGroups {
         // the others are superseded, and their failures are not listed.
         let mut finished: Vec<_> = workloads
             .iter()
-            .filter(|one| {
-                one.kind == PodOwnerKind::Job
-                    && matches!(one.phase(), WorkloadPhase::Done | WorkloadPhase::Failed)
+            .filter(|workload| {
+                workload.kind == PodOwnerKind::Job
+                    && matches!(
+                        workload.phase(),
+                        WorkloadPhase::Done | WorkloadPhase::Failed
+                    )
             })
             .collect();
         finished.sort_by_key(|job| Reverse(&job.metadata.creation_timestamp));
@@ -166,7 +169,7 @@ impl ProblemGroups {
             .collect();
         let by_uid = workloads
             .into_iter()
-            .filter_map(|one| Some((one.metadata.uid.clone()?, one)));
+            .filter_map(|workload| Some((workload.metadata.uid.clone()?, workload)));
         Self {
             now,
             resource: resource.map(str::to_owned),
@@ -216,10 +219,10 @@ impl ProblemGroups {
 
     /// Adds the CronJobs that have no failed Job to show their problem. Call it before adding Pods.
     pub(crate) fn add_cron_jobs(&mut self, all: Vec<CronJob>) {
-        let last_success = |own: &CronJob| {
+        let last_success = |cron_job: &CronJob| {
             Some((
-                own.uid()?,
-                own.status.as_ref()?.last_successful_time.clone(),
+                cron_job.uid()?,
+                cron_job.status.as_ref()?.last_successful_time.clone(),
             ))
         };
         let successes: BTreeMap<_, _> = all.iter().filter_map(last_success).collect();
@@ -238,14 +241,17 @@ impl ProblemGroups {
                 shown.insert(Some(owner.uid.clone()));
             }
         }
-        for own in all {
+        for cron_job in all {
             if self.wants("cronjobs")
-                && !shown.contains(&own.metadata.uid)
-                && let Some((reason, line)) = cronjob::problem(&own, self.now)
+                && !shown.contains(&cron_job.metadata.uid)
+                && let Some((reason, line)) = cronjob::problem(&cron_job, self.now)
             {
-                let subject = ObjectName::new("cronjob", &own.name_any());
-                let key = (own.namespace().unwrap_or_default(), subject.to_string());
-                let example = ProblemExample::CronJob(Box::new(own), line);
+                let subject = ObjectName::new("cronjob", &cron_job.name_any());
+                let key = (
+                    cron_job.namespace().unwrap_or_default(),
+                    subject.to_string(),
+                );
+                let example = ProblemExample::CronJob(Box::new(cron_job), line);
                 self.add(key, subject, Health::problem(reason), example);
             }
         }
@@ -262,13 +268,13 @@ impl ProblemGroups {
         }
         let owner = self
             .owners(&pod.metadata)
-            .filter_map(|one| self.workloads.get_key_value(&one.uid))
+            .filter_map(|owner| self.workloads.get_key_value(&owner.uid))
             .last();
         let status = pod.status.iter();
         let has_failed = status
             .clone()
-            .any(|it| it.phase.as_deref() == Some("Failed"));
-        let changes = status.flat_map(|it| it.conditions.iter().flatten());
+            .any(|status| status.phase.as_deref() == Some("Failed"));
+        let changes = status.flat_map(|status| status.conditions.iter().flatten());
         let is_current = match owner {
             _ if !has_failed => true,
             // Other workloads have replaced the Pod.
@@ -279,7 +285,7 @@ impl ProblemGroups {
             }
             None => self.is_recent(
                 changes
-                    .filter_map(|one| Some(one.last_transition_time.as_ref()?.0))
+                    .filter_map(|condition| Some(condition.last_transition_time.as_ref()?.0))
                     .max(),
             ),
         };
@@ -301,7 +307,7 @@ impl ProblemGroups {
             (false, Some(_)) => format!("{} {subject}", cause.key),
             (false, None) => format!("{} {}", cause.key, without_digits(&subject)),
         };
-        if owner.is_some_and(|(_, it)| it.failure().is_some()) {
+        if owner.is_some_and(|(_, workload)| workload.failure().is_some()) {
             health.level = HealthLevel::Failing;
         }
         self.explained.extend(owner.map(|(uid, _)| uid.clone()));
@@ -359,28 +365,32 @@ impl ProblemGroups {
 
     /// Adds the workloads whose problem is not that of their Pods. Call it after adding the Pods.
     pub(crate) fn add_workloads(&mut self) {
-        let own = self.workloads.iter().filter(|(uid, one)| {
-            let is_nested =
-                controller(&one.metadata).is_some_and(|it| self.workloads.contains_key(&it.uid));
-            let is_rejected = one
+        let unexplained = self.workloads.iter().filter(|(uid, workload)| {
+            let is_nested = controller(&workload.metadata)
+                .is_some_and(|owner| self.workloads.contains_key(&owner.uid));
+            let is_rejected = workload
                 .status
                 .conditions
                 .iter()
-                .any(|it| it.kind == "ReplicaFailure");
-            (self.wants(&format!("{}s", one.kind.singular())) || self.wants_owner(&one.metadata))
+                .any(|condition| condition.kind == "ReplicaFailure");
+            (self.wants(&format!("{}s", workload.kind.singular()))
+                || self.wants_owner(&workload.metadata))
                 && !is_nested
                 && !self.superseded.contains(*uid)
                 && (is_rejected || !self.explained.contains(*uid))
-                && workload_health(one, self.now).is_problem()
+                && workload_health(workload, self.now).is_problem()
         });
-        for one in own.map(|(_, one)| one.clone()).collect::<Vec<_>>() {
-            let key = (one.namespace().to_owned(), one.label());
-            let health = workload_health(&one, self.now);
+        for workload in unexplained
+            .map(|(_, workload)| workload.clone())
+            .collect::<Vec<_>>()
+        {
+            let key = (workload.namespace().to_owned(), workload.label());
+            let health = workload_health(&workload, self.now);
             self.add(
                 key,
-                ObjectName::of_workload(&one),
+                ObjectName::of_workload(&workload),
                 health,
-                ProblemExample::Workload(Box::new(one)),
+                ProblemExample::Workload(Box::new(workload)),
             );
         }
     }
@@ -392,17 +402,22 @@ impl ProblemGroups {
     }
 
     /// Returns true if the Service selects the Pods of a workload that has none available.
-    pub(crate) fn waits_for_workload(&self, own: &Service) -> bool {
-        let selector = own.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    pub(crate) fn waits_for_workload(&self, service: &Service) -> bool {
+        let selector = service
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.selector.as_ref());
         let mut selected = self
             .workloads
             .values()
-            .filter(|one| {
-                one.metadata.namespace == own.metadata.namespace
-                    && selector.is_some_and(|selector| service::selects(selector, one.pod_labels()))
+            .filter(|workload| {
+                workload.metadata.namespace == service.metadata.namespace
+                    && selector
+                        .is_some_and(|selector| service::selects(selector, workload.pod_labels()))
             })
             .peekable();
-        selected.peek().is_some() && selected.all(|one| one.status.available_replicas == 0)
+        selected.peek().is_some()
+            && selected.all(|workload| workload.status.available_replicas == 0)
     }
 
     /// Adds an object to the group with this namespace and key.
@@ -429,7 +444,8 @@ impl ProblemGroups {
     /// Returns the groups by level, and then by size. An agent's problem causes others, so it is first.
     pub(crate) fn into_sorted(self) -> Vec<ProblemGroup> {
         let mut all: Vec<_> = self.groups.into_values().collect();
-        let weight = |one: &ProblemGroup| (one.health.level, one.namespace.is_empty(), one.count);
+        let weight =
+            |group: &ProblemGroup| (group.health.level, group.namespace.is_empty(), group.count);
         all.sort_by(|a, b| {
             weight(b)
                 .cmp(&weight(a))
@@ -440,14 +456,14 @@ impl ProblemGroups {
 }
 
 /// A Deployment whose ReplicaSet is rejected has no Pod that could show the problem.
-fn workload_health(own: &WorkloadView, now: Timestamp) -> Health {
+fn workload_health(workload: &WorkloadView, now: Timestamp) -> Health {
     const REJECTED: &str = "ReplicaSetCreateError";
-    let mut conditions = own.status.conditions.iter();
-    let is_rejected = conditions.any(|one| one.reason.as_deref() == Some(REJECTED));
-    if is_rejected && own.phase() == WorkloadPhase::Progressing {
-        return own.health(now).or_worse(Health::problem(REJECTED));
+    let mut conditions = workload.status.conditions.iter();
+    let is_rejected = conditions.any(|condition| condition.reason.as_deref() == Some(REJECTED));
+    if is_rejected && workload.phase() == WorkloadPhase::Progressing {
+        return workload.health(now).or_worse(Health::problem(REJECTED));
     }
-    own.health(now)
+    workload.health(now)
 }
 
 fn controller(object: &ObjectMeta) -> Option<&OwnerReference> {

@@ -44,10 +44,10 @@ pub enum DifferenceState {
 impl RestoreDifference {
     /// Describes a held Volume, given the PersistentVolume of its name.
     pub(crate) fn of_volume(volume: &VolumeObject, described: Option<&PersistentVolume>) -> Self {
-        let claim = described.and_then(|it| {
-            let to = storage::claim_ref(it)?;
+        let claim = described.and_then(|volume| {
+            let to = storage::claim_ref(volume)?;
             let claim = format!("{}/{}", to.namespace.as_ref()?, to.name.as_ref()?);
-            Some((it.status.as_ref()?.phase.as_deref()?, claim))
+            Some((volume.status.as_ref()?.phase.as_deref()?, claim))
         });
         let (state, text) = match claim {
             Some(("Bound", claim)) => (
@@ -82,7 +82,10 @@ impl RestoreDifference {
 
     /// Describes an agent, if it has not reported or is held.
     pub(crate) fn of_agent(agent: &Agent, recovery: &RecoveryStatus) -> Option<Self> {
-        let reported_to = agent.status.as_ref().and_then(|it| it.cluster.as_deref());
+        let reported_to = agent
+            .status
+            .as_ref()
+            .and_then(|status| status.cluster.as_deref());
         let created_ms = agent
             .creation_timestamp()?
             .0

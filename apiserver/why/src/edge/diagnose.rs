@@ -94,19 +94,19 @@ impl<'a> Diagnosis<'a> {
     pub async fn object(mut self, object: &Value, now: Timestamp) -> Option<Vec<Finding>> {
         self.now = now;
         if let Some(workload) = WorkloadView::read(object) {
-            let mut lines = self.workload(&workload).await;
+            let mut findings = self.workload(&workload).await;
             if workload.kind == PodOwnerKind::Job {
-                lines.extend(Box::pin(self.stopped_runs(&workload)).await);
+                findings.extend(Box::pin(self.stopped_runs(&workload)).await);
             }
             // The rollout is done, and the user still asks. Look for what no status shows: Services
             // that cannot reach the Pods, and errors in their logs.
             if workload.phase() == WorkloadPhase::Done {
-                lines.extend(Box::pin(self.unreachable_services(&workload)).await);
+                findings.extend(Box::pin(self.unreachable_services(&workload)).await);
                 if workload.kind != PodOwnerKind::Job && !workload.health(now).is_problem() {
-                    lines.extend(Box::pin(self.explained_errors(&workload)).await);
+                    findings.extend(Box::pin(self.explained_errors(&workload)).await);
                 }
             }
-            return Some(lines);
+            return Some(findings);
         }
         let outline = ObjectOutline::read(object);
         Some(match outline.type_() {
@@ -128,17 +128,17 @@ impl<'a> Diagnosis<'a> {
     }
 
     pub(super) async fn workload(self, workload: &WorkloadView) -> Vec<Finding> {
-        let mut lines = vec![finding!(
+        let mut findings = vec![finding!(
             WorkloadState,
             "{subject} {state}",
             subject = ObjectName::of_workload(workload),
             state = workload.state()
         )];
         if workload.phase() == WorkloadPhase::Done {
-            lines[0].append(explain::health_suffix(&workload.health(self.now)));
+            findings[0].append(explain::health_suffix(&workload.health(self.now)));
         }
-        lines.extend(self.causes(workload).await);
-        lines
+        findings.extend(self.causes(workload).await);
+        findings
     }
 
     /// Returns what keeps a workload from reaching its spec.
@@ -147,22 +147,22 @@ impl<'a> Diagnosis<'a> {
             return workload::controller_notes(workload, Vec::new());
         }
         let (warnings, pods) = tokio::join!(self.warnings(&workload.metadata), self.pods(workload));
-        let mut lines = workload::controller_notes(workload, warnings);
+        let mut findings = workload::controller_notes(workload, warnings);
         match pods {
             Ok(pods) => {
-                lines.extend(self.pod_causes(&pods).await);
-                lines.extend(workload::blocked_update(workload, &pods));
+                findings.extend(self.pod_causes(&pods).await);
+                findings.extend(workload::blocked_update(workload, &pods));
             }
-            Err(error) => lines.push(finding!(
+            Err(error) => findings.push(finding!(
                 Unreadable,
                 "cannot list its Pods: {error}",
                 error = error_text(&error)
             )),
         }
         if workload.spec.volume_claim_templates.is_some() {
-            lines.extend(Box::pin(self.terminating_claims(workload)).await);
+            findings.extend(Box::pin(self.terminating_claims(workload)).await);
         }
-        lines
+        findings
     }
 
     /// Lists the Pods that a workload owns, directly or through its ReplicaSets.
@@ -180,41 +180,41 @@ impl<'a> Diagnosis<'a> {
         Ok(pods)
     }
 
-    pub(super) async fn cronjob(self, own: &CronJob) -> Vec<Finding> {
-        let mut lines = cronjob::describe(own, self.now);
-        let warnings = self.warnings(&own.metadata).await;
-        lines.extend(pod::latest_warnings(warnings, |_| true));
-        let owner = Vec::from_iter(own.metadata.uid.clone());
+    pub(super) async fn cronjob(self, cron_job: &CronJob) -> Vec<Finding> {
+        let mut findings = cronjob::describe(cron_job, self.now);
+        let warnings = self.warnings(&cron_job.metadata).await;
+        findings.extend(pod::latest_warnings(warnings, |_| true));
+        let owner = Vec::from_iter(cron_job.metadata.uid.clone());
         let jobs = self.workloads(PodOwnerKind::Job).await.into_iter();
         let jobs = jobs.filter(|job| is_controlled_by(&job.metadata, &owner));
         if let Some(latest) = jobs.max_by_key(|job| job.metadata.creation_timestamp.clone()) {
-            lines.extend(nested(self.workload(&latest).await));
+            findings.extend(nested(self.workload(&latest).await));
         }
-        lines
+        findings
     }
 
-    async fn autoscaler(self, own: &HorizontalPodAutoscaler) -> Vec<Finding> {
-        let to = &own.spec.scale_target_ref;
+    async fn autoscaler(self, scaler: &HorizontalPodAutoscaler) -> Vec<Finding> {
+        let to = &scaler.spec.scale_target_ref;
         let Some(kind) = decode::<PodOwnerKind>(&to.kind.as_str().into()) else {
-            return autoscaler::describe(own, None);
+            return autoscaler::describe(scaler, None);
         };
         let path = kind.collection_path(path_segment(self.namespace));
         let path = format!("{path}/{}", path_segment(&to.name));
         let found = self.find_at::<Value>(&path).await;
         let is_missing = matches!(found, Ok(None));
         let target = found.ok().flatten().as_ref().and_then(WorkloadView::read);
-        let mut lines = autoscaler::describe(own, target.as_ref());
+        let mut findings = autoscaler::describe(scaler, target.as_ref());
         if is_missing {
-            lines.push(finding!(
+            findings.push(finding!(
                 ObjectMissing,
                 "{subject} does not exist",
                 subject = ObjectName::new(&kind.singular(), &to.name)
             ));
         }
         if let Some(target) = target.filter(|target| target.phase() != WorkloadPhase::Done) {
-            lines.extend(nested(self.workload(&target).await));
+            findings.extend(nested(self.workload(&target).await));
         }
-        lines
+        findings
     }
 
     /// Returns the object's events of type Warning.

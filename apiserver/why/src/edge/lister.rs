@@ -33,12 +33,12 @@ impl<'a> ScopedLister<'a> {
         let scopes = match namespace {
             Some(name) => vec![scope(name)],
             None => {
-                let own: VisibleNamespaces =
+                let visible: VisibleNamespaces =
                     read::get(client, &read::stoa_collection(None, "selfnamespaces")).await?;
-                if own.all_namespaces || own.namespaces.is_empty() {
+                if visible.all_namespaces || visible.namespaces.is_empty() {
                     vec![String::new()]
                 } else {
-                    own.namespaces.iter().map(|name| scope(name)).collect()
+                    visible.namespaces.iter().map(|name| scope(name)).collect()
                 }
             }
         };
@@ -106,12 +106,12 @@ impl<'a> ScopedLister<'a> {
         key: fn(&K) -> Option<String>,
     ) -> ReadResult<BTreeMap<(String, String), Vec<K>>> {
         let mut all = BTreeMap::<_, Vec<K>>::new();
-        let add = |one: K| {
+        let add = |object: K| {
             let key = (
-                one.namespace().unwrap_or_default(),
-                key(&one).unwrap_or_default(),
+                object.namespace().unwrap_or_default(),
+                key(&object).unwrap_or_default(),
             );
-            all.entry(key).or_default().push(one);
+            all.entry(key).or_default().push(object);
         };
         self.for_each(version, plural, add).await?;
         Ok(all)

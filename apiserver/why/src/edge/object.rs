@@ -66,11 +66,11 @@ pub(super) async fn diagnose_object(
     singular: Option<&str>,
     now: Timestamp,
 ) -> ReadResult<DiagnosedObject> {
-    let own = ObjectOutline::read(requested);
-    let name = &own.metadata.name;
-    let namespace = own.metadata.namespace.as_str();
+    let requested_outline = ObjectOutline::read(requested);
+    let name = &requested_outline.metadata.name;
+    let namespace = requested_outline.metadata.namespace.as_str();
     // A Pod is explained by its Task, and a Node by its Agent.
-    let paired = match own.type_() {
+    let paired = match requested_outline.type_() {
         ("v1", "Pod") => Some(read::stoa_object(Some(namespace), "tasks", name)),
         ("v1", "Node") => Some(read::stoa_object(None, "agents", name)),
         _ => None,
@@ -85,7 +85,7 @@ pub(super) async fn diagnose_object(
         .at(now)
         .recording_missing(&missing);
 
-    let mut lines = match outline.type_() {
+    let mut findings = match outline.type_() {
         (API_VERSION, "Task") => explain_task(client, diagnosis, object).await?,
         (API_VERSION, "TaskGroup") => Box::pin(diagnosis.group(&decode(object)?)).await?,
         (API_VERSION, "Reservation") => reservation::describe(&decode(object)?),
@@ -97,7 +97,7 @@ pub(super) async fn diagnose_object(
                 .describe()
         }
         (_, kind) => match Box::pin(diagnosis.object(object, now)).await {
-            Some(lines) => lines,
+            Some(findings) => findings,
             None => {
                 let mut owned = Vec::new();
                 if outline.is_custom() && !namespace.is_empty() {
@@ -109,7 +109,7 @@ pub(super) async fn diagnose_object(
         },
     };
     let mut related = RelatedObjects::new(client, namespace, diagnosis, now);
-    lines.extend(match outline.type_() {
+    findings.extend(match outline.type_() {
         (API_VERSION, "Task") => {
             let task = decode(object)?;
             let claims = Box::pin(diagnosis.blocking_claims(&task)).await;
@@ -120,12 +120,12 @@ pub(super) async fn diagnose_object(
         (API_VERSION, "Agent") => related.explain_agent(&decode(object)?).await,
         _ => Vec::new(),
     });
-    lines.extend(Box::pin(explain_pod(diagnosis, requested, now)).await?);
-    lines.extend(Box::pin(explain_hold(client, outline)).await);
-    lines.extend(explain_deletion(client, object).await?);
+    findings.extend(Box::pin(explain_pod(diagnosis, requested, now)).await?);
+    findings.extend(Box::pin(explain_hold(client, outline)).await);
+    findings.extend(explain_deletion(client, object).await?);
     let named = named_in_fields(object, outline)?;
     // The status of a Reservation or Volume may name a pool that nothing has read yet.
-    if let Some(pool) = named.iter().find(|one| one.is_pool()) {
+    if let Some(pool) = named.iter().find(|reference| reference.is_pool()) {
         _ = diagnosis.find_at::<Value>(&pool.path()).await;
     }
     // A PersistentVolume has no namespace, and names the objects in that of its claim.
@@ -135,9 +135,9 @@ pub(super) async fn diagnose_object(
     };
     let references = [related.references, named].concat();
     let missing = missing.lock().unwrap_or_else(PoisonError::into_inner);
-    let is_node = own.type_() == ("v1", "Node");
+    let is_node = requested_outline.type_() == ("v1", "Node");
     Ok(DiagnosedObject {
-        findings: lines,
+        findings,
         links: LinkTargets::new(namespace, references, missing.clone()),
         problem_conditions: problem_conditions(outline, now),
         judged: if is_node { object } else { requested }.clone(),
@@ -148,7 +148,9 @@ fn problem_conditions(object: &ObjectOutline, now: Timestamp) -> Vec<String> {
     let kind = object.qualified_kind();
     let all = object.conditions();
     let problems = health::conditions::problems(&kind, &all, now);
-    problems.map(|(one, _)| one.kind.clone()).collect()
+    problems
+        .map(|(condition, _)| condition.kind.clone())
+        .collect()
 }
 
 fn decode<K: DeserializeOwned>(object: &Value) -> ReadResult<K> {
@@ -161,7 +163,7 @@ fn is_external(framework: &Framework) -> bool {
 
 /// Returns the agents that an explanation names.
 fn refused_agents(waiting: Option<Explanation>) -> impl Iterator<Item = String> {
-    let refusals = waiting.into_iter().flat_map(|one| one.refusals);
+    let refusals = waiting.into_iter().flat_map(|waiting| waiting.refusals);
     refusals.flat_map(|refused| refused.examples)
 }
 
@@ -188,7 +190,7 @@ fn named_in_fields(object: &Value, outline: &ObjectOutline) -> ReadResult<Vec<Wh
             (
                 refused_agents(status.waiting)
                     .chain(status.agents)
-                    .chain(status.planned.into_iter().map(|it| it.name))
+                    .chain(status.planned.into_iter().map(|agent| agent.name))
                     .collect(),
                 WhyReference::pool(&spec.pool),
             )
@@ -227,44 +229,50 @@ async fn explain_task(
     object: &Value,
 ) -> ReadResult<Vec<Finding>> {
     let task = decode::<Task>(object)?;
-    let mut lines = Box::pin(diagnosis.task(&task)).await;
+    let mut findings = Box::pin(diagnosis.task(&task)).await;
     let state = explain::state(&task);
     let is_affected = state.is_active() || state == TaskState::Unreachable;
     if !is_affected {
-        return Ok(lines);
+        return Ok(findings);
     }
 
-    let agent = task.status.and_then(|it| it.agent).or(task.spec.agent);
+    let agent = task
+        .status
+        .and_then(|status| status.agent)
+        .or(task.spec.agent);
     let Some(name) = agent else {
-        return Ok(lines);
+        return Ok(findings);
     };
     let path = read::stoa_object(None, "agents", &name);
     // Users with access to only one namespace cannot read agents. The task's own status must
     // suffice.
     if let Ok(agent) = read::get::<Agent>(client, &path).await {
         let conditions = agent.status.unwrap_or_default().conditions;
-        lines.extend(agent_notes(&name, &conditions, state));
+        findings.extend(agent_notes(&name, &conditions, state));
     }
-    Ok(lines)
+    Ok(findings)
 }
 
 /// Says why an unreachable task has not been replaced, or else what is wrong with its agent's network.
 fn agent_notes(agent: &str, conditions: &[Condition], state: TaskState) -> Vec<Finding> {
     if state == TaskState::Unreachable {
-        let replaced = conditions.iter().find(|one| one.kind == TASKS_REPLACED);
+        let replaced = conditions
+            .iter()
+            .find(|condition| condition.kind == TASKS_REPLACED);
         // The task's own message has the other reasons.
-        let replaced = replaced.filter(|one| one.reason.as_deref() == Some("OthersFirst"));
+        let replaced =
+            replaced.filter(|condition| condition.reason.as_deref() == Some("OthersFirst"));
         let message = replaced.and_then(|condition| condition.message.as_deref());
         return Vec::from_iter(message.map(|message| Finding::quote(Reason::Condition, message)));
     }
     health::conditions::agent_problems(conditions)
-        .filter(|one| one.kind.starts_with("Network"))
-        .map(|one| {
+        .filter(|condition| condition.kind.starts_with("Network"))
+        .map(|condition| {
             finding!(
                 Condition,
                 "{subject} has {condition}",
                 subject = ObjectName::new("agent", agent),
-                condition = workload::condition_line(one)
+                condition = workload::condition_line(condition)
             )
         })
         .collect()
@@ -273,8 +281,8 @@ fn agent_notes(agent: &str, conditions: &[Condition], state: TaskState) -> Vec<F
 async fn explain_recovery(client: &Client) -> Vec<Finding> {
     let status = restore::recovery_status(client).await;
     match restore::describe_held(client, &status).await {
-        lines if lines.is_empty() => explain::recovery::describe_last_hold(&status),
-        lines => lines,
+        findings if findings.is_empty() => explain::recovery::describe_last_hold(&status),
+        findings => findings,
     }
 }
 
@@ -314,19 +322,19 @@ async fn explain_pod(
 
 /// Explains what blocks a deletion, including an unreachable agent that has to stop the task.
 async fn explain_deletion(client: &Client, object: &Value) -> ReadResult<Vec<Finding>> {
-    let mut lines = deletion::blockers(object);
+    let mut findings = deletion::blockers(object);
     let outline = ObjectOutline::read(object);
     let Some(name) = deletion::blocking_agent(&outline) else {
-        return Ok(lines);
+        return Ok(findings);
     };
     let path = read::stoa_object(None, "agents", name);
     let Some(agent) = read::find::<Agent>(client, &path).await? else {
-        lines.push(finding!(
+        findings.push(finding!(
             ObjectMissing,
             "agent {name} no longer exists",
             name
         ));
-        return Ok(lines);
+        return Ok(findings);
     };
     let status = agent.status.unwrap_or_default();
     if status.phase != AgentPhase::Ready {
@@ -334,14 +342,14 @@ async fn explain_deletion(client: &Client, object: &Value) -> ReadResult<Vec<Fin
             .since
             .map(|time| phrase!(" since {time}", time = time.0));
         let since = since.unwrap_or_default();
-        lines.push(finding!(
+        findings.push(finding!(
             AgentUnreachable,
             "agent {name} has been unreachable{since}; the task may still be running there",
             name,
             since
         ));
     }
-    Ok(lines)
+    Ok(findings)
 }
 
 /// Explains any other kind by its conditions, and the lines about what it owns.
@@ -354,25 +362,25 @@ fn explain_conditions(
         Some(phase) => finding!(State, "{subject} is {phase}", subject, phase),
         None => finding!(Exists, "{subject}", subject),
     };
-    let mut lines = vec![summary];
+    let mut findings = vec![summary];
     // Each condition of a namespace is an obstacle to its deletion, and False if that is absent.
     let is_namespace = outline.type_() == ("v1", "Namespace");
     let conditions = outline.status.conditions.iter();
-    let conditions = conditions.filter(|one| !is_namespace || one["status"] != "False");
-    lines.extend(conditions.map(explain::format_condition));
-    lines.extend(owned);
+    let conditions = conditions.filter(|condition| !is_namespace || condition["status"] != "False");
+    findings.extend(conditions.map(explain::format_condition));
+    findings.extend(owned);
     let has_context = matches!(
         outline.type_(),
         (API_VERSION, "ResourcePool" | "Framework" | "Agent")
     );
     let is_deleting = outline.metadata.deletion_timestamp.is_some();
-    if lines.len() == 1 && !has_context && !is_deleting {
-        lines.push(finding!(
+    if findings.len() == 1 && !has_context && !is_deleting {
+        findings.push(finding!(
             NoStatus,
             "no further status; see `stoa describe` for details"
         ));
     }
-    lines
+    findings
 }
 
 #[cfg(test)]

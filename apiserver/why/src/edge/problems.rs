@@ -125,13 +125,15 @@ async fn read_work(
     ] {
         let plural = format!("{}s", kind.singular());
         lister
-            .for_each(kind.api_version(), &plural, |one| workloads.push(one))
+            .for_each(kind.api_version(), &plural, |workload| {
+                workloads.push(workload)
+            })
             .await?;
     }
     let mut groups = ProblemGroups::new(workloads, resource, now);
     let mut cron_jobs = Vec::new();
     lister
-        .for_each("batch/v1", "cronjobs", |one| cron_jobs.push(one))
+        .for_each("batch/v1", "cronjobs", |cron_job| cron_jobs.push(cron_job))
         .await?;
     groups.add_cron_jobs(cron_jobs);
     lister
@@ -176,15 +178,15 @@ async fn explain(client: &Client, group: ProblemGroup, now: Timestamp) -> Proble
         }
         ProblemExample::Task(task) => Box::pin(diagnosis.task(&task)).await,
         ProblemExample::Workload(workload) => Box::pin(diagnosis.workload(&workload)).await,
-        ProblemExample::Service(own) => Box::pin(diagnosis.service(&own)).await,
-        ProblemExample::Ingress(own) => Box::pin(diagnosis.ingress(&own)).await,
-        ProblemExample::CronJob(own, line) => {
-            [vec![line], Box::pin(diagnosis.cronjob(&own)).await].concat()
+        ProblemExample::Service(object) => Box::pin(diagnosis.service(&object)).await,
+        ProblemExample::Ingress(object) => Box::pin(diagnosis.ingress(&object)).await,
+        ProblemExample::CronJob(object, line) => {
+            [vec![line], Box::pin(diagnosis.cronjob(&object)).await].concat()
         }
         ProblemExample::Object(path) => Box::pin(findings_at(client, &path, now))
             .await
             .unwrap_or_else(|error| vec![Finding::quote(Reason::Unreadable, &error_text(&error))]),
-        ProblemExample::Findings(lines) => lines,
+        ProblemExample::Findings(findings) => findings,
     };
     let subjects = Phrase::first_objects(&Vec::from_iter(subjects));
     let summary = finding!(

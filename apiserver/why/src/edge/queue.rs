@@ -78,8 +78,8 @@ pub async fn list_queue(
     let mut timeline = TimelineBuilder::new(query.timeline.as_deref().unwrap_or_default(), now);
     let context = Box::pin(read_context(&mut lister, &mut timeline)).await?;
     let mut builder = QueueListingBuilder::new(query, context, now);
-    let add = |one: ListedTask| {
-        let task = Task::from(one);
+    let add = |listed: ListedTask| {
+        let task = Task::from(listed);
         builder.add_task(&task);
         timeline.add_task(&task);
     };
@@ -90,21 +90,21 @@ pub async fn list_queue(
     {
         return Err(error);
     }
-    let add = |one| builder.add_group(&one);
+    let add = |group| builder.add_group(&group);
     let groups = (API_VERSION, "taskgroups");
     lister.scan(groups, "", OBJECTS_MAX, add).await?;
-    let add = |one| builder.add_job(one);
+    let add = |job| builder.add_job(job);
     let jobs = ("batch/v1", "jobs");
     lister.scan(jobs, "", OBJECTS_MAX, add).await?;
-    let add = |one: Reservation| {
-        builder.add_reservation(&one);
-        timeline.add_reservation(&one);
+    let add = |reservation: Reservation| {
+        builder.add_reservation(&reservation);
+        timeline.add_reservation(&reservation);
     };
     lister.for_each(API_VERSION, "reservations", add).await?;
     let (mut listing, held) = builder.finish(order);
     if query.timeline.is_some() {
         held.iter().for_each(|item| timeline.add_hold(item));
-        let add = |one: ListedTask| timeline.add_task(&one.into());
+        let add = |task: ListedTask| timeline.add_task(&task.into());
         lister.scan(tasks, PLACED, OBJECTS_MAX, add).await?;
         let agents = timeline.close_agents();
         Box::pin(add_unlisted(server, &mut lister, &agents, &mut timeline)).await?;
@@ -137,7 +137,7 @@ async fn add_unlisted(
         }
     }
     if !lister.has_listed_all("reservations") {
-        let add = |one: Reservation| timeline.add_other_reservation(&one);
+        let add = |reservation: Reservation| timeline.add_other_reservation(&reservation);
         read::for_each(server, &read::stoa_collection(None, "reservations"), add).await?;
     }
     if lister.has_listed_all("tasks") {
@@ -153,7 +153,7 @@ async fn add_unlisted(
     let paths = Vec::from_iter(placed.chain([format!("{tasks}{PENDING}")]));
     let mut left = OBJECTS_MAX;
     for path in paths {
-        let add = |one: ListedTask| timeline.add_other_task(&one.into());
+        let add = |task: ListedTask| timeline.add_other_task(&task.into());
         if !read::for_some(server, &path, &mut left, add).await? {
             lister.cut.insert("tasks".to_owned());
         }
@@ -166,19 +166,22 @@ async fn read_context(
     timeline: &mut TimelineBuilder<'_>,
 ) -> ReadResult<QueueContext> {
     let mut context = QueueContext::default();
-    let add = |one: Framework| {
-        let key = (one.namespace().unwrap_or_default(), one.name_any());
-        context.frameworks.insert(key, one);
+    let add = |framework: Framework| {
+        let key = (
+            framework.namespace().unwrap_or_default(),
+            framework.name_any(),
+        );
+        context.frameworks.insert(key, framework);
     };
     lister.for_each(API_VERSION, "frameworks", add).await?;
     context.has_all_frameworks = !lister.forbidden.contains_key("frameworks");
     let frameworks = context.frameworks.values();
-    let used = frameworks.flat_map(|one| pool::with_ancestors(&one.spec.pool));
+    let used = frameworks.flat_map(|framework| pool::with_ancestors(&framework.spec.pool));
     let used: BTreeSet<&str> = used.collect();
     context.pools = read_pools(lister.client, used).await?;
-    let add = |one: Agent| {
-        timeline.add_agent(&one);
-        let allocatable = pool::total_allocatable(&[one]);
+    let add = |agent: Agent| {
+        timeline.add_agent(&agent);
+        let allocatable = pool::total_allocatable(&[agent]);
         context.total = context.total.saturating_add(&allocatable);
     };
     let path = read::stoa_collection(None, "agents");
@@ -203,5 +206,8 @@ async fn read_pools(
         }
         listed => pools = listed?,
     }
-    Ok(pools.into_iter().map(|it| (it.name_any(), it)).collect())
+    Ok(pools
+        .into_iter()
+        .map(|pool| (pool.name_any(), pool))
+        .collect())
 }

@@ -71,21 +71,21 @@ impl<'a> RelatedObjects<'a> {
         } else {
             Resources::default()
         };
-        let mut lines = Vec::new();
-        lines.extend(
+        let mut findings = Vec::new();
+        findings.extend(
             self.queue_position(task, &framework, primary_pool, &total)
                 .await,
         );
         if bids {
-            lines.extend(self.explain_bid(task, &framework, &total).await);
-            lines.extend(pool::budget_line(
+            findings.extend(self.explain_bid(task, &framework, &total).await);
+            findings.extend(pool::budget_line(
                 primary_pool,
                 Some(self.namespace),
                 self.now,
             ));
         }
-        lines.extend(levels.iter().map(pool::usage_line));
-        lines
+        findings.extend(levels.iter().map(pool::usage_line));
+        findings
     }
 
     async fn queue_position(
@@ -125,55 +125,55 @@ impl<'a> RelatedObjects<'a> {
         if total.is_zero() {
             return Vec::new();
         }
-        let own = self.pool(&framework.spec.pool).await;
-        let bid_limit = own.and_then(|own| pool::bid_limit(&own, self.namespace, self.now));
+        let primary = self.pool(&framework.spec.pool).await;
+        let bid_limit = primary.and_then(|pool| pool::bid_limit(&pool, self.namespace, self.now));
         let price = Price::new(task, total, bid_limit);
-        let mut lines = vec![price.describe()];
+        let mut findings = vec![price.describe()];
         let Some((resource, _)) = &price.dominant else {
-            return lines;
+            return findings;
         };
         let spec = &framework.spec;
         for name in std::iter::once(&spec.pool).chain(&spec.pools) {
             let found = self.pool(name).await;
-            lines.extend(found.and_then(|found| pool::price_line(&found, total, resource)));
+            findings.extend(found.and_then(|found| pool::price_line(&found, total, resource)));
         }
-        lines
+        findings
     }
 
     /// Explains a pool's share and quota, its ancestors, and which pools are scheduled before it.
     pub(super) async fn explain_pool(&mut self, resource_pool: &ResourcePool) -> Vec<Finding> {
-        let mut lines = vec![pool::usage_line(resource_pool)];
+        let mut findings = vec![pool::usage_line(resource_pool)];
         for name in pool::with_ancestors(pool::name(resource_pool)).skip(1) {
             let above = self.pool(name).await;
-            lines.extend(above.as_ref().map(pool::usage_line));
+            findings.extend(above.as_ref().map(pool::usage_line));
         }
         if let Some(status) = resource_pool.status.as_ref() {
             let running = status.running;
             let waiting = status.waiting;
-            lines.push(finding!(
+            findings.push(finding!(
                 Usage,
                 "{running} of its tasks are placed, {waiting} pending",
                 running,
                 waiting
             ));
         }
-        lines.extend(pool::rule_lines(resource_pool));
-        lines.extend(pool::budget_line(resource_pool, None, self.now));
+        findings.extend(pool::rule_lines(resource_pool));
+        findings.extend(pool::budget_line(resource_pool, None, self.now));
         let total = self.total_resources().await;
-        lines.extend(pool::past_usage_line(resource_pool, &total));
+        findings.extend(pool::past_usage_line(resource_pool, &total));
         if let Ok(all) = self.list::<ResourcePool>("resourcepools", None, "").await {
-            lines.extend(pool::siblings_ahead(resource_pool, &all, &total));
+            findings.extend(pool::siblings_ahead(resource_pool, &all, &total));
         }
-        lines
+        findings
     }
 
     /// Explains a framework's tasks, its share, and the usage and quota of its pools.
     pub(super) async fn explain_framework(&mut self, framework: &Framework) -> Vec<Finding> {
-        let mut lines = Vec::new();
+        let mut findings = Vec::new();
         if let Some(status) = framework.status.as_ref() {
             let since = status.waiting_since.as_ref();
             let since = since.map(|since| phrase!(", the oldest since {since}", since = since.0));
-            lines.push(finding!(
+            findings.push(finding!(
                 Usage,
                 "{running} of its tasks are placed and use {used}; {waiting} pending{since}",
                 running = status.running,
@@ -185,8 +185,8 @@ impl<'a> RelatedObjects<'a> {
         let mut pools = self.pool_chain(framework).await;
         let primary = pools
             .iter()
-            .find(|one| pool::name(one) == framework.spec.pool);
-        lines.extend(primary.and_then(|primary| framework::share_line(framework, primary)));
+            .find(|pool| pool::name(pool) == framework.spec.pool);
+        findings.extend(primary.and_then(|primary| framework::share_line(framework, primary)));
         for name in framework
             .spec
             .pools
@@ -196,11 +196,11 @@ impl<'a> RelatedObjects<'a> {
         {
             pools.extend(self.pool(name).await);
         }
-        lines.extend(pools.iter().map(pool::usage_line));
+        findings.extend(pools.iter().map(pool::usage_line));
         if let Ok(all) = self.list::<ResourcePool>("resourcepools", None, "").await {
-            lines.extend(pool::entitlement_line(&framework.spec.pool, &all));
+            findings.extend(pool::entitlement_line(&framework.spec.pool, &all));
         }
-        lines
+        findings
     }
 
     /// Explains an agent's tasks and reservations, and why it accepts no new tasks.

@@ -35,17 +35,17 @@ pub async fn restore_differences(
     volumes.retain(|volume| volume.metadata.deletion_timestamp.is_none());
     let mut described = BTreeMap::new();
     if !volumes.is_empty() {
-        let add = |one: PersistentVolume| _ = described.insert(one.name_any(), one);
+        let add = |volume: PersistentVolume| _ = described.insert(volume.name_any(), volume);
         read::for_each(client, "/api/v1/persistentvolumes", add).await?;
     }
     for volume in &volumes {
         let is_provisioned = volume.namespace().as_deref() == Some(VOLUME_NAMESPACE);
-        let own = if is_provisioned {
+        let persistent = if is_provisioned {
             described.get(&volume.name_any())
         } else {
             None
         };
-        found.push(RestoreDifference::of_volume(volume, own));
+        found.push(RestoreDifference::of_volume(volume, persistent));
     }
     let add = |agent: Agent| {
         if agent.metadata.deletion_timestamp.is_none() {

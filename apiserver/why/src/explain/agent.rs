@@ -21,9 +21,9 @@ pub(crate) fn describe(
     let name = agent.metadata.name.as_deref().unwrap_or_default();
     let none = AgentStatus::default();
     let status = agent.status.as_ref().unwrap_or(&none);
-    let mut lines = unschedulable_reasons(agent, status);
-    lines.extend(super::agent_group::describe_host(agent));
-    lines.extend(tasks_by_framework(tasks));
+    let mut findings = unschedulable_reasons(agent, status);
+    findings.extend(super::agent_group::describe_host(agent));
+    findings.extend(tasks_by_framework(tasks));
     let configured = agent.spec.reserved.iter().map(|held| {
         finding!(
             Reserved,
@@ -32,20 +32,20 @@ pub(crate) fn describe(
             resources = format_resources(&held.resources)
         )
     });
-    lines.extend(configured);
-    let here = reservations.iter().filter(|one| {
-        let agents = one.status.as_ref().map(|status| &status.agents);
+    findings.extend(configured);
+    let here = reservations.iter().filter(|reservation| {
+        let agents = reservation.status.as_ref().map(|status| &status.agents);
         agents.is_some_and(|agents| agents.iter().any(|agent| agent == name))
     });
-    lines.extend(here.map(format_reservation));
+    findings.extend(here.map(format_reservation));
     let used = allocated(tasks);
     let all = status.allocatable.exact().unwrap_or_default();
     let free = in_whole_mebibytes(all.saturating_sub(&used));
-    lines.push(finding!(Usage, "not used by any task: {free}", free));
+    findings.push(finding!(Usage, "not used by any task: {free}", free));
     let idle = status.revocable.exact().unwrap_or_default().get(CPUS);
     let taken = used.get(REVOCABLE_CPUS);
     if !idle.is_zero() || !taken.is_zero() {
-        lines.push(finding!(
+        findings.push(finding!(
             Usage,
             "requested and idle: cpus {idle}; revocable tasks have cpus {taken} of that, at idle \
              priority",
@@ -53,7 +53,7 @@ pub(crate) fn describe(
             taken
         ));
     }
-    lines
+    findings
 }
 
 /// Rounds memory and disk down. A host's amounts are odd numbers of bytes, which nobody can read.
@@ -70,33 +70,37 @@ fn in_whole_mebibytes(mut resources: Resources) -> Resources {
 
 /// Returns the reasons why no new tasks are placed on the agent.
 fn unschedulable_reasons(agent: &Agent, status: &AgentStatus) -> Vec<Finding> {
-    let mut lines = Vec::new();
+    let mut findings = Vec::new();
     if status.phase != AgentPhase::Ready {
-        lines.push(finding!(
+        findings.push(finding!(
             AgentUnschedulable,
             "accepts no new tasks: it is {phase}",
             phase = format!("{:?}", status.phase)
         ));
     }
     if agent.spec.drain.is_some() {
-        lines.push(finding!(
+        findings.push(finding!(
             AgentUnschedulable,
             "accepts no new tasks: it is being drained; `stoa uncordon` cancels that"
         ));
     } else if agent.spec.unschedulable {
-        lines.push(finding!(
+        findings.push(finding!(
             AgentUnschedulable,
             "accepts no new tasks: it is cordoned; `stoa uncordon` reverts that"
         ));
     }
     let mut conditions = status.conditions.iter();
-    if conditions.any(|one| one.kind == DISK_PRESSURE && one.status == "True") {
-        lines.push(finding!(
+    if conditions.any(|condition| condition.kind == DISK_PRESSURE && condition.status == "True") {
+        findings.push(finding!(
             AgentUnschedulable,
             "accepts no new tasks: its disk is nearly full"
         ));
     }
-    for condition in status.conditions.iter().filter(|one| one.status == "True") {
+    for condition in status
+        .conditions
+        .iter()
+        .filter(|condition| condition.status == "True")
+    {
         let line = match condition.kind.as_str() {
             "MemoryPressure" => finding!(
                 AgentUnschedulable,
@@ -108,7 +112,7 @@ fn unschedulable_reasons(agent: &Agent, status: &AgentStatus) -> Vec<Finding> {
             ),
             _ => continue,
         };
-        lines.push(line);
+        findings.push(line);
     }
     let taints = agent.spec.taints.iter().map(|taint| {
         let value = taint.value.as_ref().map(|value| format!("={value}"));
@@ -121,8 +125,8 @@ fn unschedulable_reasons(agent: &Agent, status: &AgentStatus) -> Vec<Finding> {
             effect = taint.effect
         )
     });
-    lines.extend(taints);
-    lines
+    findings.extend(taints);
+    findings
 }
 
 /// Summarizes the agent's tasks by framework.
@@ -137,7 +141,7 @@ fn tasks_by_framework(tasks: &[Task]) -> Vec<Finding> {
         return vec![finding!(Usage, "runs no tasks")];
     }
     let listed = frameworks.iter().take(FRAMEWORKS_MAX);
-    let mut lines: Vec<Finding> = listed
+    let mut findings: Vec<Finding> = listed
         .map(|(framework, tasks)| {
             let count = tasks.len();
             let used = allocated(tasks.iter().copied());
@@ -154,13 +158,13 @@ fn tasks_by_framework(tasks: &[Task]) -> Vec<Finding> {
         .collect();
     if frameworks.len() > FRAMEWORKS_MAX {
         let more = frameworks.len() - FRAMEWORKS_MAX;
-        lines.push(finding!(
+        findings.push(finding!(
             Omitted,
             "runs tasks of {more} more frameworks",
             more
         ));
     }
-    lines
+    findings
 }
 
 fn format_reservation(reservation: &Reservation) -> Finding {
@@ -194,8 +198,8 @@ fn allocated<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Resources {
         }
     });
     // Skip amounts that would overflow the sum.
-    given.fold(Resources::default(), |sum, one| {
-        sum.checked_add(&one).unwrap_or(sum)
+    given.fold(Resources::default(), |sum, resources| {
+        sum.checked_add(&resources).unwrap_or(sum)
     })
 }
 

@@ -13,7 +13,7 @@ pub(crate) fn describe(group: &AgentGroup, now: Timestamp) -> Vec<Finding> {
     let name = group.name_any();
     let spec = &group.spec;
     let status = group.status.clone().unwrap_or_default();
-    let mut lines = vec![finding!(
+    let mut findings = vec![finding!(
         State,
         "{subject} has {agents}: {ready} ready, {starting} starting, {stopping} stopping",
         subject = ObjectName::new("agentgroup", &name),
@@ -25,7 +25,7 @@ pub(crate) fn describe(group: &AgentGroup, now: Timestamp) -> Vec<Finding> {
     let unreachable = status
         .agents
         .saturating_sub(status.ready + status.starting + status.stopping);
-    lines.extend((unreachable > 0).then(|| {
+    findings.extend((unreachable > 0).then(|| {
         finding!(
             AgentUnreachable,
             "{unreachable} unreachable; such an agent is stopped once it has no tasks that may \
@@ -36,14 +36,14 @@ pub(crate) fn describe(group: &AgentGroup, now: Timestamp) -> Vec<Finding> {
     let notable = status
         .conditions
         .iter()
-        .filter(|one| one.kind == "Ready" || one.status == "True");
+        .filter(|condition| condition.kind == "Ready" || condition.status == "True");
     let messages = notable.filter_map(|condition| condition.message.as_deref());
-    lines.extend(messages.map(|message| Finding::quote(Reason::Condition, message)));
+    findings.extend(messages.map(|message| Finding::quote(Reason::Condition, message)));
     let retry = status
         .backoff
         .and_then(|backoff| backoff.until)
         .filter(|at| now < at.0);
-    lines.extend(retry.map(|at| {
+    findings.extend(retry.map(|at| {
         finding!(
             Backoff,
             "after that failure, it starts no agent before {at}",
@@ -55,7 +55,7 @@ pub(crate) fn describe(group: &AgentGroup, now: Timestamp) -> Vec<Finding> {
     } else {
         Phrase::default()
     };
-    lines.push(finding!(
+    findings.push(finding!(
         Configuration,
         "it keeps {min} to {max} agents{place}, each with {resources}, and stops one that has \
          had no work for {idle_after}",
@@ -65,7 +65,7 @@ pub(crate) fn describe(group: &AgentGroup, now: Timestamp) -> Vec<Finding> {
         resources = format_resources(&spec.template.resources),
         idle_after = spec.idle_after()
     ));
-    lines
+    findings
 }
 
 /// Says which group an agent belongs to, and how its host stands.

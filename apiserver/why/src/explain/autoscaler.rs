@@ -17,7 +17,7 @@ pub(crate) fn describe(
     let spec = &scaler.spec;
     let status = scaler.status.clone().unwrap_or_default();
     let to = &spec.scale_target_ref;
-    let mut lines = vec![finding!(
+    let mut findings = vec![finding!(
         State,
         "{subject} keeps {target} between {min} and {max} replicas; it has {replicas}",
         subject = ObjectName::new("horizontalpodautoscaler", name),
@@ -29,12 +29,12 @@ pub(crate) fn describe(
     let metrics = spec.metrics.iter().flatten();
     for source in metrics.filter_map(|metric| metric.resource.as_ref()) {
         let current = status.current_metrics.as_deref().unwrap_or_default();
-        lines.push(metric_line(source, current));
-        lines.extend(target.and_then(|target| missing_request(source, target)));
+        findings.push(metric_line(source, current));
+        findings.extend(target.and_then(|target| missing_request(source, target)));
     }
     let conditions = status.conditions.unwrap_or_default();
     if conditions.is_empty() {
-        lines.push(finding!(
+        findings.push(finding!(
             NoStatus,
             "its controller has not considered it yet"
         ));
@@ -42,20 +42,20 @@ pub(crate) fn describe(
     // `ScalingLimited` reports a problem when it is true, and the others when they are not.
     let problems = conditions
         .into_iter()
-        .filter(|one| (one.type_ == "ScalingLimited") == (one.status == "True"));
-    lines.extend(problems.map(|one| {
-        let reason = one.reason.unwrap_or_default();
-        let message = one.message.unwrap_or_default();
+        .filter(|condition| (condition.type_ == "ScalingLimited") == (condition.status == "True"));
+    findings.extend(problems.map(|condition| {
+        let reason = condition.reason.unwrap_or_default();
+        let message = condition.message.unwrap_or_default();
         finding!(
             Condition,
             "{condition}={status}: {reason}, {message}",
-            condition = one.type_,
-            status = one.status,
+            condition = condition.type_,
+            status = condition.status,
             reason,
             message
         )
     }));
-    lines
+    findings
 }
 
 fn metric_line(source: &ResourceMetricSource, current: &[MetricStatus]) -> Finding {
@@ -63,8 +63,8 @@ fn metric_line(source: &ResourceMetricSource, current: &[MetricStatus]) -> Findi
         let percent = percent.map(|percent| format!("{percent}% of the requests"));
         percent.or(value.map(|value| value.0.clone()))
     };
-    let mut measured = current.iter().filter_map(|one| one.resource.as_ref());
-    let now = measured.find(|one| one.name == source.name);
+    let mut measured = current.iter().filter_map(|metric| metric.resource.as_ref());
+    let now = measured.find(|metric| metric.name == source.name);
     let now = now.and_then(|now| {
         format(
             now.current.average_utilization,
@@ -89,8 +89,9 @@ fn missing_request(source: &ResourceMetricSource, target: &WorkloadView) -> Opti
     let pod = target.spec.template.spec.as_ref()?;
     let container = pod.containers.iter().find(|container| {
         // A limit is the default of the request.
-        let own = container.resources.iter().chain(&pod.resources);
-        let mut amounts = own.flat_map(|own| own.requests.iter().chain(&own.limits));
+        let requirements = container.resources.iter().chain(&pod.resources);
+        let mut amounts =
+            requirements.flat_map(|resources| resources.requests.iter().chain(&resources.limits));
         !amounts.any(|amounts| amounts.contains_key(resource))
     })?;
     Some(finding!(

@@ -23,7 +23,7 @@ pub(crate) fn describe(job: &CronJob, now: Timestamp) -> Vec<Finding> {
         Err(error) => phrase!("cannot run: {error}", error = error.to_string()),
     };
     let zone = spec.time_zone.as_deref().unwrap_or("UTC");
-    let mut lines = vec![
+    let mut findings = vec![
         finding!(
             State,
             "{subject} {state}",
@@ -37,7 +37,7 @@ pub(crate) fn describe(job: &CronJob, now: Timestamp) -> Vec<Finding> {
             zone
         ),
     ];
-    lines.push(
+    findings.push(
         match (&status.last_schedule_time, &status.last_successful_time) {
             (None, _) => finding!(LastRun, "it has not run yet"),
             (Some(last), None) => finding!(
@@ -64,14 +64,14 @@ pub(crate) fn describe(job: &CronJob, now: Timestamp) -> Vec<Finding> {
             Ok((Some(due), _)) => phrase!("the run that was due at {due}", due),
             Ok((None, _)) | Err(_) => phrase!("another run"),
         };
-        lines.push(finding!(
+        findings.push(finding!(
             RunBlocked,
             "concurrencyPolicy is Forbid, so {run} cannot start while {job} is active",
             run,
             job = ObjectName::new("job", active)
         ));
     }
-    lines
+    findings
 }
 
 /// Returns a reason and a line if a run has failed or is missing, and no later one has succeeded. It

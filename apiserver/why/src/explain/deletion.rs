@@ -19,19 +19,19 @@ pub fn blockers(object: &Value) -> Vec<Finding> {
     };
     let finalizers = [&object.metadata.finalizers, &object.spec.finalizers].into_iter();
     let reasons = finalizers.flatten().map(|name| reason(name, object));
-    let mut lines = vec![finding!(
+    let mut findings = vec![finding!(
         Deleting,
         "deletion was requested at {since}",
         since
     )];
-    lines.extend(reasons);
-    if lines.len() == 1 {
-        lines.push(finding!(
+    findings.extend(reasons);
+    if findings.len() == 1 {
+        findings.push(finding!(
             Deleting,
             "no finalizers remain, so it will be removed immediately"
         ));
     }
-    lines
+    findings
 }
 
 /// Returns the agent that must stop the task before it can be deleted.

@@ -52,7 +52,7 @@ pub(crate) fn lacks_gpu_capability(framework: &Framework) -> bool {
     framework.spec.mesos.as_ref().is_some_and(|info| {
         let info: FrameworkInfoOutline = codec::from_value(info).unwrap_or_default();
         let mut capabilities = info.capabilities.iter();
-        !capabilities.any(|one| one.r#type == GPU_CAPABILITY)
+        !capabilities.any(|capability| capability.r#type == GPU_CAPABILITY)
     })
 }
 
@@ -112,48 +112,51 @@ fn scheduler_reasons(framework: &Framework) -> impl Iterator<Item = Finding> {
 impl FrameworkOffers {
     /// Says whether the framework gets offers and what blocks them, starting with a one-line summary.
     fn obstacles(&self) -> Vec<Finding> {
-        if let Some(lines) = lost_scheduler(&self.framework) {
-            return lines;
+        if let Some(findings) = lost_scheduler(&self.framework) {
+            return findings;
         }
         let name = self.framework.metadata.name.as_deref().unwrap_or_default();
-        let mut lines = vec![finding!(
+        let mut findings = vec![finding!(
             State,
             "{subject} {headline}",
             subject = ObjectName::new("framework", name),
             headline = self.headline()
         )];
-        lines.extend(self.waiting().into_iter().flat_map(details));
-        let closed_pools = self.offered("True").and_then(|one| one.message.clone());
-        lines.extend(closed_pools.map(|message| Finding::quote(Reason::Condition, &message)));
-        lines.extend(self.disconnection());
+        findings.extend(self.waiting().into_iter().flat_map(details));
+        let closed_pools = self
+            .offered("True")
+            .and_then(|condition| condition.message.clone());
+        findings.extend(closed_pools.map(|message| Finding::quote(Reason::Condition, &message)));
+        findings.extend(self.disconnection());
         // The allocator names the capability only while it is in the way of a waiting task.
-        if !lines
+        if !findings
             .iter()
             .any(|line| line.quoted_text().contains(GPU_CAPABILITY))
         {
-            lines.extend(self.gpu_note());
+            findings.extend(self.gpu_note());
         }
-        lines.extend(scheduler_reasons(&self.framework));
-        lines.extend(self.outstanding());
-        lines.extend(self.demand().and_then(backoff));
-        lines
+        findings.extend(scheduler_reasons(&self.framework));
+        findings.extend(self.outstanding());
+        findings.extend(self.demand().and_then(backoff));
+        findings
     }
 
     /// Returns the [obstacles](Self::obstacles), the demand, the last offers and the false conditions.
     pub(crate) fn describe(&self) -> Vec<Finding> {
-        let mut lines = self.obstacles();
+        let mut findings = self.obstacles();
         let demand = self.demand().cloned().unwrap_or_default();
-        lines.push(finding!(
+        findings.push(finding!(
             Demand,
             "demand: {demand}",
             demand = format_demand(&demand)
         ));
-        lines.extend(demand.last_offers.iter().rev().map(format_past_offer));
-        let is_notable =
-            |one: &&Condition| one.kind != OFFERED && (one.kind != "Ready" || one.status != "True");
+        findings.extend(demand.last_offers.iter().rev().map(format_past_offer));
+        let is_notable = |condition: &&Condition| {
+            condition.kind != OFFERED && (condition.kind != "Ready" || condition.status != "True")
+        };
         let others = self.conditions().filter(is_notable);
-        lines.extend(others.map(super::workload::condition_line));
-        lines
+        findings.extend(others.map(super::workload::condition_line));
+        findings
     }
 
     fn headline(&self) -> Phrase {
@@ -178,12 +181,15 @@ impl FrameworkOffers {
     }
 
     fn conditions(&self) -> impl Iterator<Item = &Condition> {
-        self.framework.status.iter().flat_map(|it| &it.conditions)
+        self.framework
+            .status
+            .iter()
+            .flat_map(|status| &status.conditions)
     }
 
     fn offered(&self, status: &str) -> Option<&Condition> {
         let mut conditions = self.conditions();
-        conditions.find(|one| one.kind == OFFERED && one.status == status)
+        conditions.find(|condition| condition.kind == OFFERED && condition.status == status)
     }
 
     fn demand(&self) -> Option<&DemandStatus> {
@@ -192,7 +198,9 @@ impl FrameworkOffers {
 
     /// Returns what blocks the next offer. It is outdated once the framework takes no offers.
     fn waiting(&self) -> Option<&Explanation> {
-        let reason = self.offered("False").and_then(|one| one.reason.as_deref());
+        let reason = self
+            .offered("False")
+            .and_then(|condition| condition.reason.as_deref());
         let is_closed = matches!(reason, Some("Ended" | "Disconnected" | "Suppressed"));
         if is_closed {
             return None;
@@ -203,7 +211,8 @@ impl FrameworkOffers {
     fn disconnection(&self) -> Option<Finding> {
         let status = self.framework.status.as_ref()?;
         let connection = status.connection.as_ref();
-        let lost = connection.filter(|one| !one.connected && status.ended_at.is_none())?;
+        let lost =
+            connection.filter(|connection| !connection.connected && status.ended_at.is_none())?;
         let timeout = self.framework.spec.failover_timeout;
         Some(finding!(
             SchedulerLost,
@@ -262,7 +271,10 @@ impl FrameworkOffers {
 }
 
 fn has_gpus(agent: &Agent) -> bool {
-    let allocatable = agent.status.as_ref().map(|it| it.allocatable.exact());
+    let allocatable = agent
+        .status
+        .as_ref()
+        .map(|status| status.allocatable.exact());
     let allocatable = allocatable.and_then(Result::ok).unwrap_or_default();
     !allocatable.get("gpus").is_zero()
 }

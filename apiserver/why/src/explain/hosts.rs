@@ -82,7 +82,7 @@ pub(crate) fn has_unnamed_lookup(errors: &[LogLine<'_>]) -> bool {
     let has_name = |line: &LogLine<'_>| {
         line.says(&LOOKUP_ERRORS_WITH_NAME)
             || line.says(&NAME_LEADS)
-            || line.words.iter().any(|it| it.contains("://"))
+            || line.words.iter().any(|word| word.contains("://"))
     };
     errors.iter().any(is_lookup_error) && !errors.iter().any(has_name)
 }
@@ -153,7 +153,9 @@ impl ServiceHostName {
             hosts.extend(of_variables.clone().map(|(_, host)| host));
         }
         let with_variable = hosts.into_iter().filter_map(|host| {
-            let variable = of_variables.clone().find(|(_, own)| *own == host);
+            let variable = of_variables
+                .clone()
+                .find(|(_, configured)| *configured == host);
             Some(Self {
                 variable: variable.map(|(name, _)| name.clone()),
                 ..Self::parse(host, pod)?
@@ -190,7 +192,7 @@ impl ServiceHostName {
         let is_pod = |label: &str| {
             label
                 .rsplit_once('-')
-                .is_some_and(|it| it.1.parse::<u32>().is_ok())
+                .is_some_and(|parts| parts.1.parse::<u32>().is_ok())
         };
         let member = (labels.len() > 1 && is_pod(labels[0])).then(|| labels.remove(0).to_owned());
         let (service, namespace) = match labels[..] {
@@ -228,7 +230,7 @@ impl ServiceHostName {
         let origin = self
             .variable
             .as_ref()
-            .map(|it| phrase!(", which ${it} names", it));
+            .map(|variable| phrase!(", which ${variable} names", variable));
         Some(finding!(
             HostUnresolved,
             "{place} has no Service {name}{origin}{remedy}",
@@ -244,7 +246,7 @@ impl ServiceHostName {
 pub(crate) fn alternatives(name: &str, services: &[Service]) -> Phrase {
     let names = services
         .iter()
-        .filter_map(|one| one.metadata.name.as_deref());
+        .filter_map(|service| service.metadata.name.as_deref());
     let names = names.filter(|name| *name != "kubernetes");
     let all: Vec<_> = names
         .clone()
@@ -265,18 +267,18 @@ pub(crate) fn alternatives(name: &str, services: &[Service]) -> Phrase {
 
 /// Says that a StatefulSet's Pod has no name under this Service.
 pub(crate) fn other_subdomain(member: &Pod, service: &str) -> Option<Finding> {
-    let own = member
+    let subdomain = member
         .spec
         .as_ref()?
         .subdomain
         .as_deref()
         .unwrap_or_default();
-    (own != service).then(|| {
+    (subdomain != service).then(|| {
         finding!(
             HostUnresolved,
-            "{subject} has the subdomain {own}; give its StatefulSet serviceName: {service}",
+            "{subject} has the subdomain {subdomain}; give its StatefulSet serviceName: {service}",
             subject = ObjectName::new("pod", &member.name_any()),
-            own = format!("{own:?}"),
+            subdomain = format!("{subdomain:?}"),
             service
         )
     })
@@ -311,17 +313,18 @@ pub(crate) fn unreached<'a>(
     services.iter().find_map(|service| {
         let ip = service.spec.as_ref()?.cluster_ip.as_deref()?;
         // A name alone may be any word of the sentence.
-        let mut own = line.addresses().filter(|(host, port)| {
-            let named = ServiceHostName::parse(host, pod).filter(|it| it.namespace.is_none());
+        let mut addresses = line.addresses().filter(|(host, port)| {
+            let named = ServiceHostName::parse(host, pod).filter(|named| named.namespace.is_none());
             let is_host = port.is_some() || line.word_after(&["connect to"]) == Some(*host);
             (*host == ip && ip != "None")
-                || (is_host && named.is_some_and(|it| it.service == service.name_any()))
+                || (is_host && named.is_some_and(|named| named.service == service.name_any()))
         });
-        let (_, port) = own.next()?;
+        let (_, port) = addresses.next()?;
         let named = || line.word_after(&["port"])?.parse().ok();
         Some((
             service,
-            port.or_else(|| own.find_map(|it| it.1)).or_else(named),
+            port.or_else(|| addresses.find_map(|address| address.1))
+                .or_else(named),
         ))
     })
 }
@@ -359,8 +362,9 @@ pub(crate) fn service_link(line: &LogLine<'_>, services: &[Service], pod: &Pod) 
 
     let value = line.words.iter().find(|word| word.starts_with("tcp://"));
     let (ip, _) = split_address(value?);
-    let service = services.iter().find(|one| {
-        one.spec
+    let service = services.iter().find(|service| {
+        service
+            .spec
             .as_ref()
             .and_then(|spec| spec.cluster_ip.as_deref())
             == Some(ip)
@@ -430,7 +434,7 @@ mod tests {
             postgres says: connection refused | None"#;
         let (pod, services) = fixtures();
         for [error, wanted] in rows(table) {
-            let port = unreached(&LogLine::new(error), &services, &pod).map(|it| it.1);
+            let port = unreached(&LogLine::new(error), &services, &pod).map(|target| target.1);
             assert_eq!(format!("{port:?}"), wanted, "{error}");
         }
         let container = read("args: ['wget http://postgres:81/a']");

@@ -40,7 +40,7 @@ impl<'a> LogLine<'a> {
     pub(crate) fn path_of(&self, phrases: &[&str]) -> Option<&'a str> {
         let matters = |word: &&&str| {
             let mut fillers = FILLERS.split(' ');
-            word.parse::<i32>().is_err() && !fillers.any(|it| it.eq_ignore_ascii_case(word))
+            word.parse::<i32>().is_err() && !fillers.any(|filler| filler.eq_ignore_ascii_case(word))
         };
         phrases.iter().find_map(|phrase| {
             let at = self.find(&[phrase])?;
@@ -58,7 +58,9 @@ impl<'a> LogLine<'a> {
 
     /// Returns the port in `port 80`, `:80` or `0.0.0.0:80`.
     pub(crate) fn port(&self) -> Option<u16> {
-        let named = self.word_after(&["port"]).and_then(|it| it.parse().ok());
+        let named = self
+            .word_after(&["port"])
+            .and_then(|word| word.parse().ok());
         let is_address = |host: &str| {
             matches!(host, "" | "::" | "*" | "localhost")
                 || host.parse::<std::net::IpAddr>().is_ok()

@@ -44,10 +44,10 @@ pub(crate) fn messages(events: &[Event], now: Timestamp) -> Vec<Finding> {
 pub(crate) fn ingress_reasons(events: &[Event], now: Timestamp) -> Vec<&'static str> {
     let mut reasons = INGRESS_REASONS.to_vec();
     reasons.retain(|reason| {
-        let mut own = events
+        let mut with_reason = events
             .iter()
-            .filter(|it| it.reason.as_deref() == Some(*reason));
-        own.any(|event| is_open(event, events, now))
+            .filter(|event| event.reason.as_deref() == Some(*reason));
+        with_reason.any(|event| is_open(event, events, now))
     });
     reasons
 }

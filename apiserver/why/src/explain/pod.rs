@@ -17,38 +17,38 @@ pub(crate) fn notes(pod: &Pod, mut warnings: Vec<Event>, now: Timestamp) -> Vec<
     let conditions = status.conditions.unwrap_or_default();
     let is_healthy = health::of_pod(pod, now).level == health::HealthLevel::Healthy;
     warnings.retain(|event| !is_resolved(pod, event, now));
-    let open = conditions.into_iter().filter(|one| {
-        one.type_.starts_with("PodResize")
-            || one.reason.as_deref() == Some("ReadinessGatesNotReady")
+    let open = conditions.into_iter().filter(|condition| {
+        condition.type_.starts_with("PodResize")
+            || condition.reason.as_deref() == Some("ReadinessGatesNotReady")
     });
-    let mut lines: Vec<Finding> = open
-        .map(|one| {
+    let mut findings: Vec<Finding> = open
+        .map(|condition| {
             finding!(
                 Condition,
                 "{condition}={status}: {message}",
-                condition = one.type_,
-                status = one.status,
-                message = one.message.unwrap_or_default()
+                condition = condition.type_,
+                status = condition.status,
+                message = condition.message.unwrap_or_default()
             )
         })
         .collect();
     // The lines about the Task and its containers already cover these two.
     let is_new = |reason: &str| !matches!(reason, "FailedScheduling" | "BackOff");
-    lines.extend(latest_warnings(warnings, |reason| {
+    findings.extend(latest_warnings(warnings, |reason| {
         (!is_healthy || reason == "ResizeError") && is_new(reason)
     }));
     if let Some(deadline) = &pod.metadata.deletion_timestamp {
-        lines.push(finding!(
+        findings.push(finding!(
             Deleting,
             "it is being deleted; its grace period ends at {deadline}",
             deadline = deadline.0
         ));
         let finalizers = pod.metadata.finalizers.iter().flatten();
-        lines.extend(
+        findings.extend(
             finalizers.map(|name| finding!(Finalizer, "waiting for the finalizer {name}", name)),
         );
     }
-    lines
+    findings
 }
 
 /// Returns the first word of the event of a failed probe, which is the probe's kind.
@@ -73,12 +73,17 @@ pub(super) fn unfinished_sidecars(pod: &Pod) -> Option<Finding> {
     let names = |is_it: fn(&ContainerState) -> bool| {
         let found = all
             .iter()
-            .filter(|one| one.state.as_ref().is_some_and(is_it));
-        Some(found.map(|one| &*one.name).collect::<Vec<_>>().join(", "))
-            .filter(|names| !names.is_empty())
+            .filter(|container| container.state.as_ref().is_some_and(is_it));
+        Some(
+            found
+                .map(|container| &*container.name)
+                .collect::<Vec<_>>()
+                .join(", "),
+        )
+        .filter(|names| !names.is_empty())
     };
-    let ended = names(|it| it.terminated.is_some())?;
-    let running = names(|it| it.running.is_some())?;
+    let ended = names(|state| state.terminated.is_some())?;
+    let running = names(|state| state.running.is_some())?;
     Some(finding!(
         SidecarRunning,
         "container {ended} has completed, but {running} still runs; if that is a sidecar, move \
@@ -142,8 +147,9 @@ pub(super) fn relevant_end(
 
 /// Returns true if the Pod has got past what a warning reports.
 pub(super) fn is_resolved(pod: &Pod, event: &Event, now: Timestamp) -> bool {
-    let is_blocked = |one| {
-        !is_being_created(one) && waiting_reason(one).is_some_and(|it| it != "CrashLoopBackOff")
+    let is_blocked = |container| {
+        !is_being_created(container)
+            && waiting_reason(container).is_some_and(|reason| reason != "CrashLoopBackOff")
     };
     match event.reason.as_deref().unwrap_or_default() {
         "FailedMount" | "FailedAttachVolume" | "FailedCreatePodSandBox" => {
@@ -169,7 +175,10 @@ pub(super) fn is_resolved(pod: &Pod, event: &Event, now: Timestamp) -> bool {
 
 /// Returns what the Pod's spec says about the end of a container.
 pub(crate) fn end_note(pod: &Pod, name: &str, now: Timestamp) -> Option<Finding> {
-    let end = relevant_end(containers(pod).find(|one| one.name == name)?, now)?;
+    let end = relevant_end(
+        containers(pod).find(|container| container.name == name)?,
+        now,
+    )?;
     let spec = pod.spec.as_ref()?;
     if end.reason.as_deref() == Some("OOMKilled") {
         let limits = find_container(pod, name)?

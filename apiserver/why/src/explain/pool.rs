@@ -25,7 +25,10 @@ pub fn name(pool: &ResourcePool) -> &str {
 /// Returns the weight that applies now.
 pub fn current_weight(pool: &ResourcePool) -> f64 {
     let status = pool.status.as_ref();
-    let adjusted = pool.spec.weight_range.and(status.and_then(|it| it.weight));
+    let adjusted = pool
+        .spec
+        .weight_range
+        .and(status.and_then(|status| status.weight));
     adjusted.unwrap_or(pool.spec.weight)
 }
 
@@ -45,11 +48,11 @@ pub(crate) fn rule_lines(pool: &ResourcePool) -> Vec<Finding> {
     });
     let times = spec.run_time.unwrap_or_default();
     let times = [
-        times.default.map(|it| format!("{it} by default")),
-        times.max.map(|it| format!("at most {it}")),
+        times.default.map(|time| format!("{time} by default")),
+        times.max.map(|time| format!("at most {time}")),
         times
             .min
-            .map(|it| format!("{it} before it can be preempted")),
+            .map(|time| format!("{time} before it can be preempted")),
     ];
     let times = Vec::from_iter(times.into_iter().flatten()).join(", ");
     let times =
@@ -88,7 +91,7 @@ pub(crate) fn budget_line(
 ) -> Option<Finding> {
     let budget = pool.spec.budget?;
     let spent = spending(pool, now).into_iter().flatten();
-    let spent = spent.filter(|(name, _)| namespace.is_none_or(|own| own == name.as_str()));
+    let spent = spent.filter(|(name, _)| namespace.is_none_or(|wanted| wanted == name.as_str()));
     let mut spent: Vec<_> = spent.collect();
     spent.sort_by(|a, b| b.1.total_cmp(a.1));
     let spent = spent.into_iter().map(|(name, amount)| {
@@ -98,7 +101,7 @@ pub(crate) fn budget_line(
             format!("{name} {amount:.2}")
         }
     });
-    let spent = Some(first_names(&Vec::from_iter(spent))).filter(|it| !it.is_empty());
+    let spent = Some(first_names(&Vec::from_iter(spent))).filter(|names| !names.is_empty());
     Some(finding!(
         Budget,
         "budget: {amount} for each namespace every {period}; spent in this period: {spent}",
@@ -142,7 +145,7 @@ pub(crate) fn usage_line(pool: &ResourcePool) -> Finding {
 }
 
 /// Says which fraction of the cluster a pool's weight entitles it to.
-pub(crate) fn entitlement_line(own: &str, all: &[ResourcePool]) -> Option<Finding> {
+pub(crate) fn entitlement_line(pool_name: &str, all: &[ResourcePool]) -> Option<Finding> {
     let pools = all.iter().map(|pool| {
         let status = pool.status.as_ref();
         WeightedPool {
@@ -153,12 +156,12 @@ pub(crate) fn entitlement_line(own: &str, all: &[ResourcePool]) -> Option<Findin
     });
     let mut pools: Vec<_> = pools.collect();
     pools.sort_by_key(|pool| pool.name);
-    let share = entitlements(&pools)[pools.iter().position(|pool| pool.name == own)?];
+    let share = entitlements(&pools)[pools.iter().position(|pool| pool.name == pool_name)?];
     Some(finding!(
         Share,
         "{subject} is entitled to {share} of the cluster, by its weight among the pools that \
          have tasks",
-        subject = ObjectName::pool(own),
+        subject = ObjectName::pool(pool_name),
         share = format!("{share:.3}")
     ))
 }
@@ -166,9 +169,9 @@ pub(crate) fn entitlement_line(own: &str, all: &[ResourcePool]) -> Option<Findin
 /// Describes the pool's decayed past usage as of its last status update, if it has any.
 pub(crate) fn past_usage_line(pool: &ResourcePool, total: &Resources) -> Option<Finding> {
     let usage = pool.status.as_ref()?.past_usage.as_ref()?;
-    let shares = usage.resources.iter().filter_map(|one| {
-        let all = Ratio::new(total.get(&one.name).as_u128(), 1_000)?.to_f64();
-        (all > 0.0).then(|| (one.average / all, &one.name))
+    let shares = usage.resources.iter().filter_map(|resource| {
+        let all = Ratio::new(total.get(&resource.name).as_u128(), 1_000)?.to_f64();
+        (all > 0.0).then(|| (resource.average / all, &resource.name))
     });
     let (share, resource) = shares.max_by(|a, b| a.0.total_cmp(&b.0))?;
     Some(finding!(
@@ -197,8 +200,8 @@ pub(crate) fn total_allocatable(agents: &[Agent]) -> Resources {
         Some(allocatable.without_ports())
     });
     // Skip amounts that would overflow the sum.
-    allocatable.fold(Resources::default(), |sum, one| {
-        sum.checked_add(&one).unwrap_or(sum)
+    allocatable.fold(Resources::default(), |sum, resources| {
+        sum.checked_add(&resources).unwrap_or(sum)
     })
 }
 
@@ -219,7 +222,7 @@ pub(crate) fn siblings_ahead(
     let siblings = all
         .iter()
         .filter(waits)
-        .filter(|it| parent(it) == own_parent);
+        .filter(|other| parent(other) == own_parent);
     // The pool itself is among them. Alone, it competes with nobody.
     if siblings.clone().count() < 2 {
         return None;

@@ -46,7 +46,7 @@ pub(crate) fn failures<'a>(
         };
         let failure = FailedProbe {
             container,
-            status: containers(pod).find(|one| one.name == container.name)?,
+            status: containers(pod).find(|status| status.name == container.name)?,
             kind: probe_of(event).to_lowercase(),
             probe: probe?,
             message: event.message.clone()?,
@@ -63,7 +63,11 @@ impl FailedProbe<'_> {
 
     /// The sockets say nothing about a container that is not running.
     pub(crate) fn needs_sockets(&self) -> bool {
-        let is_running = self.status.state.iter().any(|it| it.running.is_some());
+        let is_running = self
+            .status
+            .state
+            .iter()
+            .any(|state| state.running.is_some());
         is_running && LogLine::new(&self.message).says(&["connection refused"])
     }
 
@@ -127,11 +131,11 @@ impl FailedProbe<'_> {
     /// Reports a port on which the program does not listen, or only on the loopback address.
     fn closed_port(&self, port: i32, sockets: &str) -> Option<Finding> {
         let kind = &self.kind;
-        let mut own = listening(sockets, "TCP");
-        own.retain(|address| i32::from(address.port()) == port);
-        let advice = if own.is_empty() {
+        let mut on_port = listening(sockets, "TCP");
+        on_port.retain(|address| i32::from(address.port()) == port);
+        let advice = if on_port.is_empty() {
             Phrase::default()
-        } else if own.iter().all(|address| address.ip().is_loopback()) {
+        } else if on_port.iter().all(|address| address.ip().is_loopback()) {
             phrase!(
                 ", which is the loopback address; make it listen on 0.0.0.0:{port}",
                 port
@@ -190,15 +194,15 @@ impl FailedProbe<'_> {
     }
 
     fn port(&self) -> Option<i32> {
-        let http = self.probe.http_get.as_ref().map(|it| &it.port);
-        match http.or(self.probe.tcp_socket.as_ref().map(|it| &it.port)) {
+        let http = self.probe.http_get.as_ref().map(|action| &action.port);
+        match http.or(self.probe.tcp_socket.as_ref().map(|action| &action.port)) {
             None => Some(self.probe.grpc.as_ref()?.port),
             Some(IntOrString::Int(number)) => Some(*number),
             Some(IntOrString::String(name)) => {
                 let mut declared = self.container.ports.iter().flatten();
                 Some(
                     declared
-                        .find(|it| it.name.as_ref() == Some(name))?
+                        .find(|port| port.name.as_ref() == Some(name))?
                         .container_port,
                 )
             }

@@ -44,10 +44,10 @@ impl ExplainedQueueOrder {
     /// the task is not in `waiting`.
     pub(crate) fn position(&self, task: &Task, waiting: &[Task]) -> Option<Finding> {
         let name = task.metadata.name.as_deref()?;
-        let own = (self.sort_key(task), name);
+        let rank = (self.sort_key(task), name);
         let before = |other: &&Task| {
             let name = other.metadata.name.as_deref().unwrap_or_default();
-            (self.sort_key(other), name) < own
+            (self.sort_key(other), name) < rank
         };
         let is_there = |other: &Task| other.metadata.name.as_deref() == Some(name);
         if !waiting.iter().any(is_there) {

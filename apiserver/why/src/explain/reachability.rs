@@ -46,15 +46,20 @@ impl SampleEndpoint {
     pub(crate) fn of(slices: &[EndpointSlice]) -> Vec<Self> {
         let all = slices.iter().flat_map(|slice| {
             let all = slice.endpoints.iter().flatten();
-            let ready =
-                all.filter(|one| one.conditions.as_ref().and_then(|it| it.ready) != Some(false));
-            ready.filter_map(|one| {
-                let target = one.target_ref.as_ref()?;
+            let ready = all.filter(|endpoint| {
+                endpoint
+                    .conditions
+                    .as_ref()
+                    .and_then(|conditions| conditions.ready)
+                    != Some(false)
+            });
+            ready.filter_map(|endpoint| {
+                let target = endpoint.target_ref.as_ref()?;
                 let ports = slice.ports.iter().flatten();
                 Some(Self {
                     kind: target.kind.as_ref()?.to_lowercase(),
                     name: target.name.clone()?,
-                    address: one.addresses.first()?.parse().ok()?,
+                    address: endpoint.addresses.first()?.parse().ok()?,
                     ports: ports
                         .filter_map(|port| port.protocol.clone().zip(port.port))
                         .collect(),
@@ -62,11 +67,12 @@ impl SampleEndpoint {
             })
         });
         let mut seen = BTreeSet::new();
-        let is_first = |one: &Self| {
+        let is_first = |endpoint: &Self| {
             seen.insert(
-                one.name
+                endpoint
+                    .name
                     .rsplit_once('-')
-                    .map_or(&*one.name, |it| it.0)
+                    .map_or(&*endpoint.name, |parts| parts.0)
                     .to_owned(),
             )
         };
@@ -81,23 +87,23 @@ impl SampleEndpoint {
             let all = listening(sockets, protocol);
             let on_port: Vec<_> = all
                 .iter()
-                .filter(|one| i32::from(one.port()) == *port)
+                .filter(|socket| i32::from(socket.port()) == *port)
                 .collect();
             if on_port
                 .iter()
-                .any(|one| one.ip().is_unspecified() || one.ip() == self.address)
+                .any(|socket| socket.ip().is_unspecified() || socket.ip() == self.address)
             {
                 return None;
             }
             let (reason, finding) = match on_port.first() {
-                Some(own) if own.ip().is_loopback() => (
+                Some(socket) if socket.ip().is_loopback() => (
                     "LoopbackOnly",
                     finding!(
                         LoopbackOnly,
-                        "{subject} listens only on the loopback address {own}, so it refuses the \
-                         Service's connections; make it listen on 0.0.0.0:{port}",
+                        "{subject} listens only on the loopback address {socket}, so it refuses \
+                         the Service's connections; make it listen on 0.0.0.0:{port}",
                         subject,
-                        own,
+                        socket,
                         port
                     ),
                 ),
@@ -132,7 +138,7 @@ impl SampleEndpoint {
         if pod
             .status
             .as_ref()
-            .is_some_and(|it| it.pod_ip == it.host_ip)
+            .is_some_and(|status| status.pod_ip == status.host_ip)
         {
             return Vec::new();
         }
@@ -160,10 +166,11 @@ type ConnectionTarget<'a> = (&'a Pod, &'a str, i32);
 type NamedPolicies<'a> = [(String, &'a NetworkPolicySpec)];
 
 pub(super) fn listening(sockets: &str, protocol: &str) -> Vec<SocketAddr> {
-    let own = sockets
+    let addresses = sockets
         .lines()
         .filter_map(|line| line.strip_prefix(protocol));
-    own.filter_map(|address| address.trim().parse().ok())
+    addresses
+        .filter_map(|address| address.trim().parse().ok())
         .collect()
 }
 
@@ -183,9 +190,14 @@ pub(crate) fn describe_sockets(sockets: &str, protocol: &str) -> Phrase {
 fn of_type<'a>(policies: &'a [NetworkPolicy], kind: &str) -> Vec<(String, &'a NetworkPolicySpec)> {
     let all = policies
         .iter()
-        .filter_map(|one| Some((one.name_any(), one.spec.as_ref()?)));
-    all.filter(|(_, spec)| spec.policy_types.iter().flatten().any(|one| one == kind))
-        .collect()
+        .filter_map(|policy| Some((policy.name_any(), policy.spec.as_ref()?)));
+    all.filter(|(_, spec)| {
+        spec.policy_types
+            .iter()
+            .flatten()
+            .any(|policy_type| policy_type == kind)
+    })
+    .collect()
 }
 
 fn names(policies: &NamedPolicies<'_>) -> Phrase {
@@ -201,17 +213,18 @@ fn allows(
     (pod, protocol, number): ConnectionTarget<'_>,
 ) -> bool {
     let ports = ports.unwrap_or_default();
-    let mut own = ports
+    let mut of_protocol = ports
         .iter()
-        .filter(|one| one.protocol.as_deref().unwrap_or("TCP") == protocol);
+        .filter(|port| port.protocol.as_deref().unwrap_or("TCP") == protocol);
     ports.is_empty()
-        || own.any(|one| match &one.port {
+        || of_protocol.any(|allowed| match &allowed.port {
             None => true,
             Some(IntOrString::Int(first)) => {
-                (*first..=one.end_port.unwrap_or(*first)).contains(&number)
+                (*first..=allowed.end_port.unwrap_or(*first)).contains(&number)
             }
-            Some(IntOrString::String(name)) => container_ports(pod)
-                .any(|it| it.name.as_ref() == Some(name) && it.container_port == number),
+            Some(IntOrString::String(name)) => container_ports(pod).any(|declared| {
+                declared.name.as_ref() == Some(name) && declared.container_port == number
+            }),
         })
 }
 
@@ -267,11 +280,11 @@ fn ingress_note(
 /// A PeerSet has no group for a query without addresses.
 fn admits_nobody(policy: &str, rule: &NetworkPolicyIngressRule, peer_sets: &[PeerSet]) -> bool {
     let query = PeerQuery::ingress(rule);
-    let own = peer_sets
+    let peer_set = peer_sets
         .iter()
         .find(|set| set.metadata.name.as_deref() == Some(policy));
     query.peers.iter().all(|peer| peer.ip_block.is_none())
-        && own.is_some_and(|set| {
+        && peer_set.is_some_and(|set| {
             set.spec
                 .groups
                 .iter()
@@ -307,9 +320,12 @@ pub(crate) fn against(client: &Pod, mut policies: Vec<NetworkPolicy>) -> Vec<Net
     let selects = |selector: &Option<_>| {
         selector
             .iter()
-            .all(|it| matches_labels(it, client.labels()))
+            .all(|selector| matches_labels(selector, client.labels()))
     };
-    for spec in policies.iter_mut().filter_map(|one| one.spec.as_mut()) {
+    for spec in policies
+        .iter_mut()
+        .filter_map(|policy| policy.spec.as_mut())
+    {
         if let Some(types) = spec.policy_types.as_mut()
             && !selects(&spec.pod_selector)
         {
@@ -332,7 +348,9 @@ pub(crate) fn against(client: &Pod, mut policies: Vec<NetworkPolicy>) -> Vec<Net
 
 /// Returns the policies as they apply to a client that is not a Pod, such as the Ingress.
 pub(crate) fn without_egress(mut policies: Vec<NetworkPolicy>) -> Vec<NetworkPolicy> {
-    let specs = policies.iter_mut().filter_map(|one| one.spec.as_mut());
+    let specs = policies
+        .iter_mut()
+        .filter_map(|policy| policy.spec.as_mut());
     for types in specs.filter_map(|spec| spec.policy_types.as_mut()) {
         types.retain(|kind| kind != "Egress");
     }
@@ -347,7 +365,7 @@ fn format_peer(peer: &NetworkPolicyPeer) -> String {
     let pods = peer
         .pod_selector
         .as_ref()
-        .map_or("all Pods".to_owned(), |it| part("Pods", it));
+        .map_or("all Pods".to_owned(), |selector| part("Pods", selector));
     match (&peer.ip_block, &peer.namespace_selector) {
         (Some(block), _) => block.cidr.clone(),
         (None, Some(selector)) => format!("{pods} in {}", part("namespaces", selector)),
@@ -374,7 +392,7 @@ mod tests {
             .join(", ");
         let samples = SampleEndpoint::of(&[read(&format!("endpoints: [{endpoints}]"))]);
         assert_eq!(
-            Vec::from_iter(samples.iter().map(|one| &one.name)),
+            Vec::from_iter(samples.iter().map(|sample| &sample.name)),
             ["web-a-1", "worker-b-1"]
         );
     }
@@ -382,7 +400,7 @@ mod tests {
     fn summary(notes: &[ReachabilityNote]) -> String {
         let lines = notes
             .iter()
-            .map(|one| format!("{} {}", one.problem.unwrap_or("-"), one.finding));
+            .map(|note| format!("{} {}", note.problem.unwrap_or("-"), note.finding));
         lines.collect::<Vec<_>>().join("; ")
     }
 
@@ -420,7 +438,7 @@ mod tests {
         let policies = without_egress(vec![read("spec: {policyTypes: [Ingress, Egress]}")]);
         let notes = endpoint().policy_notes(&Pod::default(), &policies, &[]);
         assert_eq!(
-            Vec::from_iter(notes.iter().map(|it| it.problem)),
+            Vec::from_iter(notes.iter().map(|note| note.problem)),
             [Some("BlockedByPolicy")]
         );
     }

@@ -18,11 +18,19 @@ pub(crate) type ContainerVariables = BTreeMap<String, String>;
 /// Returns the names of the ConfigMaps from which the container gets variables.
 pub(crate) fn config_map_names(container: &Container) -> BTreeSet<&str> {
     let single = container.env.iter().flatten();
-    let single =
-        single.filter_map(|one| Some(&*one.value_from.as_ref()?.config_map_key_ref.as_ref()?.name));
+    let single = single.filter_map(|variable| {
+        Some(
+            &*variable
+                .value_from
+                .as_ref()?
+                .config_map_key_ref
+                .as_ref()?
+                .name,
+        )
+    });
     let whole = container.env_from.iter().flatten();
     single
-        .chain(whole.filter_map(|one| Some(&*one.config_map_ref.as_ref()?.name)))
+        .chain(whole.filter_map(|source| Some(&*source.config_map_ref.as_ref()?.name)))
         .collect()
 }
 
@@ -30,7 +38,7 @@ pub(crate) fn config_map_names(container: &Container) -> BTreeSet<&str> {
 pub(crate) fn variables(container: &Container, maps: &[ConfigMap]) -> ContainerVariables {
     let data = |name: &str| {
         maps.iter()
-            .find(|one| one.name_any() == name)?
+            .find(|map| map.name_any() == name)?
             .data
             .as_ref()
     };
@@ -40,20 +48,20 @@ pub(crate) fn variables(container: &Container, maps: &[ConfigMap]) -> ContainerV
         let pairs = source
             .config_map_ref
             .iter()
-            .filter_map(|it| data(&it.name))
+            .filter_map(|reference| data(&reference.name))
             .flatten();
         all.extend(pairs.map(|(key, value)| (format!("{prefix}{key}"), value.clone())));
     }
-    for one in container.env.iter().flatten() {
-        let key = one
+    for variable in container.env.iter().flatten() {
+        let key = variable
             .value_from
             .as_ref()
-            .and_then(|it| it.config_map_key_ref.as_ref());
-        let value = one
+            .and_then(|source| source.config_map_key_ref.as_ref());
+        let value = variable
             .value
             .as_ref()
             .or_else(|| data(&key?.name)?.get(&key?.key));
-        all.insert(one.name.clone(), value.cloned().unwrap_or_default());
+        all.insert(variable.name.clone(), value.cloned().unwrap_or_default());
     }
     all
 }
@@ -102,9 +110,11 @@ pub(crate) fn refused_account<'a>(line: &LogLine<'_>, pod: &'a Pod) -> Option<&'
 /// Returns the namespaces in which a binding names a ServiceAccount of this name.
 fn bound_namespaces<'a>(binding: &'a RoleBinding, name: &'a str) -> impl Iterator<Item = &'a str> {
     let subjects = binding.subjects.iter().flatten();
-    let named = subjects.filter(move |it| it.kind == "ServiceAccount" && it.name == name);
-    named.filter_map(|it| {
-        it.namespace
+    let named =
+        subjects.filter(move |subject| subject.kind == "ServiceAccount" && subject.name == name);
+    named.filter_map(|subject| {
+        subject
+            .namespace
             .as_deref()
             .or(binding.metadata.namespace.as_deref())
     })
@@ -112,7 +122,7 @@ fn bound_namespaces<'a>(binding: &'a RoleBinding, name: &'a str) -> impl Iterato
 
 /// Whether a binding names the ServiceAccount with this name and namespace.
 pub(crate) fn binds(binding: &RoleBinding, (name, namespace): (&str, &str)) -> bool {
-    bound_namespaces(binding, name).any(|own| own == namespace)
+    bound_namespaces(binding, name).any(|bound| bound == namespace)
 }
 
 /// Names a binding for a ServiceAccount of the same name in another namespace.
@@ -151,11 +161,15 @@ pub(crate) fn named_rule(role: &Role, line: &LogLine<'_>) -> Option<Finding> {
     let mut rules = role.rules.iter().flatten();
     let is_named = rules.any(|rule| {
         rule.verbs.iter().any(|verb| verb == "create")
-            && rule.resources.iter().flatten().any(|own| own == resource)
+            && rule
+                .resources
+                .iter()
+                .flatten()
+                .any(|listed| listed == resource)
             && rule
                 .resource_names
                 .as_ref()
-                .is_some_and(|it| !it.is_empty())
+                .is_some_and(|names| !names.is_empty())
     });
     is_named.then(|| {
         finding!(
@@ -170,7 +184,7 @@ pub(crate) fn named_rule(role: &Role, line: &LogLine<'_>) -> Option<Finding> {
 
 /// Says which of the namespace's RoleBindings name a ServiceAccount of that namespace.
 pub(crate) fn account_note(name: &str, bindings: &[RoleBinding]) -> Finding {
-    let own = bindings.iter().filter(|binding| {
+    let of_account = bindings.iter().filter(|binding| {
         binds(
             binding,
             (
@@ -179,8 +193,8 @@ pub(crate) fn account_note(name: &str, bindings: &[RoleBinding]) -> Finding {
             ),
         )
     });
-    let roles: Vec<_> = own
-        .map(|it| format!("the {} {}", it.role_ref.kind, it.role_ref.name))
+    let roles: Vec<_> = of_account
+        .map(|binding| format!("the {} {}", binding.role_ref.kind, binding.role_ref.name))
         .collect();
     if roles.is_empty() {
         finding!(
@@ -210,7 +224,7 @@ pub(crate) fn loaded_alternative(image: &str, loaded: &[ArchivedImage]) -> Optio
     fn repository(name: &str) -> Option<&str> {
         name.rsplit('/').next()?.split([':', '@']).next()
     }
-    let names = loaded.iter().map(|one| short(&one.name));
+    let names = loaded.iter().map(|image| short(&image.name));
     if names.clone().any(|name| name == short(image)) {
         return None;
     }
@@ -272,16 +286,15 @@ pub(crate) fn is_about_credentials(line: &LogLine<'_>) -> bool {
 
 /// Returns the names of the Secrets from which the container gets variables.
 pub(crate) fn secret_names(container: &Container) -> BTreeSet<&str> {
-    let single = container
-        .env
-        .iter()
-        .flatten()
-        .filter_map(|one| Some(&*one.value_from.as_ref()?.secret_key_ref.as_ref()?.name));
+    let single =
+        container.env.iter().flatten().filter_map(|variable| {
+            Some(&*variable.value_from.as_ref()?.secret_key_ref.as_ref()?.name)
+        });
     let whole = container
         .env_from
         .iter()
         .flatten()
-        .filter_map(|one| Some(&*one.secret_ref.as_ref()?.name));
+        .filter_map(|source| Some(&*source.secret_ref.as_ref()?.name));
     single.chain(whole).collect()
 }
 
@@ -293,13 +306,14 @@ pub(crate) fn newline_note(container: &Container, secret: &Secret) -> Option<Fin
             .env
             .iter()
             .flatten()
-            .filter_map(|one| one.value_from.as_ref()?.secret_key_ref.as_ref());
+            .filter_map(|variable| variable.value_from.as_ref()?.secret_key_ref.as_ref());
         let mut whole = container
             .env_from
             .iter()
             .flatten()
-            .filter_map(|one| one.secret_ref.as_ref());
-        single.any(|one| one.name == name && one.key == key) || whole.any(|one| one.name == name)
+            .filter_map(|source| source.secret_ref.as_ref());
+        single.any(|reference| reference.name == name && reference.key == key)
+            || whole.any(|reference| reference.name == name)
     };
     let keys = secret.data.iter().flatten().filter(|(key, value)| {
         value

@@ -24,7 +24,7 @@ pub(crate) fn describe(reservation: &Reservation) -> Vec<Finding> {
             count = spec.count
         )
     };
-    let mut lines = vec![finding!(
+    let mut findings = vec![finding!(
         State,
         "{subject} is {phase}: {chosen} for {pool}",
         subject = ObjectName::new("reservation", name),
@@ -33,7 +33,7 @@ pub(crate) fn describe(reservation: &Reservation) -> Vec<Finding> {
         pool = ObjectName::pool(&spec.pool)
     )];
     let owner = spec.framework.iter();
-    lines.extend(owner.map(|name| {
+    findings.extend(owner.map(|name| {
         finding!(
             Configuration,
             "only {framework} may use it",
@@ -46,39 +46,39 @@ pub(crate) fn describe(reservation: &Reservation) -> Vec<Finding> {
         let end = reservation
             .ends_at()
             .map(|at| phrase!(" and ends at {at}", at = at.0));
-        lines.push(finding!(
+        findings.push(finding!(
             Configuration,
             "it starts at {start}{end}",
             start = start.0,
             end
         ));
     }
-    let planned = status.planned.iter().map(|it| it.name.as_str());
-    let planned = planned.filter(|name| status.agents.iter().all(|it| it != name));
+    let planned = status.planned.iter().map(|agent| agent.name.as_str());
+    let planned = planned.filter(|name| status.agents.iter().all(|bound| bound != name));
     let planned: Vec<_> = planned.collect();
     if !planned.is_empty() {
-        lines.push(finding!(
+        findings.push(finding!(
             Reserved,
             "planned on: {planned}",
             planned = planned.join(", ")
         ));
     }
     if !status.agents.is_empty() {
-        lines.push(finding!(
+        findings.push(finding!(
             Reserved,
             "reserved on: {agents}",
             agents = status.agents.join(", ")
         ));
     }
     if let Some(message) = &status.message {
-        lines.push(Finding::quote(Reason::StatusMessage, message));
+        findings.push(Finding::quote(Reason::StatusMessage, message));
     }
 
     // The allocator's message may have that time already.
     let message = status.message.as_deref().unwrap_or_default();
     let earliest = status.earliest_start.iter();
     let earliest = earliest.filter(|at| !message.contains(&at.0.to_string()));
-    lines.extend(earliest.map(|at| {
+    findings.extend(earliest.map(|at| {
         finding!(
             ExpectedStart,
             "the earliest start at which it fits is {at}",
@@ -86,14 +86,14 @@ pub(crate) fn describe(reservation: &Reservation) -> Vec<Finding> {
         )
     }));
     if let Some(waiting) = &status.waiting {
-        lines.push(finding!(
+        findings.push(finding!(
             WaitsFor,
             "it waits for capacity: {summary}",
             summary = waiting.summary
         ));
-        lines.extend(super::details(waiting));
+        findings.extend(super::details(waiting));
     }
-    lines
+    findings
 }
 
 #[cfg(test)]

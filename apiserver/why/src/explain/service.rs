@@ -22,12 +22,13 @@ pub(crate) const NAME_LABEL: &str = "kubernetes.io/service-name";
 pub(crate) fn ready_endpoints(slices: &[EndpointSlice]) -> usize {
     let all = slices.iter().flat_map(|slice| {
         let endpoints = slice.endpoints.iter().flatten();
-        endpoints.filter(|one| one.conditions.as_ref().and_then(|c| c.ready) != Some(false))
+        endpoints
+            .filter(|endpoint| endpoint.conditions.as_ref().and_then(|c| c.ready) != Some(false))
     });
     // Pods on the host's network share an address.
-    let distinct = all.map(|one| {
-        let name = one.target_ref.as_ref().and_then(|to| to.name.as_ref());
-        (&one.addresses, name)
+    let distinct = all.map(|endpoint| {
+        let name = endpoint.target_ref.as_ref().and_then(|to| to.name.as_ref());
+        (&endpoint.addresses, name)
     });
     distinct.collect::<BTreeSet<_>>().len()
 }
@@ -158,7 +159,7 @@ fn similarity(
     let near = selector.iter().filter_map(|(key, value)| {
         let labels = labels.iter();
         labels
-            .map(|(own_key, own)| shared(value, own) + usize::from(own_key == key))
+            .map(|(own_key, label_value)| shared(value, label_value) + usize::from(own_key == key))
             .max()
     });
     (equal.count(), near.sum())
@@ -187,25 +188,29 @@ pub(crate) fn port_problems(spec: &ServiceSpec, pods: &[Pod], knows_sockets: boo
         phrase!("they declare {declared}", declared = declared.join(", "))
     };
     let problems = spec.ports.iter().flatten().filter_map(|port| {
-        let own = port.port;
+        let service_port = port.port;
         let lacking = |is_it: &dyn Fn(&ContainerPort) -> bool| {
             let pods = pods.iter();
             pods.filter(|pod| !container_ports(pod).any(is_it)).count()
         };
-        match port.target_port.clone().unwrap_or(IntOrString::Int(own)) {
+        match port
+            .target_port
+            .clone()
+            .unwrap_or(IntOrString::Int(service_port))
+        {
             IntOrString::String(name) => {
                 let protocol = port.protocol.as_deref().unwrap_or("TCP");
                 let unnamed = lacking(&|port| port.name.as_ref() == Some(&name));
-                let lacking = lacking(&|it| {
-                    it.name.as_ref() == Some(&name)
-                        && it.protocol.as_deref().unwrap_or("TCP") == protocol
+                let lacking = lacking(&|port| {
+                    port.name.as_ref() == Some(&name)
+                        && port.protocol.as_deref().unwrap_or("TCP") == protocol
                 });
                 if unnamed < lacking {
                     return Some(finding!(
                         TargetPortMissing,
-                        "port {own} is {protocol}, but the Pods declare its targetPort {name} \
-                         with another protocol",
-                        own,
+                        "port {service_port} is {protocol}, but the Pods declare its targetPort \
+                         {name} with another protocol",
+                        service_port,
                         protocol,
                         name
                     ));
@@ -214,8 +219,9 @@ pub(crate) fn port_problems(spec: &ServiceSpec, pods: &[Pod], knows_sockets: boo
                     let pods = Phrase::count(lacking, "selected Pod");
                     finding!(
                         TargetPortMissing,
-                        "port {own} has the targetPort {name}, which is missing in {pods}; {have}",
-                        own,
+                        "port {service_port} has the targetPort {name}, which is missing in \
+                         {pods}; {have}",
+                        service_port,
                         name,
                         pods,
                         have
@@ -228,9 +234,9 @@ pub(crate) fn port_problems(spec: &ServiceSpec, pods: &[Pod], knows_sockets: boo
                 (lacking == pods.len() && !declared.is_empty()).then(|| {
                     finding!(
                         TargetPortMissing,
-                        "port {own} has the targetPort {number}, which no selected Pod declares; \
-                         {have}",
-                        own,
+                        "port {service_port} has the targetPort {number}, which no selected Pod \
+                         declares; {have}",
+                        service_port,
                         number,
                         have
                     )
@@ -248,9 +254,9 @@ pub(crate) fn missing_port(service: &Service, port: &str) -> Finding {
         .spec
         .iter()
         .flat_map(|spec| spec.ports.iter().flatten());
-    let all = all.map(|own| match &own.name {
-        Some(name) => format!("{} ({name})", own.port),
-        None => own.port.to_string(),
+    let all = all.map(|port| match &port.name {
+        Some(name) => format!("{} ({name})", port.port),
+        None => port.port.to_string(),
     });
     finding!(
         ServicePortMissing,
@@ -270,7 +276,7 @@ pub(crate) fn backends(ingress: &Ingress) -> Vec<&IngressServiceBackend> {
     let paths = rules.flat_map(|rule| rule.http.iter().flat_map(|http| &http.paths));
     let default = ingress.spec.iter().flat_map(|spec| &spec.default_backend);
     let all = paths.map(|path| &path.backend).chain(default);
-    all.filter_map(|one| one.service.as_ref()).collect()
+    all.filter_map(|backend| backend.service.as_ref()).collect()
 }
 
 /// Returns the reason and the text if a backend's port is missing, or cannot be used by the built-in
@@ -326,16 +332,18 @@ pub(crate) fn annotation_problems(ingress: &Ingress) -> Vec<AnnotationProblem> {
 }
 
 /// Returns a line if the agents refuse an Ingress's passthrough because of another Ingress.
-pub(crate) fn refused_passthrough(own: &Ingress, all: &[Ingress]) -> Option<Finding> {
-    let settings = Some(IngressSettings::new(own)).filter(|it| it.is_passthrough)?;
-    let hosts = ingress_hosts(own);
-    let mut others = all.iter().filter(|it| {
-        it.metadata.namespace == own.metadata.namespace && it.metadata.name != own.metadata.name
+pub(crate) fn refused_passthrough(ingress: &Ingress, all: &[Ingress]) -> Option<Finding> {
+    let settings =
+        Some(IngressSettings::new(ingress)).filter(|settings| settings.is_passthrough)?;
+    let hosts = ingress_hosts(ingress);
+    let mut others = all.iter().filter(|other| {
+        other.metadata.namespace == ingress.metadata.namespace
+            && other.metadata.name != ingress.metadata.name
     });
     others.find_map(|other| {
         let host = ingress_hosts(other)
             .into_iter()
-            .find(|it| *it != DEFAULT_HOST && hosts.contains(it))?;
+            .find(|host| *host != DEFAULT_HOST && hosts.contains(host))?;
         let name = other.metadata.name.as_deref()?;
         IngressSettings::new(other)
             .is_bypassed_by(&settings)
@@ -355,15 +363,15 @@ pub(crate) fn refused_passthrough(own: &Ingress, all: &[Ingress]) -> Option<Find
 pub(crate) type HostClosers<'a> = BTreeMap<(Option<&'a str>, &'a str), &'a str>;
 
 pub(crate) fn host_closers(all: &[Ingress]) -> HostClosers<'_> {
-    let closes = |one: &&Ingress| {
-        annotation_problems(one)
+    let closes = |ingress: &&Ingress| {
+        annotation_problems(ingress)
             .iter()
-            .any(|it| it.effect == ProblemEffect::HostsClosed)
+            .any(|problem| problem.effect == ProblemEffect::HostsClosed)
     };
-    let hosts = all.iter().filter(closes).flat_map(|one| {
-        let namespace = one.metadata.namespace.as_deref();
-        let name = one.metadata.name.as_deref();
-        ingress_hosts(one)
+    let hosts = all.iter().filter(closes).flat_map(|ingress| {
+        let namespace = ingress.metadata.namespace.as_deref();
+        let name = ingress.metadata.name.as_deref();
+        ingress_hosts(ingress)
             .into_iter()
             .map(move |host| ((namespace, host), name.unwrap_or_default()))
     });
@@ -371,10 +379,10 @@ pub(crate) fn host_closers(all: &[Ingress]) -> HostClosers<'_> {
 }
 
 /// Returns a line for each host of an Ingress that another one closes.
-pub(crate) fn closed_hosts(own: &Ingress, closers: &HostClosers<'_>) -> Vec<Finding> {
+pub(crate) fn closed_hosts(ingress: &Ingress, closers: &HostClosers<'_>) -> Vec<Finding> {
     let line = |host| {
-        let name = *closers.get(&(own.metadata.namespace.as_deref(), host))?;
-        (own.metadata.name.as_deref() != Some(name)).then(|| {
+        let name = *closers.get(&(ingress.metadata.namespace.as_deref(), host))?;
+        (ingress.metadata.name.as_deref() != Some(name)).then(|| {
             finding!(
                 IngressClosed,
                 "the host {host} returns 503, because {ingress} has an access rule for all of it \
@@ -384,7 +392,10 @@ pub(crate) fn closed_hosts(own: &Ingress, closers: &HostClosers<'_>) -> Vec<Find
             )
         })
     };
-    ingress_hosts(own).into_iter().filter_map(line).collect()
+    ingress_hosts(ingress)
+        .into_iter()
+        .filter_map(line)
+        .collect()
 }
 
 #[cfg(test)]
@@ -455,7 +466,9 @@ mod tests {
             - {metadata: {name: b, annotations: {nginx.ingress.kubernetes.io/ssl-passthrough: 'true'}}, spec: {rules: [{host: x}, {host: z}]}}
             - {metadata: {name: c, namespace: other}, spec: {rules: [{host: x}]}}",
         );
-        let lines = all.iter().map(|own| closed_hosts(own, &host_closers(&all)));
+        let lines = all
+            .iter()
+            .map(|ingress| closed_hosts(ingress, &host_closers(&all)));
         let lines: Vec<_> = lines.collect();
         assert_eq!(Vec::from_iter(lines.iter().map(Vec::len)), [0, 1, 0]);
         assert!(

@@ -48,7 +48,7 @@ pub(crate) fn find_container<'a>(pod: &'a Pod, name: &str) -> Option<&'a Contain
         .containers
         .iter()
         .chain(spec.init_containers.iter().flatten());
-    all.find(|one| one.name == name)
+    all.find(|container| container.name == name)
 }
 
 /// A container, and the spec of its Pod.
@@ -157,8 +157,11 @@ impl<'a> ContainerSettings<'a> {
     /// Returns the names of the containers that run beside this one.
     fn others(self) -> Vec<String> {
         let init = self.spec.init_containers.iter().flatten();
-        let (sidecars, before): (Vec<_>, Vec<_>) = init.partition(|it| it.restart_policy.is_some());
-        let is_init = before.iter().any(|one| one.name == self.container.name);
+        let (sidecars, before): (Vec<_>, Vec<_>) =
+            init.partition(|container| container.restart_policy.is_some());
+        let is_init = before
+            .iter()
+            .any(|container| container.name == self.container.name);
         // The main containers start only after an init container has ended.
         let main = if is_init {
             &[][..]
@@ -166,7 +169,7 @@ impl<'a> ContainerSettings<'a> {
             &self.spec.containers
         };
         let all = main.iter().chain(sidecars);
-        let names = all.map(|one| one.name.clone());
+        let names = all.map(|container| container.name.clone());
         names.filter(|name| *name != self.container.name).collect()
     }
 
@@ -246,10 +249,10 @@ impl<'a> ContainerSettings<'a> {
 
     /// A database or an SSH server denies permissions too, so the error must be a system call's.
     fn denied(self, line: &LogLine<'a>) -> Option<Finding> {
-        let own = self.container.security_context.as_ref();
+        let of_container = self.container.security_context.as_ref();
         let shared = self.spec.security_context.as_ref();
-        let user = own
-            .and_then(|it| it.run_as_user)
+        let user = of_container
+            .and_then(|context| context.run_as_user)
             .or_else(|| shared?.run_as_user);
         let who = user
             .filter(|user| *user != 0)
@@ -295,14 +298,14 @@ impl<'a> ContainerSettings<'a> {
         let dropped = || self.dropped(&["CHOWN", "DAC_OVERRIDE", "FOWNER", "SETGID", "SETUID"]);
         // Without an fsGroup, nothing makes a volume writable for the container's user. If the path
         // is in a volume, advise that before a change of the user.
-        let lacks_group =
-            shared.is_none_or(|it| it.fs_group.is_none()) && line.says(&["permission denied"]);
+        let lacks_group = shared.is_none_or(|context| context.fs_group.is_none())
+            && line.says(&["permission denied"]);
         match (who, mounted) {
-            (Some(who), Some(it)) if lacks_group => Some(finding!(
+            (Some(who), Some(mounted)) if lacks_group => Some(finding!(
                 DeniedToUser,
                 "{who}; set fsGroup to give it the volume {name}",
                 who,
-                name = it.volume.name
+                name = mounted.volume.name
             )),
             // A relative path may be in any volume.
             (Some(who), None)
@@ -321,12 +324,12 @@ impl<'a> ContainerSettings<'a> {
                     who
                 })
             }
-            (Some(who), Some(it)) => Some(finding!(
+            (Some(who), Some(mounted)) => Some(finding!(
                 DeniedToUser,
                 "{who}, and {path} is in the volume {name}",
                 who,
-                path = it.path,
-                name = it.volume.name
+                path = mounted.path,
+                name = mounted.volume.name
             )),
             (Some(who), None) => Some(finding!(
                 DeniedToUser,
@@ -334,14 +337,16 @@ impl<'a> ContainerSettings<'a> {
                  emptyDir where it writes",
                 who
             )),
-            (None, Some(it)) if lacks_group && it.volume.persistent_volume_claim.is_some() => {
+            (None, Some(mounted))
+                if lacks_group && mounted.volume.persistent_volume_claim.is_some() =>
+            {
                 dropped().or_else(|| {
                     Some(finding!(
                         DeniedToUser,
                         "{path} is in the volume {name}, and the Pod has no fsGroup that gives \
                          it to the image's user",
-                        path = it.path,
-                        name = it.volume.name
+                        path = mounted.path,
+                        name = mounted.volume.name
                     ))
                 })
             }
@@ -354,7 +359,7 @@ impl<'a> ContainerSettings<'a> {
         let mut mounts = self.container.volume_mounts.iter().flatten();
         mounts.find(|mount| {
             let mounted = self.mounted(&mount.mount_path);
-            mounted.is_some_and(|it| it.volume.persistent_volume_claim.is_some())
+            mounted.is_some_and(|mounted| mounted.volume.persistent_volume_claim.is_some())
         })
     }
 
@@ -367,9 +372,10 @@ impl<'a> ContainerSettings<'a> {
             .capabilities
             .as_ref()?;
         let has = |list: &Option<Vec<String>>, name: &str| {
-            list.iter()
-                .flatten()
-                .any(|it| it.eq_ignore_ascii_case("ALL") || it.trim_start_matches("CAP_") == name)
+            list.iter().flatten().any(|capability| {
+                capability.eq_ignore_ascii_case("ALL")
+                    || capability.trim_start_matches("CAP_") == name
+            })
         };
         let lacking = needed
             .iter()
@@ -406,7 +412,7 @@ impl MountedPath<'_> {
             let has_type = host
                 .type_
                 .as_ref()
-                .is_some_and(|it| !it.is_empty() && !it.ends_with("OrCreate"));
+                .is_some_and(|path_type| !path_type.is_empty() && !path_type.ends_with("OrCreate"));
             let advice = (!has_type).then_some(phrase!(
                 "; check its spelling: a path that does not exist is created empty, unless its \
                  type is Directory or File"
@@ -448,7 +454,7 @@ impl MountedPath<'_> {
             .volume
             .config_map
             .as_ref()
-            .and_then(|it| it.items.as_ref());
+            .and_then(|source| source.items.as_ref());
         let items = items.or_else(|| self.volume.secret.as_ref()?.items.as_ref());
         let files: Vec<String> = match items {
             Some(items) => items.iter().map(|item| item.path.clone()).collect(),
@@ -461,8 +467,8 @@ impl MountedPath<'_> {
             return None;
         }
         let others = Some(first_names(&files))
-            .filter(|it| !it.is_empty())
-            .map(|it| phrase!(", only {it}", it));
+            .filter(|names| !names.is_empty())
+            .map(|files| phrase!(", only {files}", files));
         let effect = match self.mount.sub_path {
             Some(_) => phrase!("so its subPath makes {at} an empty directory", at),
             None => phrase!(
@@ -514,9 +520,9 @@ impl MountedPath<'_> {
             name,
             ..
         } = self.volume;
-        let mode = config_map.as_ref().map(|it| it.default_mode);
-        let mode = mode.or(secret.as_ref().map(|it| it.default_mode));
-        let mode = mode.or(projected.as_ref().map(|it| it.default_mode))?;
+        let mode = config_map.as_ref().map(|source| source.default_mode);
+        let mode = mode.or(secret.as_ref().map(|source| source.default_mode));
+        let mode = mode.or(projected.as_ref().map(|source| source.default_mode))?;
         (mode.unwrap_or(0) & 0o111 == 0).then(|| {
             finding!(
                 NotExecutable,

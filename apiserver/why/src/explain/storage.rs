@@ -60,53 +60,58 @@ pub(crate) fn claim_state(claim: &PersistentVolumeClaim) -> Finding {
 pub(crate) fn claim_conditions(claim: &PersistentVolumeClaim) -> impl Iterator<Item = Finding> {
     let status = claim.status.iter();
     let conditions = status.flat_map(|status| status.conditions.iter().flatten());
-    conditions.filter(|one| one.status == "True").map(|one| {
-        let details = one.reason.iter().chain(&one.message);
-        let details: String = details
-            .map(|text| format!(": {}", one_line(text)))
-            .collect();
-        finding!(
-            Condition,
-            "{condition}{details}",
-            condition = one.type_,
-            details
-        )
-    })
+    conditions
+        .filter(|condition| condition.status == "True")
+        .map(|condition| {
+            let details = condition.reason.iter().chain(&condition.message);
+            let details: String = details
+                .map(|text| format!(": {}", one_line(text)))
+                .collect();
+            finding!(
+                Condition,
+                "{condition}{details}",
+                condition = condition.type_,
+                details
+            )
+        })
 }
 
 /// Says how a claim without its data gets it.
 pub(crate) fn missing_data(claim: &PersistentVolumeClaim) -> Vec<Finding> {
-    let phase = claim.status.as_ref().and_then(|it| it.phase.as_deref());
-    let mut lines = Vec::new();
+    let phase = claim
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
+    let mut findings = Vec::new();
     if phase == Some("Lost") {
-        lines.push(finding!(
+        findings.push(finding!(
             DataMissing,
             "it {advice}",
             advice = lost_advice(claim)
         ));
     } else if storage::awaits_import(claim) {
         let namespace = claim.namespace().unwrap_or_default();
-        lines.push(finding!(
+        findings.push(finding!(
             DataMissing,
             "it {advice}",
             advice = awaiting_advice(&namespace, &claim.name_any())
         ));
     }
     // The user may not be allowed to read the class.
-    if !lines.is_empty() && storage::class_name(claim) != LOCAL_CLASS {
-        lines.push(finding!(
+    if !findings.is_empty() && storage::class_name(claim) != LOCAL_CLASS {
+        findings.push(finding!(
             Advice,
             "if its volume is not local, restore it with the tools of its storage"
         ));
     }
     if let Some(agent) = claim.annotations().get(IMPORT_AGENT_ANNOTATION) {
-        lines.push(finding!(
+        findings.push(finding!(
             AwaitsImport,
             "only agent {agent} may get its volume, until an import has another --agent, or none",
             agent
         ));
     }
-    lines
+    findings
 }
 
 pub(crate) fn foreign_finalizers(claim: &PersistentVolumeClaim) -> impl Iterator<Item = Finding> {
@@ -117,7 +122,7 @@ pub(crate) fn foreign_finalizers(claim: &PersistentVolumeClaim) -> impl Iterator
 
 pub(crate) fn claim_names(task: &Task) -> impl Iterator<Item = &str> {
     let volumes = task.spec.volumes.iter();
-    volumes.filter_map(|one| Some(one.persistent_volume_claim.as_ref()?.claim_name.as_str()))
+    volumes.filter_map(|volume| Some(volume.persistent_volume_claim.as_ref()?.claim_name.as_str()))
 }
 
 /// Returns the tasks that have mounted a claim, or wait to. Only the former keep a deleted claim.
@@ -126,7 +131,7 @@ pub(crate) fn users<'a>(claim: &PersistentVolumeClaim, tasks: &'a [Task]) -> Vec
         let state = task
             .status
             .as_ref()
-            .map_or(TaskState::Pending, |it| it.state);
+            .map_or(TaskState::Pending, |status| status.state);
         (state.is_active() || (state == TaskState::Pending && !is_terminating(claim)))
             && claim_names(task).any(|name| Some(name) == claim.metadata.name.as_deref())
     };
@@ -198,15 +203,15 @@ pub(crate) fn provisioning_problem(
 /// Returns the problem in the controller's latest Event about an unbound claim, which has none if
 /// the claim only waits for a task. Returns `None` without such an Event.
 pub(crate) fn reported_problem(mut events: Vec<Event>) -> Option<Vec<Finding>> {
-    events.retain(|it| {
+    events.retain(|event| {
         matches!(
-            it.reason.as_deref(),
+            event.reason.as_deref(),
             Some(FAILED_BINDING | "WaitForFirstConsumer")
         )
     });
     let latest = events
         .into_iter()
-        .max_by_key(|it| it.last_timestamp.clone())?;
+        .max_by_key(|event| event.last_timestamp.clone())?;
     Some(latest_warnings(vec![latest], |reason| {
         reason == FAILED_BINDING
     }))
@@ -252,10 +257,17 @@ pub(crate) fn mismatches(
 pub(crate) fn node_affinity(volume: &PersistentVolume) -> Option<Finding> {
     let terms = storage::node_terms(volume)?.iter().map(|term| {
         let required = term.match_expressions.iter().chain(&term.match_fields);
-        let required = required.flatten().map(|one| match &one.values {
-            Some(values) => format!("{} {} [{}]", one.key, one.operator, values.join(", ")),
-            None => format!("{} {}", one.key, one.operator),
-        });
+        let required = required
+            .flatten()
+            .map(|requirement| match &requirement.values {
+                Some(values) => format!(
+                    "{} {} [{}]",
+                    requirement.key,
+                    requirement.operator,
+                    values.join(", ")
+                ),
+                None => format!("{} {}", requirement.key, requirement.operator),
+            });
         Vec::from_iter(required).join(" and ")
     });
     Some(finding!(
@@ -315,18 +327,18 @@ pub(crate) fn persistent_volume(volume: &PersistentVolume) -> Vec<Finding> {
             phrase!("it is reserved for the claim {space}/{name}", space, name)
         }
     };
-    let mut lines = vec![finding!(
+    let mut findings = vec![finding!(
         State,
         "{subject} is {phase}: {detail}",
         subject = ObjectName::new("pv", name),
         phase,
         detail
     )];
-    lines.extend(status.message.as_deref().map(super::status_message));
+    findings.extend(status.message.as_deref().map(super::status_message));
     if phase == "Released" {
-        lines.extend(reclaim_advice(volume));
+        findings.extend(reclaim_advice(volume));
     }
-    lines
+    findings
 }
 
 fn reclaim_advice(volume: &PersistentVolume) -> Vec<Finding> {
@@ -360,8 +372,10 @@ fn reclaim_advice(volume: &PersistentVolume) -> Vec<Finding> {
 pub(crate) fn is_settled(volume: &VolumeObject) -> bool {
     let mut status = volume.status.iter();
     volume.metadata.deletion_timestamp.is_none()
-        && status.any(|it| {
-            it.phase == VolumePhase::Ready && it.waiting.is_none() && it.message.is_none()
+        && status.any(|status| {
+            status.phase == VolumePhase::Ready
+                && status.waiting.is_none()
+                && status.message.is_none()
         })
 }
 
@@ -373,7 +387,7 @@ pub(crate) fn volume(volume: &VolumeObject) -> Vec<Finding> {
     let agent = &spec.agent;
     let is_unusable = volume
         .condition("Ready")
-        .is_some_and(|it| it.status == "False");
+        .is_some_and(|condition| condition.status == "False");
     let phase = if status.phase == VolumePhase::Ready && is_unusable {
         "not ready".to_owned()
     } else {
@@ -392,7 +406,7 @@ pub(crate) fn volume(volume: &VolumeObject) -> Vec<Finding> {
             pool = ObjectName::pool(&spec.pool)
         ),
     };
-    let mut lines = vec![finding!(
+    let mut findings = vec![finding!(
         State,
         "{subject} is {phase}: {size} {place}",
         subject = ObjectName::new("volume", name),
@@ -401,7 +415,7 @@ pub(crate) fn volume(volume: &VolumeObject) -> Vec<Finding> {
         place
     )];
     let is_allocated = status.allocated.is_some();
-    lines.extend(status.waiting.map(|reason| {
+    findings.extend(status.waiting.map(|reason| {
         finding!(
             WaitsFor,
             "waits for {size}: {reason}",
@@ -410,25 +424,25 @@ pub(crate) fn volume(volume: &VolumeObject) -> Vec<Finding> {
         )
     }));
     if is_allocated && status.size.is_none() && status.message.is_none() {
-        lines.push(finding!(
+        findings.push(finding!(
             WaitsFor,
             "its agent has not created it yet; see `stoa why {agent}`",
             agent = ObjectName::new("agent", agent)
         ));
     }
     if let Some(message) = &status.message {
-        lines.push(Finding::quote(Reason::StatusMessage, message));
+        findings.push(Finding::quote(Reason::StatusMessage, message));
     }
     if volume.awaits_import() {
-        lines.push(finding!(AwaitsImport, "its claim awaits an import"));
+        findings.push(finding!(AwaitsImport, "its claim awaits an import"));
     }
-    lines.extend(
+    findings.extend(
         status
             .not_enforced
             .iter()
             .map(|limit| finding!(NotEnforced, "not enforced: {limit}", limit)),
     );
-    lines
+    findings
 }
 
 /// Explains what a Volume of `kube-system` is for. `found` is the PersistentVolume of its name.

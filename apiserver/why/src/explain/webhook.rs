@@ -53,9 +53,9 @@ pub(crate) fn service_fault(
     let spec = found
         .spec
         .as_ref()
-        .filter(|it| it.external_name.is_none())?;
+        .filter(|spec| spec.external_name.is_none())?;
     let number = to.port?;
-    let Some(port) = spec.ports.iter().flatten().find(|it| it.port == number) else {
+    let Some(port) = spec.ports.iter().flatten().find(|port| port.port == number) else {
         return Some(phrase!(
             "{subject} has no port {number}; correct clientConfig.service.port",
             subject,
@@ -65,7 +65,7 @@ pub(crate) fn service_fault(
     let port_name = port.name.as_deref().unwrap_or_default();
     slices.retain(|slice| {
         let mut ports = slice.ports.iter().flatten();
-        ports.any(|it| it.name.as_deref().unwrap_or_default() == port_name)
+        ports.any(|port| port.name.as_deref().unwrap_or_default() == port_name)
     });
     (service::ready_endpoints(&slices) == 0).then(|| {
         phrase!(
@@ -130,6 +130,9 @@ mod tests {
             "{rules: [{}], failurePolicy: Ignore}",
             "rules: []",
         ];
-        assert_eq!(all.map(|it| is_required(&read(it))), [true, false, false]);
+        assert_eq!(
+            all.map(|yaml| is_required(&read(yaml))),
+            [true, false, false]
+        );
     }
 }

@@ -112,7 +112,7 @@ pub(crate) fn group_by_cause(pods: &[Pod], now: Timestamp) -> Vec<PodsWithCause<
 
 fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
     let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
-    conditions.find(|one| one.type_ == kind)
+    conditions.find(|condition| condition.type_ == kind)
 }
 
 /// Returns true if the Pod's condition Ready is True.
@@ -216,12 +216,15 @@ fn is_initializing(pod: &Pod) -> bool {
         .status
         .iter()
         .flat_map(|status| status.init_container_statuses.iter().flatten());
-    init.any(|one| {
+    init.any(|container| {
         let must_finish =
-            find_container(pod, &one.name).is_some_and(|it| it.restart_policy.is_none());
-        must_finish && one.restart_count == 0 && one.state.iter().any(|it| it.running.is_some())
-    }) && pod::containers(pod)
-        .all(|one| pod::waiting_reason(one).is_none() || pod::is_being_created(one))
+            find_container(pod, &container.name).is_some_and(|spec| spec.restart_policy.is_none());
+        must_finish
+            && container.restart_count == 0
+            && container.state.iter().any(|state| state.running.is_some())
+    }) && pod::containers(pod).all(|container| {
+        pod::waiting_reason(container).is_none() || pod::is_being_created(container)
+    })
 }
 
 fn container_obstacle(container: &ContainerStatus, now: Timestamp) -> Option<PodObstacle> {
@@ -252,7 +255,7 @@ fn container_obstacle(container: &ContainerStatus, now: Timestamp) -> Option<Pod
     let is_running = container
         .state
         .as_ref()
-        .is_some_and(|it| it.running.is_some());
+        .is_some_and(|state| state.running.is_some());
     let details = if !is_shared && (is_running || end.is_some()) {
         ObstacleDetails::Log {
             container: name,
@@ -275,13 +278,13 @@ fn join(reason: &Option<String>, message: &Option<String>) -> String {
 }
 
 /// Formats a condition as `Type=Status: Reason, message`.
-pub(crate) fn condition_line(one: &Condition) -> Finding {
-    let details = join(&one.reason, &one.message);
+pub(crate) fn condition_line(condition: &Condition) -> Finding {
+    let details = join(&condition.reason, &condition.message);
     finding!(
         Condition,
         "{condition}={status}: {details}",
-        condition = one.kind,
-        status = one.status,
+        condition = condition.kind,
+        status = condition.status,
         details
     )
 }
@@ -289,41 +292,41 @@ pub(crate) fn condition_line(one: &Condition) -> Finding {
 /// Returns what the workload's spec, conditions and own warnings say about its state.
 pub(crate) fn controller_notes(workload: &WorkloadView, warnings: Vec<Event>) -> Vec<Finding> {
     let label = ObjectName::of_workload(workload);
-    let mut lines = Vec::new();
+    let mut findings = Vec::new();
     if workload.spec.paused {
-        lines.push(finding!(
+        findings.push(finding!(
             Suspended,
             "changes of its template wait for `stoa rollout resume {label}`",
             label
         ));
     }
     if workload.spec.suspend {
-        lines.push(finding!(
+        findings.push(finding!(
             Suspended,
             "it starts no Pods until spec.suspend is false"
         ));
     }
     if workload.kind == PodOwnerKind::DaemonSet && workload.is_observed() && workload.desired() == 0
     {
-        lines.push(finding!(
+        findings.push(finding!(
             NoNodes,
             "no node meets its nodeSelector, affinity and tolerations"
         ));
     }
     if workload.phase() == WorkloadPhase::Done {
-        return lines;
+        return findings;
     }
-    lines.extend(super::further_dependencies(&workload.unmet_dependencies()));
+    findings.extend(super::further_dependencies(&workload.unmet_dependencies()));
     let conditions = workload.status.conditions.iter();
     let problems: Vec<_> = conditions
-        .filter(|one| match one.kind.as_str() {
-            "ReplicaFailure" | "Failed" => one.status == "True",
-            "FailureTarget" => one.status == "True" && workload.failure().is_none(),
-            "Progressing" => one.status == "False",
+        .filter(|condition| match condition.kind.as_str() {
+            "ReplicaFailure" | "Failed" => condition.status == "True",
+            "FailureTarget" => condition.status == "True" && workload.failure().is_none(),
+            "Progressing" => condition.status == "False",
             _ => false,
         })
         .collect();
-    lines.extend(problems.iter().copied().map(condition_line));
+    findings.extend(problems.iter().copied().map(condition_line));
     let has_all_pods = match workload.kind {
         PodOwnerKind::Job => workload.status.active > 0,
         PodOwnerKind::Deployment
@@ -334,13 +337,13 @@ pub(crate) fn controller_notes(workload: &WorkloadView, warnings: Vec<Event>) ->
     };
     // An event outlives its cause. Omit one that a condition repeats, and a failure to create Pods
     // that exist by now.
-    lines.extend(latest_warnings(warnings, |reason| {
+    findings.extend(latest_warnings(warnings, |reason| {
         let is_reported = problems
             .iter()
-            .any(|one| one.reason.as_deref() == Some(reason));
+            .any(|condition| condition.reason.as_deref() == Some(reason));
         !(is_reported || reason == "FailedCreate" && has_all_pods)
     }));
-    lines
+    findings
 }
 
 /// Explains a new Pod of a Deployment that cannot be scheduled while the old Pods run.
@@ -348,8 +351,9 @@ pub(crate) fn waits_for_old_pods(pod: &Pod, siblings: &[Pod]) -> Option<Finding>
     let hash = pod.labels().get(TEMPLATE_HASH)?;
     let mut old = siblings
         .iter()
-        .filter(|one| one.labels().get(TEMPLATE_HASH) != Some(hash));
-    let old = old.find(|one| is_ready(one) && one.metadata.deletion_timestamp.is_none())?;
+        .filter(|sibling| sibling.labels().get(TEMPLATE_HASH) != Some(hash));
+    let old =
+        old.find(|sibling| is_ready(sibling) && sibling.metadata.deletion_timestamp.is_none())?;
     Some(finding!(
         RolloutBlocked,
         "the rollout keeps {pod} of the old template until this one is ready; if it holds a \
@@ -503,9 +507,9 @@ mod tests {
             assert!(text.starts_with(wanted), "{text}");
         }
         let ready = "status: {conditions: [{type: Ready, status: 'True'}]}";
-        let [new, old] = ["new", "old"].map(|it| {
+        let [new, old] = ["new", "old"].map(|name| {
             read::<Pod>(&format!(
-                "{{metadata: {{name: {it}, labels: {{{TEMPLATE_HASH}: {it}}}}}, {ready}}}"
+                "{{metadata: {{name: {name}, labels: {{{TEMPLATE_HASH}: {name}}}}}, {ready}}}"
             ))
         });
         assert!(

@@ -81,7 +81,7 @@ impl ScannedGroupList {
 
 impl ScannedKind {
     fn can_have_problems(&self) -> bool {
-        let has_verb = |verb: &str| self.verbs.iter().any(|it| it == verb);
+        let has_verb = |verb: &str| self.verbs.iter().any(|supported| supported == verb);
         // A Node repeats its Agent. Events and Offers expire.
         let is_exempt = !self.is_custom() && matches!(&*self.plural, "nodes" | "events" | "offers");
         has_verb("list") && has_verb("delete") && !is_exempt
@@ -123,7 +123,7 @@ impl ScannedKind {
         let has_status = self
             .subresources
             .iter()
-            .any(|it| it.subresource == "status");
+            .any(|entry| entry.subresource == "status");
         if self.is_custom() || self.has_webhooks() || (has_status && !self.is_work()) {
             ""
         } else {

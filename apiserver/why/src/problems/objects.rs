@@ -43,22 +43,26 @@ impl ProblemGroups {
         }
         let subject = kind.label(name);
         if webhook::is_configuration(object.type_()) {
-            let own: WebhookConfigurationOutline = codec::from_str(json).unwrap_or_default();
-            let required = own.webhooks.into_iter().filter(webhook::is_required);
+            let configuration: WebhookConfigurationOutline =
+                codec::from_str(json).unwrap_or_default();
+            let required = configuration
+                .webhooks
+                .into_iter()
+                .filter(webhook::is_required);
             self.required_webhooks
-                .extend(required.map(|one| (subject.clone(), one)));
+                .extend(required.map(|webhook| (subject.clone(), webhook)));
         }
         let mut found = explained_problems(&object, json, &subject, self.now);
         let lifecycle = stuck_deletion(&object, self.now).or_else(|| {
             // A condition says more than `Pending` does, but must not hide a loss.
             stuck_phase(&object, json, self.now)
-                .filter(|it| found.is_empty() || it.level == HealthLevel::Failing)
+                .filter(|health| found.is_empty() || health.level == HealthLevel::Failing)
         });
         found.extend(lifecycle.map(|health| (health, Vec::new())));
         if found.is_empty() && is_old_pending_claim(&object, self.now) {
             self.pending_claims.extend(codec::from_str(json).ok());
         }
-        for (health, lines) in found {
+        for (health, findings) in found {
             // Objects of these kinds are many, and usually fail for one cause.
             let is_shared = health.reason == "Terminating"
                 || object.is_custom()
@@ -69,10 +73,10 @@ impl ProblemGroups {
                 subject.to_string()
             };
             let key = (namespace.clone(), format!("{} {cause}", health.reason));
-            let example = if lines.is_empty() {
+            let example = if findings.is_empty() {
                 ProblemExample::Object(kind.object_path(namespace, name))
             } else {
-                ProblemExample::Findings(lines)
+                ProblemExample::Findings(findings)
             };
             self.add(key, subject.clone(), health, example);
         }
@@ -89,18 +93,18 @@ fn explained_problems(
 ) -> Vec<ExplainedHealth> {
     let kind = object.qualified_kind();
     let all = object.conditions();
-    let mut reported = conditions::problems(&kind, &all, now).map(|(one, health)| {
+    let mut reported = conditions::problems(&kind, &all, now).map(|(condition, health)| {
         (
             health,
             vec![finding!(
                 Condition,
                 "{subject} {condition}",
                 subject,
-                condition = condition_line(one)
+                condition = condition_line(condition)
             )],
         )
     });
-    let own = match &*kind {
+    let of_kind = match &*kind {
         _ if object.is_suspended() => return Vec::new(),
         // Their health is judged with that of their Pods.
         "Pod" | "Task" | "Deployment" => return Vec::new(),
@@ -115,7 +119,7 @@ fn explained_problems(
         "TaskGroup" => unmet_dependency(json, subject),
         _ => None,
     };
-    match own.filter(|(health, _)| health.is_problem()) {
+    match of_kind.filter(|(health, _)| health.is_problem()) {
         Some(problem) => vec![problem],
         None => reported.collect(),
     }
@@ -131,20 +135,23 @@ fn unreachable_agent(json: &str, subject: &ObjectName) -> Option<ExplainedHealth
         since
     );
     let reported = conditions::agent_problems(&status.conditions).map(condition_line);
-    let lines = [first].into_iter().chain(reported).collect();
-    (status.phase == AgentPhase::Unreachable).then(|| (Health::problem("Unreachable"), lines))
+    let findings = [first].into_iter().chain(reported).collect();
+    (status.phase == AgentPhase::Unreachable).then(|| (Health::problem("Unreachable"), findings))
 }
 
 fn lost_scheduler(json: &str) -> Option<ExplainedHealth> {
-    let own: Framework = codec::from_str(json).ok()?;
-    let health = health::of_framework(own.status.as_ref()?);
-    Some((health, framework::lost_scheduler(&own).unwrap_or_default()))
+    let framework: Framework = codec::from_str(json).ok()?;
+    let health = health::of_framework(framework.status.as_ref()?);
+    Some((
+        health,
+        framework::lost_scheduler(&framework).unwrap_or_default(),
+    ))
 }
 
 fn unmet_reservation(json: &str) -> Option<ExplainedHealth> {
-    let own: Reservation = codec::from_str(json).ok()?;
-    let health = health::of_reservation(own.status.as_ref()?);
-    Some((health, reservation::describe(&own)))
+    let reservation: Reservation = codec::from_str(json).ok()?;
+    let health = health::of_reservation(reservation.status.as_ref()?);
+    Some((health, reservation::describe(&reservation)))
 }
 
 fn unmet_dependency(json: &str, subject: &ObjectName) -> Option<ExplainedHealth> {
@@ -183,7 +190,8 @@ fn stuck_deletion(object: &ObjectOutline, now: Timestamp) -> Option<Health> {
     let since = object.metadata.deletion_timestamp.as_ref()?.parse().ok();
     // Hosts stop once their work has ended. Their AgentGroup reports if they cannot.
     let waits_by_design = object.metadata.finalizers == [HOST_FINALIZER];
-    Some(Health::stuck("Terminating", since, now)).filter(|it| it.is_problem() && !waits_by_design)
+    Some(Health::stuck("Terminating", since, now))
+        .filter(|health| health.is_problem() && !waits_by_design)
 }
 
 fn stuck_phase(object: &ObjectOutline, json: &str, now: Timestamp) -> Option<Health> {
@@ -214,7 +222,7 @@ fn stuck_phase(object: &ObjectOutline, json: &str, now: Timestamp) -> Option<Hea
 fn is_superseded(volume: &str) -> bool {
     let claim = codec::from_str(volume)
         .ok()
-        .and_then(|it| ClaimRecord::of(&it));
+        .and_then(|volume| ClaimRecord::of(&volume));
     claim.is_some_and(|claim| claim.uid == SUPERSEDED_UID)
 }
 
@@ -225,8 +233,8 @@ fn is_of_claim(volume: &ObjectOutline) -> bool {
 
 fn lacks_address(service: &Service) -> bool {
     let status = service.status.as_ref();
-    let addresses = status.and_then(|it| it.load_balancer.as_ref()?.ingress.as_ref());
-    service.spec.as_ref().and_then(|it| it.type_.as_deref()) == Some("LoadBalancer")
+    let addresses = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+    service.spec.as_ref().and_then(|spec| spec.type_.as_deref()) == Some("LoadBalancer")
         && addresses.is_none_or(Vec::is_empty)
 }
 
@@ -257,7 +265,7 @@ mod tests {
             let mut groups = ProblemGroups::new(Vec::new(), None, now);
             groups.add_object(&ScannedKind::default(), &object.to_string());
             let found = groups.into_sorted().into_iter();
-            let found = Vec::from_iter(found.map(|one| one.health.to_string()));
+            let found = Vec::from_iter(found.map(|group| group.health.to_string()));
             assert_eq!(found.join(" "), expected, "{yaml}");
         }
     }

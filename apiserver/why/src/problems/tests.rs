@@ -89,12 +89,12 @@ fn listed(resource: Option<&str>) -> Vec<String> {
     }
     groups.add_workloads();
     let all = groups.into_sorted().into_iter();
-    all.map(|one| {
+    all.map(|group| {
         format!(
             "{} {} {}",
-            one.health,
-            one.count,
-            Vec::from_iter(one.subjects.iter().map(ToString::to_string)).join(" ")
+            group.health,
+            group.count,
+            Vec::from_iter(group.subjects.iter().map(ToString::to_string)).join(" ")
         )
     })
     .collect()
@@ -146,12 +146,12 @@ fn a_deployment_is_listed_while_its_replica_set_is_rejected() {
         ("status: 'False', reason: ReplicaSetCreateError", 1),
         ("status: 'True', reason: NewReplicaSetCreated", 0),
     ] {
-        let own: WorkloadView = read(&format!(
+        let workload: WorkloadView = read(&format!(
             "{{kind: Deployment, {}, status: {{conditions: [{{type: Progressing, {condition}}}]}}}}",
             metadata("a", "", 1)
         ));
         let now = "2026-01-09T00:00:00Z".parse().unwrap();
-        let mut groups = ProblemGroups::new(vec![own], None, now);
+        let mut groups = ProblemGroups::new(vec![workload], None, now);
         groups.add_workloads();
         assert_eq!(groups.into_sorted().len(), expected, "{condition}");
     }

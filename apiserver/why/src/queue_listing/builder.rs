@@ -129,16 +129,17 @@ impl QueueListingBuilder {
             return None;
         }
         if task.spec.pod.as_ref().is_some_and(|pod| pod.gated) {
-            let message = status.and_then(|it| it.message.as_deref());
+            let message = status.and_then(|status| status.message.as_deref());
             item.set_cause("Gated", message.unwrap_or_default());
             return None;
         }
-        let refusal = status.and_then(|it| it.waiting.as_ref()?.refusals.first());
-        if refusal.is_none() && framework.is_some_and(|it| it.spec.scheduler == Scheduler::External)
+        let refusal = status.and_then(|status| status.waiting.as_ref()?.refusals.first());
+        if refusal.is_none()
+            && framework.is_some_and(|framework| framework.spec.scheduler == Scheduler::External)
         {
             item.cause = "External".to_owned();
         }
-        let not_before = status.and_then(|it| it.not_before.as_ref());
+        let not_before = status.and_then(|status| status.not_before.as_ref());
         if not_before.is_some_and(|at| at.0 > self.now)
             || framework.is_none() && context.has_all_frameworks
         {
@@ -184,7 +185,7 @@ impl QueueListingBuilder {
         };
         item.pool.clone_from(&reservation.spec.pool);
         let status = reservation.status.as_ref();
-        let competes = status.is_some_and(|it| it.waiting.is_some() && !it.is_ahead());
+        let competes = status.is_some_and(|status| status.waiting.is_some() && !status.is_ahead());
         self.add(competes.then(|| self.key_by_age(&item)), item);
     }
 
@@ -198,7 +199,7 @@ impl QueueListingBuilder {
         if !item.held_agents.is_empty() {
             self.held.push(item.clone());
         }
-        let further = framework.iter().flat_map(|it| &it.spec.pools);
+        let further = framework.iter().flat_map(|framework| &framework.spec.pools);
         let pools = further.chain([&item.pool]);
         let mut levels = pools.flat_map(|name| pool::with_ancestors(name));
         let wanted = self.pool.as_deref();
@@ -214,10 +215,12 @@ impl QueueListingBuilder {
         if item.framework.is_empty() {
             owner.1 = format!("{}/{}", item.kind, item.name);
         }
-        let status = framework.and_then(|it| it.status.as_ref());
+        let status = framework.and_then(|framework| framework.status.as_ref());
         let queue = self.queues.entry(owner).or_insert_with(|| ListedQueue {
             pool: item.pool.clone(),
-            used: status.map(|it| scalars(&it.used)).unwrap_or_default(),
+            used: status
+                .map(|status| scalars(&status.used))
+                .unwrap_or_default(),
             items: BTreeMap::new(),
         });
         insert_bounded(&mut queue.items, (key, item.name.clone()), item, self.limit);
@@ -259,8 +262,8 @@ impl QueueListingBuilder {
         let context = &self.context;
         let assumed = self.orders.iter().filter(|(key, listed)| {
             let framework = context.frameworks.get(*key);
-            let is_known = framework.is_some_and(|it| {
-                it.spec.policy.is_some() || context.pools.contains_key(&it.spec.pool)
+            let is_known = framework.is_some_and(|framework| {
+                framework.spec.policy.is_some() || context.pools.contains_key(&framework.spec.pool)
             });
             listed.is_mixed && !is_known && self.queues.contains_key(*key)
         });
@@ -304,10 +307,10 @@ impl ListedQueue {
 }
 
 /// Fixes the pool's weight at the one that applies now.
-fn pinned(mut own: ResourcePool) -> ResourcePool {
-    own.spec.weight = pool::current_weight(&own);
-    own.spec.weight_range = None;
-    own
+fn pinned(mut pool: ResourcePool) -> ResourcePool {
+    pool.spec.weight = pool::current_weight(&pool);
+    pool.spec.weight_range = None;
+    pool
 }
 
 fn insert_bounded<K: Ord>(all: &mut BTreeMap<K, QueueItem>, key: K, item: QueueItem, max: usize) {

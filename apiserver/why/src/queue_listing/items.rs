@@ -38,10 +38,13 @@ impl QueueItem {
         let kind = if pod.is_some() { "pod" } else { "task" };
         let mut item = Self::new(kind, &task.metadata, &task.spec.resources, 1);
         item.framework.clone_from(&task.spec.framework);
-        let waiting = task.status.as_ref().and_then(|it| it.waiting.as_ref());
+        let waiting = task
+            .status
+            .as_ref()
+            .and_then(|status| status.waiting.as_ref());
         item.explain(waiting);
         // All tasks of a class have the same explanation, but the capacity is held for one.
-        if let Some(held) = waiting.and_then(|it| it.held.as_ref())
+        if let Some(held) = waiting.and_then(|waiting| waiting.held.as_ref())
             && held.task != item.name
         {
             item.held_agents.clear();
@@ -101,8 +104,8 @@ impl QueueItem {
         let status = framework.status.as_ref()?;
         let is_external = framework.spec.scheduler == Scheduler::External;
         let demand = status.demand.as_ref();
-        let demand = demand.filter(|it| it.source != Some(DemandSource::Pending));
-        let demand = demand.filter(|it| is_external && it.count > 0)?;
+        let demand = demand.filter(|demand| demand.source != Some(DemandSource::Pending));
+        let demand = demand.filter(|demand| is_external && demand.count > 0)?;
         let mut item = Self::new("framework", &framework.metadata, &demand.size, demand.count);
         item.framework.clone_from(&item.name);
         item.since.clone_from(&status.waiting_since);
@@ -163,12 +166,15 @@ impl QueueItem {
         let Some(waiting) = waiting else {
             return self.set_cause("Pending", "the scheduler has not explained it yet");
         };
-        let cause = waiting.refusals.first().map(|it| format!("{:?}", it.cause));
+        let cause = waiting
+            .refusals
+            .first()
+            .map(|refusal| format!("{:?}", refusal.cause));
         self.set_cause(cause.as_deref().unwrap_or("Pending"), &waiting.summary);
         let start = waiting.earliest_start.as_ref();
         self.expected_start = start.and_then(|text| text.parse().ok()).map(Time);
         let held = waiting.held.as_ref();
-        self.held_agents = held.map(|it| it.agents.clone()).unwrap_or_default();
+        self.held_agents = held.map(|held| held.agents.clone()).unwrap_or_default();
     }
 
     pub(super) fn wait_for(&mut self, unmet: &UnmetDependency) {

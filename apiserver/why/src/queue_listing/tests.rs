@@ -34,7 +34,7 @@ fn listing(limit: usize, has_pool: bool) -> QueueListing {
     };
     let mut builder = QueueListingBuilder::new(&query, context, now());
     let forecast = |time| format!("waiting: {{summary: s, earliestStart: '2026-01-01T{time}Z'}}");
-    for one in [
+    for pending in [
         task("a", "priority: 1", &forecast("10:06:00")),
         task("b", "priority: 3, pod: {uid: u}", &forecast("10:05:00")),
         task("child", "priority: 9, after: {success: [a]}", ""),
@@ -42,7 +42,7 @@ fn listing(limit: usize, has_pool: bool) -> QueueListing {
         task("g-1", "priority: 2, group: g", &forecast("09:59:00")),
         task("killed", "killed: true", ""),
     ] {
-        builder.add_task(&one);
+        builder.add_task(&pending);
     }
     builder.add_job(read(
         "{metadata: {name: j, namespace: ns, annotations: {stoa.dev/after-end: task/a}}, spec: \
@@ -57,12 +57,12 @@ fn listing(limit: usize, has_pool: bool) -> QueueListing {
 }
 
 fn lines(listing: &QueueListing) -> Vec<String> {
-    let line = |it: &QueueItem| {
-        let position = it.position.unwrap_or_default();
-        let request = items::scalars(&it.request);
-        let start = it.expected_start.as_ref().map(|at| at.0.to_string());
-        let start = start.unwrap_or_else(|| it.cause.clone());
-        format!("{position} {}/{} {request} {start}", it.kind, it.name)
+    let line = |entry: &QueueItem| {
+        let position = entry.position.unwrap_or_default();
+        let request = items::scalars(&entry.request);
+        let start = entry.expected_start.as_ref().map(|at| at.0.to_string());
+        let start = start.unwrap_or_else(|| entry.cause.clone());
+        format!("{position} {}/{} {request} {start}", entry.kind, entry.name)
     };
     listing.items.iter().map(line).collect()
 }
@@ -114,7 +114,7 @@ fn a_timeline_is_bounded_and_shows_only_declared_ends() {
     }
     let found = json!(builder.finish());
     let spans = found["agents"][0]["spans"].as_array().unwrap().iter();
-    let spans: Vec<_> = spans.map(|it| [&it["type"], &it["end"]]).collect();
+    let spans: Vec<_> = spans.map(|span| [&span["type"], &span["end"]]).collect();
     let expected = json!([
         ["Planned", null],
         ["Running", "2026-01-01T11:00:00Z"],
@@ -159,7 +159,9 @@ fn a_timeline_has_planned_runs_and_only_the_amounts_of_other_tenants() {
     assert!(!found.to_string().contains("secret"), "{found}");
     let rows = |list: &str| {
         let all = found["agents"][0][list].as_array().unwrap().iter();
-        Vec::from_iter(all.map(|it| json!([it["type"], it["request"]["cpus"], it["start"]])))
+        Vec::from_iter(
+            all.map(|span| json!([span["type"], span["request"]["cpus"], span["start"]])),
+        )
     };
     let expected = [
         json!(["Expected", "1", "2026-01-01T11:00:00Z"]),

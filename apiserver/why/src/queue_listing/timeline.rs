@@ -133,10 +133,10 @@ impl<'a> TimelineBuilder<'a> {
             self.add(&name, span);
         }
         let status = agent.status.as_ref();
-        let is_ready = status.is_some_and(|it| it.phase == AgentPhase::Ready);
+        let is_ready = status.is_some_and(|status| status.phase == AgentPhase::Ready);
         let known = TimelineAgent {
             capacity: status
-                .map(|it| scalars(&it.allocatable))
+                .map(|status| scalars(&status.allocatable))
                 .unwrap_or_default(),
             unschedulable: !is_ready || agent.spec.unschedulable || agent.spec.drain.is_some(),
         };
@@ -225,9 +225,15 @@ impl<'a> TimelineBuilder<'a> {
         let Some(timeline) = self.timeline(agent, rank) else {
             return;
         };
-        let key =
-            |it: &TimelineSpan| (it.r#type, it.end.as_ref().map_or(Timestamp::MAX, |at| at.0));
-        let index = timeline.spans.partition_point(|it| key(it) <= key(&span));
+        let key = |span: &TimelineSpan| {
+            (
+                span.r#type,
+                span.end.as_ref().map_or(Timestamp::MAX, |at| at.0),
+            )
+        };
+        let index = timeline
+            .spans
+            .partition_point(|other| key(other) <= key(&span));
         timeline.spans.insert(index, span);
         timeline.truncate(AGENT_SPANS_MAX, now);
     }

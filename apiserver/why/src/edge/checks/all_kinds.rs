@@ -159,22 +159,22 @@ async fn add_webhooks(client: &Client, groups: &mut ProblemGroups) {
     let mut unknown = webhooks.len().saturating_sub(WEBHOOKS_MAX);
     let mut faults = BTreeMap::<ObjectName, Vec<Finding>>::new();
 
-    for (subject, one) in webhooks.into_iter().take(WEBHOOKS_MAX) {
-        let Some(to) = &one.client_config.service else {
+    for (subject, webhook) in webhooks.into_iter().take(WEBHOOKS_MAX) {
+        let Some(to) = &webhook.client_config.service else {
             groups.url_webhooks.insert(subject);
             continue;
         };
         match Diagnosis::new(client, "").webhook_fault(to).await {
             Ok(None) => {}
             Ok(Some(fault)) => {
-                let line = webhook::fault_line(&one, &fault);
+                let line = webhook::fault_line(&webhook, &fault);
                 faults.entry(subject).or_default().push(line);
             }
             Err(_) => unknown += 1,
         }
     }
-    for (subject, lines) in faults {
-        add_explained(groups, subject, webhook::UNAVAILABLE, lines);
+    for (subject, findings) in faults {
+        add_explained(groups, subject, webhook::UNAVAILABLE, findings);
     }
 
     if unknown > 0 {

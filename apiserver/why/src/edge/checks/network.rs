@@ -29,12 +29,14 @@ pub(in crate::edge) async fn add_network(
     groups: &mut ProblemGroups,
 ) -> ReadResult<Option<String>> {
     let services = lister
-        .grouped("v1", "services", |one: &Service| Some(one.name_any()))
+        .grouped("v1", "services", |service: &Service| {
+            Some(service.name_any())
+        })
         .await?;
     if groups.wants("ingresses") && !lister.forbidden.contains_key("services") {
         let mut ingresses = Vec::new();
         lister
-            .for_each(NETWORKING, "ingresses", |one| ingresses.push(one))
+            .for_each(NETWORKING, "ingresses", |ingress| ingresses.push(ingress))
             .await?;
         let events = outage_events(lister, "Ingress").await?;
         add_ingresses(lister.client, groups, ingresses, &services, &events).await;
@@ -43,7 +45,7 @@ pub(in crate::edge) async fn add_network(
         let events = outage_events(lister, "Service").await?;
         add_unserved(groups, &services, &events);
     }
-    let of_service = |one: &EndpointSlice| one.labels().get(service::NAME_LABEL).cloned();
+    let of_service = |slice: &EndpointSlice| slice.labels().get(service::NAME_LABEL).cloned();
     let slices = lister
         .grouped("discovery.k8s.io/v1", "endpointslices", of_service)
         .await?;
@@ -54,7 +56,7 @@ pub(in crate::edge) async fn add_network(
         .grouped(NETWORKING, "networkpolicies", |_: &NetworkPolicy| None)
         .await?;
     let mut served = Vec::new();
-    for ((namespace, name), own) in services
+    for ((namespace, name), service) in services
         .into_iter()
         .filter_map(|(key, mut all)| Some((key, all.pop()?)))
     {
@@ -69,18 +71,18 @@ pub(in crate::edge) async fn add_network(
 
         // A Service without endpoints is only a symptom while its workload has no available Pod, so
         // it is not listed. Nor are the sockets of Pods read that are listed already.
-        if let Some(reason) = service::endpoint_problem(&own, slices)
-            && !groups.waits_for_workload(&own)
+        if let Some(reason) = service::endpoint_problem(&service, slices)
+            && !groups.waits_for_workload(&service)
         {
             groups.add(
                 key,
                 subject,
                 Health::problem(reason),
-                ProblemExample::Service(Box::new(own)),
+                ProblemExample::Service(Box::new(service)),
             );
         } else {
             let mut endpoints = SampleEndpoint::of(slices);
-            endpoints.retain(|one| !groups.has_problem(&key.0, &one.name));
+            endpoints.retain(|endpoint| !groups.has_problem(&key.0, &endpoint.name));
             if !endpoints.is_empty() {
                 served.push((key, subject, endpoints));
             }
@@ -96,9 +98,14 @@ pub(in crate::edge) async fn add_network(
     for ((mut notes, _), (key, subject, _)) in join_all(notes).await.into_iter().zip(&served) {
         notes.retain(|note| note.problem.is_some());
         if let Some(reason) = notes.first().and_then(|note| note.problem) {
-            let lines =
+            let findings =
                 ProblemExample::Findings(notes.into_iter().map(|note| note.finding).collect());
-            groups.add(key.clone(), subject.clone(), Health::problem(reason), lines);
+            groups.add(
+                key.clone(),
+                subject.clone(),
+                Health::problem(reason),
+                findings,
+            );
         }
     }
     Ok((skipped > 0).then(|| format!("the sockets and policies of {skipped} more Services; choose a namespace, or name a Service")))
@@ -110,10 +117,10 @@ type OutageEvents = BTreeMap<Option<String>, Vec<Event>>;
 async fn outage_events(lister: &mut ScopedLister<'_>, kind: &str) -> ReadResult<OutageEvents> {
     let query = format!("?fieldSelector=involvedObject.kind%3D{kind},involvedObject.fieldPath!%3D");
     let mut all = OutageEvents::new();
-    let add = |one: Event| {
-        all.entry(one.involved_object.uid.clone())
+    let add = |event: Event| {
+        all.entry(event.involved_object.uid.clone())
             .or_default()
-            .push(one)
+            .push(event)
     };
     lister
         .scan(("v1", "events"), &query, usize::MAX, add)
@@ -121,8 +128,12 @@ async fn outage_events(lister: &mut ScopedLister<'_>, kind: &str) -> ReadResult<
     Ok(all)
 }
 
-fn outages(groups: &ProblemGroups, events: &OutageEvents, own: &impl ResourceExt) -> Vec<Finding> {
-    let events = events.get(&own.uid());
+fn outages(
+    groups: &ProblemGroups,
+    events: &OutageEvents,
+    object: &impl ResourceExt,
+) -> Vec<Finding> {
+    let events = events.get(&object.uid());
     events.map_or_else(Vec::new, |events| outage::messages(events, groups.now))
 }
 
@@ -131,18 +142,18 @@ fn add_unserved(
     services: &BTreeMap<(String, String), Vec<Service>>,
     events: &OutageEvents,
 ) {
-    for own in services.values().flatten() {
-        let lines = outages(groups, events, own);
-        if lines.is_empty() || !groups.wants_name(&own.name_any()) {
+    for service in services.values().flatten() {
+        let findings = outages(groups, events, service);
+        if findings.is_empty() || !groups.wants_name(&service.name_any()) {
             continue;
         }
-        let subject = ObjectName::new("service", &own.name_any());
+        let subject = ObjectName::new("service", &service.name_any());
         let key = (
-            own.namespace().unwrap_or_default(),
+            service.namespace().unwrap_or_default(),
             format!("address of {subject}"),
         );
         let health = Health::problem(outage::LISTEN_FAILED);
-        groups.add(key, subject, health, ProblemExample::Findings(lines));
+        groups.add(key, subject, health, ProblemExample::Findings(findings));
     }
 }
 
@@ -165,26 +176,26 @@ async fn add_ingresses(
         .iter()
         .filter(|ingress| groups.wants_name(&ingress.name_any()))
         .collect();
-    for (index, own) in wanted.into_iter().enumerate() {
-        let namespace = own.namespace().unwrap_or_default();
-        let mut reason = service::closed_hosts(own, &closers)
+    for (index, ingress) in wanted.into_iter().enumerate() {
+        let namespace = ingress.namespace().unwrap_or_default();
+        let mut reason = service::closed_hosts(ingress, &closers)
             .pop()
-            .or_else(|| service::refused_passthrough(own, &all))
+            .or_else(|| service::refused_passthrough(ingress, &all))
             .map(|_| ProblemEffect::HostsClosed.reason())
-            .or_else(|| ingress_problem(own, services));
+            .or_else(|| ingress_problem(ingress, services));
         if reason.is_none() && index < SERVICES_MAX {
             let missing = Diagnosis::new(client, &namespace)
-                .missing_secrets(own)
+                .missing_secrets(ingress)
                 .await;
             reason = missing.first().map(|(reason, _)| *reason);
         }
-        let own_events = events.get(&own.uid()).map_or(&[][..], Vec::as_slice);
+        let own_events = events.get(&ingress.uid()).map_or(&[][..], Vec::as_slice);
         let reported = outage::ingress_reasons(own_events, groups.now)
             .first()
             .copied();
         if let Some(reason) = reason.or(reported) {
-            let subject = ObjectName::new("ingress", &own.name_any());
-            let example = ProblemExample::Ingress(Box::new(own.clone()));
+            let subject = ObjectName::new("ingress", &ingress.name_any());
+            let example = ProblemExample::Ingress(Box::new(ingress.clone()));
             groups.add(
                 (namespace, subject.to_string()),
                 subject,
@@ -197,27 +208,27 @@ async fn add_ingresses(
 
 /// Returns the gravest problem that the Ingress and its Services show without a further request.
 fn ingress_problem(
-    own: &Ingress,
+    ingress: &Ingress,
     services: &BTreeMap<(String, String), Vec<Service>>,
 ) -> Option<&'static str> {
-    let namespace = own.namespace().unwrap_or_default();
-    let of_backends = service::backends(own).into_iter().find_map(|backend| {
+    let namespace = ingress.namespace().unwrap_or_default();
+    let of_backends = service::backends(ingress).into_iter().find_map(|backend| {
         let found = services
             .get(&(namespace.clone(), backend.name.clone()))
             .and_then(|all| all.first());
         found.map_or(Some("BackendMissing"), |found| {
-            Some(service::backend_problem(own, backend, found)?.0)
+            Some(service::backend_problem(ingress, backend, found)?.0)
         })
     });
-    let balancer = own
+    let balancer = ingress
         .status
         .as_ref()
-        .and_then(|it| it.load_balancer.as_ref()?.ingress.as_ref());
-    let conflict = manifests::wire::ingress_conflicts(own)
+        .and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+    let conflict = manifests::wire::ingress_conflicts(ingress)
         .first()
         .map(|_| "HostConflict");
     let pending = balancer.is_none_or(Vec::is_empty).then_some("Pending");
-    let effect = service::annotation_problems(own)
+    let effect = service::annotation_problems(ingress)
         .first()
         .map(|problem| problem.effect);
     let closed = effect

@@ -43,8 +43,8 @@ fn add_loads(groups: &mut ProblemGroups, loads: &ServerLoadList, sizes: &StoredB
         }
         for client in server.overloading() {
             let subject = ObjectName::user(&client.user);
-            let mut lines = vec![describe_client(&server.name, client)];
-            lines.push(match server.throttles.get(&client.user) {
+            let mut findings = vec![describe_client(&server.name, client)];
+            findings.push(match server.throttles.get(&client.user) {
                 Some(rate) => finding!(
                     Advice,
                     "it is throttled to {rate} per second; lower that, or stop it with `stoa \
@@ -56,21 +56,21 @@ fn add_loads(groups: &mut ProblemGroups, loads: &ServerLoadList, sizes: &StoredB
                     "see `stoa top clients`, and slow it with `stoa auth throttle USER`"
                 ),
             });
-            add_explained(groups, subject, "ClientOverload", lines);
+            add_explained(groups, subject, "ClientOverload", findings);
         }
         if server.is_disk_low {
-            let mut lines = vec![finding!(
+            let mut findings = vec![finding!(
                 DiskLow,
                 "little disk space is left; these namespaces take the most of the store:"
             )];
-            lines[0].children.extend(
+            findings[0].children.extend(
                 sizes
                     .items
                     .iter()
                     .take(NAMESPACES_MAX)
                     .map(describe_namespace),
             );
-            lines.push(finding!(
+            findings.push(finding!(
                 Advice,
                 "delete objects, or free disk space; see `stoa top namespaces`"
             ));
@@ -78,7 +78,7 @@ fn add_loads(groups: &mut ProblemGroups, loads: &ServerLoadList, sizes: &StoredB
                 (String::new(), "server/DiskLow".to_owned()),
                 ObjectName::server(&server.name),
                 Health::problem("DiskLow"),
-                ProblemExample::Findings(lines),
+                ProblemExample::Findings(findings),
             );
         }
     }
@@ -102,16 +102,16 @@ fn describe_client(server: &str, client: &ClientLoad) -> Finding {
     )
 }
 
-fn describe_namespace(one: &NamespaceBytes) -> Finding {
+fn describe_namespace(usage: &NamespaceBytes) -> Finding {
     let [all, largest] =
-        [one.bytes, one.largest_resource_bytes].map(|bytes| bytes as f64 / f64::from(1 << 20));
+        [usage.bytes, usage.largest_resource_bytes].map(|bytes| bytes as f64 / f64::from(1 << 20));
     finding!(
         Usage,
         "{namespace}: {all} MiB, of which {largest} MiB are {resource}",
-        namespace = one.label(),
+        namespace = usage.label(),
         all = format!("{all:.1}"),
         largest = format!("{largest:.1}"),
-        resource = one.largest_resource
+        resource = usage.largest_resource
     )
 }
 

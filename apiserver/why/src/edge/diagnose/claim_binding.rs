@@ -54,7 +54,7 @@ impl Diagnosis<'_> {
                 && let Some(path) = self
                     .named_volume(&claim)
                     .await
-                    .and_then(|it| it.spec?.host_path)
+                    .and_then(|volume| volume.spec?.host_path)
             {
                 volume.persistent_volume_claim = None;
                 volume.host_path = Some(path);

@@ -24,30 +24,30 @@ impl Diagnosis<'_> {
     /// lines of its log, or messages of its status. `is_waiting` says that its state is Waiting.
     pub(super) async fn error_causes(
         self,
-        own: &Pod,
+        pod: &Pod,
         name: &str,
         errors: &[String],
         is_waiting: bool,
     ) -> Vec<Finding> {
-        let Some((spec, container)) = own.spec.as_ref().zip(settings::find_container(own, name))
+        let Some((spec, container)) = pod.spec.as_ref().zip(settings::find_container(pod, name))
         else {
             return Vec::new();
         };
         let errors: Vec<_> = errors.iter().map(|line| LogLine::new(line)).collect();
         let spec = &Box::pin(self.with_host_paths(spec.clone())).await;
         let variables = self.variables(container).await;
-        let mut lines = Vec::new();
+        let mut findings = Vec::new();
         for line in &errors {
-            lines.extend(
-                Box::pin(self.setting_cause(own, ContainerSettings { spec, container }, line))
+            findings.extend(
+                Box::pin(self.setting_cause(pod, ContainerSettings { spec, container }, line))
                     .await,
             );
-            lines.extend(references::misspelt_variable(line, &variables));
+            findings.extend(references::misspelt_variable(line, &variables));
         }
-        lines.extend(Box::pin(self.network_causes(own, container, &errors, &variables)).await);
+        findings.extend(Box::pin(self.network_causes(pod, container, &errors, &variables)).await);
         // No error names a cause. The container may be waiting for a host that only its command names.
-        if lines.is_empty() && (is_waiting || errors.iter().any(hosts::is_waiting)) {
-            lines.extend(Box::pin(self.awaited_hosts(own, container)).await);
+        if findings.is_empty() && (is_waiting || errors.iter().any(hosts::is_waiting)) {
+            findings.extend(Box::pin(self.awaited_hosts(pod, container)).await);
         }
         if errors.iter().any(references::is_about_credentials) {
             for name in references::secret_names(container)
@@ -55,22 +55,23 @@ impl Diagnosis<'_> {
                 .take(CAUSES_MAX)
             {
                 let secret = self.get("api/v1", "secrets", name).await.ok().flatten();
-                lines.extend(secret.and_then(|it| references::newline_note(container, &it)));
+                findings
+                    .extend(secret.and_then(|secret| references::newline_note(container, &secret)));
             }
         }
         // Several errors often have one cause.
-        distinct(lines.into_iter().map(Finding::on_one_line))
+        distinct(findings.into_iter().map(Finding::on_one_line))
     }
 
     /// Names the loaded images that the Pod may mean by those that it cannot pull.
-    pub(super) async fn loaded_images(self, own: &Pod) -> Vec<Finding> {
-        let failed = pod::containers(own).filter(|one| {
+    pub(super) async fn loaded_images(self, pod: &Pod) -> Vec<Finding> {
+        let failed = pod::containers(pod).filter(|container| {
             matches!(
-                pod::waiting_reason(one),
+                pod::waiting_reason(container),
                 Some("ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull")
             )
         });
-        let images: BTreeSet<_> = failed.map(|one| &one.image).collect();
+        let images: BTreeSet<_> = failed.map(|container| &container.image).collect();
         if images.is_empty() {
             return Vec::new();
         }
@@ -96,7 +97,7 @@ impl Diagnosis<'_> {
 
     async fn setting_cause<'a>(
         self,
-        own: &Pod,
+        pod: &Pod,
         settings: ContainerSettings<'a>,
         line: &LogLine<'a>,
     ) -> Option<Finding> {
@@ -106,14 +107,14 @@ impl Diagnosis<'_> {
         } else if let Some(path) = settings.missing_path(line) {
             path.missing(line, self.keys(path.volume).await)
         } else if hosts::misses_localhost(line) {
-            settings.silent_neighbours(line, &self.sockets(&own.name_any()).await?)
+            settings.silent_neighbours(line, &self.sockets(&pod.name_any()).await?)
         } else if line.says(&settings::PORT_TAKEN) {
             settings.port_owner(
                 line,
-                &self.sockets(&own.name_any()).await.unwrap_or_default(),
+                &self.sockets(&pod.name_any()).await.unwrap_or_default(),
             )
         } else {
-            let account = references::refused_account(line, own)?;
+            let account = references::refused_account(line, pod)?;
             Box::pin(self.refusal_cause(account, line)).await
         }
     }
@@ -127,14 +128,18 @@ impl Diagnosis<'_> {
         let global =
             read::list::<ClusterRoleBinding>(self.client, &format!("/{RBAC}/clusterrolebindings"))
                 .await;
-        bindings.extend(global.into_iter().flatten().map(|it| RoleBinding {
-            metadata: it.metadata,
-            role_ref: it.role_ref,
-            subjects: it.subjects,
+        bindings.extend(global.into_iter().flatten().map(|binding| RoleBinding {
+            metadata: binding.metadata,
+            role_ref: binding.role_ref,
+            subjects: binding.subjects,
         }));
         let place = (account, self.namespace);
-        let own = Vec::from_iter(bindings.iter().filter(|it| references::binds(it, place)));
-        if own.is_empty()
+        let of_account = Vec::from_iter(
+            bindings
+                .iter()
+                .filter(|binding| references::binds(binding, place)),
+        );
+        if of_account.is_empty()
             && let Some(note) = references::namesake_binding(&bindings, place)
         {
             return Some(finding!(PermissionMissing, "{who}, but {note}", who, note));
@@ -147,9 +152,9 @@ impl Diagnosis<'_> {
                 who
             ));
         }
-        for binding in own
+        for binding in of_account
             .iter()
-            .filter(|it| it.role_ref.kind == "Role")
+            .filter(|binding| binding.role_ref.kind == "Role")
             .take(CAUSES_MAX)
         {
             let role = self
@@ -187,7 +192,7 @@ impl Diagnosis<'_> {
 
     async fn network_causes(
         self,
-        own: &Pod,
+        pod: &Pod,
         container: &Container,
         errors: &[LogLine<'_>],
         variables: &ContainerVariables,
@@ -204,37 +209,37 @@ impl Diagnosis<'_> {
         };
         let links = errors
             .iter()
-            .filter_map(|line| hosts::service_link(line, &services, own));
-        let mut lines: Vec<_> = links.collect();
-        let unresolved = ServiceHostName::unresolved(errors, variables, own);
+            .filter_map(|line| hosts::service_link(line, &services, pod));
+        let mut findings: Vec<_> = links.collect();
+        let unresolved = ServiceHostName::unresolved(errors, variables, pod);
         if unresolved.is_empty() && services.is_empty() && hosts::has_unnamed_lookup(errors) {
-            lines.push(finding!(
+            findings.push(finding!(
                 HostUnresolved,
                 "a host name does not resolve, and this namespace has no Service; Pods find each \
                  other only through Services"
             ));
         }
         for host in unresolved.iter().take(CAUSES_MAX) {
-            lines.extend(Box::pin(self.lookup_cause(own, host, &services)).await);
+            findings.extend(Box::pin(self.lookup_cause(pod, host, &services)).await);
         }
         let failed = errors
             .iter()
             .filter(|line| hosts::is_connection_error(line));
-        let unreached = failed.filter_map(|line| hosts::unreached(line, &services, own));
+        let unreached = failed.filter_map(|line| hosts::unreached(line, &services, pod));
         if let Some((service, port)) = unreached.max_by_key(|(_, port)| port.is_some()) {
             let port = port.or_else(|| hosts::configured_port(service, container, variables));
-            lines.extend(Box::pin(self.connection_cause(own, service, port)).await);
+            findings.extend(Box::pin(self.connection_cause(pod, service, port)).await);
         }
-        lines
+        findings
     }
 
     /// Says what is wrong with the Services that the command of a waiting container names.
-    async fn awaited_hosts(self, own: &Pod, container: &Container) -> Vec<Finding> {
+    async fn awaited_hosts(self, pod: &Pod, container: &Container) -> Vec<Finding> {
         let Ok(services) = self.list::<Service>("api/v1", "services", "").await else {
             return Vec::new();
         };
-        let mut lines = Vec::new();
-        for (host, port) in ServiceHostName::awaited(container, own)
+        let mut findings = Vec::new();
+        for (host, port) in ServiceHostName::awaited(container, pod)
             .iter()
             .take(CAUSES_MAX)
         {
@@ -243,26 +248,26 @@ impl Diagnosis<'_> {
                 .find(|service| service.name_any() == host.service);
             let cause = match local {
                 Some(found) if host.namespace.is_none() => {
-                    Box::pin(self.connection_cause(own, found, *port)).await
+                    Box::pin(self.connection_cause(pod, found, *port)).await
                 }
-                Some(_) | None => Box::pin(self.lookup_cause(own, host, &services)).await,
+                Some(_) | None => Box::pin(self.lookup_cause(pod, host, &services)).await,
             };
-            lines.extend(cause.map(|it| {
+            findings.extend(cause.map(|cause| {
                 finding!(
                     AwaitedHost,
-                    "its command names {host}, and {it}",
+                    "its command names {host}, and {cause}",
                     host = host.service,
-                    it
+                    cause
                 )
             }));
         }
-        lines
+        findings
     }
 
     /// Other namespaces are read with the user's permissions, so a tenant learns nothing of them.
     async fn lookup_cause(
         self,
-        own: &Pod,
+        pod: &Pod,
         host: &ServiceHostName,
         local: &[Service],
     ) -> Option<Finding> {
@@ -275,7 +280,7 @@ impl Diagnosis<'_> {
             None => local,
         };
         let name = &host.service;
-        let Some(found) = services.iter().find(|one| one.name_any() == *name) else {
+        let Some(found) = services.iter().find(|service| service.name_any() == *name) else {
             let path = with_query(
                 "/api/v1/services",
                 &[("fieldSelector", &format!("metadata.name={name}"))],
@@ -283,7 +288,7 @@ impl Diagnosis<'_> {
             let namesakes = read::list(self.client, &path).await.unwrap_or_default();
             return host.missing(services, &namesakes);
         };
-        if let Some(note) = hosts::without_cluster_dns(own) {
+        if let Some(note) = hosts::without_cluster_dns(pod) {
             return Some(note);
         }
         if let Some(member) = &host.member
@@ -305,7 +310,7 @@ impl Diagnosis<'_> {
         let is_member = spec
             .selector
             .as_ref()
-            .is_some_and(|it| service::selects(it, own.metadata.labels.as_ref()));
+            .is_some_and(|selector| service::selects(selector, pod.metadata.labels.as_ref()));
         let advice = is_member.then_some(phrase!(
             "; if they must find each other first, set publishNotReadyAddresses"
         ));
@@ -322,7 +327,7 @@ impl Diagnosis<'_> {
         })
     }
 
-    async fn connection_cause(self, own: &Pod, to: &Service, port: Option<u16>) -> Option<Finding> {
+    async fn connection_cause(self, pod: &Pod, to: &Service, port: Option<u16>) -> Option<Finding> {
         let spec = to.spec.as_ref()?;
         let name = to.name_any();
         // A headless Service leads to any port of its Pods.
@@ -332,7 +337,7 @@ impl Diagnosis<'_> {
                     .ports
                     .iter()
                     .flatten()
-                    .any(|it| it.port == i32::from(port))
+                    .any(|declared| declared.port == i32::from(port))
         };
         if let Some(port) = port.filter(|port| !has_port(*port)) {
             return Some(service::missing_port(to, &port.to_string()));
@@ -345,7 +350,7 @@ impl Diagnosis<'_> {
                 subject = ObjectName::new("service", &name)
             ));
         }
-        let policies = reachability::against(own, self.policies().await);
+        let policies = reachability::against(pod, self.policies().await);
         let (notes, _) = self
             .reachability(&SampleEndpoint::of(&slices), &policies)
             .await;

@@ -25,17 +25,17 @@ use crate::workload::{PodOwnerKind, WorkloadView};
 
 impl Diagnosis<'_> {
     /// Returns the number of a Service's ready endpoints.
-    pub async fn ready_endpoints(self, own: &Service) -> ReadResult<usize> {
-        Ok(service::ready_endpoints(&self.slices(own).await?))
+    pub async fn ready_endpoints(self, service: &Service) -> ReadResult<usize> {
+        Ok(service::ready_endpoints(&self.slices(service).await?))
     }
 
     /// Returns why the agents cannot serve addresses of a Service at present.
-    pub async fn unserved_addresses(self, own: &Service) -> Vec<Finding> {
-        outage::messages(&self.events(&own.metadata, "").await, self.now)
+    pub async fn unserved_addresses(self, service: &Service) -> Vec<Finding> {
+        outage::messages(&self.events(&service.metadata, "").await, self.now)
     }
 
-    pub(super) async fn slices(self, own: &Service) -> ReadResult<Vec<EndpointSlice>> {
-        let name = own.metadata.name.as_deref().unwrap_or_default();
+    pub(super) async fn slices(self, service: &Service) -> ReadResult<Vec<EndpointSlice>> {
+        let name = service.metadata.name.as_deref().unwrap_or_default();
         let selector = format!("{}={name}", service::NAME_LABEL);
         self.list("apis/discovery.k8s.io/v1", "endpointslices", &selector)
             .await
@@ -50,13 +50,13 @@ impl Diagnosis<'_> {
         let all = join_all(
             endpoints
                 .iter()
-                .map(|one| self.reachability_of(one, policies)),
+                .map(|endpoint| self.reachability_of(endpoint, policies)),
         )
         .await;
         let knows_sockets = all.iter().any(|(_, knows)| *knows);
         let works = all
             .iter()
-            .any(|(notes, knows)| *knows && notes.iter().all(|it| it.problem.is_none()));
+            .any(|(notes, knows)| *knows && notes.iter().all(|note| note.problem.is_none()));
         let mut notes: Vec<_> = all.into_iter().flat_map(|(notes, _)| notes).collect();
         notes.dedup();
         if let Some(problem) = notes.iter().find_map(|note| note.problem)
@@ -81,27 +81,32 @@ impl Diagnosis<'_> {
             .list("api/v1", "services", "")
             .await
             .unwrap_or_default();
-        let own = services.iter().filter(|one| {
-            let selector = one.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-            selector.is_some_and(|it| !it.is_empty() && service::selects(it, workload.pod_labels()))
+        let selecting = services.iter().filter(|service| {
+            let selector = service
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.selector.as_ref());
+            selector.is_some_and(|selector| {
+                !selector.is_empty() && service::selects(selector, workload.pod_labels())
+            })
         });
-        let mut lines = Vec::new();
-        for one in own.take(CAUSES_MAX) {
-            let slices = self.slices(one).await.unwrap_or_default();
+        let mut findings = Vec::new();
+        for service in selecting.take(CAUSES_MAX) {
+            let slices = self.slices(service).await.unwrap_or_default();
             let (notes, _) =
                 Box::pin(self.reachability(&SampleEndpoint::of(&slices), &self.policies().await))
                     .await;
             let problems = notes.into_iter().filter(|note| note.problem.is_some());
-            lines.extend(problems.map(|note| {
+            findings.extend(problems.map(|note| {
                 finding!(
                     ConnectionFails,
                     "{subject}: {cause}",
-                    subject = ObjectName::new("service", &one.name_any()),
+                    subject = ObjectName::new("service", &service.name_any()),
                     cause = note.finding
                 )
             }));
         }
-        lines
+        findings
     }
 
     pub(super) async fn policies(self) -> Vec<NetworkPolicy> {
@@ -112,11 +117,14 @@ impl Diagnosis<'_> {
     /// Returns a reason and a text for each Secret of an Ingress that does not exist.
     pub(in crate::edge) async fn missing_secrets(
         self,
-        own: &Ingress,
+        ingress: &Ingress,
     ) -> Vec<(&'static str, Finding)> {
-        let entries = own.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
+        let entries = ingress
+            .spec
+            .iter()
+            .flat_map(|spec| spec.tls.iter().flatten());
         // With TLS passthrough, the backend has the certificate.
-        let is_passthrough = IngressSettings::new(own).is_passthrough;
+        let is_passthrough = IngressSettings::new(ingress).is_passthrough;
         let certificates = if is_passthrough {
             Vec::new()
         } else {
@@ -127,11 +135,11 @@ impl Diagnosis<'_> {
             .map(|name| ("CertificateUnavailable", "TLS certificate", name))
             .collect();
         all.extend(
-            BasicAuth::of(&own.metadata)
+            BasicAuth::of(&ingress.metadata)
                 .map(|auth| ("PasswordsUnavailable", "auth-secret", auth.secret)),
         );
         all.extend(
-            ClientCertificateAuth::of(&own.metadata)
+            ClientCertificateAuth::of(&ingress.metadata)
                 .map(|auth| ("ClientCaUnavailable", "auth-tls-secret", auth.secret)),
         );
         let mut missing = Vec::new();
@@ -173,15 +181,15 @@ impl Diagnosis<'_> {
     }
 
     /// Explains a Service, starting with a one-line summary.
-    pub async fn service(self, own: &Service) -> Vec<Finding> {
+    pub async fn service(self, service: &Service) -> Vec<Finding> {
         let policies = self.policies().await;
-        Box::pin(self.service_under(own, &policies)).await
+        Box::pin(self.service_under(service, &policies)).await
     }
 
     /// Explains a Service for clients to which these policies apply.
-    async fn service_under(self, own: &Service, policies: &[NetworkPolicy]) -> Vec<Finding> {
-        let spec = own.spec.clone().unwrap_or_default();
-        let mut slices = match self.slices(own).await {
+    async fn service_under(self, service: &Service, policies: &[NetworkPolicy]) -> Vec<Finding> {
+        let spec = service.spec.clone().unwrap_or_default();
+        let mut slices = match self.slices(service).await {
             Ok(slices) => slices,
             Err(error) => {
                 let error = error_text(&error);
@@ -196,29 +204,33 @@ impl Diagnosis<'_> {
         let has_ports = |slice: &EndpointSlice| slice.ports.iter().flatten().next().is_some();
         slices.retain(|slice| has_ports(slice) || spec.ports.iter().flatten().next().is_none());
         let ready = service::ready_endpoints(&slices);
-        let mut lines = vec![service::headline(own, ready)];
+        let mut findings = vec![service::headline(service, ready)];
         if spec.external_name.is_some() {
-            return lines;
+            return findings;
         }
-        let balancer = own.status.as_ref().and_then(|s| s.load_balancer.as_ref());
+        let balancer = service
+            .status
+            .as_ref()
+            .and_then(|s| s.load_balancer.as_ref());
         let addresses = balancer.and_then(|balancer| balancer.ingress.as_ref());
         if spec.type_.as_deref() == Some("LoadBalancer") && addresses.is_none_or(Vec::is_empty) {
-            lines.push(finding!(NoAddress, "its load balancer has no address yet"));
+            findings.push(finding!(NoAddress, "its load balancer has no address yet"));
         }
-        let awaited = SharedName::awaited_by(&own.metadata);
-        lines.extend(awaited.iter().map(|port| {
+        let awaited = SharedName::awaited_by(&service.metadata);
+        findings.extend(awaited.iter().map(|port| {
             Finding::quote(
                 Reason::NameConflict,
                 &pod::one_line(&port.conflict_message()),
             )
         }));
-        let events = self.events(&own.metadata, "").await;
-        lines.extend(outage::messages(&events, self.now));
-        lines.extend(pod::latest_warnings(outage::other_warnings(events), |it| {
-            it != "PortTaken"
-        }));
+        let events = self.events(&service.metadata, "").await;
+        findings.extend(outage::messages(&events, self.now));
+        findings.extend(pod::latest_warnings(
+            outage::other_warnings(events),
+            |reason| reason != "PortTaken",
+        ));
         let Some(selector) = spec.selector.as_ref().filter(|pairs| !pairs.is_empty()) else {
-            let text = match service::endpoint_problem(own, &slices) {
+            let text = match service::endpoint_problem(service, &slices) {
                 Some(_) => {
                     finding!(
                         NoSelector,
@@ -234,28 +246,28 @@ impl Diagnosis<'_> {
                     )
                 }
             };
-            lines.push(text);
-            return lines;
+            findings.push(text);
+            return findings;
         };
         let endpoints = SampleEndpoint::of(&slices);
         let (notes, knows_sockets) = Box::pin(self.reachability(&endpoints, policies)).await;
-        lines.extend(notes.into_iter().map(|note| note.finding));
+        findings.extend(notes.into_iter().map(|note| note.finding));
         let labels = service::format_labels(selector);
         match self.list::<Pod>("api/v1", "pods", &labels).await {
             Ok(pods) if pods.is_empty() && ready == 0 => {
-                lines.extend(self.unmatched(selector).await)
+                findings.extend(self.unmatched(selector).await)
             }
             Ok(pods) => {
-                lines.extend(service::port_problems(&spec, &pods, knows_sockets));
-                lines.extend(self.pod_causes(&pods).await);
+                findings.extend(service::port_problems(&spec, &pods, knows_sockets));
+                findings.extend(self.pod_causes(&pods).await);
             }
-            Err(error) => lines.push(finding!(
+            Err(error) => findings.push(finding!(
                 Unreadable,
                 "cannot list its Pods: {error}",
                 error = error_text(&error)
             )),
         }
-        lines
+        findings
     }
 
     /// Explains a selector that matches no Pod.
@@ -265,16 +277,16 @@ impl Diagnosis<'_> {
         let tasks = tasks.await.unwrap_or_default();
         if let Some(example) = tasks.first() {
             let count = Phrase::count(tasks.len(), "Task");
-            let mut lines = vec![finding!(
+            let mut findings = vec![finding!(
                 SelectedTasks,
                 "its selector {labels} matches {count}",
                 labels,
                 count
             )];
-            lines.extend(nested(explain::task(example)));
-            return lines;
+            findings.extend(nested(explain::task(example)));
+            return findings;
         }
-        let mut lines = vec![finding!(
+        let mut findings = vec![finding!(
             SelectorUnmatched,
             "its selector {labels} matches no Pod",
             labels
@@ -286,86 +298,93 @@ impl Diagnosis<'_> {
             PodOwnerKind::ReplicationController,
         ] {
             let mut all = self.workloads(kind).await.into_iter();
-            if let Some(owner) = all.find(|one| service::selects(selector, one.pod_labels())) {
-                lines.extend(nested(self.workload(&owner).await));
-                return lines;
+            if let Some(owner) =
+                all.find(|workload| service::selects(selector, workload.pod_labels()))
+            {
+                findings.extend(nested(self.workload(&owner).await));
+                return findings;
             }
         }
         let pods = self.list::<PartialObjectMeta>("api/v1", "pods", "").await;
         let pods = pods.unwrap_or_default().into_iter();
         let pods: Vec<_> = pods.map(|pod| pod.metadata).collect();
-        lines.push(service::nearest_labels(selector, &pods));
-        lines
+        findings.push(service::nearest_labels(selector, &pods));
+        findings
     }
 
-    pub(in crate::edge) async fn ingress(self, own: &Ingress) -> Vec<Finding> {
-        let problems = service::annotation_problems(own);
-        let awaited = ingress_conflicts(own);
-        let missing = self.missing_secrets(own).await;
+    pub(in crate::edge) async fn ingress(self, ingress: &Ingress) -> Vec<Finding> {
+        let problems = service::annotation_problems(ingress);
+        let awaited = ingress_conflicts(ingress);
+        let missing = self.missing_secrets(ingress).await;
         let others = self
             .list("apis/networking.k8s.io/v1", "ingresses", "")
             .await
             .unwrap_or_default();
         let closers = service::host_closers(&others);
-        let mut closed = service::closed_hosts(own, &closers);
-        closed.extend(service::refused_passthrough(own, &others));
+        let mut closed = service::closed_hosts(ingress, &closers);
+        closed.extend(service::refused_passthrough(ingress, &others));
         // An address would mislead if no request gets through: an access rule cannot be enforced, or
         // every host is closed or belongs to another Ingress.
-        let is_closed = problems.iter().any(|it| it.effect > ProblemEffect::Ignored)
+        let is_closed = problems
+            .iter()
+            .any(|problem| problem.effect > ProblemEffect::Ignored)
             || missing.iter().any(|(reason, _)| {
                 matches!(*reason, "PasswordsUnavailable" | "ClientCaUnavailable")
             })
-            || closed.len() + awaited.len() >= ingress_hosts(own).len().max(1);
-        let mut lines = if is_closed {
+            || closed.len() + awaited.len() >= ingress_hosts(ingress).len().max(1);
+        let mut findings = if is_closed {
             vec![finding!(
                 IngressClosed,
                 "{subject} is not served",
-                subject = ObjectName::new("ingress", &own.name_any())
+                subject = ObjectName::new("ingress", &ingress.name_any())
             )]
         } else {
-            self.ingress_address(own).await
+            self.ingress_address(ingress).await
         };
-        lines.extend(
+        findings.extend(
             problems
                 .into_iter()
                 .map(|problem| Finding::quote(Reason::AnnotationNotHonoured, &problem.message))
                 .chain(closed),
         );
-        lines.extend(awaited.iter().map(|host| {
+        findings.extend(awaited.iter().map(|host| {
             Finding::quote(
                 Reason::NameConflict,
                 &pod::one_line(&host.conflict_message()),
             )
         }));
-        let events = self.events(&own.metadata, "").await;
+        let events = self.events(&ingress.metadata, "").await;
         let reasons = outage::ingress_reasons(&events, self.now);
         let is_failing = reasons.contains(&outage::REQUESTS_FAILING);
         if let Some(reason) = reasons.first()
             && !is_closed
         {
-            lines[0].append(explain::health_suffix(&Health::problem(reason)));
+            findings[0].append(explain::health_suffix(&Health::problem(reason)));
         }
-        lines.extend(outage::messages(&events, self.now));
-        lines.extend(pod::latest_warnings(outage::other_warnings(events), |it| {
-            !["HostConflict", "AnnotationIgnored", "AccessRuleNotEnforced"].contains(&it)
-        }));
-        lines.extend(missing.into_iter().map(|(_, text)| text));
-        lines.extend(Box::pin(self.backends(own, is_failing)).await);
-        lines
+        findings.extend(outage::messages(&events, self.now));
+        findings.extend(pod::latest_warnings(
+            outage::other_warnings(events),
+            |reason| {
+                !["HostConflict", "AnnotationIgnored", "AccessRuleNotEnforced"].contains(&reason)
+            },
+        ));
+        findings.extend(missing.into_iter().map(|(_, text)| text));
+        findings.extend(Box::pin(self.backends(ingress, is_failing)).await);
+        findings
     }
 
     /// Explains the Services of an Ingress. If its requests fail, adds the errors of their Pods.
-    async fn backends(self, own: &Ingress, is_failing: bool) -> Vec<Finding> {
-        let mut lines = Vec::new();
+    async fn backends(self, ingress: &Ingress, is_failing: bool) -> Vec<Finding> {
+        let mut findings = Vec::new();
         let policies = without_egress(self.policies().await);
-        let backends = service::backends(own);
+        let backends = service::backends(ingress);
         let names: BTreeSet<_> = backends.iter().map(|backend| &backend.name).collect();
         for name in names {
             match self.get::<Service>("api/v1", "services", name).await {
                 Ok(Some(found)) => {
                     let named = backends.iter().filter(|backend| backend.name == *name);
-                    let problems =
-                        named.filter_map(|backend| service::backend_problem(own, backend, &found));
+                    let problems = named
+                        .filter_map(|backend| service::backend_problem(ingress, backend, &found));
                     let mut problems = distinct(problems.map(|(_, finding)| finding));
                     problems.sort_by_key(|finding| {
                         (
@@ -373,16 +392,16 @@ impl Diagnosis<'_> {
                             finding.quoted_text(),
                         )
                     });
-                    lines.extend(problems);
+                    findings.extend(problems);
                     let mut of_service = self.service_under(&found, &policies).await;
                     // An Ingress connects straight to the endpoints, without the Service's proxy.
                     of_service.retain(|finding| !finding.is_warning(outage::LISTEN_FAILED));
-                    lines.extend(nested(of_service));
+                    findings.extend(nested(of_service));
                     if is_failing
                         && let Ok(slices) = self.slices(&found).await
                         && let Some(endpoint) = SampleEndpoint::of(&slices).first()
                     {
-                        lines.extend(Box::pin(self.backend_errors(&endpoint.name)).await);
+                        findings.extend(Box::pin(self.backend_errors(&endpoint.name)).await);
                     }
                 }
                 Ok(None) => {
@@ -394,11 +413,11 @@ impl Diagnosis<'_> {
                     others.retain(|other| {
                         let mut named = backends.iter().filter(|backend| backend.name == *name);
                         named.any(|backend| {
-                            let problem = service::backend_problem(own, backend, other);
+                            let problem = service::backend_problem(ingress, backend, other);
                             problem.is_none_or(|(reason, _)| reason != "BackendMissing")
                         })
                     });
-                    lines.push(finding!(
+                    findings.push(finding!(
                         ObjectMissing,
                         "{subject} does not exist{others}",
                         subject = ObjectName::new("service", name),
@@ -407,7 +426,7 @@ impl Diagnosis<'_> {
                 }
                 Err(error) => {
                     let error = error_text(&error);
-                    lines.push(finding!(
+                    findings.push(finding!(
                         Unreadable,
                         "cannot read {service}: {error}",
                         service = ObjectName::new("service", name),
@@ -416,13 +435,16 @@ impl Diagnosis<'_> {
                 }
             }
         }
-        lines
+        findings
     }
 
     /// Returns where the Ingress is served, or why it is not.
-    async fn ingress_address(self, own: &Ingress) -> Vec<Finding> {
-        let name = own.metadata.name.as_deref().unwrap_or_default();
-        let balancer = own.status.clone().and_then(|status| status.load_balancer);
+    async fn ingress_address(self, ingress: &Ingress) -> Vec<Finding> {
+        let name = ingress.metadata.name.as_deref().unwrap_or_default();
+        let balancer = ingress
+            .status
+            .clone()
+            .and_then(|status| status.load_balancer);
         let points = balancer.and_then(|balancer| balancer.ingress).into_iter();
         let addresses: Vec<_> = points
             .flatten()
@@ -436,7 +458,7 @@ impl Diagnosis<'_> {
                 addresses = addresses.join(", ")
             )];
         }
-        let class = ingress_class(own).unwrap_or("stoa");
+        let class = ingress_class(ingress).unwrap_or("stoa");
         let path = format!(
             "/apis/networking.k8s.io/v1/ingressclasses/{}",
             path_segment(class)

@@ -19,7 +19,7 @@ use crate::workload::{PodOwnerKind, WorkloadPhase, is_owned_by};
 impl Diagnosis<'_> {
     /// Counts what an object owns in its namespace, and explains what neither runs nor has succeeded.
     pub(in crate::edge) async fn owned(self, owner: &ObjectMeta) -> Vec<Finding> {
-        let mut lines = self.owned_tasks(owner).await;
+        let mut findings = self.owned_tasks(owner).await;
         let pods: Vec<Pod> = self.search("api/v1", "pods", owner).await;
         if !pods.is_empty() {
             let headline = vec![finding!(
@@ -27,11 +27,11 @@ impl Diagnosis<'_> {
                 "owns {pods}",
                 pods = Phrase::count(pods.len(), "Pod")
             )];
-            lines.extend(nested([headline, self.pod_causes(&pods).await].concat()));
+            findings.extend(nested([headline, self.pod_causes(&pods).await].concat()));
         }
-        lines.extend(self.owned_groups(owner).await);
-        lines.extend(self.owned_workloads(owner).await);
-        lines
+        findings.extend(self.owned_groups(owner).await);
+        findings.extend(self.owned_workloads(owner).await);
+        findings
     }
 
     async fn owned_tasks(self, owner: &ObjectMeta) -> Vec<Finding> {
@@ -54,7 +54,7 @@ impl Diagnosis<'_> {
         }
         let states = states.iter().map(|(state, all)| format!("{all} {state}"));
         let states = states.collect::<Vec<_>>().join(", ");
-        let mut lines = vec![finding!(
+        let mut findings = vec![finding!(
             OwnedObjects,
             "owns {tasks}: {states}",
             tasks = Phrase::count(tasks.len(), "Task"),
@@ -69,9 +69,9 @@ impl Diagnosis<'_> {
                     others = all - 1
                 )
             }));
-            lines.extend(nested(cause));
+            findings.extend(nested(cause));
         }
-        nested(lines)
+        nested(findings)
     }
 
     async fn owned_groups(self, owner: &ObjectMeta) -> Vec<Finding> {
@@ -79,19 +79,22 @@ impl Diagnosis<'_> {
         if groups.is_empty() {
             return Vec::new();
         }
-        let mut lines = vec![finding!(
+        let mut findings = vec![finding!(
             OwnedObjects,
             "owns {taskgroups}",
             taskgroups = Phrase::count(groups.len(), "TaskGroup")
         )];
         groups.retain(|group| {
-            let phase = group.status.as_ref().and_then(|it| it.phase.as_deref());
+            let phase = group
+                .status
+                .as_ref()
+                .and_then(|status| status.phase.as_deref());
             !matches!(phase, Some("Running" | "Finished"))
         });
         for group in groups.iter().take(CAUSES_MAX) {
-            lines.extend(nested(self.group(group).await.unwrap_or_default()));
+            findings.extend(nested(self.group(group).await.unwrap_or_default()));
         }
-        nested(lines)
+        nested(findings)
     }
 
     async fn owned_workloads(self, owner: &ObjectMeta) -> Vec<Finding> {
@@ -99,21 +102,21 @@ impl Diagnosis<'_> {
         let mut workloads = Vec::new();
         for kind in [Deployment, StatefulSet, DaemonSet, Job] {
             let all = self.workloads(kind).await.into_iter();
-            workloads.extend(all.filter(|one| is_owned_by(&one.metadata, owner)));
+            workloads.extend(all.filter(|workload| is_owned_by(&workload.metadata, owner)));
         }
         if workloads.is_empty() {
             return Vec::new();
         }
-        let mut lines = vec![finding!(
+        let mut findings = vec![finding!(
             OwnedObjects,
             "owns {workloads}",
             workloads = Phrase::count(workloads.len(), "workload")
         )];
         workloads.retain(|workload| workload.phase() != WorkloadPhase::Done);
         for workload in workloads.iter().take(CAUSES_MAX) {
-            lines.extend(nested(self.workload(workload).await));
+            findings.extend(nested(self.workload(workload).await));
         }
-        nested(lines)
+        nested(findings)
     }
 
     /// Returns the owner's objects of one kind.

@@ -20,21 +20,21 @@ impl Diagnosis<'_> {
         let mut groups = workload::group_by_cause(pods, self.now);
         let others = groups.split_off(groups.len().min(CAUSES_MAX));
         let shown = join_all(groups.iter().map(|group| self.pod_cause(group))).await;
-        let mut lines = shown.concat();
+        let mut findings = shown.concat();
         if !others.is_empty() {
             let pods = Phrase::count(others.iter().map(|group| group.count).sum(), "Pod");
-            lines.push(finding!(Omitted, "and {pods} with other causes", pods));
+            findings.push(finding!(Omitted, "and {pods} with other causes", pods));
         }
-        lines
+        findings
     }
 
     pub(in crate::edge) async fn pod_cause(self, group: &PodsWithCause<'_>) -> Vec<Finding> {
         let example = group.example;
-        let mut lines = vec![group.headline()];
-        lines.extend(self.pod_evidence(example, Some(&group.cause)).await);
+        let mut findings = vec![group.headline()];
+        findings.extend(self.pod_evidence(example, Some(&group.cause)).await);
         // Causes follow the log lines that they explain, so log lines at the very end have none. Only
         // those, and the Pod's own message, are compared below with what its agent lacks.
-        let log = lines
+        let log = findings
             .iter()
             .rev()
             .take_while(|line| line.reason == Reason::Log);
@@ -46,8 +46,8 @@ impl Diagnosis<'_> {
             .spec
             .iter()
             .flat_map(|spec| spec.volumes.iter().flatten());
-        let has_claims =
-            volumes.any(|one| one.persistent_volume_claim.is_some() || one.ephemeral.is_some());
+        let has_claims = volumes
+            .any(|volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some());
         let needs_task = match group.cause.details {
             ObstacleDetails::Scheduler => true,
             ObstacleDetails::Events => has_claims,
@@ -60,36 +60,39 @@ impl Diagnosis<'_> {
             let status = task
                 .status
                 .iter()
-                .filter(|it| it.state == TaskState::Pending);
-            lines.extend(
+                .filter(|status| status.state == TaskState::Pending);
+            findings.extend(
                 status
                     .flat_map(|status| &status.waiting)
                     .flat_map(explain::details),
             );
             let errors = Vec::from_iter(unexplained.iter().map(|line| LogLine::new(line)));
-            let lacks = task.status.as_ref().map_or(&[][..], |it| &it.not_enforced);
-            lines.extend(references::missing_on_host(lacks, &errors));
-            lines.extend(Box::pin(self.blocking_claims(&task)).await);
+            let lacks = task
+                .status
+                .as_ref()
+                .map_or(&[][..], |status| &status.not_enforced);
+            findings.extend(references::missing_on_host(lacks, &errors));
+            findings.extend(Box::pin(self.blocking_claims(&task)).await);
         }
         // An old Pod can be in the way on its agent, or hold a lock on a shared claim.
         if (has_claims || group.cause.details == ObstacleDetails::Scheduler)
             && let Some(selector) = workload::sibling_selector(example)
             && let Ok(siblings) = self.list("api/v1", "pods", &selector).await
         {
-            lines.extend(workload::waits_for_old_pods(example, &siblings));
+            findings.extend(workload::waits_for_old_pods(example, &siblings));
         }
-        nested(lines)
+        nested(findings)
     }
 
     /// Returns what the Pod's conditions, events, sockets and log add to its cause.
     pub(in crate::edge) async fn pod_evidence(
         self,
-        own: &Pod,
+        pod: &Pod,
         cause: Option<&PodObstacle>,
     ) -> Vec<Finding> {
-        let name = own.metadata.name.as_deref().unwrap_or_default();
-        let mut warnings = self.warnings(&own.metadata).await;
-        let failed_probes = probes::failures(own, &warnings, self.now);
+        let name = pod.metadata.name.as_deref().unwrap_or_default();
+        let mut warnings = self.warnings(&pod.metadata).await;
+        let failed_probes = probes::failures(pod, &warnings, self.now);
         // An event often repeats the container's message.
         warnings.retain(|event| {
             let message = event.message.as_deref().unwrap_or_default();
@@ -100,44 +103,46 @@ impl Diagnosis<'_> {
                     .contains(message.trim_start_matches("Error: "))
             })
         });
-        let mut lines = pod::notes(own, warnings, self.now);
-        lines.extend(Box::pin(self.loaded_images(own)).await);
+        let mut findings = pod::notes(pod, warnings, self.now);
+        findings.extend(Box::pin(self.loaded_images(pod)).await);
         if let Some(ObstacleDetails::Log {
             container,
             previous,
-        }) = cause.map(|it| &it.details)
+        }) = cause.map(|cause| &cause.details)
         {
-            let failed = failed_probes.iter().filter(|one| one.is_of(container));
+            let failed = failed_probes.iter().filter(|probe| probe.is_of(container));
             let sockets = if failed.clone().any(FailedProbe::needs_sockets) {
                 self.sockets(name).await
             } else {
                 None
             };
-            lines.extend(
+            findings.extend(
                 failed
                     .clone()
-                    .filter_map(|one| one.cause(sockets.as_deref())),
+                    .filter_map(|probe| probe.cause(sockets.as_deref())),
             );
             // A program may exit with 0 when a probe stops it.
-            let restart = failed.clone().find_map(|one| one.restart_note(self.now));
-            lines.extend(restart.or_else(|| pod::end_note(own, container, self.now)));
+            let restart = failed
+                .clone()
+                .find_map(|probe| probe.restart_note(self.now));
+            findings.extend(restart.or_else(|| pod::end_note(pod, container, self.now)));
             let path = format!("{}/{}", self.path("api/v1", "pods"), path_segment(name));
             let mut errors = self.log_excerpt(&path, container, *previous).await;
-            lines.extend(log::quote(&errors));
-            errors.extend(cause.map(|it| it.finding.quoted_text()));
+            findings.extend(log::quote(&errors));
+            errors.extend(cause.map(|cause| cause.finding.quoted_text()));
             let is_waiting =
                 cause.is_some_and(|cause| cause.finding.reason == Reason::ContainerWaiting);
-            lines.extend(Box::pin(self.error_causes(own, container, &errors, is_waiting)).await);
+            findings.extend(Box::pin(self.error_causes(pod, container, &errors, is_waiting)).await);
         }
-        lines
+        findings
     }
 
     /// Explains server errors by the log of one of the Pods that have returned them.
     pub(super) async fn backend_errors(self, name: &str) -> Vec<Finding> {
-        let Ok(Some(own)) = self.get::<Pod>("api/v1", "pods", name).await else {
+        let Ok(Some(pod)) = self.get::<Pod>("api/v1", "pods", name).await else {
             return Vec::new();
         };
-        self.reported_errors(&own, false).await
+        self.reported_errors(&pod, false).await
     }
 
     /// Returns the errors in the log of a healthy workload, if the cluster shows their cause.
@@ -145,18 +150,18 @@ impl Diagnosis<'_> {
         let pods = self.pods(workload).await.unwrap_or_default();
         match pods
             .iter()
-            .find(|it| it.metadata.deletion_timestamp.is_none())
+            .find(|pod| pod.metadata.deletion_timestamp.is_none())
         {
-            Some(own) => self.reported_errors(own, true).await,
+            Some(pod) => self.reported_errors(pod, true).await,
             None => Vec::new(),
         }
     }
 
     /// Returns the errors of the first container that has any, and their causes.
-    async fn reported_errors(self, own: &Pod, needs_cause: bool) -> Vec<Finding> {
-        let name = own.metadata.name.as_deref().unwrap_or_default();
+    async fn reported_errors(self, pod: &Pod, needs_cause: bool) -> Vec<Finding> {
+        let name = pod.metadata.name.as_deref().unwrap_or_default();
         let path = format!("{}/{}", self.path("api/v1", "pods"), path_segment(name));
-        for container in own
+        for container in pod
             .spec
             .iter()
             .flat_map(|spec| &spec.containers)
@@ -171,7 +176,7 @@ impl Diagnosis<'_> {
                     container = container.name
                 );
                 let causes =
-                    Box::pin(self.error_causes(own, &container.name, &errors, false)).await;
+                    Box::pin(self.error_causes(pod, &container.name, &errors, false)).await;
                 // A program that has logged more since may have recovered.
                 let is_latest = errors.last().is_some_and(|line| log::has_error_word(line));
                 if needs_cause && (causes.is_empty() || !is_latest) {

@@ -23,7 +23,7 @@ impl Diagnosis<'_> {
     pub(super) async fn claim(self, claim: &PersistentVolumeClaim) -> Vec<Finding> {
         let problems = self.claim_problems(claim).await;
         let is_fine = problems.is_empty();
-        let mut lines = [vec![text::claim_state(claim)], problems].concat();
+        let mut findings = [vec![text::claim_state(claim)], problems].concat();
         let path = self.path("apis/stoa.dev/v1", "tasks");
         let path = with_query(&path, &[("limit", &SEARCH_MAX.to_string())]);
         let tasks = read::list::<Task>(self.client, &path).await;
@@ -36,7 +36,7 @@ impl Diagnosis<'_> {
                 .annotations
                 .as_ref()
                 .and_then(|all| all.get(manifests::csi::SELECTED_NODE_ANNOTATION));
-            lines.push(match selected {
+            findings.push(match selected {
                 Some(node) => {
                     finding!(
                         AwaitsBinding,
@@ -48,13 +48,13 @@ impl Diagnosis<'_> {
             });
         }
         if users.is_empty() && is_complete {
-            lines.push(finding!(ClaimUsers, "no task uses it"));
+            findings.push(finding!(ClaimUsers, "no task uses it"));
         }
         if users
             .iter()
-            .any(|it| explain::state(it) == TaskState::Pending)
+            .any(|task| explain::state(task) == TaskState::Pending)
         {
-            lines.extend(Box::pin(self.node_affinities(claim)).await);
+            findings.extend(Box::pin(self.node_affinities(claim)).await);
         }
         let name = claim.metadata.name.as_deref().unwrap_or_default();
         // The scheduler's stored message may advise the very command that the user is running.
@@ -62,18 +62,18 @@ impl Diagnosis<'_> {
         for &user in users.iter().take(CAUSES_MAX) {
             if let Some(state) = explain::task(user).into_iter().next() {
                 let state = state.map_quoted(&|message| message.replace(&own_hint, ""));
-                lines.push(finding!(ClaimUsers, "used by: {state}", state));
+                findings.push(finding!(ClaimUsers, "used by: {state}", state));
             }
         }
         let more = users.len().saturating_sub(CAUSES_MAX);
-        lines.extend((more > 0).then(|| {
+        findings.extend((more > 0).then(|| {
             finding!(
                 Omitted,
                 "and by {tasks}",
                 tasks = Phrase::count(more, "more task")
             )
         }));
-        lines
+        findings
     }
 
     /// Explains those claims of a task that keep it from starting.
@@ -81,21 +81,21 @@ impl Diagnosis<'_> {
         let state = task
             .status
             .as_ref()
-            .map_or(TaskState::Pending, |it| it.state);
+            .map_or(TaskState::Pending, |status| status.state);
         if !matches!(state, TaskState::Pending | TaskState::Starting) {
             return Vec::new();
         }
-        let mut lines = Vec::new();
+        let mut findings = Vec::new();
         for name in text::claim_names(task).take(CAUSES_MAX) {
             let claim = self.get("api/v1", "persistentvolumeclaims", name).await;
             let Ok(Some(claim)) = claim else { continue };
             if text::is_terminating(&claim) {
-                lines.extend(nested(self.claim(&claim).await));
+                findings.extend(nested(self.claim(&claim).await));
             } else if let problems @ [_, ..] = &*self.claim_problems(&claim).await {
-                lines.extend(nested([&[text::claim_state(&claim)], problems].concat()));
+                findings.extend(nested([&[text::claim_state(&claim)], problems].concat()));
             }
         }
-        lines
+        findings
     }
 
     /// Explains the claims of a StatefulSet that must be gone before their Pods are created.
@@ -104,13 +104,13 @@ impl Diagnosis<'_> {
         let claims = self.list("api/v1", "persistentvolumeclaims", &selector);
         let mut claims: Vec<PersistentVolumeClaim> = claims.await.unwrap_or_default();
         claims.retain(text::is_terminating);
-        let mut lines = Vec::new();
+        let mut findings = Vec::new();
         for claim in claims.iter().take(CAUSES_MAX) {
-            let mut own = self.claim(claim).await;
-            own.extend(text::foreign_finalizers(claim));
-            lines.extend(nested(own));
+            let mut of_claim = self.claim(claim).await;
+            of_claim.extend(text::foreign_finalizers(claim));
+            findings.extend(nested(of_claim));
         }
-        lines
+        findings
     }
 
     /// Returns what keeps a claim from being bound, mounted or resized.
@@ -124,8 +124,8 @@ impl Diagnosis<'_> {
             None if text::is_terminating(claim) => Ok(Vec::new()),
             None => self.unbound_problems(claim).await,
         };
-        let mut lines = match binding {
-            Ok(lines) => lines,
+        let mut findings = match binding {
+            Ok(findings) => findings,
             Err(_) if storage::is_bound(claim) => Vec::new(),
             // Ordinary users may read neither classes nor PersistentVolumes.
             Err(error) => {
@@ -135,21 +135,21 @@ impl Diagnosis<'_> {
                 })
             }
         };
-        lines.extend(text::missing_data(claim));
-        lines.extend(text::claim_conditions(claim));
+        findings.extend(text::missing_data(claim));
+        findings.extend(text::claim_conditions(claim));
         if let Some(name) = data
             && let Ok(Some(volume)) = self.system_volume(&name).await
             && !text::is_settled(&volume)
         {
-            lines.extend(nested(text::volume(&volume)));
+            findings.extend(nested(text::volume(&volume)));
         }
-        if !lines.is_empty() || !storage::is_bound(claim) {
+        if !findings.is_empty() || !storage::is_bound(claim) {
             let warnings = self.warnings(&claim.metadata).await;
-            lines.extend(pod::latest_warnings(warnings, |reason| {
+            findings.extend(pod::latest_warnings(warnings, |reason| {
                 reason != text::FAILED_BINDING
             }));
         }
-        lines
+        findings
     }
 
     async fn unbound_problems(self, claim: &PersistentVolumeClaim) -> ReadResult<Vec<Finding>> {
@@ -157,29 +157,32 @@ impl Diagnosis<'_> {
             "" => None,
             name => self.find(CLASSES, name).await?,
         };
-        let mut lines = Vec::from_iter(text::provisioning_problem(claim, class.as_ref()));
+        let mut findings = Vec::from_iter(text::provisioning_problem(claim, class.as_ref()));
         if text::needs_existing_volume(class.as_ref()) {
             let volumes: Vec<PersistentVolume> = read::list(self.client, VOLUMES).await?;
             // The class of static volumes need not exist.
-            if volumes.iter().any(|it| storage::has_class_of(it, claim)) {
-                lines.clear();
+            if volumes
+                .iter()
+                .any(|volume| storage::has_class_of(volume, claim))
+            {
+                findings.clear();
             }
             // If a volume matches, the claim can be bound to it, and has no problem.
             match text::mismatches(claim, &volumes) {
-                Some(reasons) => lines.extend(reasons),
-                None => lines.clear(),
+                Some(reasons) => findings.extend(reasons),
+                None => findings.clear(),
             }
         }
-        Ok(lines)
+        Ok(findings)
     }
 
     pub(super) async fn persistent_volume(self, volume: &PersistentVolume) -> Vec<Finding> {
-        let mut lines = text::persistent_volume(volume);
+        let mut findings = text::persistent_volume(volume);
         if let Some(name) = text::data_name(volume) {
             match self.system_volume(name).await {
-                Ok(Some(data)) => lines.extend(nested(text::volume(&data))),
+                Ok(Some(data)) => findings.extend(nested(text::volume(&data))),
                 Ok(None) if storage::local_volume_name(volume).is_some() => {
-                    lines.push(finding!(
+                    findings.push(finding!(
                         ObjectMissing,
                         "its Volume {volume_namespace}/{name} does not exist",
                         volume_namespace = VOLUME_NAMESPACE,
@@ -189,18 +192,18 @@ impl Diagnosis<'_> {
                 Ok(None) | Err(_) => {}
             }
         }
-        lines
+        findings
     }
 
     pub(super) async fn volume(self, volume: &VolumeObject) -> Vec<Finding> {
-        let mut lines = text::volume(volume);
+        let mut findings = text::volume(volume);
         let name = volume.metadata.name.as_deref().unwrap_or_default();
         if self.namespace == VOLUME_NAMESPACE
             && let Ok(found) = self.find::<PersistentVolume>(VOLUMES, name).await
         {
-            lines.extend(text::served_volume(name, found.as_ref()));
+            findings.extend(text::served_volume(name, found.as_ref()));
         }
-        lines
+        findings
     }
 
     async fn system_volume(self, name: &str) -> ReadResult<Option<VolumeObject>> {

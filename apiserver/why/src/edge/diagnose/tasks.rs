@@ -17,32 +17,32 @@ use crate::workload::{WorkloadView, is_owned_by};
 impl Diagnosis<'_> {
     /// Explains a task, starting with a one-line summary.
     pub(in crate::edge) async fn task(self, task: &Task) -> Vec<Finding> {
-        let mut lines = explain::task(task);
+        let mut findings = explain::task(task);
         if !UnmetDependency::of_task(task).is_empty() {
-            return lines;
+            return findings;
         }
         let health = health::of_task(task, self.now);
         let state = explain::state(task);
         if state == TaskState::Running {
-            lines[0].append(explain::health_suffix(&health));
+            findings[0].append(explain::health_suffix(&health));
         }
         if state == TaskState::Pending {
-            lines.splice(1..1, Box::pin(self.scheduler_reason(task)).await);
+            findings.splice(1..1, Box::pin(self.scheduler_reason(task)).await);
         }
-        lines.extend(explain::health_notes(task, &health, self.now));
+        findings.extend(explain::health_notes(task, &health, self.now));
         // The log of an unreachable task would take the whole timeout.
         let has_log = !matches!(&*health.reason, "Unschedulable" | "Pending" | "Unreachable");
         if health.is_problem() && task.spec.pod.is_none() && has_log {
             let name = task.metadata.name.as_deref().unwrap_or_default();
             let path = read::stoa_object(Some(self.namespace), "tasks", name);
             let mut containers = task.status.iter().flat_map(|status| &status.containers);
-            let failed = containers.find(|one| explain::pod::has_failed(one));
+            let failed = containers.find(|container| explain::pod::has_failed(container));
             let previous = state == TaskState::Pending || health.reason == "Restarted";
             let container = failed.map_or("", |container| &container.name);
             let excerpt = self.log_excerpt(&path, container, previous).await;
-            lines.extend(explain::log::quote(&excerpt));
+            findings.extend(explain::log::quote(&excerpt));
         }
-        lines
+        findings
     }
 
     /// Describes the runs of a Job that were interrupted.
@@ -77,7 +77,12 @@ impl Diagnosis<'_> {
             &[("fieldSelector", &format!("spec.framework={name}"))],
         );
         let mut offers: Vec<Offer> = read::list(self.client, &path).await.unwrap_or_default();
-        offers.retain(|offer| offer.status.iter().all(|it| it.phase == OfferPhase::Open));
+        offers.retain(|offer| {
+            offer
+                .status
+                .iter()
+                .all(|status| status.phase == OfferPhase::Open)
+        });
         let mut agents = None;
         if lacks_gpu_capability(&framework) {
             let path = read::stoa_collection(None, "agents");
@@ -105,19 +110,19 @@ impl Diagnosis<'_> {
         }
         let phase = group.status.as_ref().and_then(|s| s.phase.as_deref());
         let phase = phase.unwrap_or("Pending");
-        let mut lines = vec![finding!(
+        let mut findings = vec![finding!(
             State,
             "{subject} is {phase}",
             subject = ObjectName::new("taskgroup", name),
             phase
         )];
-        lines.extend(explain::false_conditions(&serde_json::json!(group)));
+        findings.extend(explain::false_conditions(&serde_json::json!(group)));
         // The explanation of the previous member, if that is pending.
         let mut explained = None;
         for member in &group.spec.tasks {
             let member = format!("{name}-{}", member.name);
             let task = self.get::<Task>("apis/stoa.dev/v1", "tasks", &member);
-            lines.extend(match task.await? {
+            findings.extend(match task.await? {
                 None => vec![finding!(
                     ObjectMissing,
                     "{subject} does not exist",
@@ -125,7 +130,10 @@ impl Diagnosis<'_> {
                 )],
                 Some(task) if is_owned_by(&task.metadata, &group.metadata) => {
                     let is_pending = explain::state(&task) == TaskState::Pending;
-                    let waiting = task.status.as_ref().and_then(|it| it.waiting.clone());
+                    let waiting = task
+                        .status
+                        .as_ref()
+                        .and_then(|status| status.waiting.clone());
                     let cause = is_pending.then_some(waiting);
                     let has_same_cause = is_pending && explained == cause;
                     explained = cause;
@@ -146,6 +154,6 @@ impl Diagnosis<'_> {
                 )],
             });
         }
-        Ok(lines)
+        Ok(findings)
     }
 }

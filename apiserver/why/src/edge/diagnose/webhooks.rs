@@ -29,30 +29,30 @@ impl Diagnosis<'_> {
     pub(super) async fn webhooks(
         self,
         subject: &ObjectName,
-        own: &WebhookConfigurationOutline,
+        configuration: &WebhookConfigurationOutline,
     ) -> Vec<Finding> {
-        let mut lines = vec![finding!(
+        let mut findings = vec![finding!(
             State,
             "{subject} has {webhooks}",
             subject,
-            webhooks = Phrase::count(own.webhooks.len(), "webhook")
+            webhooks = Phrase::count(configuration.webhooks.len(), "webhook")
         )];
         let mut is_failing = false;
-        for one in &own.webhooks {
-            let name = &one.name;
-            let Some(to) = &one.client_config.service else {
-                lines.push(finding!(
+        for webhook in &configuration.webhooks {
+            let name = &webhook.name;
+            let Some(to) = &webhook.client_config.service else {
+                findings.push(finding!(
                     NotChecked,
                     "webhook {name} has a URL, which is not checked",
                     name
                 ));
                 continue;
             };
-            lines.push(match self.webhook_fault(to).await {
+            findings.push(match self.webhook_fault(to).await {
                 Ok(None) => finding!(State, "webhook {name} has an endpoint", name),
                 Ok(Some(fault)) => {
-                    is_failing |= webhook::is_required(one);
-                    webhook::fault_line(one, &fault)
+                    is_failing |= webhook::is_required(webhook);
+                    webhook::fault_line(webhook, &fault)
                 }
                 Err(error) => finding!(
                     NotChecked,
@@ -63,8 +63,8 @@ impl Diagnosis<'_> {
             });
         }
         if is_failing {
-            lines[0].append(health_suffix(&Health::problem(webhook::UNAVAILABLE)));
+            findings[0].append(health_suffix(&Health::problem(webhook::UNAVAILABLE)));
         }
-        lines
+        findings
     }
 }

@@ -65,8 +65,8 @@ impl TimelineSpan {
         let bound: BTreeSet<&str> = status.agents.iter().map(String::as_str).collect();
         let reserved = bound
             .iter()
-            .map(|it| (*it, span(TimelineSpanType::Reserved)));
-        let planned = status.planned.iter().map(|it| it.name.as_str());
+            .map(|agent| (*agent, span(TimelineSpanType::Reserved)));
+        let planned = status.planned.iter().map(|agent| agent.name.as_str());
         let planned = planned.filter(|name| !bound.contains(name));
         let planned = planned.map(|name| (name, span(TimelineSpanType::Planned)));
         reserved.chain(planned).collect()
@@ -120,8 +120,8 @@ impl TimelineSpan {
             end: expected.into_iter().chain(limit).min().map(Time),
             limit: limit.map(Time),
             in_reservation: spec.reservation.is_some()
-                || run.is_some_and(|it| !it.reserved.is_empty()),
-            backfill_until: run.and_then(|it| Some(Time(it.backfill_until.as_ref()?.0))),
+                || run.is_some_and(|run| !run.reserved.is_empty()),
+            backfill_until: run.and_then(|run| Some(Time(run.backfill_until.as_ref()?.0))),
             ..Self::default()
         }
     }
