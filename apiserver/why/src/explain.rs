@@ -113,6 +113,7 @@ pub fn task(task: &Task) -> Vec<Finding> {
         state = headline(task, status)
     )];
     findings.extend(stopped_runs::tolerated_kill(status));
+
     if task.spec.pod.is_some() {
         findings.extend(status.containers.iter().filter_map(pod::container_problem));
     }
@@ -161,6 +162,7 @@ pub(crate) fn health_notes(task: &Task, health: &Health, now: Timestamp) -> Vec<
     let Some(status) = &task.status else {
         return Vec::new();
     };
+
     let restarts = status
         .containers
         .iter()
@@ -361,7 +363,7 @@ pub fn reason_suffix(status: &TaskStatus) -> String {
     }
 }
 
-/// Returns the lines of an explanation that follow its summary.
+/// Returns the findings of an explanation that follow its summary.
 pub(crate) fn details(waiting: &Explanation) -> Vec<Finding> {
     let refusals = waiting.refusals.iter().map(|refused| {
         // The cause is not specific to an agent, and the summary already has the detail.
@@ -410,6 +412,7 @@ fn format_refusal(refused: &Refused) -> Finding {
             detail
         );
     }
+
     let noun = if *agents == 1 { "agent" } else { "agents" };
     let more = usize::try_from(*agents).is_ok_and(|agents| agents > examples.len());
     let names = match (examples.is_empty(), more) {

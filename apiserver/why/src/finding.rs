@@ -103,7 +103,7 @@ impl Finding {
         self.map_quoted(&|text| text.replace(char::is_control, " "))
     }
 
-    /// Renders the most telling of its descendants, for a row that has room for only one.
+    /// Renders the most useful of its descendants, for a row that shows only one.
     pub(crate) fn short_cause(&self) -> String {
         let details: Vec<_> = with_depths(&self.children)
             .into_iter()

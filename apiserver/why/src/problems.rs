@@ -158,11 +158,13 @@ impl ProblemGroups {
             })
             .collect();
         finished.sort_by_key(|job| Reverse(&job.metadata.creation_timestamp));
+
         let mut seen = BTreeSet::new();
         finished.retain(|job| {
             controller(&job.metadata)
                 .is_some_and(|owner| owner.kind == "CronJob" && !seen.insert(&owner.uid))
         });
+
         let superseded = finished
             .iter()
             .filter_map(|job| job.metadata.uid.clone())
@@ -241,6 +243,7 @@ impl ProblemGroups {
                 shown.insert(Some(owner.uid.clone()));
             }
         }
+
         for cron_job in all {
             if self.wants("cronjobs")
                 && !shown.contains(&cron_job.metadata.uid)
@@ -263,6 +266,7 @@ impl ProblemGroups {
             self.wants("pods") || self.wants("tasks") || self.wants_owner(&pod.metadata);
         let mut health = health::of_pod(&pod, self.now);
         self.progressing += usize::from(is_wanted && health.level == HealthLevel::Progressing);
+
         if !health.is_problem() {
             return;
         }
@@ -300,6 +304,7 @@ impl ProblemGroups {
             || ObjectName::new("pod", &pod.name_any()),
             |(_, workload)| ObjectName::of_workload(workload),
         );
+
         // A missing image is one problem for all workloads. A crash is one for each program, and
         // bare Pods are taken to run the same program if their names differ only in digits.
         let key = match (cause.is_shared, owner) {
@@ -311,6 +316,7 @@ impl ProblemGroups {
             health.level = HealthLevel::Failing;
         }
         self.explained.extend(owner.map(|(uid, _)| uid.clone()));
+
         let namespace = pod.namespace().unwrap_or_default();
         self.unhealthy.insert((namespace.clone(), pod.name_any()));
         if is_wanted {
@@ -331,12 +337,14 @@ impl ProblemGroups {
         let Some(status) = &task.status else {
             return;
         };
+
         let health = health::of_task(&task, self.now);
         self.progressing +=
             usize::from(self.wants("tasks") && health.level == HealthLevel::Progressing);
         if !health.is_problem() || !self.is_recent(status.finished_at.as_ref().map(|at| at.0)) {
             return;
         }
+
         let namespace = task.namespace().unwrap_or_default();
         let subject = explain::label(&task);
         // The names of Mesos tasks are often random. Other tasks with different names run different programs.
@@ -353,6 +361,7 @@ impl ProblemGroups {
             explain::cause_key(&task)
         );
         self.unhealthy.insert((namespace.clone(), task.name_any()));
+
         if self.wants("tasks") {
             self.add(
                 (namespace, key),
@@ -365,6 +374,8 @@ impl ProblemGroups {
 
     /// Adds the workloads whose problem is not that of their Pods. Call it after adding the Pods.
     pub(crate) fn add_workloads(&mut self) {
+        // A ReplicaSet is shown by its Deployment, and a workload by its unhealthy Pods. But a Pod
+        // that was rejected does not exist, so that failure is listed even beside other Pods.
         let unexplained = self.workloads.iter().filter(|(uid, workload)| {
             let is_nested = controller(&workload.metadata)
                 .is_some_and(|owner| self.workloads.contains_key(&owner.uid));

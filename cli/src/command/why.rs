@@ -41,7 +41,9 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         return output::lines(&render_problems(&list, namespace));
     };
     let kinds = Kinds::discover(&cluster).await?;
-    if let ([_], Ok(kind)) = (&args.words[..], kinds.resolve(first)) {
+    if args.words.len() == 1
+        && let Ok(kind) = kinds.resolve(first)
+    {
         let plural = if kind.plural == "nodes" {
             "agents"
         } else {

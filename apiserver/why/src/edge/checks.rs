@@ -30,7 +30,7 @@ mod tests;
 /// Returns the problems that the list's rules find in one object.
 ///
 /// The list omits a symptom whose cause it shows, such as a Service whose workload is down. Here the
-/// user has asked about that very object, so its problem is kept.
+/// user has requested that very object, so its problem is kept.
 pub(super) async fn problems_of(
     client: &Client,
     object: &Value,

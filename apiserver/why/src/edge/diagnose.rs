@@ -83,7 +83,9 @@ impl<'a> Diagnosis<'a> {
     /// Returns the object at an API path, or `None` if it does not exist.
     pub(super) async fn find_at<K: DeserializeOwned>(self, path: &str) -> ReadResult<Option<K>> {
         let found = read::find(self.client, path).await?;
-        if let (None, Some(missing)) = (&found, self.missing) {
+        if found.is_none()
+            && let Some(missing) = self.missing
+        {
             let mut missing = missing.lock().unwrap_or_else(PoisonError::into_inner);
             missing.insert(path.to_owned());
         }
@@ -98,7 +100,7 @@ impl<'a> Diagnosis<'a> {
             if workload.kind == PodOwnerKind::Job {
                 findings.extend(Box::pin(self.stopped_runs(&workload)).await);
             }
-            // The rollout is done, and the user still asks. Look for what no status shows: Services
+            // The rollout is done, yet the user suspects a fault. Look for what no status shows: Services
             // that cannot reach the Pods, and errors in their logs.
             if workload.phase() == WorkloadPhase::Done {
                 findings.extend(Box::pin(self.unreachable_services(&workload)).await);
@@ -108,6 +110,7 @@ impl<'a> Diagnosis<'a> {
             }
             return Some(findings);
         }
+
         let outline = ObjectOutline::read(object);
         Some(match outline.type_() {
             (ADMISSION_VERSION, kind) if kind.ends_with("WebhookConfiguration") => {
@@ -159,6 +162,7 @@ impl<'a> Diagnosis<'a> {
                 error = error_text(&error)
             )),
         }
+
         if workload.spec.volume_claim_templates.is_some() {
             findings.extend(Box::pin(self.terminating_claims(workload)).await);
         }
@@ -172,8 +176,10 @@ impl<'a> Diagnosis<'a> {
         let mut owners = Vec::from_iter(workload.metadata.uid.clone());
         if workload.kind == PodOwnerKind::Deployment {
             let sets: Vec<ReplicaSet> = self.list("apis/apps/v1", "replicasets", &selector).await?;
-            let sets = sets.into_iter().map(|set| set.metadata);
-            let sets = sets.filter(|set| is_controlled_by(set, &owners));
+            let sets = sets
+                .into_iter()
+                .map(|set| set.metadata)
+                .filter(|set| is_controlled_by(set, &owners));
             owners = sets.filter_map(|set| set.uid).collect();
         }
         pods.retain(|pod| is_controlled_by(&pod.metadata, &owners));
@@ -185,8 +191,11 @@ impl<'a> Diagnosis<'a> {
         let warnings = self.warnings(&cron_job.metadata).await;
         findings.extend(pod::latest_warnings(warnings, |_| true));
         let owner = Vec::from_iter(cron_job.metadata.uid.clone());
-        let jobs = self.workloads(PodOwnerKind::Job).await.into_iter();
-        let jobs = jobs.filter(|job| is_controlled_by(&job.metadata, &owner));
+        let jobs = self
+            .workloads(PodOwnerKind::Job)
+            .await
+            .into_iter()
+            .filter(|job| is_controlled_by(&job.metadata, &owner));
         if let Some(latest) = jobs.max_by_key(|job| job.metadata.creation_timestamp.clone()) {
             findings.extend(nested(self.workload(&latest).await));
         }
@@ -198,6 +207,7 @@ impl<'a> Diagnosis<'a> {
         let Some(kind) = decode::<PodOwnerKind>(&to.kind.as_str().into()) else {
             return autoscaler::describe(scaler, None);
         };
+
         let path = kind.collection_path(path_segment(self.namespace));
         let path = format!("{path}/{}", path_segment(&to.name));
         let found = self.find_at::<Value>(&path).await;
@@ -236,7 +246,12 @@ impl<'a> Diagnosis<'a> {
     /// Returns the error in the log of a Pod or a Task. If the latest run has just begun and has
     /// written nothing, the one before is read.
     async fn log_excerpt(self, path: &str, container: &str, previous: bool) -> Vec<String> {
-        for previous in ["false", "true"].into_iter().skip(usize::from(previous)) {
+        let runs: &[&str] = if previous {
+            &["true"]
+        } else {
+            &["false", "true"]
+        };
+        for &previous in runs {
             let pairs = [
                 ("container", container),
                 ("tailLines", log::TAIL_LINES),

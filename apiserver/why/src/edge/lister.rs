@@ -29,6 +29,7 @@ impl<'a> ScopedLister<'a> {
             namespaces: Vec<String>,
             all_namespaces: bool,
         }
+
         let scope = |name: &str| format!("/namespaces/{}", path_segment(name));
         let scopes = match namespace {
             Some(name) => vec![scope(name)],

@@ -123,11 +123,13 @@ pub(super) async fn diagnose_object(
     findings.extend(Box::pin(explain_pod(diagnosis, requested, now)).await?);
     findings.extend(Box::pin(explain_hold(client, outline)).await);
     findings.extend(explain_deletion(client, object).await?);
+
     let named = named_in_fields(object, outline)?;
     // The status of a Reservation or Volume may name a pool that nothing has read yet.
     if let Some(pool) = named.iter().find(|reference| reference.is_pool()) {
         _ = diagnosis.find_at::<Value>(&pool.path()).await;
     }
+
     // A PersistentVolume has no namespace, and names the objects in that of its claim.
     let namespace = match namespace {
         "" => &outline.spec.claim_ref.namespace,
@@ -243,6 +245,7 @@ async fn explain_task(
     let Some(name) = agent else {
         return Ok(findings);
     };
+
     let path = read::stoa_object(None, "agents", &name);
     // Users with access to only one namespace cannot read agents. The task's own status must
     // suffice.
@@ -327,6 +330,7 @@ async fn explain_deletion(client: &Client, object: &Value) -> ReadResult<Vec<Fin
     let Some(name) = deletion::blocking_agent(&outline) else {
         return Ok(findings);
     };
+
     let path = read::stoa_object(None, "agents", name);
     let Some(agent) = read::find::<Agent>(client, &path).await? else {
         findings.push(finding!(
@@ -340,8 +344,8 @@ async fn explain_deletion(client: &Client, object: &Value) -> ReadResult<Vec<Fin
     if status.phase != AgentPhase::Ready {
         let since = status
             .since
-            .map(|time| phrase!(" since {time}", time = time.0));
-        let since = since.unwrap_or_default();
+            .map(|time| phrase!(" since {time}", time = time.0))
+            .unwrap_or_default();
         findings.push(finding!(
             AgentUnreachable,
             "agent {name} has been unreachable{since}; the task may still be running there",
@@ -352,7 +356,7 @@ async fn explain_deletion(client: &Client, object: &Value) -> ReadResult<Vec<Fin
     Ok(findings)
 }
 
-/// Explains any other kind by its conditions, and the lines about what it owns.
+/// Explains any other kind by its conditions, and the findings about what it owns.
 fn explain_conditions(
     subject: &ObjectName,
     outline: &ObjectOutline,
@@ -363,12 +367,17 @@ fn explain_conditions(
         None => finding!(Exists, "{subject}", subject),
     };
     let mut findings = vec![summary];
+
     // Each condition of a namespace is an obstacle to its deletion, and False if that is absent.
     let is_namespace = outline.type_() == ("v1", "Namespace");
-    let conditions = outline.status.conditions.iter();
-    let conditions = conditions.filter(|condition| !is_namespace || condition["status"] != "False");
+    let conditions = outline
+        .status
+        .conditions
+        .iter()
+        .filter(|condition| !is_namespace || condition["status"] != "False");
     findings.extend(conditions.map(explain::format_condition));
     findings.extend(owned);
+
     let has_context = matches!(
         outline.type_(),
         (API_VERSION, "ResourcePool" | "Framework" | "Agent")

@@ -48,15 +48,19 @@ pub async fn list_problems(
 ) -> ReadResult<ProblemList> {
     let mut kinds = discover(client).await?;
     kinds.retain(|kind| resource.is_none_or(|only| only == kind.plural));
-    if let (Some(unknown), []) = (resource, &kinds[..]) {
+    if kinds.is_empty()
+        && let Some(unknown) = resource
+    {
         return Err(unknown_kind(unknown));
     }
+
     let mut lister = ScopedLister::new(client, namespace).await?;
     let mut groups = ProblemGroups::new(Vec::new(), resource, now);
     let wants_network = groups.wants("services") || groups.wants("ingresses");
     if wants_network || kinds.iter().any(ScannedKind::is_work) {
         groups = Box::pin(read_work(&mut lister, resource, now)).await?;
     }
+
     // The user may list neither Tasks nor Pods here. An empty list would look healthy, so fail.
     if namespace.is_some()
         && lister.forbidden.contains_key("tasks")
@@ -69,6 +73,7 @@ pub async fn list_problems(
         groups.unchecked.extend(skipped);
     }
     Box::pin(add_all_kinds(&mut lister, &kinds, &mut groups)).await;
+
     // Likewise if the one kind that is wanted has no namespaces, and is forbidden.
     if !kinds.iter().any(ScannedKind::is_namespaced)
         && let Some((_, error)) = lister.forbidden.pop_first()
@@ -82,6 +87,7 @@ pub async fn list_problems(
         Box::pin(add_overload(client, &mut groups)).await;
         add_servers(client, &mut groups).await;
     }
+
     let mut unchecked = std::mem::take(&mut groups.unchecked);
     unchecked.extend(lister.forbidden_note());
     // Webhook URLs are never checked, so they do not make a list incomplete.
@@ -130,6 +136,7 @@ async fn read_work(
             })
             .await?;
     }
+
     let mut groups = ProblemGroups::new(workloads, resource, now);
     let mut cron_jobs = Vec::new();
     lister

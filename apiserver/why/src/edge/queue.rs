@@ -85,22 +85,26 @@ pub async fn list_queue(
     };
     let tasks = (API_VERSION, "tasks");
     lister.scan(tasks, PENDING, OBJECTS_MAX, add).await?;
+
     if query.namespace.is_some()
         && let Some(error) = lister.forbidden.remove("tasks")
     {
         return Err(error);
     }
+
     let add = |group| builder.add_group(&group);
     let groups = (API_VERSION, "taskgroups");
     lister.scan(groups, "", OBJECTS_MAX, add).await?;
     let add = |job| builder.add_job(job);
     let jobs = ("batch/v1", "jobs");
     lister.scan(jobs, "", OBJECTS_MAX, add).await?;
+
     let add = |reservation: Reservation| {
         builder.add_reservation(&reservation);
         timeline.add_reservation(&reservation);
     };
     lister.for_each(API_VERSION, "reservations", add).await?;
+
     let (mut listing, held) = builder.finish(order);
     if query.timeline.is_some() {
         held.iter().for_each(|item| timeline.add_hold(item));
@@ -136,6 +140,7 @@ async fn add_unlisted(
             }
         }
     }
+
     if !lister.has_listed_all("reservations") {
         let add = |reservation: Reservation| timeline.add_other_reservation(&reservation);
         read::for_each(server, &read::stoa_collection(None, "reservations"), add).await?;
@@ -143,6 +148,7 @@ async fn add_unlisted(
     if lister.has_listed_all("tasks") {
         return Ok(());
     }
+
     // Tasks are indexed by agent, so a small tenant does not make the server read all that run.
     let tasks = read::stoa_collection(None, "tasks");
     let existing = agents.iter().filter(|name| timeline.has_agent(name));
@@ -175,10 +181,13 @@ async fn read_context(
     };
     lister.for_each(API_VERSION, "frameworks", add).await?;
     context.has_all_frameworks = !lister.forbidden.contains_key("frameworks");
+
     let frameworks = context.frameworks.values();
-    let used = frameworks.flat_map(|framework| pool::with_ancestors(&framework.spec.pool));
-    let used: BTreeSet<&str> = used.collect();
+    let used: BTreeSet<&str> = frameworks
+        .flat_map(|framework| pool::with_ancestors(&framework.spec.pool))
+        .collect();
     context.pools = read_pools(lister.client, used).await?;
+
     let add = |agent: Agent| {
         timeline.add_agent(&agent);
         let allocatable = pool::total_allocatable(&[agent]);

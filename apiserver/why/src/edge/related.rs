@@ -29,7 +29,7 @@ pub(super) struct RelatedObjects<'a> {
     namespace: &'a str,
     diagnosis: Diagnosis<'a>,
     now: Timestamp,
-    /// The objects that the lines so far may name.
+    /// The objects that the findings so far may name.
     pub(super) references: Vec<WhyReference>,
 }
 
@@ -57,6 +57,7 @@ impl<'a> RelatedObjects<'a> {
         {
             return Vec::new();
         }
+
         let path = read::stoa_object(Some(self.namespace), "frameworks", &task.spec.framework);
         let Ok(Some(framework)) = self.diagnosis.find_at::<Framework>(&path).await else {
             return Vec::new();
@@ -65,6 +66,7 @@ impl<'a> RelatedObjects<'a> {
         let Some(primary_pool) = levels.first() else {
             return Vec::new();
         };
+
         let bids = queue::policy(&framework, primary_pool) == QueuePolicy::LimitedPrice;
         let total = if bids {
             self.total_resources().await
@@ -76,6 +78,7 @@ impl<'a> RelatedObjects<'a> {
             self.queue_position(task, &framework, primary_pool, &total)
                 .await,
         );
+
         if bids {
             findings.extend(self.explain_bid(task, &framework, &total).await);
             findings.extend(pool::budget_line(
@@ -147,6 +150,7 @@ impl<'a> RelatedObjects<'a> {
             let above = self.pool(name).await;
             findings.extend(above.as_ref().map(pool::usage_line));
         }
+
         if let Some(status) = resource_pool.status.as_ref() {
             let running = status.running;
             let waiting = status.waiting;
@@ -159,6 +163,7 @@ impl<'a> RelatedObjects<'a> {
         }
         findings.extend(pool::rule_lines(resource_pool));
         findings.extend(pool::budget_line(resource_pool, None, self.now));
+
         let total = self.total_resources().await;
         findings.extend(pool::past_usage_line(resource_pool, &total));
         if let Ok(all) = self.list::<ResourcePool>("resourcepools", None, "").await {
@@ -182,11 +187,13 @@ impl<'a> RelatedObjects<'a> {
                 since
             ));
         }
+
         let mut pools = self.pool_chain(framework).await;
         let primary = pools
             .iter()
             .find(|pool| pool::name(pool) == framework.spec.pool);
         findings.extend(primary.and_then(|primary| framework::share_line(framework, primary)));
+
         for name in framework
             .spec
             .pools
@@ -197,6 +204,7 @@ impl<'a> RelatedObjects<'a> {
             pools.extend(self.pool(name).await);
         }
         findings.extend(pools.iter().map(pool::usage_line));
+
         if let Ok(all) = self.list::<ResourcePool>("resourcepools", None, "").await {
             findings.extend(pool::entitlement_line(&framework.spec.pool, &all));
         }

@@ -27,17 +27,20 @@ pub async fn restore_differences(
     if recovery.restore.is_none() {
         return Ok(found);
     }
+
     let path = with_query(
         &read::stoa_collection(None, "volumes"),
         &[("labelSelector", HOLD_LABEL)],
     );
     let mut volumes: Vec<VolumeObject> = read::list(client, &path).await?;
     volumes.retain(|volume| volume.metadata.deletion_timestamp.is_none());
+
     let mut described = BTreeMap::new();
     if !volumes.is_empty() {
         let add = |volume: PersistentVolume| _ = described.insert(volume.name_any(), volume);
         read::for_each(client, "/api/v1/persistentvolumes", add).await?;
     }
+
     for volume in &volumes {
         let is_provisioned = volume.namespace().as_deref() == Some(VOLUME_NAMESPACE);
         let persistent = if is_provisioned {
@@ -47,6 +50,7 @@ pub async fn restore_differences(
         };
         found.push(RestoreDifference::of_volume(volume, persistent));
     }
+
     let add = |agent: Agent| {
         if agent.metadata.deletion_timestamp.is_none() {
             found.extend(RestoreDifference::of_agent(&agent, recovery));
@@ -63,7 +67,7 @@ pub(super) async fn recovery_status(client: &Client) -> RecoveryStatus {
     state.and_then(|state| state.status).unwrap_or_default()
 }
 
-/// Returns the lines about everything that is held.
+/// Returns the findings about everything that is held.
 pub(super) async fn describe_held(client: &Client, status: &RecoveryStatus) -> Vec<Finding> {
     let differences = restore_differences(client, status)
         .await

@@ -24,6 +24,7 @@ pub(crate) fn describe(
     let mut findings = unschedulable_reasons(agent, status);
     findings.extend(super::agent_group::describe_host(agent));
     findings.extend(tasks_by_framework(tasks));
+
     let configured = agent.spec.reserved.iter().map(|held| {
         finding!(
             Reserved,
@@ -33,11 +34,13 @@ pub(crate) fn describe(
         )
     });
     findings.extend(configured);
+
     let here = reservations.iter().filter(|reservation| {
         let agents = reservation.status.as_ref().map(|status| &status.agents);
         agents.is_some_and(|agents| agents.iter().any(|agent| agent == name))
     });
     findings.extend(here.map(format_reservation));
+
     let used = allocated(tasks);
     let all = status.allocatable.exact().unwrap_or_default();
     let free = in_whole_mebibytes(all.saturating_sub(&used));
@@ -89,6 +92,7 @@ fn unschedulable_reasons(agent: &Agent, status: &AgentStatus) -> Vec<Finding> {
             "accepts no new tasks: it is cordoned; `stoa uncordon` reverts that"
         ));
     }
+
     let mut conditions = status.conditions.iter();
     if conditions.any(|condition| condition.kind == DISK_PRESSURE && condition.status == "True") {
         findings.push(finding!(
@@ -96,6 +100,7 @@ fn unschedulable_reasons(agent: &Agent, status: &AgentStatus) -> Vec<Finding> {
             "accepts no new tasks: its disk is nearly full"
         ));
     }
+
     for condition in status
         .conditions
         .iter()
@@ -114,9 +119,13 @@ fn unschedulable_reasons(agent: &Agent, status: &AgentStatus) -> Vec<Finding> {
         };
         findings.push(line);
     }
+
     let taints = agent.spec.taints.iter().map(|taint| {
-        let value = taint.value.as_ref().map(|value| format!("={value}"));
-        let value = value.unwrap_or_default();
+        let value = taint
+            .value
+            .as_ref()
+            .map(|value| format!("={value}"))
+            .unwrap_or_default();
         finding!(
             AgentTainted,
             "accepts only tasks that tolerate {key}{value}:{effect}",
@@ -137,6 +146,7 @@ fn tasks_by_framework(tasks: &[Task]) -> Vec<Finding> {
         let framework = format!("{namespace}/{}", task.spec.framework);
         frameworks.entry(framework).or_default().push(task);
     }
+
     if frameworks.is_empty() {
         return vec![finding!(Usage, "runs no tasks")];
     }

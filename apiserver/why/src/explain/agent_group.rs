@@ -25,31 +25,32 @@ pub(crate) fn describe(group: &AgentGroup, now: Timestamp) -> Vec<Finding> {
     let unreachable = status
         .agents
         .saturating_sub(status.ready + status.starting + status.stopping);
-    findings.extend((unreachable > 0).then(|| {
-        finding!(
+    if unreachable > 0 {
+        findings.push(finding!(
             AgentUnreachable,
             "{unreachable} unreachable; such an agent is stopped once it has no tasks that may \
              still run, or with `stoa delete agent`",
             unreachable
-        )
-    }));
+        ));
+    }
+
     let notable = status
         .conditions
         .iter()
         .filter(|condition| condition.kind == "Ready" || condition.status == "True");
     let messages = notable.filter_map(|condition| condition.message.as_deref());
     findings.extend(messages.map(|message| Finding::quote(Reason::Condition, message)));
-    let retry = status
-        .backoff
-        .and_then(|backoff| backoff.until)
-        .filter(|at| now < at.0);
-    findings.extend(retry.map(|at| {
-        finding!(
+
+    if let Some(until) = status.backoff.and_then(|backoff| backoff.until)
+        && now < until.0
+    {
+        findings.push(finding!(
             Backoff,
-            "after that failure, it starts no agent before {at}",
-            at = at.0
-        )
-    }));
+            "after that failure, it starts no agent before {until}",
+            until = until.0
+        ));
+    }
+
     let place = if spec.borrowed {
         phrase!(" in another cluster")
     } else {
@@ -92,8 +93,7 @@ pub(super) fn describe_host(agent: &Agent) -> Option<Finding> {
     let detail = host
         .and_then(|host| host.message.as_ref())
         .map(|text| phrase!(": {text}", text));
-    let notice = host.and_then(|host| host.ends_at.as_ref());
-    let notice = notice.map(|at| {
+    let notice = host.and_then(|host| host.ends_at.as_ref()).map(|at| {
         phrase!(
             "; its host ends at {at}, so it takes no new tasks",
             at = at.0

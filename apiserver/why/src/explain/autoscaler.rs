@@ -32,6 +32,7 @@ pub(crate) fn describe(
         findings.push(metric_line(source, current));
         findings.extend(target.and_then(|target| missing_request(source, target)));
     }
+
     let conditions = status.conditions.unwrap_or_default();
     if conditions.is_empty() {
         findings.push(finding!(
@@ -39,6 +40,7 @@ pub(crate) fn describe(
             "its controller has not considered it yet"
         ));
     }
+
     // `ScalingLimited` reports a problem when it is true, and the others when they are not.
     let problems = conditions
         .into_iter()

@@ -55,6 +55,7 @@ pub(crate) fn describe(job: &CronJob, now: Timestamp) -> Vec<Finding> {
             }
         },
     );
+
     let active = status.active.iter().flatten().next();
     let active = active.and_then(|active| active.name.as_deref());
     if let Some(active) = active
@@ -74,7 +75,7 @@ pub(crate) fn describe(job: &CronJob, now: Timestamp) -> Vec<Finding> {
     findings
 }
 
-/// Returns a reason and a line if a run has failed or is missing, and no later one has succeeded. It
+/// Returns a reason and a finding if a run has failed or is missing, and no later one has succeeded. It
 /// reads no Job, because a history limit or a TTL may have deleted that.
 pub(crate) fn problem(job: &CronJob, now: Timestamp) -> Option<(&'static str, Finding)> {
     if job.spec.suspend == Some(true) || job.metadata.deletion_timestamp.is_some() {
@@ -106,12 +107,14 @@ pub(crate) fn problem(job: &CronJob, now: Timestamp) -> Option<(&'static str, Fi
         // The controller needs a moment to start a run, so one that has just become due is not missed.
         0 => next_after(started.max(succeeded))
             .filter(|due| Health::stuck("", Some(*due), now).is_problem()),
-        // More runs were due since the last success than are active.
+        // The active runs may yet succeed. But if more runs were due since the last success than
+        // are active, one of them has failed or was skipped.
         active => {
             let mut due = std::iter::successors(next_after(succeeded), |at| next_after(Some(*at)));
-            due.nth(active)
-                .filter(|at| Some(*at) <= started)
-                .and_then(|_| next_after(succeeded))
+            if due.nth(active)? > started? {
+                return None;
+            }
+            next_after(succeeded)
         }
     }?;
     Some((

@@ -17,6 +17,7 @@ pub fn blockers(object: &Value) -> Vec<Finding> {
     let Some(since) = &object.metadata.deletion_timestamp else {
         return Vec::new();
     };
+
     let finalizers = [&object.metadata.finalizers, &object.spec.finalizers].into_iter();
     let reasons = finalizers.flatten().map(|name| reason(name, object));
     let mut findings = vec![finding!(
@@ -25,6 +26,7 @@ pub fn blockers(object: &Value) -> Vec<Finding> {
         since
     )];
     findings.extend(reasons);
+
     if findings.len() == 1 {
         findings.push(finding!(
             Deleting,

@@ -123,11 +123,13 @@ impl FrameworkOffers {
             headline = self.headline()
         )];
         findings.extend(self.waiting().into_iter().flat_map(details));
+
         let closed_pools = self
             .offered("True")
             .and_then(|condition| condition.message.clone());
         findings.extend(closed_pools.map(|message| Finding::quote(Reason::Condition, &message)));
         findings.extend(self.disconnection());
+
         // The allocator names the capability only while it is in the way of a waiting task.
         if !findings
             .iter()
@@ -231,8 +233,9 @@ impl FrameworkOffers {
             None => Phrase::default(),
             Some(all) => {
                 let with_gpus = all.iter().filter(|agent| has_gpus(agent));
-                let names = with_gpus.filter_map(|agent| agent.metadata.name.clone());
-                let names: Vec<_> = names.collect();
+                let names: Vec<_> = with_gpus
+                    .filter_map(|agent| agent.metadata.name.clone())
+                    .collect();
                 if names.is_empty() {
                     return None;
                 }
@@ -254,11 +257,14 @@ impl FrameworkOffers {
     }
 
     fn outstanding(&self) -> Option<Finding> {
-        let offers = self.offers.iter().map(|Offer { spec, .. }| {
-            let resources = spec.resources.exact().unwrap_or_default().without_ports();
-            format!("{} ({resources})", spec.agent)
-        });
-        let offers: Vec<_> = offers.collect();
+        let offers: Vec<_> = self
+            .offers
+            .iter()
+            .map(|Offer { spec, .. }| {
+                let resources = spec.resources.exact().unwrap_or_default().without_ports();
+                format!("{} ({resources})", spec.agent)
+            })
+            .collect();
         (!offers.is_empty()).then(|| {
             let offers = first_names(&offers);
             finding!(
@@ -274,8 +280,9 @@ fn has_gpus(agent: &Agent) -> bool {
     let allocatable = agent
         .status
         .as_ref()
-        .map(|status| status.allocatable.exact());
-    let allocatable = allocatable.and_then(Result::ok).unwrap_or_default();
+        .map(|status| status.allocatable.exact())
+        .and_then(Result::ok)
+        .unwrap_or_default();
     !allocatable.get("gpus").is_zero()
 }
 

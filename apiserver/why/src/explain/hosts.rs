@@ -152,6 +152,7 @@ impl ServiceHostName {
         if hosts.is_empty() && lookups.count() > 0 {
             hosts.extend(of_variables.clone().map(|(_, host)| host));
         }
+
         let with_variable = hosts.into_iter().filter_map(|host| {
             let variable = of_variables
                 .clone()
@@ -186,6 +187,7 @@ impl ServiceHostName {
         if !is_name || !host.starts_with(char::is_alphabetic) || NOT_HOSTS.contains(&&*host) {
             return None;
         }
+
         let labels = host.trim_end_matches(".cluster.local").split('.');
         let mut labels: Vec<_> = labels.take_while(|label| *label != "svc").collect();
         // The name of a StatefulSet's Pod comes before that of its Service.
@@ -246,8 +248,8 @@ impl ServiceHostName {
 pub(crate) fn alternatives(name: &str, services: &[Service]) -> Phrase {
     let names = services
         .iter()
-        .filter_map(|service| service.metadata.name.as_deref());
-    let names = names.filter(|name| *name != "kubernetes");
+        .filter_map(|service| service.metadata.name.as_deref())
+        .filter(|name| *name != "kubernetes");
     let all: Vec<_> = names
         .clone()
         .map(|name| ObjectName::new("service", name))

@@ -66,6 +66,7 @@ pub(crate) fn excerpt(log: &str) -> Vec<String> {
     if shown.is_empty() {
         shown.clone_from(&errors);
     }
+
     // nginx repeats a line for each attempt.
     shown.dedup_by_key(|at| lines[*at].replace(|c: char| c.is_ascii_digit(), ""));
     shown.drain(..shown.len().saturating_sub(SHOWN_LINES));
@@ -77,6 +78,7 @@ pub(crate) fn excerpt(log: &str) -> Vec<String> {
         // The log is short, or has no error: show its end.
         Some(_) | None => shown = (lines.len().saturating_sub(SHOWN_LINES)..lines.len()).collect(),
     }
+
     let cut = |at: usize| {
         lines[at]
             .trim()
@@ -211,8 +213,11 @@ one
                 .lines()
                 .map(|line| line.trim_start_matches('>'))
                 .collect();
-            let shown = marked.lines().filter_map(|line| line.strip_prefix('>'));
-            let shown: Vec<_> = shown.map(|line| format!("log: {}", line.trim())).collect();
+            let shown: Vec<_> = marked
+                .lines()
+                .filter_map(|line| line.strip_prefix('>'))
+                .map(|line| format!("log: {}", line.trim()))
+                .collect();
             assert_eq!(crate::lines(&quote(&excerpt(&log.join("\n")))), shown);
         }
     }

@@ -67,7 +67,8 @@ impl<'a> LogLine<'a> {
         };
         named.or_else(|| {
             self.addresses()
-                .find_map(|(host, port)| port.filter(|_| is_address(host)))
+                .filter(|(host, _)| is_address(host))
+                .find_map(|(_, port)| port)
         })
     }
 

@@ -17,6 +17,7 @@ pub(crate) fn notes(pod: &Pod, mut warnings: Vec<Event>, now: Timestamp) -> Vec<
     let conditions = status.conditions.unwrap_or_default();
     let is_healthy = health::of_pod(pod, now).level == health::HealthLevel::Healthy;
     warnings.retain(|event| !is_resolved(pod, event, now));
+
     let open = conditions.into_iter().filter(|condition| {
         condition.type_.starts_with("PodResize")
             || condition.reason.as_deref() == Some("ReadinessGatesNotReady")
@@ -32,11 +33,13 @@ pub(crate) fn notes(pod: &Pod, mut warnings: Vec<Event>, now: Timestamp) -> Vec<
             )
         })
         .collect();
+
     // The lines about the Task and its containers already cover these two.
     let is_new = |reason: &str| !matches!(reason, "FailedScheduling" | "BackOff");
     findings.extend(latest_warnings(warnings, |reason| {
         (!is_healthy || reason == "ResizeError") && is_new(reason)
     }));
+
     if let Some(deadline) = &pod.metadata.deletion_timestamp {
         findings.push(finding!(
             Deleting,
@@ -69,6 +72,7 @@ pub(super) fn unfinished_sidecars(pod: &Pod) -> Option<Finding> {
         .restart_policy
         .as_ref()
         .filter(|policy| *policy != "Always")?;
+
     let all = pod.status.as_ref()?.container_statuses.as_ref()?;
     let names = |is_it: fn(&ContainerState) -> bool| {
         let found = all
@@ -210,7 +214,7 @@ pub(crate) fn end_note(pod: &Pod, name: &str, now: Timestamp) -> Option<Finding>
     })
 }
 
-/// Returns a line about a container that is ready, but has restarted recently.
+/// Returns a finding about a container that is ready, but has restarted recently.
 pub(super) fn restart_note(container: &ContainerStatus, now: Timestamp) -> Option<Finding> {
     let is_running = container.state.as_ref()?.running.is_some();
     if !is_running || !container.ready {
@@ -227,7 +231,7 @@ pub(super) fn restart_note(container: &ContainerStatus, now: Timestamp) -> Optio
     ))
 }
 
-/// Returns a line for the latest warning of each reason that `is_shown` accepts, and of each probe.
+/// Returns a finding for the latest warning of each reason that `is_shown` accepts, and of each probe.
 pub(crate) fn latest_warnings(
     mut warnings: Vec<Event>,
     is_shown: impl Fn(&str) -> bool,
@@ -260,7 +264,7 @@ pub(crate) fn one_line(text: &str) -> String {
     text.trim_end().replace(char::is_control, " ")
 }
 
-/// Returns a line about the container, unless it is ready or has succeeded.
+/// Returns a finding about the container, unless it is ready or has succeeded.
 pub(super) fn container_problem(container: &ContainerStatus) -> Option<Finding> {
     let name = &container.name;
     let state = container.state.clone().unwrap_or_default();
@@ -307,8 +311,10 @@ pub(super) fn previous_run(container: &ContainerStatus) -> Option<Phrase> {
 }
 
 fn ending(end: &ContainerStateTerminated) -> Phrase {
-    let details = end.reason.iter().chain(&end.message);
-    let details: String = details
+    let details: String = end
+        .reason
+        .iter()
+        .chain(&end.message)
         .map(|text| format!(", {}", one_line(text)))
         .collect();
     phrase!(

@@ -90,10 +90,13 @@ pub(crate) fn budget_line(
     now: Timestamp,
 ) -> Option<Finding> {
     let budget = pool.spec.budget?;
-    let spent = spending(pool, now).into_iter().flatten();
-    let spent = spent.filter(|(name, _)| namespace.is_none_or(|wanted| wanted == name.as_str()));
-    let mut spent: Vec<_> = spent.collect();
+    let mut spent: Vec<_> = spending(pool, now)
+        .into_iter()
+        .flatten()
+        .filter(|(name, _)| namespace.is_none_or(|wanted| wanted == name.as_str()))
+        .collect();
     spent.sort_by(|a, b| b.1.total_cmp(a.1));
+
     let spent = spent.into_iter().map(|(name, amount)| {
         if *amount >= budget.amount {
             format!("{name} {amount:.2} (competes at the reserve price)")
@@ -111,7 +114,7 @@ pub(crate) fn budget_line(
     ))
 }
 
-/// Returns a line such as `pool eng: share 0.250 for weight 2; uses cpus 3, at most cpus 4,
+/// Returns a finding such as `pool eng: share 0.250 for weight 2; uses cpus 3, at most cpus 4,
 /// guaranteed cpus 2`.
 pub(crate) fn usage_line(pool: &ResourcePool) -> Finding {
     let none = ResourcePoolStatus::default();
@@ -146,16 +149,19 @@ pub(crate) fn usage_line(pool: &ResourcePool) -> Finding {
 
 /// Says which fraction of the cluster a pool's weight entitles it to.
 pub(crate) fn entitlement_line(pool_name: &str, all: &[ResourcePool]) -> Option<Finding> {
-    let pools = all.iter().map(|pool| {
-        let status = pool.status.as_ref();
-        WeightedPool {
-            name: name(pool),
-            weight: current_weight(pool),
-            tasks: status.map_or(0, |status| status.running.saturating_add(status.waiting)),
-        }
-    });
-    let mut pools: Vec<_> = pools.collect();
+    let mut pools: Vec<_> = all
+        .iter()
+        .map(|pool| {
+            let status = pool.status.as_ref();
+            WeightedPool {
+                name: name(pool),
+                weight: current_weight(pool),
+                tasks: status.map_or(0, |status| status.running.saturating_add(status.waiting)),
+            }
+        })
+        .collect();
     pools.sort_by_key(|pool| pool.name);
+
     let share = entitlements(&pools)[pools.iter().position(|pool| pool.name == pool_name)?];
     Some(finding!(
         Share,
@@ -184,8 +190,10 @@ pub(crate) fn past_usage_line(pool: &ResourcePool, total: &Resources) -> Option<
 
 /// Formats a resource list. Keeps zero amounts, because 0 is a valid limit.
 pub fn format_resources(list: &ResourceList) -> String {
-    let all = list.iter().map(|(name, amount)| format!("{name} {amount}"));
-    let all: Vec<String> = all.collect();
+    let all: Vec<String> = list
+        .iter()
+        .map(|(name, amount)| format!("{name} {amount}"))
+        .collect();
     if all.is_empty() {
         "nothing".to_owned()
     } else {
@@ -219,6 +227,7 @@ pub(crate) fn siblings_ahead(
     if !waits(&pool) {
         return None;
     }
+
     let siblings = all
         .iter()
         .filter(waits)
@@ -227,13 +236,15 @@ pub(crate) fn siblings_ahead(
     if siblings.clone().count() < 2 {
         return None;
     }
+
     let mut ahead: Vec<(Ratio, &str)> = siblings
         .map(|other| (weighted_share(other, total), name(other)))
         .filter(|(share, _)| *share < own_share)
         .collect();
     ahead.sort();
-    let names = ahead.iter();
-    let names: Vec<String> = names
+
+    let names: Vec<String> = ahead
+        .iter()
         .map(|(share, name)| format!("{name} ({share})"))
         .collect();
     Some(if names.is_empty() {
@@ -254,8 +265,12 @@ pub(crate) fn siblings_ahead(
 }
 
 fn weighted_share(pool: &ResourcePool, total: &Resources) -> Ratio {
-    let allocated = pool.status.as_ref().map(|status| status.allocated.exact());
-    let allocated = allocated.and_then(Result::ok).unwrap_or_default();
+    let allocated = pool
+        .status
+        .as_ref()
+        .map(|status| status.allocated.exact())
+        .and_then(Result::ok)
+        .unwrap_or_default();
     let share = allocated.dominant_share(total);
     let share = share.map_or(Ratio::ZERO, |(_, share)| share);
     #[expect(
@@ -281,8 +296,10 @@ pub(crate) fn price_line(
     let limit = quota.filter(|limits| limits.get(resource).is_some());
     let capacity = limit.map_or_else(|| total.clone(), exact).get(resource);
     let status = pool.status.as_ref();
-    let placed = status.map(|status| exact(&status.allocated));
-    let placed = placed.unwrap_or_default().get(resource);
+    let placed = status
+        .map(|status| exact(&status.allocated))
+        .unwrap_or_default()
+        .get(resource);
     let amount = |amount| manifests::resources::amount_text(resource, amount);
     Some(finding!(
         Price,

@@ -35,6 +35,7 @@ pub(crate) fn failures<'a>(
         .filter(|event| !is_resolved(pod, event, now))
         .collect();
     open.sort_by_key(|event| &event.last_timestamp);
+
     let all = open.into_iter().filter_map(|event| {
         let (_, name) = event.involved_object.field_path.as_ref()?.split_once('{')?;
         let container = find_container(pod, name.trim_end_matches('}'))?;
@@ -155,7 +156,7 @@ impl FailedProbe<'_> {
         ))
     }
 
-    /// Returns a line if the container's last run was long enough for this probe to end it.
+    /// Returns a finding if the container's last run was long enough for this probe to end it.
     pub(crate) fn restart_note(&self, now: Timestamp) -> Option<Finding> {
         let end = relevant_end(self.status, now)?;
         let ran = end
@@ -167,6 +168,7 @@ impl FailedProbe<'_> {
         let periods = i64::from(self.probe.failure_threshold.unwrap_or(3)) - 1;
         let needed = periods * i64::from(self.probe.period_seconds.unwrap_or(10))
             + i64::from(self.probe.initial_delay_seconds.unwrap_or(0));
+
         // The times are rounded to seconds.
         if self.kind == "readiness"
             || ran + 1 < needed
@@ -174,6 +176,7 @@ impl FailedProbe<'_> {
         {
             return None;
         }
+
         // More time does not help a probe with the wrong port, path or credentials.
         let is_wrong = self.cause(None).is_some()
             || LogLine::new(&self.message).says(&["has no port named", "http 401", "http 403"]);

@@ -40,7 +40,7 @@ impl ExplainedQueueOrder {
         Self { bid_limit, ..self }
     }
 
-    /// Returns a line such as `3rd of 214 in the queue of framework f, by priority`, or `None` if
+    /// Returns a finding such as `3rd of 214 in the queue of framework f, by priority`, or `None` if
     /// the task is not in `waiting`.
     pub(crate) fn position(&self, task: &Task, waiting: &[Task]) -> Option<Finding> {
         let name = task.metadata.name.as_deref()?;
@@ -53,6 +53,7 @@ impl ExplainedQueueOrder {
         if !waiting.iter().any(is_there) {
             return None;
         }
+
         let position = waiting.iter().filter(before).count() + 1;
         Some(finding!(
             QueuePosition,
@@ -84,6 +85,7 @@ impl ExplainedQueueOrder {
         let priority = i64::from(task.spec.priority);
         let duration = task.spec.expected_duration;
         let duration = duration.map_or(i64::MAX, |duration| saturating_i64(Span::ms(duration)));
+
         // With ageing, a priority or a short duration only shifts a task's time of arrival by a
         // bounded amount. A task that has waited long enough thus gets ahead of new ones.
         let (first, second) = match (self.policy, self.ageing_ms) {
@@ -146,7 +148,7 @@ impl Price {
         }
     }
 
-    /// Returns a line such as `bids B = 10 for R = 0.500 of the cluster's cpus: R/B = 0.05; the
+    /// Returns a finding such as `bids B = 10 for R = 0.500 of the cluster's cpus: R/B = 0.05; the
     /// lowest is scheduled first`.
     pub(crate) fn describe(&self) -> Finding {
         let Self {

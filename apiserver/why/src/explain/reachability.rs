@@ -142,11 +142,13 @@ impl SampleEndpoint {
         {
             return Vec::new();
         }
+
         let selects = |spec: &NetworkPolicySpec| {
             matches_labels(&spec.pod_selector.clone().unwrap_or_default(), pod.labels())
         };
         let mut isolating = of_type(policies, "Ingress");
         isolating.retain(|(_, spec)| selects(spec));
+
         let egress = of_type(policies, "Egress");
         let mut notes = Vec::new();
         for (protocol, port) in &self.ports {
@@ -246,8 +248,12 @@ fn ingress_note(
     {
         return None;
     }
-    let peers = open.iter().flat_map(|(_, rule)| rule.from.iter().flatten());
-    let peers: Vec<_> = peers.map(format_peer).collect();
+
+    let peers: Vec<_> = open
+        .iter()
+        .flat_map(|(_, rule)| rule.from.iter().flatten())
+        .map(format_peer)
+        .collect();
     let is_blocked = open
         .iter()
         .all(|(name, rule)| admits_nobody(name, rule, peer_sets));

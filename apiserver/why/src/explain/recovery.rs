@@ -5,7 +5,7 @@ use manifests::kinds::recovery::{HoldScope, RecoveryHold, RecoveryStatus};
 use super::first_names;
 use crate::finding::{Finding, finding, phrase};
 
-/// Returns the lines about a hold, and about the wait after a restore.
+/// Returns the findings about a hold, and about the wait after a restore.
 pub(crate) fn describe_waits(status: &RecoveryStatus) -> Vec<Finding> {
     let restored = status.awaits_inventories().then(|| {
         finding!(
@@ -18,7 +18,7 @@ pub(crate) fn describe_waits(status: &RecoveryStatus) -> Vec<Finding> {
     restored.into_iter().chain(hold).collect()
 }
 
-/// Returns the lines about the objects that a restore holds.
+/// Returns the findings about the objects that a restore holds.
 pub(crate) fn describe_differences(ids: &[String]) -> Vec<Finding> {
     if ids.is_empty() {
         return Vec::new();
@@ -36,22 +36,25 @@ pub(crate) fn describe_differences(ids: &[String]) -> Vec<Finding> {
     ]
 }
 
-/// Returns the lines about a state that holds nothing.
+/// Returns the findings about a state that holds nothing.
 pub(crate) fn describe_last_hold(status: &RecoveryStatus) -> Vec<Finding> {
-    let last = status.outages.iter().max_by_key(|outage| &outage.until);
-    let last = last.map(|outage| {
-        finding!(
-            PastHold,
-            "the last hold ended at {until}: {cause}",
-            until = format!("{:.0}", outage.until.0),
-            cause = outage.cause.describe()
-        )
-    });
+    let last = status
+        .outages
+        .iter()
+        .max_by_key(|outage| &outage.until)
+        .map(|outage| {
+            finding!(
+                PastHold,
+                "the last hold ended at {until}: {cause}",
+                until = format!("{:.0}", outage.until.0),
+                cause = outage.cause.describe()
+            )
+        });
     let summary = finding!(State, "recoverystate/cluster holds nothing");
     [summary].into_iter().chain(last).collect()
 }
 
-/// Returns the lines about a hold.
+/// Returns the findings about a hold.
 fn describe_hold(hold: &RecoveryHold) -> Vec<Finding> {
     let held = if hold.cause.affects(HoldScope::Cluster) {
         finding!(

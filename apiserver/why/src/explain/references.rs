@@ -17,8 +17,7 @@ pub(crate) type ContainerVariables = BTreeMap<String, String>;
 
 /// Returns the names of the ConfigMaps from which the container gets variables.
 pub(crate) fn config_map_names(container: &Container) -> BTreeSet<&str> {
-    let single = container.env.iter().flatten();
-    let single = single.filter_map(|variable| {
+    let single = container.env.iter().flatten().filter_map(|variable| {
         Some(
             &*variable
                 .value_from
@@ -52,6 +51,7 @@ pub(crate) fn variables(container: &Container, maps: &[ConfigMap]) -> ContainerV
             .flatten();
         all.extend(pairs.map(|(key, value)| (format!("{prefix}{key}"), value.clone())));
     }
+
     for variable in container.env.iter().flatten() {
         let key = variable
             .value_from
@@ -78,11 +78,15 @@ pub(crate) fn misspelt_variable(
         "required",
         "unbound variable",
     ]);
+    if !is_missing {
+        return None;
+    }
+
     let mut wanted = line.words.iter().filter(|word| {
         let is_name = word
             .chars()
             .all(|c| matches!(c, 'A'..='Z' | '0'..='9' | '_'));
-        is_missing && is_name && word.contains('_') && !variables.contains_key(**word)
+        is_name && word.contains('_') && !variables.contains_key(**word)
     });
     wanted.find_map(|wanted| {
         let near = nearest_name(wanted, variables.keys().map(String::as_str))?;
@@ -137,11 +141,11 @@ pub(crate) fn namesake_binding(
 
     all.iter().find_map(|binding| {
         let other = bound_namespaces(binding, name).next()?;
-        let scope = binding
-            .metadata
-            .namespace
-            .as_ref()
-            .map_or("cluster", |_| "");
+        let scope = if binding.metadata.namespace.is_none() {
+            "cluster"
+        } else {
+            ""
+        };
         Some(finding!(
             PermissionMissing,
             "{scope}rolebinding/{binding} names the account {name} of the namespace {other}, not \
@@ -224,6 +228,7 @@ pub(crate) fn loaded_alternative(image: &str, loaded: &[ArchivedImage]) -> Optio
     fn repository(name: &str) -> Option<&str> {
         name.rsplit('/').next()?.split([':', '@']).next()
     }
+
     let names = loaded.iter().map(|image| short(&image.name));
     if names.clone().any(|name| name == short(image)) {
         return None;
@@ -256,6 +261,7 @@ pub(crate) fn missing_on_host(not_enforced: &[String], errors: &[LogLine<'_>]) -
             || is_connection_error(line)
             || line.says(&["unreachable", "enetunreach"])
     });
+
     // The agent reports each entry as `FEATURE: DETAIL`.
     let missing = not_enforced
         .iter()
@@ -315,14 +321,19 @@ pub(crate) fn newline_note(container: &Container, secret: &Secret) -> Option<Fin
         single.any(|reference| reference.name == name && reference.key == key)
             || whole.any(|reference| reference.name == name)
     };
-    let keys = secret.data.iter().flatten().filter(|(key, value)| {
-        value
-            .0
-            .strip_suffix(b"\n")
-            .is_some_and(|line| !line.contains(&b'\n'))
-            && is_used(key)
-    });
-    let keys: Vec<String> = keys.map(|(key, _)| key.clone()).collect();
+    let keys: Vec<String> = secret
+        .data
+        .iter()
+        .flatten()
+        .filter(|(key, value)| {
+            value
+                .0
+                .strip_suffix(b"\n")
+                .is_some_and(|line| !line.contains(&b'\n'))
+                && is_used(key)
+        })
+        .map(|(key, _)| key.clone())
+        .collect();
     (!keys.is_empty()).then(|| {
         finding!(
             SecretEndsWithNewline,

@@ -40,6 +40,7 @@ pub(crate) fn describe(reservation: &Reservation) -> Vec<Finding> {
             framework = ObjectName::new("framework", name)
         )
     }));
+
     if let Some(start) = &spec.starts_at
         && status.is_ahead()
     {
@@ -53,9 +54,13 @@ pub(crate) fn describe(reservation: &Reservation) -> Vec<Finding> {
             end
         ));
     }
-    let planned = status.planned.iter().map(|agent| agent.name.as_str());
-    let planned = planned.filter(|name| status.agents.iter().all(|bound| bound != name));
-    let planned: Vec<_> = planned.collect();
+
+    let planned: Vec<_> = status
+        .planned
+        .iter()
+        .map(|agent| agent.name.as_str())
+        .filter(|name| status.agents.iter().all(|bound| bound != name))
+        .collect();
     if !planned.is_empty() {
         findings.push(finding!(
             Reserved,
@@ -76,8 +81,10 @@ pub(crate) fn describe(reservation: &Reservation) -> Vec<Finding> {
 
     // The allocator's message may have that time already.
     let message = status.message.as_deref().unwrap_or_default();
-    let earliest = status.earliest_start.iter();
-    let earliest = earliest.filter(|at| !message.contains(&at.0.to_string()));
+    let earliest = status
+        .earliest_start
+        .iter()
+        .filter(|at| !message.contains(&at.0.to_string()));
     findings.extend(earliest.map(|at| {
         finding!(
             ExpectedStart,
@@ -85,6 +92,7 @@ pub(crate) fn describe(reservation: &Reservation) -> Vec<Finding> {
             at = at.0
         )
     }));
+
     if let Some(waiting) = &status.waiting {
         findings.push(finding!(
             WaitsFor,

@@ -54,12 +54,14 @@ pub(crate) fn endpoint_problem(
         let has_ports = spec.ports.iter().flatten().next().is_some();
         return (slices.is_empty() && has_ports && !is_built_in).then_some("NoSelector");
     }
+
     let used = slices
         .iter()
         .filter(|slice| slice.endpoints.iter().flatten().next().is_some());
     if used.clone().next().is_none() {
         return Some("NoEndpoints");
     }
+
     let targets = used.flat_map(|slice| slice.ports.iter().flatten());
     let names: BTreeSet<_> = targets
         .map(|port| port.name.as_deref().unwrap_or_default())
@@ -70,7 +72,7 @@ pub(crate) fn endpoint_problem(
         .then_some("TargetPortMissing")
 }
 
-/// Returns a line such as `service/web at 10.96.0.5:80 has 3 ready endpoints`.
+/// Returns a finding such as `service/web at 10.96.0.5:80 has 3 ready endpoints`.
 pub fn headline(service: &Service, ready: usize) -> Finding {
     let name = service.metadata.name.as_deref().unwrap_or_default();
     let spec = service.spec.clone().unwrap_or_default();
@@ -82,8 +84,13 @@ pub fn headline(service: &Service, ready: usize) -> Finding {
             alias
         );
     }
-    let ports = spec.ports.iter().flatten();
-    let ports: Vec<_> = ports.map(|port| port.port.to_string()).collect();
+
+    let ports: Vec<_> = spec
+        .ports
+        .iter()
+        .flatten()
+        .map(|port| port.port.to_string())
+        .collect();
     let address = match spec.cluster_ip.as_deref() {
         Some("None") => phrase!("is headless, and"),
         Some(ip) => phrase!("at {ip}:{ports}", ip, ports = ports.join(",")),
@@ -119,21 +126,25 @@ pub fn selects(
 
 /// Formats labels as `a=b,c=d`.
 pub fn format_labels<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> String {
-    let pairs = pairs.into_iter();
-    let pairs: Vec<_> = pairs.map(|(key, value)| format!("{key}={value}")).collect();
+    let pairs: Vec<_> = pairs
+        .into_iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
     pairs.join(",")
 }
 
 /// Names the Pod whose labels are nearest to a selector that matches none, and the difference.
 pub(crate) fn nearest_labels(selector: &BTreeMap<String, String>, pods: &[ObjectMeta]) -> Finding {
-    let labelled = pods.iter();
-    let labelled = labelled.filter_map(|pod| Some((pod.name.as_ref()?, pod.labels.as_ref()?)));
+    let labelled = pods
+        .iter()
+        .filter_map(|pod| Some((pod.name.as_ref()?, pod.labels.as_ref()?)));
     let nearest = labelled.min_by_key(|(_, labels)| Reverse(similarity(selector, labels)));
     let Some((name, labels)) = nearest else {
         return finding!(NearestLabels, "no Pod in the namespace has labels");
     };
-    let missing = selector.iter();
-    let missing = missing.filter(|(key, value)| labels.get(*key) != Some(*value));
+    let missing = selector
+        .iter()
+        .filter(|(key, value)| labels.get(*key) != Some(*value));
     finding!(
         NearestLabels,
         "the nearest is {pod}, which has {labels} and lacks {missing}",
@@ -253,11 +264,11 @@ pub(crate) fn missing_port(service: &Service, port: &str) -> Finding {
     let all = service
         .spec
         .iter()
-        .flat_map(|spec| spec.ports.iter().flatten());
-    let all = all.map(|port| match &port.name {
-        Some(name) => format!("{} ({name})", port.port),
-        None => port.port.to_string(),
-    });
+        .flat_map(|spec| spec.ports.iter().flatten())
+        .map(|port| match &port.name {
+            Some(name) => format!("{} ({name})", port.port),
+            None => port.port.to_string(),
+        });
     finding!(
         ServicePortMissing,
         "{subject} has no port {port}, only {ports}",
@@ -299,6 +310,7 @@ pub(crate) fn backend_problem(
     let Some(found) = found else {
         return Some(("BackendMissing", missing_port(service, &port)));
     };
+
     let described = found.app_protocol.as_ref().or(found.name.as_ref());
     let mut words = described.iter().flat_map(|text| text.split('-'));
     let is_tls = words.any(|word| matches!(word, "https" | "tls" | "ssl"))
@@ -331,7 +343,7 @@ pub(crate) fn annotation_problems(ingress: &Ingress) -> Vec<AnnotationProblem> {
     problems
 }
 
-/// Returns a line if the agents refuse an Ingress's passthrough because of another Ingress.
+/// Returns a finding if the agents refuse an Ingress's passthrough because of another Ingress.
 pub(crate) fn refused_passthrough(ingress: &Ingress, all: &[Ingress]) -> Option<Finding> {
     let settings =
         Some(IngressSettings::new(ingress)).filter(|settings| settings.is_passthrough)?;
@@ -378,7 +390,7 @@ pub(crate) fn host_closers(all: &[Ingress]) -> HostClosers<'_> {
     hosts.collect()
 }
 
-/// Returns a line for each host of an Ingress that another one closes.
+/// Returns a finding for each host of an Ingress that another one closes.
 pub(crate) fn closed_hosts(ingress: &Ingress, closers: &HostClosers<'_>) -> Vec<Finding> {
     let line = |host| {
         let name = *closers.get(&(ingress.metadata.namespace.as_deref(), host))?;
@@ -466,10 +478,10 @@ mod tests {
             - {metadata: {name: b, annotations: {nginx.ingress.kubernetes.io/ssl-passthrough: 'true'}}, spec: {rules: [{host: x}, {host: z}]}}
             - {metadata: {name: c, namespace: other}, spec: {rules: [{host: x}]}}",
         );
-        let lines = all
+        let lines: Vec<_> = all
             .iter()
-            .map(|ingress| closed_hosts(ingress, &host_closers(&all)));
-        let lines: Vec<_> = lines.collect();
+            .map(|ingress| closed_hosts(ingress, &host_closers(&all)))
+            .collect();
         assert_eq!(Vec::from_iter(lines.iter().map(Vec::len)), [0, 1, 0]);
         assert!(
             lines[1][0]

@@ -197,6 +197,7 @@ impl<'a> ContainerSettings<'a> {
             return (context.read_only_root_filesystem? && !path.is_some_and(is_kernel_file))
                 .then_some(text);
         };
+
         let name = &volume.name;
         let at = &mount.mount_path;
         if volume.config_map.is_some() || volume.secret.is_some() || volume.projected.is_some() {
@@ -271,6 +272,7 @@ impl<'a> ContainerSettings<'a> {
                 port
             ));
         }
+
         let path = line.path_of(&DENIED);
         let mounted = path.and_then(|path| self.mounted(path));
         let is_exec = line.says(&["sh", "/bin/sh", "bash", "/bin/bash", "exec"]);
@@ -295,6 +297,7 @@ impl<'a> ContainerSettings<'a> {
         if of_volume.is_some() || !is_call || path.is_some_and(is_kernel_file) {
             return of_volume;
         }
+
         let dropped = || self.dropped(&["CHOWN", "DAC_OVERRIDE", "FOWNER", "SETGID", "SETUID"]);
         // Without an fsGroup, nothing makes a volume writable for the container's user. If the path
         // is in a volume, advise that before a change of the user.
@@ -426,6 +429,7 @@ impl MountedPath<'_> {
                 advice
             ));
         }
+
         let Some(first) = inside.split('/').find(|part| !part.is_empty()) else {
             return line.says(&["is a directory"]).then(|| {
                 finding!(
@@ -436,6 +440,7 @@ impl MountedPath<'_> {
                 )
             });
         };
+
         let Some(keys) = keys else {
             let is_written =
                 self.volume.empty_dir.is_some() || self.volume.persistent_volume_claim.is_some();
@@ -466,6 +471,7 @@ impl MountedPath<'_> {
         {
             return None;
         }
+
         let others = Some(first_names(&files))
             .filter(|names| !names.is_empty())
             .map(|files| phrase!(", only {files}", files));

@@ -9,7 +9,7 @@ use manifests::lifecycle::{OOM_KILLED, TaskState};
 use super::reason_suffix;
 use crate::finding::{Finding, ObjectName, Phrase, finding, phrase};
 
-/// Returns a line about a run that has succeeded although one of its processes was killed.
+/// Returns a finding about a run that has succeeded although one of its processes was killed.
 pub(super) fn tolerated_kill(status: &TaskStatus) -> Option<Finding> {
     if status.reason.as_deref() != Some(OOM_KILLED) {
         return None;
@@ -37,6 +37,7 @@ impl StoppedRuns {
         if status.state != TaskState::Killed && reason != OOM_KILLED {
             return;
         }
+
         let example = || {
             (
                 0,
@@ -54,7 +55,7 @@ impl StoppedRuns {
         *runs += 1;
     }
 
-    /// Returns a line for each reason.
+    /// Returns a finding for each reason.
     pub(crate) fn lines(self) -> Vec<Finding> {
         let line = |(runs, example): (usize, Phrase)| {
             finding!(

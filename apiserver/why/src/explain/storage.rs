@@ -28,7 +28,7 @@ pub(crate) fn is_terminating(claim: &PersistentVolumeClaim) -> bool {
     claim.metadata.deletion_timestamp.is_some()
 }
 
-/// Returns a line such as `pvc/data is Bound: 1Gi on pv/pvc-1234`.
+/// Returns a finding such as `pvc/data is Bound: 1Gi on pv/pvc-1234`.
 pub(crate) fn claim_state(claim: &PersistentVolumeClaim) -> Finding {
     let name = claim.metadata.name.as_deref().unwrap_or_default();
     let status = claim.status.clone().unwrap_or_default();
@@ -63,8 +63,10 @@ pub(crate) fn claim_conditions(claim: &PersistentVolumeClaim) -> impl Iterator<I
     conditions
         .filter(|condition| condition.status == "True")
         .map(|condition| {
-            let details = condition.reason.iter().chain(&condition.message);
-            let details: String = details
+            let details: String = condition
+                .reason
+                .iter()
+                .chain(&condition.message)
                 .map(|text| format!(": {}", one_line(text)))
                 .collect();
             finding!(
@@ -97,6 +99,7 @@ pub(crate) fn missing_data(claim: &PersistentVolumeClaim) -> Vec<Finding> {
             advice = awaiting_advice(&namespace, &claim.name_any())
         ));
     }
+
     // The user may not be allowed to read the class.
     if !findings.is_empty() && storage::class_name(claim) != LOCAL_CLASS {
         findings.push(finding!(
@@ -179,6 +182,7 @@ pub(crate) fn provisioning_problem(
             ),
         });
     };
+
     match class.provisioner.as_str() {
         LOCAL_DRIVER => Some(finding!(
             NotProvisioned,
@@ -222,7 +226,7 @@ pub(crate) fn needs_existing_volume(class: Option<&StorageClass>) -> bool {
     class.is_none_or(|class| class.provisioner == NO_PROVISIONER)
 }
 
-/// Explains why no PersistentVolume can serve a claim, one line for each reason. Returns `None` if
+/// Explains why no PersistentVolume can serve a claim, one finding for each reason. Returns `None` if
 /// one can.
 pub(crate) fn mismatches(
     claim: &PersistentVolumeClaim,
@@ -234,6 +238,7 @@ pub(crate) fn mismatches(
         let reason = storage::check_match(claim, volume).err()?;
         reasons.entry(reason).or_insert((0, name)).0 += 1;
     }
+
     let reasons = reasons.into_iter().map(|(reason, found)| match found {
         (1, name) => finding!(
             VolumeMismatch,
@@ -256,8 +261,10 @@ pub(crate) fn mismatches(
 /// Says which nodes can reach a PersistentVolume, unless all can.
 pub(crate) fn node_affinity(volume: &PersistentVolume) -> Option<Finding> {
     let terms = storage::node_terms(volume)?.iter().map(|term| {
-        let required = term.match_expressions.iter().chain(&term.match_fields);
-        let required = required
+        let required = term
+            .match_expressions
+            .iter()
+            .chain(&term.match_fields)
             .flatten()
             .map(|requirement| match &requirement.values {
                 Some(values) => format!(
@@ -335,6 +342,7 @@ pub(crate) fn persistent_volume(volume: &PersistentVolume) -> Vec<Finding> {
         detail
     )];
     findings.extend(status.message.as_deref().map(super::status_message));
+
     if phase == "Released" {
         findings.extend(reclaim_advice(volume));
     }
@@ -423,6 +431,7 @@ pub(crate) fn volume(volume: &VolumeObject) -> Vec<Finding> {
             reason
         )
     }));
+
     if is_allocated && status.size.is_none() && status.message.is_none() {
         findings.push(finding!(
             WaitsFor,
@@ -454,9 +463,8 @@ pub(crate) fn served_volume(name: &str, found: Option<&PersistentVolume>) -> Opt
         );
         return name.starts_with("pvc-").then_some(text);
     };
-    let claim =
-        storage::claim_ref(volume).and_then(|to| to.namespace.as_ref().zip(to.name.as_ref()));
-    let claim = claim
+    let claim = storage::claim_ref(volume)
+        .and_then(|to| to.namespace.as_ref().zip(to.name.as_ref()))
         .map(|(namespace, name)| phrase!(", for the claim {namespace}/{name}", namespace, name));
     Some(finding!(
         VolumePurpose,

@@ -50,6 +50,7 @@ pub(crate) fn service_fault(
             subject
         ));
     };
+
     let spec = found
         .spec
         .as_ref()
@@ -62,6 +63,7 @@ pub(crate) fn service_fault(
             number
         ));
     };
+
     let port_name = port.name.as_deref().unwrap_or_default();
     slices.retain(|slice| {
         let mut ports = slice.ports.iter().flatten();

@@ -66,7 +66,7 @@ impl PodObstacle {
 }
 
 impl PodsWithCause<'_> {
-    /// Returns a line such as `3 Pods, e.g. pod/web-1: CAUSE`.
+    /// Returns a finding such as `3 Pods, e.g. pod/web-1: CAUSE`.
     pub(crate) fn headline(&self) -> Finding {
         let name = self.example.metadata.name.as_deref().unwrap_or_default();
         match self.count {
@@ -146,10 +146,12 @@ pub(crate) fn obstacle(pod: &Pod, now: Timestamp) -> Option<PodObstacle> {
             ObstacleDetails::Events,
         ));
     }
+
     let scheduled = condition(pod, "PodScheduled");
     if scheduled.is_none_or(|scheduled| scheduled.status != "True") {
-        let message = scheduled.and_then(|scheduled| scheduled.message.as_deref());
-        let message = message.unwrap_or("the scheduler has not considered it yet");
+        let message = scheduled
+            .and_then(|scheduled| scheduled.message.as_deref())
+            .unwrap_or("the scheduler has not considered it yet");
         let finding = finding!(NotScheduled, "is not scheduled: {message}", message);
         return Some(PodObstacle::of_pod(
             "is unscheduled",
@@ -232,6 +234,7 @@ fn container_obstacle(container: &ContainerStatus, now: Timestamp) -> Option<Pod
     let end = pod::relevant_end(container, now);
     let waiting = pod::waiting_reason(container);
     let name = container.name.clone();
+
     // A container alternates between an error, the backoff and the next run. All have one cause.
     let (key, is_shared) = match (waiting, end) {
         (Some("ErrImagePull" | "ImagePullBackOff"), _) => {
@@ -317,6 +320,7 @@ pub(crate) fn controller_notes(workload: &WorkloadView, warnings: Vec<Event>) ->
         return findings;
     }
     findings.extend(super::further_dependencies(&workload.unmet_dependencies()));
+
     let conditions = workload.status.conditions.iter();
     let problems: Vec<_> = conditions
         .filter(|condition| match condition.kind.as_str() {
@@ -327,6 +331,7 @@ pub(crate) fn controller_notes(workload: &WorkloadView, warnings: Vec<Event>) ->
         })
         .collect();
     findings.extend(problems.iter().copied().map(condition_line));
+
     let has_all_pods = match workload.kind {
         PodOwnerKind::Job => workload.status.active > 0,
         PodOwnerKind::Deployment
@@ -335,6 +340,7 @@ pub(crate) fn controller_notes(workload: &WorkloadView, warnings: Vec<Event>) ->
         | PodOwnerKind::StatefulSet
         | PodOwnerKind::DaemonSet => workload.status.replicas >= workload.desired(),
     };
+
     // An event outlives its cause. Omit one that a condition repeats, and a failure to create Pods
     // that exist by now.
     findings.extend(latest_warnings(warnings, |reason| {

@@ -36,11 +36,13 @@ impl ProblemGroups {
         });
         let name = &object.metadata.name;
         let namespace = &object.metadata.namespace;
+
         // A Pod and its Task are one problem, which `add_pod` may have found.
         let is_run = matches!(&*object.qualified_kind(), "Pod" | "Task");
         if is_run && !self.unhealthy.insert((namespace.clone(), name.clone())) {
             return;
         }
+
         let subject = kind.label(name);
         if webhook::is_configuration(object.type_()) {
             let configuration: WebhookConfigurationOutline =
@@ -52,6 +54,7 @@ impl ProblemGroups {
             self.required_webhooks
                 .extend(required.map(|webhook| (subject.clone(), webhook)));
         }
+
         let mut found = explained_problems(&object, json, &subject, self.now);
         let lifecycle = stuck_deletion(&object, self.now).or_else(|| {
             // A condition says more than `Pending` does, but must not hide a loss.
@@ -59,6 +62,7 @@ impl ProblemGroups {
                 .filter(|health| found.is_empty() || health.level == HealthLevel::Failing)
         });
         found.extend(lifecycle.map(|health| (health, Vec::new())));
+
         if found.is_empty() && is_old_pending_claim(&object, self.now) {
             self.pending_claims.extend(codec::from_str(json).ok());
         }

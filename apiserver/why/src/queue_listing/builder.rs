@@ -79,8 +79,11 @@ pub(crate) struct QueueListingBuilder {
 
 impl QueueListingBuilder {
     pub(crate) fn new(query: &QueueQuery, context: QueueContext, now: Timestamp) -> Self {
-        let demands = context.frameworks.values();
-        let demands: Vec<_> = demands.filter_map(QueueItem::of_demand).collect();
+        let demands: Vec<_> = context
+            .frameworks
+            .values()
+            .filter_map(QueueItem::of_demand)
+            .collect();
         let mut builder = Self {
             now,
             limit: match query.limit {
@@ -133,19 +136,24 @@ impl QueueListingBuilder {
             item.set_cause("Gated", message.unwrap_or_default());
             return None;
         }
+
         let refusal = status.and_then(|status| status.waiting.as_ref()?.refusals.first());
         if refusal.is_none()
             && framework.is_some_and(|framework| framework.spec.scheduler == Scheduler::External)
         {
             item.cause = "External".to_owned();
         }
+
+        // A task does not compete before its time, or without a framework, so it gets no position.
+        // But a framework that the caller may not list can still exist.
         let not_before = status.and_then(|status| status.not_before.as_ref());
-        if not_before.is_some_and(|at| at.0 > self.now)
-            || framework.is_none() && context.has_all_frameworks
-        {
+        let is_delayed = not_before.is_some_and(|at| at.0 > self.now);
+        let lacks_framework = framework.is_none() && context.has_all_frameworks;
+        if is_delayed || lacks_framework {
             item.expected_start = None;
             return None;
         }
+
         let spec = &task.spec;
         let inputs = (spec.priority, spec.bid, spec.expected_duration);
         let listed = self.orders.entry(key).or_insert_with(|| ListedOrder {
@@ -196,6 +204,7 @@ impl QueueListingBuilder {
             item.pool.clone_from(&framework.spec.pool);
         }
         item.expected_start.take_if(|at| at.0 < self.now);
+
         if !item.held_agents.is_empty() {
             self.held.push(item.clone());
         }
@@ -207,11 +216,14 @@ impl QueueListingBuilder {
             return;
         }
         self.count += 1;
+
         let Some(key) = key else {
             let name = (item.namespace.clone(), item.name.clone());
             let key = (item.since.clone(), name, item.kind.clone());
             return insert_bounded(&mut self.others, key, item, self.limit);
         };
+
+        // A reservation has no framework, so it competes as a queue of its own.
         if item.framework.is_empty() {
             owner.1 = format!("{}/{}", item.kind, item.name);
         }
@@ -246,6 +258,7 @@ impl QueueListingBuilder {
         }
         items.extend(self.others.into_values());
         items.truncate(self.limit);
+
         let listing = QueueListing {
             api_version: API_VERSION.to_owned(),
             time: Time(self.now),
@@ -260,14 +273,19 @@ impl QueueListingBuilder {
     /// Says where the order rests on what the caller may not read.
     fn assumptions(&self) -> Vec<String> {
         let context = &self.context;
-        let assumed = self.orders.iter().filter(|(key, listed)| {
-            let framework = context.frameworks.get(*key);
-            let is_known = framework.is_some_and(|framework| {
-                framework.spec.policy.is_some() || context.pools.contains_key(&framework.spec.pool)
-            });
-            listed.is_mixed && !is_known && self.queues.contains_key(*key)
-        });
-        let assumed: Vec<_> = assumed.map(|((_, name), _)| name.clone()).collect();
+        let assumed: Vec<_> = self
+            .orders
+            .iter()
+            .filter(|(key, listed)| {
+                let framework = context.frameworks.get(*key);
+                let is_known = framework.is_some_and(|framework| {
+                    framework.spec.policy.is_some()
+                        || context.pools.contains_key(&framework.spec.pool)
+                });
+                listed.is_mixed && !is_known && self.queues.contains_key(*key)
+            })
+            .map(|((_, name), _)| name.clone())
+            .collect();
         let mut notes = Vec::new();
         if !assumed.is_empty() {
             notes.push(format!(

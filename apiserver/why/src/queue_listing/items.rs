@@ -38,17 +38,20 @@ impl QueueItem {
         let kind = if pod.is_some() { "pod" } else { "task" };
         let mut item = Self::new(kind, &task.metadata, &task.spec.resources, 1);
         item.framework.clone_from(&task.spec.framework);
+
         let waiting = task
             .status
             .as_ref()
             .and_then(|status| status.waiting.as_ref());
         item.explain(waiting);
+
         // All tasks of a class have the same explanation, but the capacity is held for one.
         if let Some(held) = waiting.and_then(|waiting| waiting.held.as_ref())
             && held.task != item.name
         {
             item.held_agents.clear();
         }
+
         let gang = pod.and_then(|pod| Some(("gang", &pod.gang.as_ref()?.name)));
         let group = task.spec.group.as_ref().map(|name| ("taskgroup", name));
         if let Some((kind, name)) = gang.or(group) {
@@ -81,6 +84,7 @@ impl QueueItem {
         if dependency::has_job_started(status) {
             return None;
         }
+
         let parents = dependency::of_job(job.metadata.annotations.as_ref());
         let unmet = UnmetDependency::among(parents, &dependency::job_conditions(status));
         let unmet = unmet.into_iter().next()?;
@@ -102,10 +106,14 @@ impl QueueItem {
     /// Returns the item of an external framework whose demand is not that of its pending tasks.
     pub(super) fn of_demand(framework: &Framework) -> Option<Self> {
         let status = framework.status.as_ref()?;
-        let is_external = framework.spec.scheduler == Scheduler::External;
-        let demand = status.demand.as_ref();
-        let demand = demand.filter(|demand| demand.source != Some(DemandSource::Pending));
-        let demand = demand.filter(|demand| is_external && demand.count > 0)?;
+        let demand = status.demand.as_ref()?;
+        if framework.spec.scheduler != Scheduler::External || demand.count == 0 {
+            return None;
+        }
+        // Pending tasks have items of their own, so their demand would be listed twice.
+        if demand.source == Some(DemandSource::Pending) {
+            return None;
+        }
         let mut item = Self::new("framework", &framework.metadata, &demand.size, demand.count);
         item.framework.clone_from(&item.name);
         item.since.clone_from(&status.waiting_since);
@@ -122,6 +130,7 @@ impl QueueItem {
         if missing == 0 {
             return None;
         }
+
         let metadata = &reservation.metadata;
         let mut item = Self::new("reservation", metadata, &spec.resources, missing);
         if status.waiting.is_some() && !status.is_ahead() {
@@ -132,6 +141,7 @@ impl QueueItem {
             }
             return Some(item);
         }
+
         let phase = status.phase.as_deref().unwrap_or("Pending");
         let is_confirmed = status.is_ahead() && !health::of_reservation(status).is_problem();
         let message = status.message.as_deref();

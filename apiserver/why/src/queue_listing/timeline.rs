@@ -124,6 +124,7 @@ impl<'a> TimelineBuilder<'a> {
                 self.add(&name, span);
             }
         }
+
         for reserved in &agent.spec.reserved {
             let span = TimelineSpan {
                 r#type: TimelineSpanType::Reserved,
@@ -132,6 +133,7 @@ impl<'a> TimelineBuilder<'a> {
             };
             self.add(&name, span);
         }
+
         let status = agent.status.as_ref();
         let is_ready = status.is_some_and(|status| status.phase == AgentPhase::Ready);
         let known = TimelineAgent {
@@ -225,6 +227,7 @@ impl<'a> TimelineBuilder<'a> {
         let Some(timeline) = self.timeline(agent, rank) else {
             return;
         };
+
         let key = |span: &TimelineSpan| {
             (
                 span.r#type,

@@ -72,6 +72,7 @@ pub(in crate::edge) async fn add_all_kinds(
         }
         is_tenant |= kind.is_agent() && lister.forbidden.contains_key(&kind.plural);
     }
+
     if is_tenant {
         let note = "other objects outside namespaces: they need the permission to list agents";
         groups.unchecked.insert(note.to_owned());
@@ -145,6 +146,7 @@ async fn add_pending_claims(client: &Client, groups: &mut ProblemGroups) {
             }
         }
     }
+
     if unknown > 0 {
         let claims = count(unknown, "pending claim");
         groups
@@ -173,6 +175,7 @@ async fn add_webhooks(client: &Client, groups: &mut ProblemGroups) {
             Err(_) => unknown += 1,
         }
     }
+
     for (subject, findings) in faults {
         add_explained(groups, subject, webhook::UNAVAILABLE, findings);
     }

@@ -45,6 +45,7 @@ pub(in crate::edge) async fn add_network(
         let events = outage_events(lister, "Service").await?;
         add_unserved(groups, &services, &events);
     }
+
     let of_service = |slice: &EndpointSlice| slice.labels().get(service::NAME_LABEL).cloned();
     let slices = lister
         .grouped("discovery.k8s.io/v1", "endpointslices", of_service)
@@ -52,6 +53,7 @@ pub(in crate::edge) async fn add_network(
     if !groups.wants("services") || lister.forbidden.contains_key("endpointslices") {
         return Ok(None);
     }
+
     let policies = lister
         .grouped(NETWORKING, "networkpolicies", |_: &NetworkPolicy| None)
         .await?;
@@ -88,6 +90,7 @@ pub(in crate::edge) async fn add_network(
             }
         }
     }
+
     let skipped = served.split_off(served.len().min(SERVICES_MAX)).len();
     let notes = served.iter().map(|((namespace, _), _, endpoint)| {
         let policies = policies
@@ -108,7 +111,13 @@ pub(in crate::edge) async fn add_network(
             );
         }
     }
-    Ok((skipped > 0).then(|| format!("the sockets and policies of {skipped} more Services; choose a namespace, or name a Service")))
+
+    if skipped == 0 {
+        return Ok(None);
+    }
+    Ok(Some(format!(
+        "the sockets and policies of {skipped} more Services; choose a namespace, or name a Service"
+    )))
 }
 
 /// The events about outages, by the uid of their object.
@@ -171,6 +180,7 @@ async fn add_ingresses(
         );
         groups.unchecked.insert(note);
     }
+
     let closers = service::host_closers(&all);
     let wanted: Vec<_> = all
         .iter()
@@ -178,11 +188,13 @@ async fn add_ingresses(
         .collect();
     for (index, ingress) in wanted.into_iter().enumerate() {
         let namespace = ingress.namespace().unwrap_or_default();
-        let mut reason = service::closed_hosts(ingress, &closers)
-            .pop()
-            .or_else(|| service::refused_passthrough(ingress, &all))
-            .map(|_| ProblemEffect::HostsClosed.reason())
-            .or_else(|| ingress_problem(ingress, services));
+        let is_closed_by_another = !service::closed_hosts(ingress, &closers).is_empty()
+            || service::refused_passthrough(ingress, &all).is_some();
+        let mut reason = if is_closed_by_another {
+            Some(ProblemEffect::HostsClosed.reason())
+        } else {
+            ingress_problem(ingress, services)
+        };
         if reason.is_none() && index < SERVICES_MAX {
             let missing = Diagnosis::new(client, &namespace)
                 .missing_secrets(ingress)
@@ -211,28 +223,29 @@ fn ingress_problem(
     ingress: &Ingress,
     services: &BTreeMap<(String, String), Vec<Service>>,
 ) -> Option<&'static str> {
+    if let Some(gravest) = service::annotation_problems(ingress).first()
+        && gravest.effect > ProblemEffect::Ignored
+    {
+        return Some(gravest.effect.reason());
+    }
+    if !manifests::wire::ingress_conflicts(ingress).is_empty() {
+        return Some("HostConflict");
+    }
+
     let namespace = ingress.namespace().unwrap_or_default();
-    let of_backends = service::backends(ingress).into_iter().find_map(|backend| {
-        let found = services
-            .get(&(namespace.clone(), backend.name.clone()))
-            .and_then(|all| all.first());
-        found.map_or(Some("BackendMissing"), |found| {
-            Some(service::backend_problem(ingress, backend, found)?.0)
-        })
-    });
-    let balancer = ingress
+    for backend in service::backends(ingress) {
+        let key = (namespace.clone(), backend.name.clone());
+        let Some(found) = services.get(&key).and_then(|named| named.first()) else {
+            return Some("BackendMissing");
+        };
+        if let Some((reason, _)) = service::backend_problem(ingress, backend, found) {
+            return Some(reason);
+        }
+    }
+
+    let addresses = ingress
         .status
         .as_ref()
         .and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
-    let conflict = manifests::wire::ingress_conflicts(ingress)
-        .first()
-        .map(|_| "HostConflict");
-    let pending = balancer.is_none_or(Vec::is_empty).then_some("Pending");
-    let effect = service::annotation_problems(ingress)
-        .first()
-        .map(|problem| problem.effect);
-    let closed = effect
-        .filter(|effect| *effect > ProblemEffect::Ignored)
-        .map(ProblemEffect::reason);
-    closed.or(conflict).or(of_backends).or(pending)
+    addresses.is_none_or(Vec::is_empty).then_some("Pending")
 }

@@ -32,6 +32,7 @@ fn add_loads(groups: &mut ProblemGroups, loads: &ServerLoadList, sizes: &StoredB
             format!("the load, disk and snapshots of server {name}: it does not report them");
         groups.unchecked.insert(note);
     }
+
     for server in &loads.items {
         for (reason, message) in &server.snapshot_problems {
             add_explained(

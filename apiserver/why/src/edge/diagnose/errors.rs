@@ -33,6 +33,7 @@ impl Diagnosis<'_> {
         else {
             return Vec::new();
         };
+
         let errors: Vec<_> = errors.iter().map(|line| LogLine::new(line)).collect();
         let spec = &Box::pin(self.with_host_paths(spec.clone())).await;
         let variables = self.variables(container).await;
@@ -45,6 +46,7 @@ impl Diagnosis<'_> {
             findings.extend(references::misspelt_variable(line, &variables));
         }
         findings.extend(Box::pin(self.network_causes(pod, container, &errors, &variables)).await);
+
         // No error names a cause. The container may be waiting for a host that only its command names.
         if findings.is_empty() && (is_waiting || errors.iter().any(hosts::is_waiting)) {
             findings.extend(Box::pin(self.awaited_hosts(pod, container)).await);
@@ -59,6 +61,7 @@ impl Diagnosis<'_> {
                     .extend(secret.and_then(|secret| references::newline_note(container, &secret)));
             }
         }
+
         // Several errors often have one cause.
         distinct(findings.into_iter().map(Finding::on_one_line))
     }
@@ -133,6 +136,7 @@ impl Diagnosis<'_> {
             role_ref: binding.role_ref,
             subjects: binding.subjects,
         }));
+
         let place = (account, self.namespace);
         let of_account = Vec::from_iter(
             bindings
@@ -152,6 +156,7 @@ impl Diagnosis<'_> {
                 who
             ));
         }
+
         for binding in of_account
             .iter()
             .filter(|binding| binding.role_ref.kind == "Role")
@@ -204,6 +209,7 @@ impl Diagnosis<'_> {
         if !is_relevant {
             return Vec::new();
         }
+
         let Ok(services) = self.list::<Service>("api/v1", "services", "").await else {
             return Vec::new();
         };
@@ -219,6 +225,7 @@ impl Diagnosis<'_> {
                  other only through Services"
             ));
         }
+
         for host in unresolved.iter().take(CAUSES_MAX) {
             findings.extend(Box::pin(self.lookup_cause(pod, host, &services)).await);
         }
@@ -307,6 +314,7 @@ impl Diagnosis<'_> {
         if !is_headless || spec.publish_not_ready_addresses == Some(true) {
             return None;
         }
+
         let is_member = spec
             .selector
             .as_ref()
@@ -342,6 +350,7 @@ impl Diagnosis<'_> {
         if let Some(port) = port.filter(|port| !has_port(*port)) {
             return Some(service::missing_port(to, &port.to_string()));
         }
+
         let slices = self.slices(to).await.ok()?;
         if service::ready_endpoints(&slices) == 0 {
             return Some(finding!(
@@ -350,6 +359,7 @@ impl Diagnosis<'_> {
                 subject = ObjectName::new("service", &name)
             ));
         }
+
         let policies = reachability::against(pod, self.policies().await);
         let (notes, _) = self
             .reachability(&SampleEndpoint::of(&slices), &policies)

@@ -59,6 +59,7 @@ impl Diagnosis<'_> {
             .any(|(notes, knows)| *knows && notes.iter().all(|note| note.problem.is_none()));
         let mut notes: Vec<_> = all.into_iter().flat_map(|(notes, _)| notes).collect();
         notes.dedup();
+
         if let Some(problem) = notes.iter().find_map(|note| note.problem)
             && works
         {
@@ -123,6 +124,7 @@ impl Diagnosis<'_> {
             .spec
             .iter()
             .flat_map(|spec| spec.tls.iter().flatten());
+
         // With TLS passthrough, the backend has the certificate.
         let is_passthrough = IngressSettings::new(ingress).is_passthrough;
         let certificates = if is_passthrough {
@@ -142,6 +144,7 @@ impl Diagnosis<'_> {
             ClientCertificateAuth::of(&ingress.metadata)
                 .map(|auth| ("ClientCaUnavailable", "auth-tls-secret", auth.secret)),
         );
+
         let mut missing = Vec::new();
         for (reason, purpose, name) in all {
             if matches!(
@@ -200,6 +203,7 @@ impl Diagnosis<'_> {
                 )];
             }
         };
+
         // Pods that lack every target port are in a slice without ports.
         let has_ports = |slice: &EndpointSlice| slice.ports.iter().flatten().next().is_some();
         slices.retain(|slice| has_ports(slice) || spec.ports.iter().flatten().next().is_none());
@@ -208,6 +212,7 @@ impl Diagnosis<'_> {
         if spec.external_name.is_some() {
             return findings;
         }
+
         let balancer = service
             .status
             .as_ref()
@@ -216,6 +221,7 @@ impl Diagnosis<'_> {
         if spec.type_.as_deref() == Some("LoadBalancer") && addresses.is_none_or(Vec::is_empty) {
             findings.push(finding!(NoAddress, "its load balancer has no address yet"));
         }
+
         let awaited = SharedName::awaited_by(&service.metadata);
         findings.extend(awaited.iter().map(|port| {
             Finding::quote(
@@ -223,12 +229,14 @@ impl Diagnosis<'_> {
                 &pod::one_line(&port.conflict_message()),
             )
         }));
+
         let events = self.events(&service.metadata, "").await;
         findings.extend(outage::messages(&events, self.now));
         findings.extend(pod::latest_warnings(
             outage::other_warnings(events),
             |reason| reason != "PortTaken",
         ));
+
         let Some(selector) = spec.selector.as_ref().filter(|pairs| !pairs.is_empty()) else {
             let text = match service::endpoint_problem(service, &slices) {
                 Some(_) => {
@@ -252,6 +260,7 @@ impl Diagnosis<'_> {
         let endpoints = SampleEndpoint::of(&slices);
         let (notes, knows_sockets) = Box::pin(self.reachability(&endpoints, policies)).await;
         findings.extend(notes.into_iter().map(|note| note.finding));
+
         let labels = service::format_labels(selector);
         match self.list::<Pod>("api/v1", "pods", &labels).await {
             Ok(pods) if pods.is_empty() && ready == 0 => {
@@ -286,6 +295,7 @@ impl Diagnosis<'_> {
             findings.extend(nested(explain::task(example)));
             return findings;
         }
+
         let mut findings = vec![finding!(
             SelectorUnmatched,
             "its selector {labels} matches no Pod",
@@ -305,9 +315,13 @@ impl Diagnosis<'_> {
                 return findings;
             }
         }
+
         let pods = self.list::<PartialObjectMeta>("api/v1", "pods", "").await;
-        let pods = pods.unwrap_or_default().into_iter();
-        let pods: Vec<_> = pods.map(|pod| pod.metadata).collect();
+        let pods: Vec<_> = pods
+            .unwrap_or_default()
+            .into_iter()
+            .map(|pod| pod.metadata)
+            .collect();
         findings.push(service::nearest_labels(selector, &pods));
         findings
     }
@@ -323,6 +337,7 @@ impl Diagnosis<'_> {
         let closers = service::host_closers(&others);
         let mut closed = service::closed_hosts(ingress, &closers);
         closed.extend(service::refused_passthrough(ingress, &others));
+
         // An address would mislead if no request gets through: an access rule cannot be enforced, or
         // every host is closed or belongs to another Ingress.
         let is_closed = problems
@@ -353,6 +368,7 @@ impl Diagnosis<'_> {
                 &pod::one_line(&host.conflict_message()),
             )
         }));
+
         let events = self.events(&ingress.metadata, "").await;
         let reasons = outage::ingress_reasons(&events, self.now);
         let is_failing = reasons.contains(&outage::REQUESTS_FAILING);
@@ -458,6 +474,7 @@ impl Diagnosis<'_> {
                 addresses = addresses.join(", ")
             )];
         }
+
         let class = ingress_class(ingress).unwrap_or("stoa");
         let path = format!(
             "/apis/networking.k8s.io/v1/ingressclasses/{}",

@@ -40,6 +40,7 @@ impl Diagnosis<'_> {
         if tasks.is_empty() {
             return Vec::new();
         }
+
         let mut states = BTreeMap::new();
         let mut causes = BTreeMap::new();
         for task in &tasks {
@@ -52,6 +53,7 @@ impl Diagnosis<'_> {
                     .1 += 1;
             }
         }
+
         let states = states.iter().map(|(state, all)| format!("{all} {state}"));
         let states = states.collect::<Vec<_>>().join(", ");
         let mut findings = vec![finding!(
@@ -79,6 +81,7 @@ impl Diagnosis<'_> {
         if groups.is_empty() {
             return Vec::new();
         }
+
         let mut findings = vec![finding!(
             OwnedObjects,
             "owns {taskgroups}",
@@ -91,6 +94,7 @@ impl Diagnosis<'_> {
                 .and_then(|status| status.phase.as_deref());
             !matches!(phase, Some("Running" | "Finished"))
         });
+
         for group in groups.iter().take(CAUSES_MAX) {
             findings.extend(nested(self.group(group).await.unwrap_or_default()));
         }
@@ -104,6 +108,7 @@ impl Diagnosis<'_> {
             let all = self.workloads(kind).await.into_iter();
             workloads.extend(all.filter(|workload| is_owned_by(&workload.metadata, owner)));
         }
+
         if workloads.is_empty() {
             return Vec::new();
         }
@@ -113,6 +118,7 @@ impl Diagnosis<'_> {
             workloads = Phrase::count(workloads.len(), "workload")
         )];
         workloads.retain(|workload| workload.phase() != WorkloadPhase::Done);
+
         for workload in workloads.iter().take(CAUSES_MAX) {
             findings.extend(nested(self.workload(workload).await));
         }

@@ -15,7 +15,7 @@ use crate::url::path_segment;
 use crate::workload::WorkloadView;
 
 impl Diagnosis<'_> {
-    /// Returns one paragraph for each cause that keeps some of the Pods from being healthy.
+    /// Returns one finding for each cause that keeps some of the Pods from being healthy.
     pub(super) async fn pod_causes(self, pods: &[Pod]) -> Vec<Finding> {
         let mut groups = workload::group_by_cause(pods, self.now);
         let others = groups.split_off(groups.len().min(CAUSES_MAX));
@@ -28,6 +28,8 @@ impl Diagnosis<'_> {
         findings
     }
 
+    /// Explains Pods with one cause by their example: its events and log, what its Task says about
+    /// scheduling and claims, and the old Pods of a rollout that may be in its way.
     pub(in crate::edge) async fn pod_cause(self, group: &PodsWithCause<'_>) -> Vec<Finding> {
         let example = group.example;
         let mut findings = vec![group.headline()];
@@ -74,6 +76,7 @@ impl Diagnosis<'_> {
             findings.extend(references::missing_on_host(lacks, &errors));
             findings.extend(Box::pin(self.blocking_claims(&task)).await);
         }
+
         // An old Pod can be in the way on its agent, or hold a lock on a shared claim.
         if (has_claims || group.cause.details == ObstacleDetails::Scheduler)
             && let Some(selector) = workload::sibling_selector(example)
@@ -103,6 +106,7 @@ impl Diagnosis<'_> {
                     .contains(message.trim_start_matches("Error: "))
             })
         });
+
         let mut findings = pod::notes(pod, warnings, self.now);
         findings.extend(Box::pin(self.loaded_images(pod)).await);
         if let Some(ObstacleDetails::Log {

@@ -56,6 +56,7 @@ impl Diagnosis<'_> {
         {
             findings.extend(Box::pin(self.node_affinities(claim)).await);
         }
+
         let name = claim.metadata.name.as_deref().unwrap_or_default();
         // The scheduler's stored message may advise the very command that the user is running.
         let own_hint = format!("; see `stoa why pvc/{name}`");
@@ -65,14 +66,15 @@ impl Diagnosis<'_> {
                 findings.push(finding!(ClaimUsers, "used by: {state}", state));
             }
         }
+
         let more = users.len().saturating_sub(CAUSES_MAX);
-        findings.extend((more > 0).then(|| {
-            finding!(
+        if more > 0 {
+            findings.push(finding!(
                 Omitted,
                 "and by {tasks}",
                 tasks = Phrase::count(more, "more task")
-            )
-        }));
+            ));
+        }
         findings
     }
 
@@ -137,6 +139,7 @@ impl Diagnosis<'_> {
         };
         findings.extend(text::missing_data(claim));
         findings.extend(text::claim_conditions(claim));
+
         if let Some(name) = data
             && let Ok(Some(volume)) = self.system_volume(&name).await
             && !text::is_settled(&volume)

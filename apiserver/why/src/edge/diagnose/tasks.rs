@@ -21,6 +21,7 @@ impl Diagnosis<'_> {
         if !UnmetDependency::of_task(task).is_empty() {
             return findings;
         }
+
         let health = health::of_task(task, self.now);
         let state = explain::state(task);
         if state == TaskState::Running {
@@ -30,6 +31,7 @@ impl Diagnosis<'_> {
             findings.splice(1..1, Box::pin(self.scheduler_reason(task)).await);
         }
         findings.extend(explain::health_notes(task, &health, self.now));
+
         // The log of an unreachable task would take the whole timeout.
         let has_log = !matches!(&*health.reason, "Unschedulable" | "Pending" | "Unreachable");
         if health.is_problem() && task.spec.pod.is_none() && has_log {
@@ -83,6 +85,7 @@ impl Diagnosis<'_> {
                 .iter()
                 .all(|status| status.phase == OfferPhase::Open)
         });
+
         let mut agents = None;
         if lacks_gpu_capability(&framework) {
             let path = read::stoa_collection(None, "agents");
@@ -108,8 +111,12 @@ impl Diagnosis<'_> {
             )];
             return Ok([summary, explain::further_dependencies(&unmet)].concat());
         }
-        let phase = group.status.as_ref().and_then(|s| s.phase.as_deref());
-        let phase = phase.unwrap_or("Pending");
+
+        let phase = group
+            .status
+            .as_ref()
+            .and_then(|s| s.phase.as_deref())
+            .unwrap_or("Pending");
         let mut findings = vec![finding!(
             State,
             "{subject} is {phase}",
@@ -117,6 +124,7 @@ impl Diagnosis<'_> {
             phase
         )];
         findings.extend(explain::false_conditions(&serde_json::json!(group)));
+
         // The explanation of the previous member, if that is pending.
         let mut explained = None;
         for member in &group.spec.tasks {

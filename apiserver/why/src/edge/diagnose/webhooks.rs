@@ -62,6 +62,7 @@ impl Diagnosis<'_> {
                 ),
             });
         }
+
         if is_failing {
             findings[0].append(health_suffix(&Health::problem(webhook::UNAVAILABLE)));
         }

@@ -66,9 +66,12 @@ impl TimelineSpan {
         let reserved = bound
             .iter()
             .map(|agent| (*agent, span(TimelineSpanType::Reserved)));
-        let planned = status.planned.iter().map(|agent| agent.name.as_str());
-        let planned = planned.filter(|name| !bound.contains(name));
-        let planned = planned.map(|name| (name, span(TimelineSpanType::Planned)));
+        let planned = status
+            .planned
+            .iter()
+            .map(|agent| agent.name.as_str())
+            .filter(|name| !bound.contains(name))
+            .map(|name| (name, span(TimelineSpanType::Planned)));
         reserved.chain(planned).collect()
     }
 
@@ -104,13 +107,13 @@ impl TimelineSpan {
         let start = started.map(|at| at.0);
         let after = |length: Span| start?.checked_add(length.as_duration()).ok();
         let limits = spec.own_time_limit().into_iter();
-        let limit = limits.chain(task.run_time_limit()).min();
-        let limit = limit.and_then(after);
+        let limit = limits.chain(task.run_time_limit()).min().and_then(after);
         let expected = if spec.is_service() {
             None
         } else {
             spec.expected_duration
         };
+
         // An estimate that the task has overrun says nothing about its end.
         let expected = expected.and_then(after).filter(|at| *at >= now);
         let run = status.process.as_ref();
